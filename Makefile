@@ -41,8 +41,9 @@ bench: release
 	$(BENCH) --report $(BENCH_DIR)/results.jsonl > $(BENCH_DIR)/report.html
 	@echo 'The lines are in $(BENCH_DIR)/results.jsonl, the charts in $(BENCH_DIR)/report.html' >&2
 
+# `--examples`, of which there are none, selects the features that the tests have: they use what is compiled here.
 build: packages
-	$(call cargo_build)
+	$(call cargo_build,--workspace --examples)
 
 release: ROCKSDB_OPT = -O2
 release: packages
@@ -52,7 +53,7 @@ release: packages
 define cargo_build
 	@.ci/rocksdb $(ROCKSDB_OPT) >/dev/null & rocksdb=$$!; \
 		cargo build --locked --lib $(1) && wait $$rocksdb || { kill $$rocksdb 2>/dev/null; exit 1; }
-	cargo build --locked $(1)
+	cargo build --locked --bin dos-cluster $(1)
 endef
 
 # For the release of Debian that this machine has.
