@@ -42,6 +42,7 @@ mod line;
 mod many;
 mod membership;
 mod mirror;
+mod operator;
 mod pages;
 mod recover;
 mod rehearsal;
