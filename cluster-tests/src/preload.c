@@ -1,0 +1,44 @@
+// Slow syncs and a wrong wall clock for one process, loaded with LD_PRELOAD. Both are read from the directory $DOS_TEST_FAULTS while
+// the process runs: `sync_ms` delays each sync, and `clock_s` is added to the wall clock. A missing file means 0.
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+static long setting(const char *name) {
+    const char *dir = getenv("DOS_TEST_FAULTS");
+    if (dir == NULL) return 0;
+    char path[PATH_MAX], text[32] = {0};
+    snprintf(path, sizeof path, "%s/%s", dir, name);
+    int before = errno, file = open(path, O_RDONLY | O_CLOEXEC);
+    long value = file >= 0 && read(file, text, sizeof text - 1) > 0 ? atol(text) : 0;
+    if (file >= 0) close(file);
+    errno = before;
+    return value;
+}
+
+static int slowly(long call, int file) {
+    long ms = setting("sync_ms");
+    struct timespec left = {ms / 1000, ms % 1000 * 1000000};
+    while (ms > 0 && nanosleep(&left, &left) != 0) {}
+    return (int)syscall(call, file);
+}
+
+int fsync(int file) { return slowly(SYS_fsync, file); }
+
+int fdatasync(int file) { return slowly(SYS_fdatasync, file); }
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    static int (*_Atomic real)(clockid_t, struct timespec *);
+    if (real == NULL) real = dlsym(RTLD_NEXT, "clock_gettime");
+    int result = real(clock, now);
+    if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += setting("clock_s");
+    return result;
+}
