@@ -10,6 +10,7 @@
 //! legacy        the old workers' protocol, written from its specification alone
 //! cli           the command line, with its exit code and its words
 //! mounts        volumes and small disks for one command
+//! preload       slow syncs and a wrong clock for one node
 //! processes     what a command has started, and that it is gone
 //! logs          what the nodes wrote; a panic or an unlisted WARN or ERROR fails the test
 //! eventually    wait for a condition with a deadline; nothing here sleeps for an outcome
@@ -33,6 +34,7 @@ pub mod logs;
 pub mod mounts;
 pub mod node;
 pub mod ports;
+pub mod preload;
 pub mod processes;
 pub mod raw;
 pub mod wait;

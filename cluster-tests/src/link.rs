@@ -11,7 +11,7 @@ use std::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{mpsc, watch},
 };
 
 use crate::{ports, wait::eventually};
@@ -34,6 +34,7 @@ pub struct Link {
 struct State {
     bytes_per_second: AtomicU64,
     passed: AtomicU64,
+    round_trip: Mutex<Duration>,
     pace: Mutex<Pace>,
     /// How often it was broken; odd while it is.
     breaks: watch::Sender<u64>,
@@ -47,6 +48,7 @@ impl Link {
         let state = Arc::new(State {
             bytes_per_second: AtomicU64::new(bytes_per_second),
             passed: AtomicU64::new(0),
+            round_trip: Mutex::default(),
             pace: Mutex::new(Pace::from(Instant::now())),
             breaks: watch::Sender::new(0),
         });
@@ -72,6 +74,11 @@ impl Link {
     pub fn limit(&self, bytes_per_second: u64) {
         let limit = &self.state.bytes_per_second;
         limit.store(bytes_per_second, Ordering::Relaxed);
+    }
+
+    /// From now on each answer, and each new connection, takes this much longer.
+    pub fn delay(&self, round_trip: Duration) {
+        *self.state.round_trip.lock().unwrap() = round_trip;
     }
 
     /// How many bytes have passed.
@@ -104,9 +111,12 @@ impl Link {
 async fn carry(near: TcpStream, to: String, state: Arc<State>) {
     let mut breaks = state.breaks.subscribe();
     breaks.mark_unchanged();
+    let round_trip = || *state.round_trip.lock().unwrap();
+    tokio::time::sleep(round_trip()).await;
     let Ok(far) = TcpStream::connect(&to).await else {
         return;
     };
+    let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let (mut near_reads, mut near_writes) = near.into_split();
     let (mut far_reads, mut far_writes) = far.into_split();
     let there = async {
@@ -122,10 +132,30 @@ async fn carry(near: TcpStream, to: String, state: Arc<State>) {
             std::future::pending().await
         }
     };
+    let (under_way, mut arriving) = mpsc::channel(256);
+    let answer = async move {
+        let mut piece = vec![0; PIECE];
+        while let Ok(bytes @ 1..) = far_reads.read(&mut piece).await {
+            let _ = under_way
+                .send((Instant::now() + round_trip(), piece[..bytes].to_vec()))
+                .await;
+        }
+        drop(under_way);
+        std::future::pending().await
+    };
+    let back = async {
+        while let Some((due, piece)) = arriving.recv().await {
+            tokio::time::sleep_until(due.into()).await;
+            if near_writes.write_all(&piece).await.is_err() {
+                return;
+            }
+        }
+    };
     tokio::select! {
         _ = breaks.changed() => {}
         () = there => {}
-        _ = tokio::io::copy(&mut far_reads, &mut near_writes) => {}
+        () = answer => {}
+        () = back => {}
     }
 }
 

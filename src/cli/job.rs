@@ -50,11 +50,12 @@ enum Verb {
         floor: FloorArguments,
     },
     /// Set how many earlier checkpoints a job keeps, and for how long
-    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for"])))]
+    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "use_defaults"])))]
     #[command(after_help = "\
 Examples:
   dos-cluster job set wordcount --keep-checkpoints 10 --keep-for 24h
   dos-cluster job set --defaults --keep-for 7d
+  dos-cluster job set wordcount --use-defaults
 
 Both count for checkpoints before the recovery line only: the line itself, and what is newer, always stays. A checkpoint goes as soon
 as one of them is passed. The bytes of a worker that `worker rm` has retired stay as long as --keep-for says.")]
@@ -65,6 +66,9 @@ as one of them is passed. The bytes of a worker that `worker rm` has retired sta
         /// Set it for all jobs that have no setting of their own
         #[arg(long, conflicts_with = "job")]
         defaults: bool,
+        /// Drop the job's own setting: the defaults count for it again
+        #[arg(long, conflicts_with_all = ["defaults", "keep_checkpoints", "keep_for"])]
+        use_defaults: bool,
         /// Most checkpoints before the recovery line that each worker keeps
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(Retention::ALL.checkpoints)))]
         keep_checkpoints: Option<u32>,
@@ -186,9 +190,21 @@ impl Job {
             Verb::Set {
                 job,
                 defaults: _,
+                use_defaults,
                 keep_checkpoints,
                 keep_for,
-            } => set(context, job.as_ref(), keep_checkpoints, keep_for).await,
+            } => {
+                let client = context.client()?;
+                let retention = match &job {
+                    Some(job) if use_defaults => client.reset_retention(job).await?,
+                    job => {
+                        client
+                            .set_retention(job.as_ref(), keep_checkpoints, keep_for)
+                            .await?
+                    }
+                };
+                show_set(context, job.as_ref(), retention)
+            }
             Verb::Rm { job, removal } => rm(context, &job, &removal).await,
         }
     }
@@ -259,14 +275,11 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
     Ok(Exit::Done)
 }
 
-async fn set(
+fn show_set(
     context: &Context,
     job: Option<&JobName>,
-    checkpoints: Option<u32>,
-    time_ms: Option<u64>,
+    retention: Retention,
 ) -> Result<Exit, Failure> {
-    let client = context.client()?;
-    let retention = client.set_retention(job, checkpoints, time_ms).await?;
     let set = Set {
         job: job.map(ToString::to_string),
         keep_checkpoints: retention.checkpoints,

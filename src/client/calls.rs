@@ -201,6 +201,18 @@ impl Client {
         Ok(unary!(self, plan, JobsClient.set_retention(set))?.0.into())
     }
 
+    /// Lets the default retention count for a job again, also when it changes later. Returns it. Safe to repeat.
+    ///
+    /// # Errors
+    /// `Rejected` with `UnknownJob`; or as any call.
+    pub async fn reset_retention(&self, job: &JobName) -> Result<Retention, ClientError> {
+        let reset = pb::ResetRetention::from(job.clone());
+        let plan = self.plan(format!("reset the retention of job {job}"), true);
+        Ok(unary!(self, plan, JobsClient.reset_retention(reset))?
+            .0
+            .into())
+    }
+
     /// Removes a journal with its bytes, and the checkpoints that cover some of them. Fences whoever appends to it. Not repeated
     /// once an attempt may have been carried out, because a new journal may have the name by then.
     ///

@@ -57,8 +57,8 @@ impl Wait {
 enum Reason {
     /// No majority follows a leader.
     NoQuorum(String),
-    /// A majority does, but syncs take long.
-    SlowDisks,
+    /// A majority does, but syncs or round trips take long.
+    Slow,
     Unknown,
 }
 
@@ -150,7 +150,7 @@ impl Client {
                 tried,
                 effect,
             },
-            Reason::SlowDisks => ClientError::Timeout {
+            Reason::Slow => ClientError::Timeout {
                 what,
                 after,
                 tried,
@@ -190,11 +190,19 @@ impl Client {
             let silence = leader.quorum_acknowledged_ms.map(Duration::from_millis);
             let is_heard = silence.is_none_or(|silence| silence < QUORUM_SILENCE);
             if is_heard || is_followed(leader, &nodes) {
+                if !leader.slow.is_empty() {
+                    tried.record(
+                        address,
+                        &format!("it leads and a majority follows it, but {}", leader.slow),
+                    );
+                    return Reason::Slow;
+                }
+                // Earlier releases do not report what is slow.
                 if is_heard && !self.is_stuck(address, leader).await {
                     return Reason::Unknown;
                 }
                 tried.record(address, SLOW_DISKS);
-                return Reason::SlowDisks;
+                return Reason::Slow;
             }
         } else if nodes
             .iter()
@@ -211,7 +219,9 @@ impl Client {
             format!("no answer from {}", silent.join(", "))
         };
         let answering: Vec<_> = nodes.iter().map(|(address, _)| *address).collect();
-        Reason::NoQuorum(format!("{missing}; {} answers", answering.join(", ")))
+        let slow = nodes.iter().find(|(_, node)| !node.slow.is_empty());
+        let slow = slow.map_or_else(String::new, |(_, node)| format!("; {}", node.slow));
+        Reason::NoQuorum(format!("{missing}; {} answers{slow}", answering.join(", ")))
     }
 }
 

@@ -190,6 +190,10 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "reset-retention",
+            Command::ResetRetention(journal().owner.job),
+        ),
+        (
             "prune-journal",
             Command::PruneJournal(PruneJournal {
                 journal: journal(),

@@ -19,8 +19,10 @@ impl ClusterVersion {
     pub const FOLDING: Self = Self(4);
     /// Journals that nobody needs can be [removed](super::PruneJournal).
     pub const PRUNING: Self = Self(5);
+    /// Only [`Expire`](super::Expire) drops checkpoints for their age, and a job can return to the default retention.
+    pub const AGREED_TIME: Self = Self(6);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::PRUNING;
+    pub const NEWEST: Self = Self::AGREED_TIME;
 }
 
 impl Default for ClusterVersion {

@@ -23,11 +23,10 @@ use crate::{
     raft::{Group, PeerIdentity, replaced},
 };
 
-/// How long a node may take to answer a probe.
+/// How long a node may take to answer a probe, with a new connection.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The same while a caller waits to hear who is missing.
 pub(super) const PROBE_WITHIN: Duration = Duration::from_millis(500);
-
-/// A sync that takes longer is worth telling.
-const SLOW: Duration = Duration::from_millis(100);
 
 /// One channel per address. Cheap to clone; bounded by the number of members, for addresses come from the membership.
 #[derive(Debug, Clone, Default)]
@@ -75,10 +74,10 @@ impl Links {
             .channel(peer_address)
             .ok_or_else(|| format!("{peer_address:?} is no host:port"))?;
         let mut client = BootstrapClient::new(channel);
-        match time::timeout(PROBE_WITHIN, client.probe(pb::ProbeRequest {})).await {
+        match time::timeout(ANSWER_WITHIN, client.probe(pb::ProbeRequest {})).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(net::reason(&status)),
-            Err(_) => Err(format!("no answer within {PROBE_WITHIN:?}")),
+            Err(_) => Err(format!("no answer within {ANSWER_WITHIN:?}")),
         }
     }
 
@@ -100,21 +99,34 @@ impl Links {
         let probes = members.iter().map(async |member| {
             let moved = group.peers().peer_address(member.node);
             let address = moved.as_ref().unwrap_or(&member.peer_address);
-            self.probe(address).await
+            time::timeout(PROBE_WITHIN, self.probe(address)).await
         });
         let found = futures::future::join_all(probes).await;
         let mut missing = Missing {
             leader: group.status().leader,
-            stalled_for: group.wal().stalled_for(),
-            outcast: group.peers().outcast(),
+            slow: group.slowness(),
+            outcast: group
+                .peers()
+                .outcast()
+                .or_else(|| group.fork().filter(|_| !group.is_matched())),
             ..Missing::default()
         };
+        let mut answering: Vec<NodeId> = group.status().voters().collect();
+        let voters = answering.len();
         for (member, found) in members.iter().zip(found) {
+            let before = missing.silent.len() + missing.foreign.len();
             match found {
-                Ok(answer) if answer.node_id == member.node.0 => missing.note(me, member, &answer),
+                Ok(Ok(answer)) if answer.node_id == member.node.0 => {
+                    missing.note(me, member, &answer)
+                }
+                Err(_) if group.has_answered(member.node, ANSWER_WITHIN) => {} // only far away
                 _ => missing.silent.push(at(member)),
             }
+            if missing.silent.len() + missing.foreign.len() > before {
+                answering.retain(|voter| *voter != member.node);
+            }
         }
+        missing.has_majority = answering.len() * 2 > voters;
         missing
     }
 }
@@ -130,8 +142,10 @@ pub(super) struct Missing {
     foreign: Vec<String>,
     /// The leader, in case that nobody is missing.
     leader: Option<NodeId>,
-    /// How long this node's own log has waited for its disk.
-    stalled_for: Duration,
+    /// Which disks and links are slow.
+    slow: Option<String>,
+    /// Whether a majority of the voters answers.
+    pub(super) has_majority: bool,
     /// Set when this node has no place in its cluster any more, or that was given up.
     pub(super) outcast: Option<String>,
 }
@@ -168,22 +182,13 @@ impl fmt::Display for Missing {
             .map(String::as_str)
             .collect();
         match self.leader {
-            _ if !clauses.is_empty() => f.write_str(&clauses.join("; ")),
-            None => f.write_str("all members answer; an election is under way"),
-            Some(leader) => {
-                write!(
-                    f,
-                    "all members answer and {leader} leads, but the disks under their logs are slow"
-                )?;
-                if self.stalled_for >= SLOW {
-                    write!(
-                        f,
-                        "; this node's has synced nothing for {:.1?}",
-                        self.stalled_for
-                    )?;
-                }
-                Ok(())
-            }
+            _ if !clauses.is_empty() => f.write_str(&clauses.join("; "))?,
+            None => f.write_str("all members answer; an election is under way")?,
+            Some(leader) => write!(f, "all members answer and {leader} leads")?,
+        }
+        match &self.slow {
+            Some(slow) if self.has_majority => write!(f, "; {slow}"),
+            _ => Ok(()),
         }
     }
 }
@@ -193,20 +198,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_nobody_is_missing_the_election_or_the_disks_are_to_blame() {
+    fn slowness_is_to_blame_only_where_a_majority_answers() {
         let nobody = Missing::default();
         assert!(nobody.to_string().contains("an election is under way"));
         let slow = Missing {
             leader: Some(NodeId(2)),
-            stalled_for: Duration::from_millis(1_400),
+            slow: Some("disks are slow".to_owned()),
+            has_majority: true,
             ..nobody
         };
         assert_eq!(
             slow.to_string(),
-            "all members answer and n2 leads, but the disks under their logs are slow; this node's has synced nothing for 1.4s"
+            "all members answer and n2 leads; disks are slow"
         );
         let missing = Missing {
             silent: vec!["n3 at c:7421".to_owned()],
+            has_majority: false,
             ..slow
         };
         assert_eq!(missing.to_string(), "not answering: n3 at c:7421");

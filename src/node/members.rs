@@ -1,6 +1,6 @@
 //! Membership changes, carried out by the leader, and the choice of the voter that leadership is handed to.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use crate::{
     domain::{Member, NodeId},
@@ -12,9 +12,12 @@ use crate::{
 
 /// Leadership is not handed to a voter that has not answered for this long.
 const FRESH_MS: u64 = 2_000;
-/// A newly elected leader has not heard from everybody yet, and members with a slow disk answer late.
-const HEARD_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The same for an answer that waits for its disk.
+const SYNCED_MS: u64 = 10_000;
+/// How long members may take to answer before a change, and how much longer if their disks are slow.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
+const SLOW_MS_MAX: u64 = 5_000;
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Carries out a change on this node, which must lead.
 ///
@@ -37,6 +40,7 @@ pub(super) async fn change_here(
             member
                 .check()
                 .map_err(|rejected| ProposeError::Refused(rejected.to_string()))?;
+            confirm(group, |status, silent| check_majority(status, silent, None)).await?;
             group.add_learner(member).await?;
         }
         Change::Promote(node) => {
@@ -51,17 +55,18 @@ pub(super) async fn change_here(
             if !progress.voter
                 && matched_index > 0
                 && caught_up(matched_index, status.last_log_index)
+                && confirm(group, |status, silent| {
+                    check_successor(status, silent, NodeId(node))
+                })
+                .await
+                .is_ok()
             {
                 group.promote(NodeId(node)).await?;
             }
         }
         Change::Remove(node) => remove(group, &status, NodeId(node)).await?,
         Change::TransferLeader(0) => {
-            let to = successor(&status, group.peers().identity().node).ok_or_else(|| {
-                ProposeError::Refused(
-                    "no other voter is up to date and answering: nobody to hand over to".to_owned(),
-                )
-            })?;
+            let to = fresh_successor(group).await?;
             group.transfer_leader(to).await?;
         }
         Change::TransferLeader(node) => {
@@ -73,6 +78,10 @@ pub(super) async fn change_here(
                 )));
             }
             if NodeId(node) != group.peers().identity().node {
+                confirm(group, |status, silent| {
+                    check_successor(status, silent, NodeId(node))
+                })
+                .await?;
                 group.transfer_leader(NodeId(node)).await?;
             }
         }
@@ -86,69 +95,128 @@ pub(super) async fn change_here(
 }
 
 async fn remove(group: &Group, status: &GroupStatus, gone: NodeId) -> Result<(), ProposeError> {
-    let progress = status
+    status
         .member(gone)
         .ok_or(ProposeError::UnknownMember(gone))?;
-    let me = group.peers().identity().node;
-    if progress.voter {
-        let until = Instant::now() + HEARD_WITHIN;
-        while let Err(refused) = check_majority_without(&group.status(), me, gone) {
-            if Instant::now() >= until {
-                return Err(refused);
-            }
-            time::sleep(LOOK_AGAIN).await;
-        }
+    if status.voters().eq([gone]) {
+        let why = format!("{gone} is the only voter: add another one first");
+        return Err(ProposeError::Refused(why));
     }
-    if let Some(to) = successor(status, me).filter(|_| gone == me) {
+    // The change is committed by both majorities, and the new one has to go on.
+    confirm(group, |status, silent| {
+        check_majority(status, silent, Some(gone))?;
+        check_majority(status, silent, None)
+    })
+    .await?;
+    if gone == group.peers().identity().node {
         // After removing itself a leader would go on leading for a while; so another one carries out the change.
+        let to = fresh_successor(group).await?;
         group.transfer_leader(to).await?;
         return Err(ProposeError::NotLeader { leader: Some(to) });
     }
     group.remove(gone).await
 }
 
-/// Refuses a change unless a majority of the voters is up, not counting `gone`: otherwise the change could never finish, and
-/// nothing else could be written.
-fn check_majority_without(
-    status: &GroupStatus,
-    me: NodeId,
-    gone: NodeId,
-) -> Result<(), ProposeError> {
-    let stay = |member: &&MemberProgress| member.voter && member.member.node != gone;
-    let answers = |member: &&MemberProgress| member.member.node == me || answers(member);
-    let staying = status.members.iter().filter(stay);
-    let silent: Vec<String> = staying
-        .clone()
-        .filter(|member| !answers(member))
-        .map(|member| member.member.node.to_string())
-        .collect();
-    let staying = staying.count();
-    if staying == 0 {
-        let why = format!("{gone} is the only voter: add another one first");
-        return Err(ProposeError::Refused(why));
-    }
-    if (staying - silent.len()) * 2 > staying {
-        return Ok(());
-    }
-    let is_silent = |member: &MemberProgress| !answers(&member);
-    let next = if status.member(gone).is_some_and(is_silent) {
-        "bring one of them back; if they are lost for good, `dos-cluster recover` on this node's data directory is the way, and \
-         says what may be lost"
-    } else {
-        "bring it back, or remove it first"
-    };
-    Err(ProposeError::Refused(format!(
-        "without {gone} there would be no majority: of the {staying} voters that stay, {} not answering; {next}",
-        match silent.as_slice() {
-            [one] => format!("{one} is"),
-            several => format!("{} are", several.join(" and ")),
+/// Waits until `check` passes. It is given the members that have acknowledged nothing that was sent after this call: an earlier answer
+/// may be that of a machine that has just been lost.
+async fn confirm<T>(
+    group: &Group,
+    check: impl Fn(&GroupStatus, &[NodeId]) -> Result<T, String>,
+) -> Result<T, ProposeError> {
+    let (me, began) = (group.peers().identity().node, Instant::now());
+    loop {
+        let waited = began.elapsed();
+        let status = group.status();
+        if status.role != Role::Leader {
+            return Err(ProposeError::NotLeader {
+                leader: status.leader,
+            });
         }
-    )))
+        let is_fresh = |age| u128::from(age) < waited.as_millis();
+        let silent = status
+            .members
+            .iter()
+            .filter(|member| !member.acknowledged_ms.is_some_and(is_fresh));
+        let silent: Vec<_> = silent
+            .map(|member| member.member.node)
+            .filter(|node| *node != me)
+            .collect();
+        let sync_ms = status.members.iter().map(|member| member.sync_ms).max();
+        let slow = Duration::from_millis((sync_ms.unwrap_or(0) * 4).min(SLOW_MS_MAX));
+        match check(&status, &silent) {
+            Err(_) if waited < HEARD_WITHIN + slow => time::sleep(LOOK_AGAIN).await,
+            checked => return checked.map_err(ProposeError::Refused),
+        }
+    }
 }
 
-/// Whether a member has answered its leader lately.
-pub(super) fn answers(member: &MemberProgress) -> bool {
+async fn fresh_successor(group: &Group) -> Result<NodeId, ProposeError> {
+    let me = group.peers().identity().node;
+    confirm(group, |status, silent| {
+        best_voter(status, |node| node != me && !silent.contains(&node)).ok_or_else(|| {
+            "no other voter is up to date and answering: nobody to hand over to".to_owned()
+        })
+    })
+    .await
+}
+
+/// Refuses to give `node` a vote or the leadership unless it answers, and a majority does.
+fn check_successor(status: &GroupStatus, silent: &[NodeId], node: NodeId) -> Result<(), String> {
+    if silent.contains(&node) {
+        return Err(format!(
+            "{node} is not answering: start it, or see `dos-cluster status` for what it waits for"
+        ));
+    }
+    check_majority(status, silent, None)
+}
+
+/// Refuses a change unless a majority of the voters answers, not counting `gone`: otherwise the change could never finish, and
+/// nothing else could be written.
+fn check_majority(
+    status: &GroupStatus,
+    silent: &[NodeId],
+    gone: Option<NodeId>,
+) -> Result<(), String> {
+    let staying: Vec<_> = status
+        .voters()
+        .filter(|voter| Some(*voter) != gone)
+        .collect();
+    let missing = staying.iter().filter(|voter| silent.contains(voter));
+    let (missing, staying): (Vec<_>, _) = (missing.map(NodeId::to_string).collect(), staying.len());
+    if missing.len() * 2 < staying {
+        return Ok(());
+    }
+    let is_down =
+        |voter: &NodeId| silent.contains(voter) && !status.member(*voter).is_some_and(is_there);
+    let next = match status.voters().filter(is_down).count() {
+        0 => "see `dos-cluster status` for a disk that hangs, and try again",
+        down if down * 2 < status.voters().count() => "bring it back, or remove it first",
+        _ => {
+            "bring one of them back; if they are lost for good, `dos-cluster recover` on this node's data directory is the way, and \
+             says what may be lost"
+        }
+    };
+    let missing = match missing.as_slice() {
+        [one] => format!("{one} is"),
+        several => format!("{} are", several.join(" and ")),
+    };
+    Err(match gone {
+        Some(gone) => format!(
+            "without {gone} there would be no majority: of the {staying} voters that stay, {missing} not answering; {next}"
+        ),
+        None => format!(
+            "there is no majority for the change: of the {staying} voters, {missing} not answering; {next}"
+        ),
+    })
+}
+
+fn is_there(member: &MemberProgress) -> bool {
     member.last_answer_ms.is_some_and(|age| age < FRESH_MS)
+}
+
+/// Whether a member has answered its leader lately, and its disk does not hang.
+pub(super) fn answers(member: &MemberProgress) -> bool {
+    is_there(member) && member.acknowledged_ms.is_some_and(|age| age < SYNCED_MS)
 }
 
 /// Whether a learner is close enough to the end of the log to vote. A vote that lags a little costs nothing as long as the other
@@ -169,6 +237,6 @@ pub(super) fn best_voter(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) 
         .iter()
         .filter(|member| member.voter && is_fit(member.member.node) && answers(member));
     candidates
-        .max_by_key(|member| member.matched_index)
+        .max_by_key(|member| (member.matched_index, Reverse(member.acknowledged_ms)))
         .map(|member| member.member.node)
 }

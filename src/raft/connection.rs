@@ -40,8 +40,8 @@ pub const FIRST_BYTE: u8 = 0xD0;
 const HEAD_BYTES_MAX: usize = 256 << 10;
 /// Read at a time while it is not known how much is to come.
 const READ_BYTES: usize = 16 << 10;
-/// How long each side waits for the connection and for the other's first message.
-const GREETED_WITHIN: Duration = Duration::from_secs(1);
+/// How long each side waits for the connection and for the other's first message: two round trips.
+const GREETED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The receiving half of a replication connection.
 #[derive(Debug)]

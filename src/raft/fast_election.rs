@@ -14,7 +14,7 @@ use futures::future::join_all;
 use openraft::{async_runtime::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::sync::mpsc;
 
-use super::{RaftHandle, leader_contact::LeaderContact, peers::PeerBook};
+use super::{peers::PeerBook, timers::Timers, types::vote_from_wal};
 use crate::{
     domain::NodeId,
     env::{
@@ -56,15 +56,17 @@ impl Drop for BrokenStream {
 }
 
 impl FastElection {
-    /// Probes the leader after a broken stream, or when it is silent, until `raft` has stopped or every clone is dropped.
-    pub(super) fn start(
-        raft: RaftHandle,
-        peers: PeerBook,
-        leader_contact: LeaderContact,
-        heartbeat: Duration,
-    ) -> Self {
+    /// Probes the leader after a broken stream, or when it is silent, until Raft has stopped or every clone is dropped.
+    pub(super) fn start(timers: Timers) -> Self {
         let (broken, mut reports) = mpsc::channel(4);
         task::spawn(async move {
+            let Timers {
+                raft,
+                peers,
+                contact,
+                heartbeat,
+                ..
+            } = timers.clone();
             loop {
                 let suspect = tokio::select! {
                     report = reports.recv() => match report {
@@ -72,14 +74,14 @@ impl FastElection {
                         None => return,
                     },
                     () = time::sleep(heartbeat) => {
-                        let silent = leader_contact.silent_for().is_some_and(|silent| silent > 2 * heartbeat);
+                        let silent = contact.heard_at().is_some_and(|at| at.elapsed() > 2 * heartbeat);
                         let metrics = raft.metrics();
                         let followed = metrics.borrow_watched().current_leader.map(NodeId);
                         followed.filter(|leader| silent && *leader != peers.identity().node)
                     }
                 };
                 if let Some(leader) = suspect
-                    && stand_if_gone(&raft, &peers, leader).await.is_err()
+                    && stand_if_gone(&timers, leader).await.is_err()
                 {
                     return;
                 }
@@ -102,12 +104,18 @@ impl FastElection {
 /// # Errors
 /// When Raft has stopped.
 async fn stand_if_gone(
-    raft: &RaftHandle,
-    peers: &PeerBook,
+    timers: &Timers,
     leader: NodeId,
 ) -> Result<(), impl std::error::Error + use<>> {
+    let Timers {
+        raft,
+        peers,
+        pings,
+        wal,
+        ..
+    } = timers;
     let me = peers.identity().node;
-    // The survivors, this node's place among them, and its vote; `None` when it is no voter, or follows another leader by now.
+    // The survivors, this node's place among them, and its vote; `None` when it is no voter, or has voted for another by now.
     let candidacy = || {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -115,18 +123,24 @@ async fn stand_if_gone(
         let mut survivors: Vec<u64> = voters.filter(|voter| *voter != leader.0).collect();
         survivors.sort_unstable();
         let position = survivors.iter().position(|voter| *voter == me.0)?;
-        let follows = metrics.current_leader;
-        let is_free = follows.is_none() || follows == Some(leader.0);
-        is_free.then(|| (survivors, position, metrics.vote))
+        let vote = wal.vote().filter(|vote| vote.node_id == leader.0)?;
+        Some((survivors, position, vote_from_wal(vote)))
     };
     let Some((survivors, before, _)) = candidacy() else {
         return Ok(());
     };
+    // The earlier ones ask for votes only after a sync of their own.
+    let earlier = survivors[..before]
+        .iter()
+        .map(|node| pings.of(NodeId(*node)));
+    let turn = earlier
+        .map(|known| STAGGER + (known.sync + known.round_trip).min(timers.election_timeout) * 3)
+        .sum();
     let others = survivors.into_iter().map(NodeId).filter(|node| *node != me);
     if is_gone(peers, leader).await != Some(true) || is_there_for(others, peers, leader).await {
         return Ok(());
     }
-    time::sleep(STAGGER.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX))).await;
+    time::sleep(turn).await;
     // An earlier survivor may have raised the term and lost, because its log was behind. This one stands all the same.
     let Some((_, _, vote)) = candidacy() else {
         return Ok(());

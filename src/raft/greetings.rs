@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::{
     leader_contact::LeaderContact,
     peers::{PeerBook, REPLACED},
+    pings::Pings,
     promises::Promises,
     types::entry_from_wal,
 };
@@ -28,8 +29,8 @@ use crate::{
     storage::wal::Wal,
 };
 
-/// How long to wait for an answer. Members that start at the same time do not answer yet.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+/// How long to wait for an answer: three round trips. Members that start at the same time do not answer yet.
+const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 /// A log begins with the members, or nearly so.
 const FIRST_ENTRIES: u64 = 8;
 const GREET_EVERY: Duration = Duration::from_secs(1);
@@ -58,19 +59,21 @@ pub(super) fn hear(peers: &PeerBook, promises: &Promises, from: NodeId, greeting
 }
 
 /// Greets all other members, and waits for those that answer.
-pub(super) async fn greet_all(peers: &PeerBook, promises: &Promises) {
+pub(super) async fn greet_all(peers: &PeerBook, promises: &Promises, pings: &Pings) {
     let others = peers.others().into_iter();
-    let greeted = others.map(async |(node, address)| greet(peers, promises, node, &address).await);
+    let greeted =
+        others.map(async |(node, address)| greet(peers, promises, pings, node, &address).await);
     for replaced in join_all(greeted).await.into_iter().flatten() {
         peers.hear_replaced(replaced);
     }
 }
 
-/// The same before Raft runs. The state of a young node may not be on its disk yet: its members are then those that the log begins
+/// The same before this node votes. The state of a young node may not be on its disk yet: its members are then those that the log begins
 /// with. One that was emptied to be refilled has no log either, but remembers them: nobody else could tell the others where it is.
 pub(super) async fn greet_first(
     peers: &PeerBook,
     promises: &Promises,
+    pings: &Pings,
     wal: &Wal,
 ) -> io::Result<()> {
     if peers.others().is_empty() {
@@ -82,7 +85,7 @@ pub(super) async fn greet_first(
         members.retain(|(node, _)| *node != peers.identity().node);
         peers.remember(members);
     }
-    greet_all(peers, promises).await;
+    greet_all(peers, promises, pings).await;
     Ok(())
 }
 
@@ -106,6 +109,7 @@ async fn first_members(wal: &Wal) -> io::Result<Vec<(NodeId, String)>> {
 async fn greet(
     peers: &PeerBook,
     promises: &Promises,
+    pings: &Pings,
     node: NodeId,
     address: &str,
 ) -> Option<String> {
@@ -115,7 +119,12 @@ async fn greet(
         header: Some(peers.header(node)),
         ..greeting(peers, promises)
     };
-    let answer = time::timeout(ANSWER_WITHIN, client.greet(greeting)).await;
+    let answer = async {
+        // What was promised in another history binds nobody in this one.
+        pings.exchange(&mut client, node, false).await?;
+        client.greet(greeting).await
+    };
+    let answer = time::timeout(ANSWER_WITHIN, answer).await;
     match answer.ok()? {
         Ok(greeting) => hear(peers, promises, node, greeting.into_inner()),
         Err(status) => match detail_of(&status)?.code.as_str() {
@@ -132,6 +141,7 @@ async fn greet(
 pub(super) fn keep_in_touch(
     peers: PeerBook,
     promises: Promises,
+    pings: Pings,
     leader_contact: LeaderContact,
     leads: impl Fn() -> bool + Send + 'static,
     stop: Arc<Notify>,
@@ -144,7 +154,7 @@ pub(super) fn keep_in_touch(
             }
             let has_news = peers.take_news();
             if !leads() && (has_news || !leader_contact.is_recent()) {
-                greet_all(&peers, &promises).await;
+                greet_all(&peers, &promises, &pings).await;
             }
         }
     });

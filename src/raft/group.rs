@@ -6,7 +6,7 @@ use openraft::{
     ChangeMembers, Config, ReadPolicy, ServerState, SnapshotPolicy,
     alias::WatchReceiverOf,
     async_runtime::WatchReceiver,
-    errors::{ClientWriteError, LinearizableReadError, RaftError},
+    errors::{ChangeMembershipError, ClientWriteError, LinearizableReadError, RaftError},
     impls::ProgressResponder,
     metrics::RaftServerMetrics,
     raft::ClientWriteResponse,
@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     RaftHandle, RaftService,
+    clocks::SKEW_MS_MAX,
     compaction::{self, Compaction},
     fast_election::FastElection,
     greetings,
@@ -22,12 +23,14 @@ use super::{
     log_store::LogStore,
     network::Network,
     peers::{PeerBook, PeerIdentity},
+    pings::Pings,
     promises::{self, LostPromise, Promises},
     receive_snapshot::SnapshotReceiver,
     snapshot::SnapshotDir,
     state_check::StateVerdict,
     state_machine::{StateMachine, StateView},
-    status::{GroupStatus, Role, status_of},
+    status::{GroupStatus, Role, millis, status_of},
+    timers::{Timers, patience},
     types::{Answer, Peer, Proposal, TypeConfig},
 };
 use crate::{
@@ -55,8 +58,7 @@ pub struct GroupOptions {
     pub snapshots_dir: std::path::PathBuf,
     /// The node's `PROMISES` file.
     pub promises_path: std::path::PathBuf,
-    /// How often a leader sends a heartbeat. Also the deadline of one heartbeat, which is answered only after the log's pending
-    /// syncs.
+    /// How often a leader sends a heartbeat.
     pub heartbeat: Duration,
     /// A follower that hears nothing for this long, plus a random time of up to a fifth more, asks for votes.
     pub election_timeout: Duration,
@@ -141,31 +143,23 @@ pub struct Group {
     wal: Wal,
     peers: PeerBook,
     promises: Promises,
+    pub(super) pings: Pings,
     receiver: SnapshotReceiver,
     leader_contact: LeaderContact,
     fast_election: FastElection,
     stop: Arc<Notify>,
 }
 
-/// openraft's bounds, in milliseconds, for a follower that stands for election after `silence` of the leader and up to a fifth more.
-///
-/// A follower waits for the leader's lease, which is as long as the upper bound, and then for a random time between the two
-/// bounds. The lower bound must be longer than a heartbeat.
-fn election_timeouts(heartbeat: u64, silence: u64) -> (u64, u64) {
-    let min = (silence * 2 / 5).max(heartbeat + heartbeat / 10 + 1);
-    let max = (silence * 3 / 5).max(min + (silence / 5).max(1));
-    (min, max)
-}
-
 fn config(options: &GroupOptions) -> Result<Config, StartError> {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let (election_timeout_min, election_timeout_max) =
-        election_timeouts(millis(options.heartbeat), millis(options.election_timeout));
+    let patience = millis(patience(options.election_timeout));
     let config = Config {
         cluster_name: options.identity.cluster.to_string(),
-        heartbeat_interval: millis(options.heartbeat),
-        election_timeout_min,
-        election_timeout_max,
+        // timers.rs decides. What is left are deadlines: of a heartbeat, of a vote, and of a leader that nobody acknowledges.
+        enable_heartbeat: false,
+        enable_elect: false,
+        heartbeat_interval: patience,
+        election_timeout_min: patience * 3 / 2,
+        election_timeout_max: patience * 3,
         max_payload_entries: 1024,
         snapshot_policy: SnapshotPolicy::Never, // compaction.rs decides
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -173,8 +167,6 @@ fn config(options: &GroupOptions) -> Result<Config, StartError> {
         api_channel_size: Some(4096),
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // A leader without a majority keeps silent at times, so that members which only it keeps from voting can elect another.
-        quorum_loss_probe_interval: Some(election_timeout_max * 2),
         // A member that lost some of its log gets it again; see promises.rs for its vote.
         allow_log_reversion: Some(true),
         backoff: "20ms 40ms 80ms 160ms 320ms ...500ms".to_owned(),
@@ -207,20 +199,29 @@ impl Group {
             options.identity.node,
             wal.clone(),
         );
-        // IMPORTANT: before Raft starts, and with it the first vote.
-        greetings::greet_first(&peers, &promises, &wal).await?;
-        if let Some(lost) = promises.lost() {
-            tracing::warn!("{lost}");
-        }
+        let pings = Pings::new(peers.clone(), view.clone(), wal.clone());
+        let leader_contact = LeaderContact::new(options.election_timeout);
+        let network = Network {
+            peers: peers.clone(),
+            promises: promises.clone(),
+            transfers: transfers.clone(),
+            pings: pings.clone(),
+            contact: leader_contact.clone(),
+        };
         let raft = RaftHandle::new(
             options.identity.node.0,
             Arc::new(config(&options)?),
-            Network::new(peers.clone(), promises.clone(), transfers.clone()),
+            network,
             LogStore::new(wal.clone(), promises.clone(), view.watch_applied()),
             state_machine,
         )
         .await
         .map_err(|e| StartError::Raft(e.to_string()))?;
+        // IMPORTANT: before the timers and the service, and with them the first vote.
+        greetings::greet_first(&peers, &promises, &pings, &wal).await?;
+        if let Some(lost) = promises.lost() {
+            tracing::warn!("{lost}");
+        }
         let stop = Arc::new(Notify::new());
         let compaction = Compaction {
             disks: peers.disks().clone(),
@@ -237,55 +238,74 @@ impl Group {
             log_entries: options.snapshot_log_entries,
         };
         compaction.start(from, stop.clone());
-        promises::keep(promises.clone(), peers.clone(), stop.clone());
-        let leader_contact = LeaderContact::new(options.election_timeout);
-        let metrics = raft.metrics();
+        let timers = Timers {
+            raft,
+            peers,
+            pings,
+            contact: leader_contact,
+            wal,
+            heartbeat: options.heartbeat,
+            election_timeout: options.election_timeout,
+        };
+        Ok(Self::run(timers, view, promises, receiver, stop))
+    }
+
+    /// Starts the tasks that keep the members in touch.
+    fn run(
+        timers: Timers,
+        view: StateView,
+        promises: Promises,
+        receiver: SnapshotReceiver,
+        stop: Arc<Notify>,
+    ) -> Self {
+        promises::keep(promises.clone(), timers.peers.clone(), stop.clone());
+        let metrics = timers.raft.metrics();
         let leads = move || metrics.borrow_watched().state == ServerState::Leader;
         greetings::keep_in_touch(
-            peers.clone(),
+            timers.peers.clone(),
             promises.clone(),
-            leader_contact.clone(),
+            timers.pings.clone(),
+            timers.contact.clone(),
             leads,
             stop.clone(),
         );
-        let fast_election = FastElection::start(
-            raft.clone(),
-            peers.clone(),
-            leader_contact.clone(),
-            options.heartbeat,
-        );
-        Ok(Self {
-            raft,
+        timers.clone().start();
+        Self {
+            fast_election: FastElection::start(timers.clone()),
+            raft: timers.raft,
             view,
-            wal,
-            peers,
+            wal: timers.wal,
+            peers: timers.peers,
             promises,
+            pings: timers.pings,
             receiver,
-            leader_contact,
-            fast_election,
+            leader_contact: timers.contact,
             stop,
-        })
+        }
     }
 
     /// The service that answers Raft's messages, for the peer port.
     #[must_use]
     pub fn service(&self) -> RaftService {
-        RaftService::new(
-            self.raft.clone(),
-            self.peers.clone(),
-            self.promises.clone(),
-            self.receiver.clone(),
-            self.wal.gate().clone(),
-            self.leader_contact.clone(),
-            self.fast_election.clone(),
-        )
+        RaftService {
+            raft: self.raft.clone(),
+            peers: self.peers.clone(),
+            promises: self.promises.clone(),
+            pings: self.pings.clone(),
+            receiver: self.receiver.clone(),
+            wal: self.wal.clone(),
+            leader_contact: self.leader_contact.clone(),
+            fast_election: self.fast_election.clone(),
+        }
     }
 
     /// Tells the other members directly where this node is: the log may need them to find each other first.
     pub fn tell_own_addresses(&self, me: Member) {
         self.peers.set_own_addresses(me);
-        let (peers, promises) = (self.peers.clone(), self.promises.clone());
-        task::spawn(async move { greetings::greet_all(&peers, &promises).await });
+        let this = self.clone();
+        task::spawn(
+            async move { greetings::greet_all(&this.peers, &this.promises, &this.pings).await },
+        );
     }
 
     /// The members as this node knows them.
@@ -327,11 +347,11 @@ impl Group {
     ///
     /// # Errors
     /// [`ProposeError::TooLarge`], [`ProposeError::Stalled`], [`ProposeError::DiskFull`] and [`ProposeError::Stopped`] come from the
-    /// call itself; the others, and `Stopped` too, from the future. `TooLarge`, `Stalled`, `DiskFull` and `NotLeader` have no effect,
-    /// the others may have.
+    /// call itself; the others from the future. `NotLeader` and `Stopped` may come from either.
+    /// `TooLarge`, `Stalled`, `DiskFull` and `NotLeader` have no effect, the others may have.
     pub async fn submit(
         &self,
-        command: Command,
+        mut command: Command,
     ) -> Result<impl Future<Output = Result<Proposed, ProposeError>> + Send + use<>, ProposeError>
     {
         // IMPORTANT: a member that does not know a command stops at it.
@@ -342,6 +362,15 @@ impl Group {
             && let Some(why) = self.peers.disks().takes_no_appends()
         {
             return Err(ProposeError::DiskFull(why));
+        }
+        if self.leader_contact.is_cut_off() {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        if let Some(date) = command.date_mut() {
+            let agreed = self.pings.clocks().at_most(time::unix_millis());
+            if date.abs_diff(agreed) >= SKEW_MS_MAX {
+                *date = agreed;
+            }
         }
         let proposal = Proposal(encode_command(command).into());
         // IMPORTANT: a log entry that the log refuses stops Raft on this node, and on the next leader when it is tried again.
@@ -380,6 +409,9 @@ impl Group {
     /// # Errors
     /// `NotLeader`, `NoQuorum` or `Stopped`.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
+        if self.leader_contact.is_cut_off() {
+            return Err(ProposeError::NoQuorum);
+        }
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((read, _)) => Ok(read.index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
@@ -406,7 +438,8 @@ impl Group {
     /// The group's status, as this node sees it.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
-        let status = status_of(&self.raft.metrics().borrow_watched().clone());
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let status = status_of(&metrics, &self.pings);
         let leader = status
             .leader
             .filter(|_| status.role == Role::Leader || self.leader_contact.is_recent());
@@ -462,6 +495,11 @@ impl Group {
     #[must_use]
     pub fn lacks_room_for_snapshot(&self) -> bool {
         self.receiver.lacks_room(self.view.applied_index())
+    }
+
+    /// Whether this node leads and no majority answers it.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.leader_contact.is_cut_off()
     }
 
     /// The leader that Raft follows, even if it has been silent for long: the node to ask first.
@@ -564,7 +602,11 @@ impl Group {
         change: ChangeMembers<u64, Peer>,
         retain: bool,
     ) -> Result<(), ProposeError> {
-        let changed = self.raft.change_membership(change, retain).await;
+        // Goes on when the caller has given up: it takes two entries, and half a change needs both majorities.
+        let raft = self.raft.clone();
+        let changed =
+            task::spawn(async move { raft.change_membership(change, retain).await }).await;
+        let changed = changed.map_err(|error| ProposeError::Stopped(error.to_string()))?;
         changed.map(|_| ()).map_err(membership_error)
     }
 
@@ -644,10 +686,20 @@ fn write_error(error: ClientWriteError<TypeConfig>) -> ProposeError {
             leader: forward.leader_id.map(NodeId),
         },
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::Lost,
+        ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        ) => {
+            let why = "an earlier change or election still waits for a majority of the voters: `dos-cluster status` shows who is \
+                       missing; start those, and try again";
+            ProposeError::Membership(why.to_owned())
+        }
         ClientWriteError::ChangeMembershipError(error) => {
             ProposeError::Membership(error.to_string())
         }
-        ClientWriteError::PreconditionFailed(error) => ProposeError::Membership(error.to_string()),
+        ClientWriteError::PreconditionFailed(_) => ProposeError::Membership(
+            "another change came in between: see `dos-cluster member list`, and try again"
+                .to_owned(),
+        ),
     }
 }
 
@@ -669,21 +721,5 @@ mod tests {
         assert_eq!(check_known(new, new), Ok(()));
         let refused = check_known(new, old).unwrap_err().to_string();
         assert!(refused.contains("upgrade them all"), "{refused}");
-    }
-
-    #[test]
-    fn a_follower_waits_as_long_as_it_is_told_and_at_most_a_fifth_more() {
-        for (heartbeat, silence) in [(100, 1000), (150, 900), (100, 1500)] {
-            let (min, max) = election_timeouts(heartbeat, silence);
-            let waits = (max + min, max + max); // the lease, then the time that is drawn
-            assert_eq!(waits, (silence, silence * 6 / 5), "{heartbeat} {silence}");
-        }
-        for (heartbeat, silence) in [(10, 20), (10, 21), (150, 300), (10_000, 20_000)] {
-            let (min, max) = election_timeouts(heartbeat, silence);
-            assert!(
-                heartbeat < min && min < max && max + max < silence * 2,
-                "{min} {max}"
-            );
-        }
     }
 }

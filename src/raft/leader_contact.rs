@@ -1,46 +1,103 @@
-//! Remembers when this node last heard from its leader. Raft itself keeps naming the leader until another one is elected, which
-//! without a quorum is for ever.
+//! Remembers when this node last heard from its leader, and what else its [timers](super::timers) and its votes go by. Raft itself keeps
+//! naming the leader until another one is elected, which without a quorum is for ever.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use crate::env::time::Instant;
+use super::types::LeaderId;
+use crate::{domain::NodeId, env::time::Instant, storage::wal::Wal};
 
 /// After this many election timeouts of silence, the leader is reported as lost.
 const ELECTION_TIMEOUTS: u32 = 2;
 
-/// When the leader was last heard from. Shared between the group and its service; cheap to clone.
+/// Shared between the group, its network and its service; cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct LeaderContact {
-    last: Arc<Mutex<Option<Instant>>>,
-    silence_max: Duration,
+    known: Arc<Mutex<Known>>,
+    election_timeout: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    heard_at: Option<Instant>,
+    is_cut_off: bool,
+    /// As which leader this node has named a successor, whom, and when.
+    successor: Option<(LeaderId, NodeId, Instant)>,
+    /// Has a clone for each vote that this node waits for.
+    votes_awaited: Arc<()>,
 }
 
 impl LeaderContact {
     pub(super) fn new(election_timeout: Duration) -> Self {
         Self {
-            last: Arc::default(),
-            silence_max: election_timeout * ELECTION_TIMEOUTS,
+            known: Arc::default(),
+            election_timeout,
         }
     }
 
-    /// Notes that the current leader has just sent something.
-    pub(super) fn record(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Time since the leader was last heard from; `None` when it never was.
-    pub(super) fn silent_for(&self) -> Option<Duration> {
-        let last = *self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.map(|last| last.elapsed())
+    /// Notes that the current leader, which may be this node, has just sent something.
+    pub(super) fn record(&self) {
+        self.known().heard_at = Some(Instant::now());
+    }
+
+    /// When the leader was last heard from; `None` when it never was.
+    pub(super) fn heard_at(&self) -> Option<Instant> {
+        self.known().heard_at
+    }
+
+    fn was_heard(&self, within: Duration) -> bool {
+        self.heard_at().is_some_and(|at| at.elapsed() <= within)
     }
 
     /// Whether the leader was heard from recently enough to be reported as the leader.
     pub(super) fn is_recent(&self) -> bool {
-        let silent = self.silent_for();
-        silent.is_some_and(|silent| silent <= self.silence_max)
+        self.was_heard(self.election_timeout * ELECTION_TIMEOUTS)
+    }
+
+    /// Whether candidates are refused, because the leader is there. Ends well before any follower stands.
+    pub(super) fn has_lease(&self) -> bool {
+        self.was_heard(self.election_timeout * 3 / 5)
+    }
+
+    /// Whether this node leads and no majority answers it.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.known().is_cut_off
+    }
+
+    pub(super) fn set_cut_off(&self, is_cut_off: bool) {
+        self.known().is_cut_off = is_cut_off;
+    }
+
+    /// Notes that this node, as `leader`, hands over. Doing so again wins no time.
+    pub(super) fn hand_over(&self, leader: LeaderId, to: NodeId) {
+        if self.successor(leader).is_none() {
+            self.known().successor = Some((leader, to, Instant::now()));
+        }
+    }
+
+    /// To whom this node has handed over as `leader`, and when.
+    pub(super) fn successor(&self, leader: LeaderId) -> Option<(NodeId, Instant)> {
+        let (from, to, at) = self.known().successor?;
+        (from == leader).then_some((to, at))
+    }
+
+    /// Returns a guard to hold while a member that is there decides on its vote for this node.
+    pub(super) fn await_vote(&self) -> Arc<()> {
+        self.known().votes_awaited.clone()
+    }
+
+    /// Whether an election waits for a disk: this node's, or that of a voter which it has asked. A new one would only undo it.
+    pub(super) fn is_electing(&self, wal: &Wal) -> bool {
+        let is_open = wal.vote().is_some_and(|vote| !vote.committed);
+        is_open
+            && (wal.durable_vote() != wal.vote()
+                || Arc::strong_count(&self.known().votes_awaited) > 1)
     }
 }
 

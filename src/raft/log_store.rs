@@ -23,7 +23,7 @@ use super::{
 use crate::{
     env::time,
     planted::{self, Bug},
-    storage::wal::Wal,
+    storage::wal::{self, Wal},
 };
 
 /// Most payload of one replication request, in bytes, but for its first entry.
@@ -157,11 +157,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let vote = vote_to_wal(vote);
+        let cast = Some(wal::Vote {
+            committed: false,
+            ..vote
+        });
+        let has_won = vote.committed && self.wal.vote() == cast && self.wal.durable_vote() == cast;
+        let durable = self.wal.save_vote(vote);
+        // That the candidate has won is no promise, and precedes its entries in the log. Not waiting saves an election two syncs.
+        if has_won {
+            return Ok(());
+        }
         // IMPORTANT: resolves only when all earlier appends are durable too; openraft releases their answers with the vote's.
-        self.wal
-            .save_vote(vote_to_wal(vote))
-            .await
-            .map_err(io::Error::from)
+        Ok(durable.await?)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

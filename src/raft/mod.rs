@@ -18,18 +18,22 @@
 )]
 
 mod build_snapshot;
+mod clocks;
 mod compaction;
 mod connection;
 mod disks;
 mod fast_election;
+mod findings;
 mod greetings;
 mod group;
+mod history;
 mod image;
 mod leader_contact;
 mod log_store;
 mod network;
 mod outlines;
 mod peers;
+mod pings;
 mod promises;
 mod receive_snapshot;
 mod replicate;
@@ -43,6 +47,7 @@ mod state_check;
 mod state_machine;
 mod status;
 mod stopped;
+mod timers;
 mod transfers;
 mod types;
 

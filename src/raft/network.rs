@@ -24,7 +24,9 @@ use tonic::{Status, transport::Channel};
 
 use super::{
     connection,
+    leader_contact::LeaderContact,
     peers::PeerBook,
+    pings::Pings,
     promises::{Promise, Promises},
     receive_snapshot::DAMAGED,
     replicate::replicate,
@@ -55,21 +57,11 @@ pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 /// Makes the connections to the other members.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
-    peers: PeerBook,
-    promises: Promises,
-    transfers: Transfers,
-}
-
-impl Network {
-    /// Connects this node to the members in the book.
-    #[must_use]
-    pub(super) fn new(peers: PeerBook, promises: Promises, transfers: Transfers) -> Self {
-        Self {
-            peers,
-            promises,
-            transfers,
-        }
-    }
+    pub(super) peers: PeerBook,
+    pub(super) promises: Promises,
+    pub(super) transfers: Transfers,
+    pub(super) pings: Pings,
+    pub(super) contact: LeaderContact,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -80,6 +72,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: self.peers.clone(),
             promises: self.promises.clone(),
             transfers: self.transfers.clone(),
+            pings: self.pings.clone(),
+            contact: self.contact.clone(),
+            is_compared: false,
             target: NodeId(target),
             joined_at: node.peer_address.clone(),
             open: None,
@@ -94,6 +89,10 @@ pub(super) struct PeerClient {
     peers: PeerBook,
     promises: Promises,
     transfers: Transfers,
+    pings: Pings,
+    contact: LeaderContact,
+    /// Whether the histories were compared, and every call since was answered: else the member may run on other data by now.
+    is_compared: bool,
     target: NodeId,
     /// The address the member was added with; used until the state knows a newer one.
     joined_at: String,
@@ -141,13 +140,26 @@ impl PeerClient {
         Ok(client)
     }
 
+    /// The same, once the member is known to have this node's history.
+    async fn compared(&mut self) -> Rpc<RaftClient<Channel>> {
+        let mut client = self.client()?;
+        if !std::mem::take(&mut self.is_compared) || self.pings.of(self.target).fork().is_some() {
+            let exchanged = self.pings.exchange(&mut client, self.target, false).await;
+            exchanged.map_err(|status| failed(&status))?;
+        }
+        Ok(client)
+    }
+
     async fn call<T>(
         &self,
         within: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Rpc<T> {
         match time::timeout(within, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Ok(response)) => {
+                self.pings.answered(self.target);
+                Ok(response.into_inner())
+            }
             Ok(Err(status)) => Err(failed(&status)),
             Err(_) => Err(unreachable(format!(
                 "{} did not answer within {within:?}",
@@ -168,9 +180,10 @@ impl PeerClient {
         message.promises = self.promises.to_tell();
         message.differs_at = self.peers.state_check().differs_at(self.target);
         message.disk = Some(self.peers.disks().to_tell(self.target));
-        let mut client = self.client()?;
+        let mut client = self.compared().await?;
         let answer = self.call(option.hard_ttl(), client.heartbeat(message));
         let mut answer = answer.await?;
+        self.is_compared = true;
         self.promises.hear(std::mem::take(&mut answer.promises));
         let samples = std::mem::take(&mut answer.samples);
         self.peers.state_check().hear(self.target, samples);
@@ -319,6 +332,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 let result = self.heartbeat(first, &option).await;
                 return Ok(stream::once(std::future::ready(result)).boxed());
             }
+            self.is_compared = false; // the last call may be long ago
+            self.compared().await?;
             let header = self.peers.header(self.target);
             let opened = connection::connect(&self.address(), header).await;
             let connection = opened.map_err(|status| failed(&status))?;
@@ -344,7 +359,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
         let candidate = request.vote.leader_id;
         let request = self.vote_request(&request);
-        let mut client = self.client()?;
+        let mut client = self.compared().await?;
+        let _awaited = self.contact.await_vote();
         let answer = self.call(option.hard_ttl(), client.vote(request)).await?;
         let response = self.vote_response(answer)?;
         if response.vote_granted {
@@ -362,7 +378,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             return refusal;
         }
         let request = self.vote_request(&request);
-        let mut client = self.client()?;
+        let mut client = self.compared().await?;
         let answer = self
             .call(option.hard_ttl(), client.pre_vote(request))
             .await?;
@@ -376,7 +392,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let client = self.client()?;
+        let client = self.compared().await?;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let image = snapshot.snapshot.clone();
         self.transfers
@@ -430,6 +446,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<openraft::raft::TransferLeaderResponse<TypeConfig>> {
+        self.contact.hand_over(
+            request.from_leader().leader_id,
+            NodeId(*request.to_node_id()),
+        );
         let message = pb::RaftTransferLeaderRequest {
             header: Some(self.peers.header(self.target)),
             from_leader: Some(vote_to_pb(request.from_leader())),

@@ -22,12 +22,13 @@ use super::{
     greetings,
     leader_contact::LeaderContact,
     peers::PeerBook,
+    pings::Pings,
     promises::{Promise, Promises},
     receive_snapshot::SnapshotReceiver,
     snapshot::SnapshotHandle,
     types::{
-        LogId, SnapshotMeta, TypeConfig, Vote, entry_from_pb, log_id_from_pb, log_id_to_pb,
-        stored_membership_from_pb, vote_from_pb, vote_to_pb,
+        LogId, SnapshotMeta, TypeConfig, Vote, entry_from_pb, log_id_from_pb, log_id_from_wal,
+        log_id_to_pb, stored_membership_from_pb, vote_from_pb, vote_from_wal, vote_to_pb,
     },
 };
 use crate::{
@@ -35,7 +36,10 @@ use crate::{
     domain::NodeId,
     env::task,
     pb,
-    storage::{WriteGate, disk_failed, wal::ENTRY_BYTES_MAX},
+    storage::{
+        disk_failed,
+        wal::{ENTRY_BYTES_MAX, Wal},
+    },
 };
 
 const DISK_SPENT: &str = "the disk of this node is full: it takes only what is small";
@@ -43,13 +47,14 @@ const DISK_SPENT: &str = "the disk of this node is full: it takes only what is s
 /// Serves `dos.v1.Raft` on the peer port.
 #[derive(Debug, Clone)]
 pub struct RaftService {
-    raft: RaftHandle,
-    peers: PeerBook,
-    promises: Promises,
-    receiver: SnapshotReceiver,
-    gate: WriteGate,
-    leader_contact: LeaderContact,
-    fast_election: FastElection,
+    pub(super) raft: RaftHandle,
+    pub(super) peers: PeerBook,
+    pub(super) promises: Promises,
+    pub(super) pings: Pings,
+    pub(super) receiver: SnapshotReceiver,
+    pub(super) wal: Wal,
+    pub(super) leader_contact: LeaderContact,
+    pub(super) fast_election: FastElection,
 }
 
 fn bad(error: &CodecError) -> Status {
@@ -61,31 +66,11 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 impl RaftService {
-    pub(super) fn new(
-        raft: RaftHandle,
-        peers: PeerBook,
-        promises: Promises,
-        receiver: SnapshotReceiver,
-        gate: WriteGate,
-        leader_contact: LeaderContact,
-        fast_election: FastElection,
-    ) -> Self {
-        Self {
-            raft,
-            peers,
-            promises,
-            receiver,
-            gate,
-            leader_contact,
-            fast_election,
-        }
-    }
-
     /// Stops this node if its disk failed under a snapshot.
     fn heed<T>(&self, received: Result<T, Status>) -> Result<T, Status> {
         received.inspect_err(|status| {
             if disk_failed(status) {
-                self.gate.close(status.message());
+                self.wal.gate().close(status.message());
             }
         })
     }
@@ -141,6 +126,31 @@ impl RaftService {
             last_log_id: request.last_log_id.map(log_id_from_pb),
             leadership_transfer: request.leadership_transfer,
         })
+    }
+
+    /// A refusal that says how far this node is. It comes from the log, because Raft may be waiting for the disk.
+    fn refusal(&self) -> VoteResponse<TypeConfig> {
+        let last = self.wal.last_log_id().or(self.wal.last_purged());
+        VoteResponse {
+            vote: self.wal.vote().map_or(Vote::new(0, 0), vote_from_wal),
+            vote_granted: false,
+            last_log_id: last.map(log_id_from_wal),
+        }
+    }
+
+    /// Whether this node would vote for a candidate. Only one with a longer log may interrupt an election.
+    fn would_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
+        let own = self.refusal();
+        let has_the_log = match self.leader_contact.is_electing(&self.wal) {
+            true => request.last_log_id > own.last_log_id,
+            false => request.last_log_id >= own.last_log_id,
+        };
+        VoteResponse {
+            vote_granted: has_the_log
+                && request.vote >= own.vote
+                && !self.leader_contact.has_lease(),
+            ..own
+        }
     }
 
     fn vote_response(&self, response: &VoteResponse<TypeConfig>) -> Response<pb::RaftVoteResponse> {
@@ -265,7 +275,17 @@ impl pb::raft_server::Raft for RaftService {
             .note(NodeId(candidate.node_id), Promise::of_vote(candidate));
         let response = match self.promises.refuse(&request) {
             Some(refusal) => refusal,
-            None => self.raft.vote(request).await.map_err(stopped)?,
+            None if self.leader_contact.has_lease() && !request.leadership_transfer => {
+                self.refusal()
+            }
+            None => {
+                // The flag only makes openraft pass over its own lease, which is far too long: see timers.rs.
+                let request = VoteRequest {
+                    leadership_transfer: true,
+                    ..request
+                };
+                self.raft.vote(request).await.map_err(stopped)?
+            }
         };
         Ok(self.vote_response(&response))
     }
@@ -277,9 +297,23 @@ impl pb::raft_server::Raft for RaftService {
         let request = self.vote_request(request.into_inner())?;
         let response = match self.promises.refuse(&request) {
             Some(refusal) => refusal,
-            None => self.raft.pre_vote(request).await.map_err(stopped)?,
+            None => self.would_vote(&request),
         };
         Ok(self.vote_response(&response))
+    }
+
+    async fn ping(&self, request: Request<pb::Ping>) -> Result<Response<pb::Ping>, Status> {
+        let ping = request.into_inner();
+        let from = self.peers.check_sender(ping.header.as_ref())?;
+        let is_for_me = ping
+            .header
+            .as_ref()
+            .is_some_and(|header| header.to == self.peers.identity().node.0);
+        let renews = ping.renews;
+        if is_for_me && self.pings.hear(from, ping) && renews {
+            self.leader_contact.record();
+        }
+        Ok(Response::new(self.pings.message(from, false)))
     }
 
     async fn greet(

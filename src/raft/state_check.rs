@@ -1,7 +1,6 @@
-//! Members compare the hashes of their states as they go. The same log gives the same state, so a difference means that one of them
-//! has another history: its disk was put back to an earlier copy together with others, or there is a bug. The leader compares; a
-//! member that differs from a majority is told so, and is to be [refilled](super::Group::prepare_refill). Where no majority agrees,
-//! nobody is.
+//! Members compare the hashes of their states as they go. The same log gives the same state, so between members of one
+//! [history](super::history) a difference means a bug or bad memory. The leader compares; a member that differs from a majority is told
+//! so, and is to be [refilled](super::Group::prepare_refill). Where no majority agrees, nobody is.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,12 +9,12 @@ use std::{
 
 use crate::{domain::NodeId, pb};
 
-/// A sample is taken whenever the log index is a multiple of this.
+/// A sample is kept whenever the log index is a multiple of this; and the newest, by which an idle cluster is compared.
 const SAMPLE_EVERY: u64 = 64;
 /// Samples kept of each member. Members are compared at an index that most of them have reached.
 const SAMPLES_MAX: usize = 32;
 /// Samples that one heartbeat carries.
-const TOLD_AT_ONCE: usize = 4;
+const TOLD_AT_ONCE: usize = 5;
 
 /// The hashes of one member's state, by log index.
 type Samples = VecDeque<(u64, u64)>;
@@ -57,6 +56,12 @@ struct Known {
 
 fn add(samples: &mut Samples, sample: (u64, u64)) {
     if samples.back().is_none_or(|(newest, _)| *newest < sample.0) {
+        if samples
+            .back()
+            .is_some_and(|(newest, _)| !newest.is_multiple_of(SAMPLE_EVERY))
+        {
+            samples.pop_back();
+        }
         samples.push_back(sample);
         if samples.len() > SAMPLES_MAX {
             samples.pop_front();
@@ -69,9 +74,9 @@ impl StateCheck {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a sample, if one is due at this index.
+    /// Takes a sample.
     pub(super) fn applied(&self, log_index: u64, hash: u64) {
-        if log_index.is_multiple_of(SAMPLE_EVERY) {
+        if log_index > 0 {
             add(&mut self.known().own, (log_index, hash));
         }
     }
@@ -92,7 +97,12 @@ impl StateCheck {
     pub(super) fn hear(&self, from: NodeId, samples: Vec<pb::StateSample>) {
         let samples = samples.into_iter().take(TOLD_AT_ONCE);
         let samples = samples.map(|sample| (sample.log_index, sample.hash));
-        self.known().others.insert(from, samples.collect());
+        let samples: Samples = samples.collect();
+        let mut known = self.known();
+        if samples.is_empty() {
+            known.differ.remove(&from); // it has begun anew
+        }
+        known.others.insert(from, samples);
     }
 
     /// Where a member differs, for the leader to tell it; 0: nowhere.
@@ -106,7 +116,8 @@ impl StateCheck {
 
     /// Takes in what the leader said of this node.
     pub(super) fn told(&self, differs_at: u64) {
-        self.known().told = Some(differs_at).filter(|at| *at > 0);
+        let mut known = self.known();
+        known.told = Some(differs_at).filter(|at| *at > 0 && !known.own.is_empty());
     }
 
     /// Where this node differs from a majority, as its leader said.

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use super::{
     build_snapshot::{Current, SnapshotBuilder},
+    history::History,
     outlines::Outlines,
     snapshot::{SnapshotDir, SnapshotHandle},
     state_check::StateCheck,
@@ -53,6 +54,7 @@ pub struct StateView {
     store: Arc<dyn StateStore>,
     writer: StateWriter,
     applied: watch::Receiver<u64>,
+    history: watch::Receiver<(History, u64)>,
     members: watch::Receiver<Arc<Members>>,
     installs: Arc<AtomicU64>,
     check: StateCheck,
@@ -74,6 +76,11 @@ impl StateView {
     #[must_use]
     pub(super) fn members(&self) -> Arc<Members> {
         self.members.borrow().clone()
+    }
+
+    /// The history of what is applied and the state's hash at its end, without waiting for an apply to finish.
+    pub(super) fn history(&self) -> (History, u64) {
+        self.history.borrow().clone()
     }
 
     /// The hashes of the state, to compare with those of the other members.
@@ -140,6 +147,7 @@ pub struct StateMachine {
     writer: StateWriter,
     applied: AppliedMark,
     applied_index: watch::Sender<u64>,
+    history: watch::Sender<(History, u64)>,
     members: watch::Sender<Arc<Members>>,
     installs: Arc<AtomicU64>,
     snapshots: SnapshotDir,
@@ -168,8 +176,14 @@ impl StateMachine {
         newest: Option<SnapshotHandle>,
         wal: &Wal,
     ) -> io::Result<(Self, StateView)> {
-        let applied = AppliedMark::decode(store.applied()?).map_err(other)?;
+        let applied = AppliedMark::decode(store.applied()?)
+            .map_err(other)?
+            .with_history();
         let loaded = store.load()?;
+        let (history, watched_history) =
+            watch::channel((applied.history.clone(), loaded.counters().hash));
+        let check = StateCheck::default();
+        check.applied(index_of(applied.log_id.as_ref()), loaded.counters().hash);
         let (members, watched_members) = watch::channel(members_of(&loaded));
         let state = Arc::new(RwLock::new(loaded));
         let purged = wal.last_purged().map_or(0, |id| id.index);
@@ -185,7 +199,8 @@ impl StateMachine {
             applied: watched,
             members: watched_members,
             installs: Arc::default(),
-            check: StateCheck::default(),
+            check,
+            history: watched_history,
             outlines: Outlines::default(),
         };
         let installs = view.installs.clone();
@@ -197,6 +212,7 @@ impl StateMachine {
                 writer,
                 applied,
                 applied_index,
+                history,
                 members,
                 installs,
                 snapshots,
@@ -255,7 +271,9 @@ impl StateMachine {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
             for (entry, responder) in chunk {
                 let log_id = entry.log_id;
+                let mut checksum = 0;
                 if let EntryPayload::Normal(proposal) = &entry.payload {
+                    checksum = proposal.0.crc32c();
                     payloads.push((log_id_to_wal(&log_id), proposal.0.clone().into_bytes()));
                 }
                 let answer = apply_entry(
@@ -265,6 +283,11 @@ impl StateMachine {
                     &mut changes,
                 )?;
                 self.applied.log_id = Some(log_id);
+                self.applied.history.add(log_id, Some(checksum));
+                self.history.send_modify(|(history, hash)| {
+                    history.add(log_id, Some(checksum));
+                    *hash = state.counters().hash;
+                });
                 self.check.applied(log_id.index, state.counters().hash);
                 answers.push((responder, answer));
             }
@@ -417,7 +440,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         });
         // After an error the count stays odd: nothing is read any more from a node that is about to stop.
         let (lock, (applied, loaded)) = installed.await?;
-        self.applied = applied;
+        self.applied = applied.with_history();
+        self.history
+            .send_replace((self.applied.history.clone(), loaded.counters().hash));
         self.writer.replaced(end_of(self.applied.log_id.as_ref()));
         {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use openraft::{Instant, ServerState, metrics::RaftMetrics};
 
 use super::{
+    pings::Pings,
     promises::LostPromise,
     types::{TypeConfig, member},
 };
@@ -36,6 +37,10 @@ pub struct MemberProgress {
     pub matched_index: Option<u64>,
     /// Milliseconds since it last answered; only the leader knows.
     pub last_answer_ms: Option<u64>,
+    /// Milliseconds since the newest message was sent that it has answered with a synced log; only the leader knows.
+    pub acknowledged_ms: Option<u64>,
+    /// How long a sync of another member's log takes, in milliseconds; 0 if that is not known.
+    pub sync_ms: u64,
 }
 
 /// A snapshot of openraft's metrics.
@@ -85,11 +90,11 @@ impl GroupStatus {
     }
 }
 
-fn millis(duration: std::time::Duration) -> u64 {
+pub(super) fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) fn status_of(metrics: &RaftMetrics<TypeConfig>) -> GroupStatus {
+pub(super) fn status_of(metrics: &RaftMetrics<TypeConfig>, pings: &Pings) -> GroupStatus {
     let stored = &metrics.membership_config;
     let voters: Vec<u64> = stored.voter_ids().collect();
     let matched: BTreeMap<u64, Option<u64>> = metrics
@@ -104,11 +109,24 @@ pub(super) fn status_of(metrics: &RaftMetrics<TypeConfig>) -> GroupStatus {
         .flatten()
         .filter_map(|(node, at)| Some((*node, millis(at.as_ref()?.elapsed()))))
         .collect();
-    let progress = |(node, peer): (&u64, &super::types::Peer)| MemberProgress {
-        member: member(*node, peer),
-        voter: voters.contains(node),
-        matched_index: matched.get(node).map(|index| index.unwrap_or_default()),
-        last_answer_ms: heard.get(node).copied(),
+    let progress = |(node, peer): (&u64, &super::types::Peer)| {
+        let pinged = pings.of(NodeId(*node));
+        let answered_at = pinged
+            .answered_at
+            .filter(|_| metrics.state == ServerState::Leader);
+        let acknowledged_ms = heard.get(node).copied();
+        let answers = answered_at
+            .map(|at| millis(at.elapsed()))
+            .into_iter()
+            .chain(acknowledged_ms);
+        MemberProgress {
+            member: member(*node, peer),
+            voter: voters.contains(node),
+            matched_index: matched.get(node).map(|index| index.unwrap_or_default()),
+            last_answer_ms: answers.min(),
+            acknowledged_ms,
+            sync_ms: millis(pinged.sync),
+        }
     };
     GroupStatus {
         role: match metrics.state {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use openraft::{EntryPayload, Membership};
 use prost::Message;
 
+use super::history::History;
 use crate::{
     codec::{CheckedBytes, CodecError},
     domain::{Member, NodeId, Outcome, Rejected},
@@ -313,6 +314,7 @@ pub(super) fn stored_membership_from_pb(
 pub(super) struct AppliedMark {
     pub(super) log_id: Option<LogId>,
     pub(super) membership: StoredMembership,
+    pub(super) history: History,
 }
 
 impl AppliedMark {
@@ -321,19 +323,31 @@ impl AppliedMark {
             log_id: self.log_id.as_ref().map(log_id_to_pb),
             membership: Some(stored_membership_to_pb(&self.membership)),
         };
-        stored.encode_to_vec().into()
+        [stored.encode_to_vec(), self.history.0.encode_to_vec()]
+            .concat()
+            .into()
     }
 
     pub(super) fn decode(raw: Option<Bytes>) -> Result<Self, CodecError> {
         let Some(raw) = raw else {
             return Ok(Self::default());
         };
-        let stored =
-            pb::StoredApplied::decode(raw).map_err(|e| CodecError::damaged("applied mark", e))?;
+        let damaged = |error| CodecError::damaged("applied mark", error);
+        let history = History::from_pb(pb::History::decode(&raw[..]).map_err(damaged)?);
+        let stored = pb::StoredApplied::decode(raw).map_err(damaged)?;
         Ok(Self {
+            history,
             log_id: stored.log_id.map(log_id_from_pb),
             membership: stored_membership_from_pb(stored.membership)?,
         })
+    }
+
+    /// The same, with a history that reaches the last applied entry: earlier releases stored none.
+    pub(super) fn with_history(mut self) -> Self {
+        if let Some(id) = self.log_id {
+            self.history.add(id, None);
+        }
+        self
     }
 
     pub(super) fn meta(&self) -> SnapshotMeta {

@@ -59,7 +59,7 @@ async fn lose_the_last_writes(cluster: &mut TestCluster, load: &Load, place: usi
     std::fs::write(&marker_path, marker).unwrap();
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
         let to = to.join(entry.file_name());
@@ -71,14 +71,14 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-fn copy_of(cluster: &TestCluster, place: usize) -> PathBuf {
+pub(super) fn copy_of(cluster: &TestCluster, place: usize) -> PathBuf {
     cluster
         .dir()
         .join(format!("copy-of-{}", cluster.nodes[place].name))
 }
 
 /// Stops a node, copies its directory and starts it again.
-async fn take_a_copy(cluster: &mut TestCluster, place: usize) {
+pub(super) async fn take_a_copy(cluster: &mut TestCluster, place: usize) {
     cluster.nodes[place].terminate().await;
     copy_dir(&cluster.nodes[place].data_dir, &copy_of(cluster, place));
     cluster.nodes[place].start();
@@ -86,7 +86,7 @@ async fn take_a_copy(cluster: &mut TestCluster, place: usize) {
 }
 
 /// Puts the copy in the place of a stopped node's directory.
-fn put_back(cluster: &TestCluster, place: usize) {
+pub(super) fn put_back(cluster: &TestCluster, place: usize) {
     cluster.nodes[place].wipe();
     copy_dir(&copy_of(cluster, place), &cluster.nodes[place].data_dir);
 }
@@ -278,17 +278,18 @@ async fn a_member_whose_state_differs_from_that_of_the_others_gets_theirs() {
     }
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     load.advance(1 << 20).await;
+    let (journal, seed, total) = stop_and_verify(&cluster, load).await;
     let victim = cluster.follower().await;
     cluster.nodes[victim].terminate().await;
     make_its_state_differ(&cluster.nodes[victim]);
 
-    phase("the others notice, and the node begins anew with their state");
+    phase("the others notice though nothing is written, and the node begins anew with their state");
     cluster.nodes[victim].start();
     for words in [DIFFERS, "begins with an empty log and state"] {
         cluster.nodes[victim].logs(&[words], SETTLE_WITHIN).await;
     }
     cluster.ready().await;
-    let _ = stop_and_verify(&cluster, load).await;
+    verify_everywhere(&cluster, &journal, seed, total).await;
     cluster.converged().await;
     cluster.finish().await;
 }

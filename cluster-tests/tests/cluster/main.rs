@@ -25,6 +25,7 @@ mod endpoint;
 mod fencing;
 mod folding;
 mod foreign;
+mod forks;
 mod gateway;
 mod going_back;
 mod health;
@@ -50,12 +51,13 @@ mod restore;
 mod restore_places;
 mod retention;
 mod shell;
+mod slow;
 mod surroundings;
 mod tidy;
 mod worker;
 
 use dos_cluster::domain::JournalRef;
-use dos_cluster_tests::{Load, TestCluster, assert_pattern, raw};
+use dos_cluster_tests::{Load, TestCluster, assert_pattern, cli_with_stdin, raw};
 
 fn journal(name: &str) -> JournalRef {
     name.parse().unwrap()
@@ -98,6 +100,14 @@ async fn verify_everywhere(
         "nobody writes, but lengths differ: {lengths:?}"
     );
     lengths[0]
+}
+
+/// Appends bytes through the command line.
+async fn append(cluster: &TestCluster, journal: &str, bytes: &[u8]) {
+    let words = ["journal", "append", journal];
+    let _ = cli_with_stdin(&cluster.endpoints(), &words, bytes)
+        .await
+        .done();
 }
 
 /// Allows what a node logs that ends because its disk fails, or is damaged.

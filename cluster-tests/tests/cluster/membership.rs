@@ -272,3 +272,24 @@ async fn sigterm_hands_leadership_over_and_a_writer_sees_no_error() {
     stop_and_verify(&cluster, load).await;
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_does_not_count_on_a_member_that_was_lost_a_moment_ago() {
+    let mut cluster = TestCluster::start(3).await;
+    let leader = cluster.leader().await;
+    let [lost, other] = [1, 2].map(|step| (leader + step) % 3);
+    let [lost_name, other_name] = [lost, other].map(|place| format!("n{}", place + 1));
+    cluster.nodes[lost].kill9();
+    cluster.nodes[lost].wipe();
+    let (remove, transfer) = (
+        ["member", "remove", &other_name],
+        ["leader", "transfer", &lost_name],
+    );
+    let refused = tokio::join!(cluster.cli(&remove), cluster.cli(&transfer));
+    for refused in [refused.0, refused.1] {
+        let _ = refused.exits_with(4, &[&format!("{lost_name} is not answering")]);
+    }
+    crate::append(&cluster, "job/w/log", b"it still writes").await;
+    let _ = cluster.cli(&["member", "remove", &lost_name]).await.done();
+    cluster.finish().await;
+}

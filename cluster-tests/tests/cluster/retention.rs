@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dos_cluster_tests::{TestCluster, cli, cli_with_stdin, eventually, phase, wait::check};
+use dos_cluster_tests::{TestCluster, cli, eventually, phase, wait::check};
 
 /// The leader looks every few seconds.
 const GOES_WITHIN: Duration = Duration::from_secs(30);
@@ -13,9 +13,7 @@ async fn done(cluster: &TestCluster, arguments: &[&str]) -> serde_json::Value {
 }
 
 async fn append(cluster: &TestCluster, journal: &str) {
-    let words = ["journal", "append", journal];
-    let output = cli_with_stdin(&cluster.endpoints(), &words, b"0123456789").await;
-    let _ = output.done();
+    crate::append(cluster, journal, b"0123456789").await;
 }
 
 async fn commit(cluster: &TestCluster, worker: &str, checkpoints: std::ops::RangeInclusive<u64>) {
@@ -88,6 +86,61 @@ async fn a_job_keeps_as_many_checkpoints_for_as_long_as_it_was_told() {
         check(left == ["0:17"], || format!("{left:?}"))
     })
     .await;
+
+    phase("the job goes back to the defaults, and follows them");
+    done(&cluster, &["job", "set", "job", "--use-defaults"]).await;
+    assert_eq!(kept("job").await, (1.into(), true.into()));
+    done(
+        &cluster,
+        &["job", "set", "--defaults", "--keep-checkpoints", "4"],
+    )
+    .await;
+    assert_eq!(kept("job").await, (4.into(), true.into()));
+    cluster.finish().await;
+}
+
+/// Waits until the leader has looked for what has expired: that drops a checkpoint too many of a new job.
+async fn await_expiry(cluster: &TestCluster, job: &str) {
+    let worker = format!("{job}/w");
+    append(cluster, &format!("{worker}/log")).await;
+    commit(cluster, &worker, 1..=2).await;
+    done(cluster, &["job", "set", job, "--keep-checkpoints", "0"]).await;
+    eventually("it has looked", GOES_WITHIN, async || {
+        let left = checkpoints(cluster, &worker).await;
+        check(left.len() == 1, || format!("{left:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_wrong_clock_expires_nothing_and_is_reported() {
+    const MONTH: i64 = 30 * 24 * 60 * 60;
+    let (mut cluster, _links) = TestCluster::preloaded(3).await;
+    cluster.init().await;
+    append(&cluster, "job/w/log").await;
+    append(&cluster, "job/retired/log").await;
+    let leader = cluster.leader().await;
+
+    phase("the leader's clock is behind during a removal and two checkpoints");
+    cluster.nodes[leader].shift_clock(-MONTH);
+    done(&cluster, &["worker", "rm", "job/retired", "--yes"]).await;
+    commit(&cluster, "job/w", 1..=2).await;
+    let status = cluster.cli(&["status"]).await.done().stdout;
+    let warning = format!("the clock of n{} is ", leader + 1);
+    assert!(
+        status.contains(&warning) && status.contains("behind"),
+        "{status}"
+    );
+
+    phase("it is ahead; then only one other clock is left to say so");
+    cluster.nodes[leader].shift_clock(MONTH);
+    commit(&cluster, "job/w", 3..=3).await;
+    await_expiry(&cluster, "later").await;
+    cluster.nodes[(leader + 1) % 3].kill9();
+    await_expiry(&cluster, "latest").await;
+    assert_eq!(checkpoints(&cluster, "job/w").await, ["0:1", "0:2", "0:3"]);
+    let job = done(&cluster, &["job", "show", "job"]).await;
+    assert_eq!(job["retired_workers"], 1, "{job}");
     cluster.finish().await;
 }
 

@@ -140,6 +140,8 @@ pub(super) fn verdict(report: &Report) -> Option<Failure> {
     let foreign: Vec<_> = foreign.collect();
     Some(if !foreign.is_empty() {
         failure.try_next(format!("--endpoints without {}", foreign.join(",")))
+    } else if report.has_fork {
+        failure
     } else if report.cluster_id.is_none() && !waiting.is_empty() {
         failure.try_next(format!("dos-cluster init --nodes {}", waiting.join(",")))
     } else {
@@ -186,6 +188,9 @@ fn text(report: &Report) -> String {
         None => format!("{}: {problem}\n", node.address),
     });
     let mut problems: String = problems.collect();
+    for warning in &report.warnings {
+        problems.push_str(&format!("warning: {warning}\n"));
+    }
     if let Some(restores) = &report.restores {
         let verified = restores.verified_workers;
         let workers = match restores.workers {

@@ -35,6 +35,11 @@ pub(crate) struct Report {
     /// Whether everything is there but room on the disks.
     #[serde(skip)]
     pub(crate) takes_no_data: bool,
+    /// Whether members have different histories.
+    #[serde(skip)]
+    pub(crate) has_fork: bool,
+    /// What needs attention although the cluster may serve.
+    pub(crate) warnings: Vec<String>,
     /// Nodes of other clusters among those that were asked.
     pub(crate) foreign: Vec<Foreign>,
     pub(crate) nodes: Vec<NodeRow>,
@@ -251,6 +256,8 @@ impl Report {
             moved,
             syncs_nothing: false,
             takes_no_data: false,
+            has_fork: false,
+            warnings: best.map(|best| best.warnings.clone()).unwrap_or_default(),
             foreign,
             nodes,
             restores: Restores::of(asked),
@@ -259,7 +266,38 @@ impl Report {
             .as_ref()
             .map_or(0, |witness| witness.following(asked));
         report.judge(witness.as_ref(), following);
+        report.explain(best, asked);
         report
+    }
+
+    /// Adds what the members have found out about each other: what is slow, and who has another history.
+    fn explain<E>(
+        &mut self,
+        best: Option<&pb::StatusResponse>,
+        asked: &[(String, Result<pb::StatusResponse, E>)],
+    ) {
+        if !self.healthy {
+            self.warnings.extend(best.and_then(|best| text(&best.slow)));
+        }
+        let mut forks = best.and_then(|best| text(&best.fork));
+        for row in self.nodes.iter_mut().filter(|row| row.member) {
+            let mut answers = asked.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+            if answers.any(|own| !own.fork.is_empty() && row.problem.as_ref() == Some(&own.fork)) {
+                row.lag = None;
+                forks = row.problem.replace("it has another history".to_owned());
+            }
+        }
+        if let Some(fork) = forks {
+            (self.healthy, self.has_fork) = (false, true);
+            self.problem = Some(
+                self.problem
+                    .iter()
+                    .cloned()
+                    .chain([fork])
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            );
+        }
     }
 
     /// The nodes to show: the members; with `all`, or while there are none, every node.

@@ -246,6 +246,7 @@ pub(in crate::codec) fn command() -> impl Strategy<Value = Command> {
             }),
         remove_worker(),
         fold_journal(),
+        job().prop_map(Command::ResetRetention),
         (journal(), epoch())
             .prop_map(|(journal, epoch)| Command::PruneJournal(PruneJournal { journal, epoch })),
         (

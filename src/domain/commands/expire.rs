@@ -7,12 +7,12 @@ use crate::{
 };
 
 /// Drops the earlier checkpoints that the workers' jobs keep no longer, the parts of rotated event logs that no kept one needs, and the
-/// workers that were retired long enough ago. A worker that makes checkpoints drops its own earlier ones; this is for the others.
+/// workers that were retired long enough ago.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expire {
     /// The workers.
     pub workers: Vec<WorkerId>,
-    /// The proposer's wall clock, in milliseconds since 1970.
+    /// A time that has come by the members' clocks, in milliseconds since 1970.
     pub at_unix_ms: u64,
 }
 

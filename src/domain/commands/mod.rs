@@ -17,6 +17,7 @@ mod outcome;
 mod prune_journal;
 mod raise_version;
 mod remove_worker;
+mod reset_retention;
 mod set_endpoint;
 mod set_retention;
 mod takeover;
@@ -40,7 +41,9 @@ pub use set_retention::SetRetention;
 pub use takeover::{RestorePoint, TakenOver, Takeover};
 pub use truncate::Truncate;
 
-use super::{Change, ClusterVersion, FencingToken, JournalId, JournalRef, Member, Rejected, State};
+use super::{
+    Change, ClusterVersion, FencingToken, JobName, JournalId, JournalRef, Member, Rejected, State,
+};
 use crate::{
     codec::{CodecError, wire::required},
     pb,
@@ -83,6 +86,8 @@ pub enum Command {
     FoldJournal(FoldJournal),
     /// Removes a journal that nobody needs any more.
     PruneJournal(PruneJournal),
+    /// Returns a job to the default retention.
+    ResetRetention(JobName),
 }
 
 impl Command {
@@ -108,6 +113,18 @@ impl Command {
             }
             Self::FoldJournal(_) => ClusterVersion::FOLDING,
             Self::PruneJournal(_) => ClusterVersion::PRUNING,
+            Self::ResetRetention(_) => ClusterVersion::AGREED_TIME,
+        }
+    }
+
+    /// The date from which what the command makes is kept for a time: checkpoints, also those in appended event logs, and retired workers.
+    #[cfg(feature = "server")]
+    pub(crate) fn date_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Self::Append(batch) => Some(&mut batch.at_unix_ms),
+            Self::CommitCheckpoint(commit) => Some(&mut commit.at_unix_ms),
+            Self::RemoveWorker(remove) => Some(&mut remove.at_unix_ms),
+            _ => None,
         }
     }
 }
@@ -146,6 +163,7 @@ impl State {
             Command::Expire(expire) => Ok(self.expire(expire, changes)),
             Command::FoldJournal(fold) => self.fold_journal(fold, changes),
             Command::PruneJournal(prune) => self.prune_journal(prune, changes),
+            Command::ResetRetention(job) => self.reset_retention(job, changes),
         }
     }
 }
@@ -171,6 +189,7 @@ impl From<Command> for pb::Command {
             Command::Expire(expire) => Wire::Expire(expire.into()),
             Command::FoldJournal(fold) => Wire::FoldJournal(fold.into()),
             Command::PruneJournal(prune) => Wire::PruneJournal(prune.into()),
+            Command::ResetRetention(job) => Wire::ResetRetention(job.into()),
         };
         Self {
             command: Some(command),
@@ -200,6 +219,7 @@ impl TryFrom<pb::Command> for Command {
             Wire::Expire(expire) => Self::Expire(expire.into()),
             Wire::FoldJournal(fold) => Self::FoldJournal(fold.try_into()?),
             Wire::PruneJournal(prune) => Self::PruneJournal(prune.try_into()?),
+            Wire::ResetRetention(reset) => Self::ResetRetention(reset.try_into()?),
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Change, State};
 use crate::domain::{
-    Checkpoint, CheckpointId, JobName, Line, Rejected, Worker, WorkerId,
+    Checkpoint, CheckpointId, ClusterVersion, JobName, Line, Rejected, Worker, WorkerId,
     limits::{CHECKPOINTS_PER_WORKER_MAX, LATE_WORKERS_NAMED_MAX},
     recovery_line::JobCheckpoints,
 };
@@ -60,7 +60,9 @@ impl State {
         checkpoint: Checkpoint,
         changes: &mut Vec<Change>,
     ) {
-        let now_unix_ms = checkpoint.at_unix_ms;
+        // Its date may be in the future where clocks disagree, so it ages nothing.
+        let ages = self.version() < ClusterVersion::AGREED_TIME;
+        let now_unix_ms = if ages { checkpoint.at_unix_ms } else { 0 };
         let (worker, of_job) = self.checkpoints_mut(owner);
         of_job.add(owner, &checkpoint);
         changes.push(Change::Checkpoint(owner, checkpoint.id));

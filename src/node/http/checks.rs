@@ -4,10 +4,12 @@ use crate::{node::context::NodeContext, raft::Role};
 
 /// A leader that has not heard from a majority for this long has lost it.
 const QUORUM_MS: u64 = 5_000;
+/// The same for a majority that answers, but has synced nothing.
+const SYNC_MS: u64 = 10_000;
 
 /// What to look at when nobody answers.
 const OTHERS: &str =
-    ": are the other members up, and does the network between them and this one work?";
+    "are the other members up, and does the network between them and this one work?";
 
 /// One check.
 #[derive(Debug)]
@@ -50,6 +52,13 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
         outcast.unwrap_or_else(|| "no leader is known: is a majority of the members up?".to_owned())
     });
     checks.push(check("a leader is known", leader));
+    let group = active.router.group();
+    let unmatched = (!group.is_matched()).then(|| {
+        group
+            .fork()
+            .unwrap_or_else(|| "it was not compared with a leader's yet".to_owned())
+    });
+    checks.push(check("has the leader's history", unmatched));
     let behind = active.router.group().awaited_snapshot();
     checks.push(check("has what the log continues", behind));
     let damaged = active.router.damaged_journals();
@@ -62,10 +71,18 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
     });
     if status.role == Role::Leader {
         let age = status.quorum_acknowledged_ms;
-        let lost = age.is_none_or(|age| age > QUORUM_MS);
-        let problem = lost.then(|| match age {
-            Some(age) => format!("no majority has answered this leader for {age} ms{OTHERS}"),
-            None => format!("no majority has answered this leader yet{OTHERS}"),
+        let limit = if group.is_cut_off() {
+            QUORUM_MS
+        } else {
+            SYNC_MS
+        };
+        let problem = age.is_none_or(|age| age > limit).then(|| {
+            let slow = group.slowness().filter(|_| !group.is_cut_off());
+            let cause = slow.as_deref().unwrap_or(OTHERS);
+            match age {
+                Some(age) => format!("no majority has answered this leader for {age} ms: {cause}"),
+                None => format!("no majority has answered this leader yet: {cause}"),
+            }
         });
         checks.push(check("a majority answers", problem));
     }

@@ -110,6 +110,12 @@ fn describe(context: &NodeContext, active: &ActiveNode, response: &mut pb::Statu
     if let Some(lost) = &status.lost {
         response.problem = lost.to_string();
     }
+    response.fork = group.fork().unwrap_or_default();
+    if !response.fork.is_empty() && !group.is_matched() {
+        response.problem.clone_from(&response.fork);
+    }
+    response.slow = group.slowness().unwrap_or_default();
+    response.warnings = group.wrong_clocks();
     if let Some(failed) = &status.failed {
         response.problem.clone_from(failed);
     }

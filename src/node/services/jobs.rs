@@ -119,6 +119,18 @@ impl pb::jobs_server::Jobs for Jobs {
         Ok(Response::new(list.parts(move |part| answer(part, served))))
     }
 
+    async fn reset_retention(
+        &self,
+        request: Request<pb::ResetRetention>,
+    ) -> Result<Response<pb::Retention>, Status> {
+        let until = deadline(request.metadata(), self.context.config.request_timeout);
+        let job = request.into_inner().try_into().map_err(NodeError::from)?;
+        match propose(&self.context, Command::ResetRetention(job), until).await? {
+            Outcome::RetentionSet(retention) => Ok(Response::new(retention.into())),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     async fn set_retention(
         &self,
         request: Request<pb::SetRetention>,

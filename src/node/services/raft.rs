@@ -78,6 +78,12 @@ impl Api for Raft {
             .await
     }
 
+    async fn ping(&self, request: Request<pb::Ping>) -> Result<Response<pb::Ping>, Status> {
+        self.group(request.get_ref().header.as_ref())?
+            .ping(request)
+            .await
+    }
+
     async fn greet(
         &self,
         request: Request<pb::Greeting>,

@@ -22,6 +22,9 @@ pub(super) async fn reach(
     let group = active.router.group();
     let floor = floor.and_then(|floor| floor.floor);
     let stale = matches!(floor, Some(Floor::Stale(_)));
+    if !stale && !group.is_matched() {
+        Box::pin(matched(active, deadline)).await?;
+    }
     let index = match floor {
         Some(Floor::Stale(_)) => 0,
         Some(Floor::LogIndex(index)) => index,
@@ -38,6 +41,26 @@ pub(super) async fn reach(
     Ok(ServedFrom {
         applied_index: group.view().applied_index(),
         stale,
+    })
+}
+
+/// Waits until what this node found on its disk is known to be the leader's history.
+async fn matched(active: &ActiveNode, deadline: Instant) -> Result<(), NodeError> {
+    let (group, began) = (active.router.group(), Instant::now());
+    if let Some(fork) = group.fork() {
+        return Err(NodeError::Unfit(fork));
+    }
+    if time::timeout_at(deadline, group.matched()).await.is_ok() {
+        return Ok(());
+    }
+    Err(NodeError::NoLeader {
+        after: began.elapsed(),
+        missing: active
+            .router
+            .links()
+            .who_is_missing(group)
+            .await
+            .to_string(),
     })
 }
 

@@ -14,6 +14,8 @@ use crate::{
 
 /// A sync that takes longer is a stall. Even slow disks take less, and every stream waits for it.
 const STALL: Duration = Duration::from_secs(5);
+/// A disk that syncs within this time is not slow.
+const FAST_MS: u64 = 100;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Checks the log of `active` as long as it runs, and hands leadership over when a sync hangs while it leads.
@@ -26,7 +28,15 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             if stalled_for < STALL || status.role != Role::Leader {
                 continue;
             }
-            let Some(to) = members::successor(&status, active.router.me()) else {
+            // Where all disks are slow, an election would only give them more to do.
+            let own_ms = group.wal().sync_time().as_millis();
+            let is_faster = |node| {
+                let member = status.member(node).filter(|_| node != active.router.me());
+                member.is_some_and(|member| {
+                    member.sync_ms < FAST_MS || u128::from(member.sync_ms) * 2 < own_ms
+                })
+            };
+            let Some(to) = members::best_voter(&status, is_faster) else {
                 continue;
             };
             tracing::warn!(?stalled_for, %to, "the disk under the log hangs; handing leadership over");

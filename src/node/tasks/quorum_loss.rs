@@ -44,6 +44,10 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 tracing::error!("{outcast}");
                 continue;
             }
+            if missing.has_majority {
+                tracing::warn!("nothing could be written for {LONG:?}: {missing}");
+                continue;
+            }
             tracing::warn!(
                 "no majority of the members for {LONG:?}, so nothing can be written: {missing}; start them; if all have new \
                  addresses, start one where it was, and it tells the others; if they are lost for good, stop this node and run `dos-cluster recover --data-dir {}`, which makes a new cluster of what it has, and \

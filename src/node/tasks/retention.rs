@@ -1,15 +1,11 @@
-//! Drops what jobs keep no longer. Workers that make checkpoints drop their own earlier ones; this is for the others, and for retired
-//! workers.
+//! Drops what jobs keep no longer: checkpoints that are too old or too many, and retired workers.
 
 use std::{sync::Arc, time::Duration};
 
 use super::all_workers;
 use crate::{
     domain::{Command, Expire, WorkerId},
-    env::{
-        task,
-        time::{self, Instant},
-    },
+    env::{task, time::Instant},
     node::context::{ActiveNode, NodeContext},
     raft::{Role, StateView},
 };
@@ -26,7 +22,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             if active.router.group().status().role != Role::Leader {
                 continue;
             }
-            let now = time::unix_millis();
+            let now = active.router.group().time_reached();
             let expired = expired(active.router.group().view(), now).await;
             for workers in expired.chunks(EXPIRED_AT_ONCE) {
                 let expire = Command::Expire(Expire {

@@ -1,4 +1,5 @@
-//! Compares the members' states while this node leads, and refills this node if it is the one that differs.
+//! Compares the members' states while this node leads, and refills this node if it is the one that differs. Reports members
+//! with another history.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,9 +14,19 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Compares as long as `active` runs.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
-        let mut reported = None;
+        let (mut reported, mut had_fork) = (None, false);
         while context.stays_active(&active, LOOK_EVERY).await {
             let (group, me) = (active.router.group(), active.router.me());
+            let fork = group.fork();
+            if !std::mem::replace(&mut had_fork, fork.is_some())
+                && let Some(fork) = fork
+            {
+                tracing::error!("{fork}");
+            }
+            // IMPORTANT: a refill would remove the only copy of a history.
+            if had_fork {
+                continue;
+            }
             let differs_at = if group.status().role == Role::Leader {
                 let verdict = group.compare_states();
                 if verdict != StateVerdict::Agreed && reported.as_ref() != Some(&verdict) {

@@ -46,6 +46,7 @@ fn image(index: u64) -> (SnapshotMeta, String, Vec<u8>) {
     let dir = TempDir::new().unwrap();
     let store = MemStore::open(&dir.path().join("state")).unwrap();
     let applied = AppliedMark {
+        history: Default::default(),
         log_id: Some(LogId {
             leader_id: LeaderId {
                 term: 1,

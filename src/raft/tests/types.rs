@@ -77,7 +77,7 @@ proptest! {
 
     #[test]
     fn the_applied_mark_comes_back(id in option::of(log_id()), at in option::of(log_id()), membership in membership()) {
-        let applied = AppliedMark { log_id: id, membership: StoredMembership::new(at, membership) };
+        let applied = AppliedMark { log_id: id, membership: StoredMembership::new(at, membership), ..Default::default() }.with_history();
         prop_assert_eq!(AppliedMark::decode(Some(applied.encode())).unwrap(), applied);
     }
 

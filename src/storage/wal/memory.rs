@@ -52,6 +52,8 @@ impl SharedLog {
             durable_serial: 0,
             truncations: 0,
             pending_since: None,
+            syncing_since: None,
+            last_sync: Duration::ZERO,
             disk: DiskIndex::default(),
             segments: BTreeMap::new(),
         };
@@ -67,6 +69,18 @@ impl SharedLog {
             spares: AtomicUsize::new(0),
             spare_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// Returns a guard to hold during a write or a sync.
+    pub(super) fn wait_for_disk(&self) -> impl Drop {
+        struct Waiting<'a>(&'a SharedLog);
+        impl Drop for Waiting<'_> {
+            fn drop(&mut self) {
+                self.0.lock().syncing_since = None;
+            }
+        }
+        self.lock().syncing_since = Some(Instant::now());
+        Waiting(self)
     }
 
     /// Locks the log in memory. Never held across a wait or a disk access.
@@ -168,6 +182,9 @@ pub(super) struct Memory {
     pub(super) durable_serial: u64,
     /// How often the log was truncated. The writer counts, too, and is behind while a truncation is queued.
     pub(super) truncations: u64,
+    /// When the write or sync began that is under way, and how long the last sync took with its writes.
+    pub(super) syncing_since: Option<Instant>,
+    pub(super) last_sync: Duration,
     /// Since when the oldest unsynced entry has been waiting; later, the time of the last sync.
     pending_since: Option<Instant>,
     /// The synced part of the log. Whatever the callers see beyond it is in the tail.

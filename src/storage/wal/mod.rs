@@ -382,6 +382,18 @@ impl Wal {
         self.shared.lock().stalled_for()
     }
 
+    /// How long a sync takes: the last one, or what is waited for now if that is longer.
+    pub(crate) fn sync_time(&self) -> Duration {
+        let memory = self.shared.lock();
+        let running = memory.syncing_since.map(|since| since.elapsed());
+        memory.last_sync.max(running.unwrap_or_default())
+    }
+
+    /// The newest vote that is on the disk.
+    pub(crate) fn durable_vote(&self) -> Option<Vote> {
+        self.shared.lock().disk.vote
+    }
+
     /// Drops the entries after `after`, or all of them. Readers see that at once; on disk it comes before anything called later.
     pub fn truncate_after(&self, after: Option<LogId>) -> Result<(), StorageError> {
         let mut memory = self.shared.lock();

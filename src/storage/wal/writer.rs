@@ -25,6 +25,8 @@ use crate::storage::StorageError;
 
 /// The marker is written with the first batch after this time, and when the log is idle.
 const MARKER_EVERY: Duration = IDLE_AFTER;
+/// On a slow disk, so many syncs are left to appends between two markers.
+const SYNCS_PER_MARKER: u32 = 8;
 
 /// A write of at most this many bytes that makes a file longer makes it longer by [`AHEAD_BYTES`] more: a sync that makes a file
 /// longer takes the file system several times as long as one that overwrites, and small appends would make it longer each time.
@@ -354,9 +356,11 @@ impl Writer {
             0
         };
         let began = time::Instant::now();
+        let waiting = self.shared.wait_for_disk();
         let buffer = &mut self.buffer;
         let file_bytes = fs::with_room(|| buffer.write(file, *written, ahead), fs::is_full)
             .map_err(StorageError::io("write", &segment.path))?;
+        drop(waiting);
         self.unsynced_writing += began.elapsed();
         segment.file_bytes.fetch_max(file_bytes, Ordering::Relaxed);
         *written = u32::try_from(end).expect("a segment is bounded");
@@ -372,6 +376,7 @@ impl Writer {
         self.injected_failure()?;
         let path = &self.active.segment.path;
         if !planted::has(Bug::AckBeforeSync) {
+            let _waiting = self.shared.wait_for_disk();
             let synced = self.active.file.sync_data();
             synced.map_err(StorageError::io("sync", path))?;
         }
@@ -381,6 +386,7 @@ impl Writer {
             .fetch_add(u64::from(bytes), Ordering::Relaxed);
         self.shared.syncs.fetch_add(1, Ordering::Relaxed);
         let took = mem::take(&mut self.unsynced_writing) + began.elapsed();
+        self.shared.lock().last_sync = took;
         if let Some(on_sync) = &self.options.on_sync {
             on_sync(took, bytes as usize);
         }
@@ -438,6 +444,7 @@ impl Writer {
             last: self.head.last,
         };
         if marker != self.marked {
+            let _waiting = self.shared.wait_for_disk();
             self.marker.write(marker)?;
             self.marked = marker;
         }
@@ -613,14 +620,28 @@ impl Writer {
         // had never begun.
         let is_new = self.marked.sequence != self.active.segment.generation.sequence;
         let all_synced = self.active.synced == self.active.written;
-        if all_synced && (is_new || self.marked_at.elapsed() >= MARKER_EVERY) {
+        if all_synced && (is_new || self.marked_at.elapsed() >= self.marker_every()) {
             self.mark()?;
         }
         Ok(())
     }
 
+    fn marker_every(&self) -> Duration {
+        match self.shared.lock().last_sync {
+            slow if slow > MARKER_EVERY => slow * SYNCS_PER_MARKER,
+            _ => MARKER_EVERY,
+        }
+    }
+
     fn settle(&mut self) -> Result<(), StorageError> {
+        // By the committed mark a restarted node knows that its last entries were acknowledged, should the others have lost them. On a
+        // slow disk the next append would wait for it.
+        if self.marker_every() == MARKER_EVERY {
+            self.put_committed()?;
+            self.flush_buffer()?;
+        }
         self.sync_active()?;
+        self.publish();
         self.mark()?;
         if self.retired.is_empty() {
             Ok(())

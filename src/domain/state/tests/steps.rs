@@ -116,6 +116,7 @@ pub(super) enum Step {
     Remove(usize, Option<Held>, bool),
     /// The job of this worker, or the defaults.
     Retain(Option<usize>, Option<u32>, Option<u64>),
+    Reset(usize),
     Expire(Vec<u64>),
     /// Where its own bytes begin, seen from the new beginning's end, and how much more is needed.
     Fold(usize, Held, At, u64),
@@ -195,6 +196,7 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
             .prop_map(|(w, h, at_once)| Step::Remove(w, h, at_once)),
         2 => (option::weighted(0.7, worker()), option::of(0..4u32), option::of(0..60u64))
             .prop_map(|(w, checkpoints, time)| Step::Retain(w, checkpoints, time)),
+        1 => worker().prop_map(Step::Reset),
         2 => vec(1..6u64, 1..4).prop_map(Step::Expire),
         4 => (worker(), held(), at(), 0..4u64).prop_map(|(w, h, at, more)| Step::Fold(w, h, at, more)),
         1 => Just(Step::Allocate),
@@ -449,6 +451,7 @@ impl Step {
                 checkpoints: *checkpoints,
                 time_ms: *time_ms,
             }),
+            Self::Reset(worker) => Command::ResetRetention(worker_ref(*worker).job),
             Self::Expire(workers) => Command::Expire(Expire {
                 workers: workers.iter().copied().map(WorkerId).collect(),
                 at_unix_ms,

@@ -208,6 +208,7 @@ impl World {
                 self.retentions
                     .insert(set.job.clone(), self.retention_by(set));
             }
+            Command::ResetRetention(job) => drop(self.retentions.remove(&Some(job.clone()))),
             Command::Expire(expire) => {
                 for id in &expire.workers {
                     self.tell_time(*id, expire.at_unix_ms);
@@ -517,7 +518,8 @@ impl World {
             log_index,
             at_unix_ms: commit.at_unix_ms,
         });
-        self.tell_time(id, commit.at_unix_ms);
+        let ages = self.version < ClusterVersion(6);
+        self.tell_time(id, if ages { commit.at_unix_ms } else { 0 });
     }
 
     fn tell_takeover(&mut self, log_index: u64, takeover: &Takeover) {
@@ -733,6 +735,7 @@ impl Model {
                 kept_until: world.kept_until(&remove.worker),
             },
             Command::SetRetention(set) => Outcome::RetentionSet(before.retention_by(set)),
+            Command::ResetRetention(job) => Outcome::RetentionSet(world.retention(job)),
             Command::Expire(_) => Outcome::Expired,
             Command::FoldJournal(fold) if before.is_folded(fold) => {
                 Outcome::JournalFolded { needed_by: None }

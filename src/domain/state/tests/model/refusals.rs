@@ -16,12 +16,13 @@ impl World {
                 let expected = remove.expected_epoch;
                 expected.map_or(Ok(()), |held| worker.fence(held))
             }
-            Command::SetRetention(set) => match &set.job {
-                Some(job) if self.workers.iter().all(|worker| worker.name.job != *job) => {
-                    Err(Rejected::UnknownJob { job: job.clone() })
-                }
-                _ => Ok(()),
-            },
+            Command::SetRetention(SetRetention { job: Some(job), .. })
+            | Command::ResetRetention(job)
+                if self.workers.iter().all(|worker| worker.name.job != *job) =>
+            {
+                Err(Rejected::UnknownJob { job: job.clone() })
+            }
+            Command::SetRetention(_) | Command::ResetRetention(_) => Ok(()),
             Command::OpenWorker(open) => match (self.worker(&open.worker), open.epoch) {
                 (Ok(worker), Some(held)) => worker.fence(held),
                 (Err(_), Some(_)) => Err(Rejected::UnknownWorker {

@@ -1,0 +1,57 @@
+//! Slow is not dead: with default settings, slow disks and long round trips only make a cluster slower.
+
+use std::time::Duration;
+
+use dos_cluster_tests::{TestCluster, cli_with_stdin, phase};
+
+use crate::append;
+
+const LOG: &str = "job/w/log";
+
+/// Writes, loses the leader and writes again. An impatient client is told the `cause`.
+async fn only_gets_slower(mut cluster: TestCluster, cause: &str) {
+    let leader = cluster.leader().await;
+    let term = cluster.status(leader).await.unwrap().term;
+    append(&cluster, LOG, b"one ").await;
+    let _ = cluster.cli(&["status"]).await.done();
+
+    phase("who cannot wait hears why, and which setting helps");
+    let words = ["--timeout", "250ms", "journal", "append", "job/hasty/log"];
+    let hasty = cli_with_stdin(&cluster.endpoints(), &words, b"x").await;
+    let hasty = hasty.exits_with(8, &[cause, "--timeout"]);
+    assert!(!hasty.stderr.contains("recover"), "{}", hasty.stderr);
+    assert_eq!(
+        cluster.status(leader).await.unwrap().term,
+        term,
+        "the healthy leader was lost"
+    );
+
+    phase("the leader is killed");
+    cluster.nodes[leader].kill9();
+    cluster.leader().await;
+    append(&cluster, LOG, b"two").await;
+    let read = cluster.cli(&["journal", "read", LOG]).await.done();
+    assert_eq!(read.stdout, "one two");
+    cluster.kill9_all();
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn syncs_of_one_and_a_half_seconds_only_make_it_slower() {
+    let (cluster, _links) = TestCluster::preloaded(3).await;
+    cluster.init().await;
+    for node in &cluster.nodes {
+        node.slow_syncs(Duration::from_millis(1_500));
+    }
+    only_gets_slower(cluster, "disks are slow").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn round_trips_of_300_ms_only_make_it_slower() {
+    let (cluster, links) = TestCluster::preloaded(3).await;
+    links
+        .iter()
+        .for_each(|link| link.delay(Duration::from_millis(300)));
+    cluster.init().await;
+    only_gets_slower(cluster, "the network is slow").await;
+}

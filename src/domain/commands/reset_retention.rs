@@ -1,0 +1,39 @@
+//! Returns a job to the default retention.
+
+use super::Outcome;
+use crate::{
+    codec::{CodecError, wire::job_from_pb},
+    domain::{Change, JobName, Rejected, State},
+    pb,
+};
+
+impl State {
+    pub(in crate::domain) fn reset_retention(
+        &mut self,
+        name: &JobName,
+        changes: &mut Vec<Change>,
+    ) -> Result<Outcome, Rejected> {
+        let job = self.jobs.get_mut(name);
+        let job = job.ok_or_else(|| Rejected::UnknownJob { job: name.clone() })?;
+        if let Some(record) = job.record.take() {
+            self.job_records.remove(&record);
+            changes.push(Change::Job(record));
+        }
+        Ok(Outcome::RetentionSet(self.retention(name)))
+    }
+}
+
+impl From<JobName> for pb::ResetRetention {
+    fn from(job: JobName) -> Self {
+        Self {
+            job: job.to_string(),
+        }
+    }
+}
+
+impl TryFrom<pb::ResetRetention> for JobName {
+    type Error = CodecError;
+    fn try_from(reset: pb::ResetRetention) -> Result<Self, CodecError> {
+        job_from_pb(&reset.job)
+    }
+}
