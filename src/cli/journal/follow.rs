@@ -14,6 +14,28 @@ use crate::{
 
 /// How long to wait before looking for new bytes again: a node tells nobody that a journal has grown.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How many of the last bytes are read again before new ones are returned.
+const LAST_BYTES: usize = 4096;
+
+/// The bytes that were returned. A cluster that went back, as to a backup, may have others under the same journal number.
+#[derive(Debug, Default)]
+struct Returned {
+    from: Offset,
+    crc32c: u32,
+    last: Vec<u8>,
+    /// The id of the cluster that was last seen to have them.
+    cluster: String,
+}
+
+impl Returned {
+    fn add(&mut self, bytes: &[u8]) {
+        self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
+        self.last
+            .extend_from_slice(&bytes[bytes.len().saturating_sub(LAST_BYTES)..]);
+        self.last
+            .drain(..self.last.len().saturating_sub(LAST_BYTES));
+    }
+}
 
 /// A journal that is followed, through the loss of nodes and through outages.
 pub(super) struct Follower<'a> {
@@ -22,6 +44,7 @@ pub(super) struct Follower<'a> {
     journal: &'a JournalRef,
     /// Everything before this offset was returned.
     at: Offset,
+    returned: Returned,
     /// Reads what was there when the follower last looked.
     reader: Option<JournalReader>,
     /// The journal's number and how often it was cut, once it was found. If they change, bytes that were returned may be gone.
@@ -42,6 +65,10 @@ impl<'a> Follower<'a> {
             client,
             journal,
             at: from,
+            returned: Returned {
+                from,
+                ..Returned::default()
+            },
             reader: None,
             found: None,
             told: false,
@@ -82,6 +109,7 @@ impl<'a> Follower<'a> {
             return Ok(None);
         };
         self.at = at.advance(bytes.len()).unwrap_or(at);
+        self.returned.add(&bytes);
         Ok(Some(bytes))
     }
 
@@ -104,8 +132,47 @@ impl<'a> Follower<'a> {
         {
             return Err(cut());
         }
+        if let Some(now) = &stat
+            && self.found.as_ref() != Some(now)
+            && !self.has_returned_bytes(now).await?
+        {
+            return Err(cut());
+        }
         self.found = stat;
         Ok(reader)
+    }
+
+    /// Whether the journal still has the last bytes that were returned; in another cluster, all of them. Folded bytes are left out.
+    async fn has_returned_bytes(&mut self, now: &pb::JournalStat) -> Result<bool, ClientError> {
+        let cluster = self.client.status().await?.cluster_id;
+        let returned = &self.returned;
+        let own_from = Offset(now.folded.map_or(0, |folded| folded.own_from));
+        let (from, wanted) = if cluster != returned.cluster && own_from <= returned.from {
+            (returned.from, returned.crc32c)
+        } else {
+            let own = usize::try_from(self.at.since(own_from)).unwrap_or(usize::MAX);
+            let last = &returned.last[returned.last.len().saturating_sub(own)..];
+            (
+                Offset(self.at.0.saturating_sub(last.len() as u64)),
+                crc32c::crc32c(last),
+            )
+        };
+        let mut found = 0;
+        if from < self.at {
+            let mut reader = self
+                .client
+                .read(self.journal, from, Some(self.at), Floor::Linearizable)
+                .await?;
+            let stat = reader.header().and_then(|header| header.stat.as_ref());
+            if stat.is_some_and(|stat| stat.folded != now.folded) {
+                return Ok(true); // folded just now: there is nothing left to compare
+            }
+            while let Some((_, bytes)) = reader.next().await? {
+                found = crc32c::crc32c_append(found, &bytes);
+            }
+        }
+        self.returned.cluster = cluster;
+        Ok(found == wanted)
     }
 
     /// Says what there is to wait for, once each time; returns an error that waiting does not help against.

@@ -29,8 +29,8 @@ Examples:
   dos-cluster journal read tour/w1/notes --follow | grep --line-buffered world
 
 With --follow it ends, with exit code 0, at Ctrl-C or when nobody reads its output any more. It waits for a journal that is not
-there yet, and through outages. Exit code 1 if the journal's end is cut off meanwhile, by a takeover or a truncation: part of what
-was written may be gone.
+there yet, and through outages. Exit code 1 if the journal's end is cut off meanwhile, by a takeover, a truncation or the
+restore of a backup: part of what was written may be gone.
 Exit code 4 if an offset is beyond the journal's end.")]
 pub(in super::super) struct Read {
     /// The journal
