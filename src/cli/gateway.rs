@@ -9,7 +9,7 @@ use super::{
     Context,
     exit::{Exit, Failure},
     lifeline::UntilStdinCloses,
-    log::{self, LogFormat},
+    log::{self, LogFormatArgument},
     metrics::{self, MetricsListen},
     signals,
 };
@@ -61,6 +61,8 @@ pub(super) struct GatewayCommand {
     )]
     log: String,
     #[command(flatten)]
+    pub(super) format: LogFormatArgument,
+    #[command(flatten)]
     metrics: MetricsListen,
     #[command(flatten)]
     until_stdin_closes: UntilStdinCloses,
@@ -90,7 +92,7 @@ pub(super) fn address_in(line: &str) -> Option<&str> {
 
 impl GatewayCommand {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        log::start(&self.log, LogFormat::Text)?;
+        log::start(&self.log)?;
         raise_open_files();
         let stop = signals::stop_signal()?;
         let mut lifeline = self.until_stdin_closes.watch()?;

@@ -13,6 +13,7 @@ mod arguments;
 mod backup;
 mod bench;
 mod checkpoint;
+mod children;
 mod completions;
 mod confirm;
 mod demo;
@@ -139,6 +140,19 @@ enum Command {
     ManPages(man_pages::ManPages),
 }
 
+impl Command {
+    /// The format of the log, for a command that runs as a service.
+    fn log_format(&self) -> Option<log::LogFormat> {
+        match self {
+            Self::Serve(command) => Some(command.format.log_format),
+            Self::Gateway(command) => Some(command.format.log_format),
+            Self::Mirror(command) => Some(command.format.log_format),
+            Self::Endpoint(command) => command.log_format(),
+            _ => None,
+        }
+    }
+}
+
 /// What every command gets: options, output, and how to make clients.
 #[derive(Debug, Clone)]
 struct Context {
@@ -189,6 +203,10 @@ pub fn main() -> ExitCode {
     };
     let context = Context::new(cli.global);
     let output = context.output.clone();
+    if let Some(format) = cli.command.log_format() {
+        log::set_format(format);
+        output.report_panics();
+    }
     let exit = run(context, cli.command).unwrap_or_else(|failure| {
         output.failure(&failure);
         failure.exit
@@ -242,6 +260,14 @@ fn threads_of_node() -> usize {
 }
 
 async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure> {
+    signals::survive_file_size_limit()?;
+    // These three wait for their children themselves.
+    if !matches!(
+        command,
+        Command::Dev(_) | Command::Demo(_) | Command::Bench(_)
+    ) {
+        children::reap()?;
+    }
     match command {
         Command::Serve(command) => command.run().await,
         Command::Init(command) => command.run(context).await,

@@ -13,6 +13,7 @@ use rustix::{
 };
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
+use tracing::Level;
 use unicode_width::UnicodeWidthStr;
 
 use super::{exit::Failure, log};
@@ -80,10 +81,24 @@ impl Output {
 
     /// Prints a message: a line for people, or an object with the field `note` for programs.
     pub(super) fn talk(&self, line: &str) {
-        match self.format {
-            Format::Table => to_stderr(line),
-            Format::Json => to_stderr(&note(line)),
-        }
+        log::say(Level::INFO, line, self.is_json().then(|| note(line)));
+    }
+
+    /// Prints a message like [`Output::talk`], which a log has as a warning.
+    pub(super) fn warn(&self, line: &str) {
+        log::say(Level::WARN, line, self.is_json().then(|| note(line)));
+    }
+
+    /// Reports panics as failures from now on, so that they have the log's format.
+    pub(super) fn report_panics(&self) {
+        let output = self.clone();
+        std::panic::set_hook(Box::new(move |panic| {
+            let backtrace = std::backtrace::Backtrace::force_capture();
+            output.failure(&Failure::error(format!(
+                "this process met a bug: {panic}\n{backtrace}"
+            )));
+            log::flush();
+        }));
     }
 
     /// A writer for lines that are themselves the result of a command. They go to stdout; but programs get a document there, so
@@ -100,24 +115,14 @@ impl Output {
         if failure.message.is_empty() {
             return;
         }
-        let shown = match self.format {
-            Format::Table => failure_text(failure),
-            Format::Json => failure_json(failure),
-        };
-        to_stderr(&shown);
+        let object = self.is_json().then(|| failure_json(failure));
+        log::say(Level::ERROR, &failure_text(failure), object);
     }
 }
 
-fn to_stderr(line: &str) {
-    if !log::say(line) {
-        // If stderr is closed, nobody reads it; that is no reason to stop.
-        writeln!(io::stderr().lock(), "{line}").ok();
-    }
-}
-
-fn note(line: &str) -> String {
+fn note(line: &str) -> serde_json::Value {
     let line = line.trim_end();
-    serde_json::json!({ "note": line.strip_prefix("note: ").unwrap_or(line) }).to_string()
+    serde_json::json!({ "note": line.strip_prefix("note: ").unwrap_or(line) })
 }
 
 /// Writes lines to stderr as notes.
@@ -131,7 +136,7 @@ impl Write for Notes {
         self.rest.extend_from_slice(bytes);
         while let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = self.rest.drain(..=end).collect();
-            to_stderr(&note(&String::from_utf8_lossy(&line)));
+            Output::new(Format::Json).talk(&String::from_utf8_lossy(&line));
         }
         Ok(bytes.len())
     }
@@ -206,7 +211,7 @@ fn plain(text: &str) -> Cow<'_, str> {
     shown.into()
 }
 
-fn failure_json(failure: &Failure) -> String {
+fn failure_json(failure: &Failure) -> serde_json::Value {
     let effect = failure.effect.map(|effect| match effect {
         Effect::None => "none",
         Effect::Unknown => "unknown",
@@ -220,7 +225,6 @@ fn failure_json(failure: &Failure) -> String {
             "try": failure.tries,
         }
     })
-    .to_string()
 }
 
 /// How a column of a table is written.
@@ -340,7 +344,7 @@ mod tests {
             failure_text(&failure),
             "error: cannot add n4: no answer\n  try: dos-cluster status"
         );
-        let json: serde_json::Value = serde_json::from_str(&failure_json(&failure)).unwrap();
+        let json = failure_json(&failure);
         assert_eq!(json["error"]["exit_code"], 8);
         assert_eq!(json["error"]["effect"], "unknown");
         assert_eq!(json["error"]["try"][0], "dos-cluster status");
@@ -348,9 +352,9 @@ mod tests {
 
     #[test]
     fn a_note_for_programs_is_one_object_a_line() {
-        let json: serde_json::Value = serde_json::from_str(&note("note: a \"b\"\n")).unwrap();
+        let json = note("note: a \"b\"\n");
         assert_eq!(json, serde_json::json!({ "note": "a \"b\"" }));
-        assert!(!note("two\nlines").contains('\n'));
+        assert!(!note("two\nlines").to_string().contains('\n'));
     }
 
     #[test]

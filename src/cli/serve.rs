@@ -10,7 +10,7 @@ use super::{
     exit::{self, Exit, Failure},
     gateway,
     lifeline::{Lifeline, UntilStdinCloses},
-    log::{self, LogFormat},
+    log::{self, LogFormatArgument},
     rehearsal::{self, Rehearse},
     service_manager,
     signals::Signals,
@@ -116,15 +116,8 @@ pub(super) struct Serve {
         default_value = "info,openraft=error,openraft::raft=off,openraft::core::heartbeat=off"
     )]
     log: String,
-    /// Format of the log
-    #[arg(
-        long,
-        value_enum,
-        value_name = "FORMAT",
-        env = "DOS_CLUSTER_LOG_FORMAT",
-        default_value_t
-    )]
-    log_format: LogFormat,
+    #[command(flatten)]
+    pub(super) format: LogFormatArgument,
     #[command(flatten)]
     until_stdin_closes: UntilStdinCloses,
 }
@@ -139,7 +132,7 @@ impl Serve {
             ))
         });
         let config = self.node_config(ConfigLayer::from_environment(variables))?;
-        log::start(&self.log, self.log_format)?;
+        log::start(&self.log)?;
         abort_on_panic();
         task::waits::report();
         gateway::raise_open_files();
@@ -320,9 +313,14 @@ fn start_again() -> Failure {
 
 /// A panic is a bug; a node that has met one must not go on answering.
 fn abort_on_panic() {
-    std::panic::set_hook(Box::new(|panic| {
-        let backtrace = std::backtrace::Backtrace::force_capture();
-        tracing::error!(%panic, %backtrace, "this node met a bug and aborts");
+    let unfiltered = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if tracing::enabled!(tracing::Level::ERROR) {
+            let backtrace = std::backtrace::Backtrace::force_capture();
+            tracing::error!(%panic, %backtrace, "this node met a bug and aborts");
+        } else {
+            unfiltered(panic);
+        }
         log::flush();
         std::process::abort();
     }));

@@ -85,6 +85,12 @@ pub(super) fn ends_first_process() -> impl Future<Output = Exit> {
     }
 }
 
+/// Makes a write beyond `ulimit -f` fail with an error, where SIGXFSZ would kill the process.
+pub(super) fn survive_file_size_limit() -> Result<(), Failure> {
+    // The handler stays when its listener is dropped.
+    listen(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
+}
+
 async fn next(signal: &mut Option<Signal>) {
     match signal {
         Some(signal) => {

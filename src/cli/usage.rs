@@ -11,6 +11,7 @@ use super::{
     Context,
     exit::{Exit, Failure},
     help,
+    log::{self, LogFormat},
     output::{Format, Output},
 };
 
@@ -55,11 +56,16 @@ impl Help {
 pub(super) fn report(words: &[OsString], error: clap::Error) -> Exit {
     let error = without_variables(words, error);
     let exit = Exit::of_usage(error.exit_code());
+    if wants_json_log(words) {
+        log::set_format(LogFormat::Json);
+    }
     let for_programs = exit == Exit::Usage && wants_json(words);
     if for_programs {
         Output::new(Format::Json).failure(&failure(&error));
-    } else if error.kind() == ErrorKind::MissingSubcommand {
-        // clap would list all commands, even hidden ones.
+    } else if error.kind() == ErrorKind::MissingSubcommand
+        || (exit == Exit::Usage && !log::is_plain())
+    {
+        // clap would list all commands, even hidden ones, and knows nothing of the log's format.
         Output::new(Format::Table).failure(&failure(&error));
     } else {
         // If nobody reads the output, there is nothing to report.
@@ -84,6 +90,23 @@ fn without_variables(words: &[OsString], error: clap::Error) -> clap::Error {
         // The error is in the variable itself.
         _ => error,
     }
+}
+
+/// Whether a command line that does not parse is that of a service with its log in JSON.
+fn wants_json_log(words: &[OsString]) -> bool {
+    let words: Vec<_> = words
+        .iter()
+        .filter_map(|word| word.to_str())
+        .flat_map(|word| word.splitn(2, '='))
+        .collect();
+    let is_service = ["serve", "gateway", "mirror", "watch"]
+        .iter()
+        .any(|name| words.contains(name));
+    is_service
+        && match words.windows(2).rfind(|pair| pair[0] == "--log-format") {
+            Some(pair) => pair[1] == "json",
+            None => std::env::var_os(log::FORMAT_VARIABLE).is_some_and(|format| format == "json"),
+        }
 }
 
 /// Whether a command line that does not parse contains `-o json`.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     codec::{CodecError, wire},
-    domain::{Addresses, Endpoint, JobName, SetEndpoint, WorkerRef},
+    domain::{Addresses, Endpoint, JobName, Rejected, SetEndpoint, WorkerRef},
     env::time,
     pb::{self, workers_client::WorkersClient},
 };
@@ -65,7 +65,8 @@ impl Client {
             bad: BTreeSet::new(),
             known: BTreeMap::new(),
             fresh: BTreeMap::new(),
-            told_once: false,
+            listing: None,
+            must_return: true,
             backoff: Backoff::of_streams(),
         };
         watch.reopen().await?;
@@ -74,7 +75,8 @@ impl Client {
 }
 
 /// Watches the endpoints of a job's workers: first all of them, then each change. When the watched node is lost, continues at
-/// another one; the generation of a worker's endpoint never goes back.
+/// another one. [`EndpointWatch::known`] converges to what [`Client::endpoints`] returns, so a generation goes back when the
+/// cluster does, as after the restore of a backup, or when a worker is removed and registered again.
 #[derive(Debug)]
 pub struct EndpointWatch {
     client: Client,
@@ -84,16 +86,19 @@ pub struct EndpointWatch {
     begin_behind: Option<String>,
     /// Nodes that gave malformed answers since the last good one.
     bad: BTreeSet<String>,
-    /// The newest known endpoint of each worker.
+    /// The endpoint of each worker, as the cluster last reported it.
     known: BTreeMap<WorkerRef, Endpoint>,
     /// Endpoints that the caller has not received yet.
     fresh: BTreeMap<WorkerRef, Endpoint>,
-    told_once: bool,
+    /// The first messages of a stream, until they are complete. They are a linearizable read of all endpoints.
+    listing: Option<BTreeMap<WorkerRef, Endpoint>>,
+    /// Whether the caller has news even without fresh endpoints: at first, and after a removal.
+    must_return: bool,
     backoff: Backoff,
 }
 
 impl EndpointWatch {
-    /// The newest known endpoint of each worker.
+    /// The endpoint of each worker, as the cluster last reported it.
     #[must_use]
     pub fn known(&self) -> &BTreeMap<WorkerRef, Endpoint> {
         &self.known
@@ -101,6 +106,8 @@ impl EndpointWatch {
 
     /// Returns first all endpoints of the job (there may be none), and then, each time, the changed ones. Waits as long as
     /// necessary, even for a cluster without a leader; if one node fails, continues at another. Cancelling this loses nothing.
+    ///
+    /// Also returns, possibly with no endpoints, when some are gone: [`EndpointWatch::known`] lacks them then.
     ///
     /// # Errors
     /// `Rejected` with `UnknownJob` when the job does not exist any more; `BadAnswer` when every known node gives malformed
@@ -114,7 +121,12 @@ impl EndpointWatch {
                     Ok(()) => continue,
                     // This is the cluster's decision. Any other error is the fault of one node, because the request was accepted
                     // the first time.
-                    Err(error) if error.rejected().is_some() => return Err(error),
+                    Err(error) if error.rejected().is_some() => {
+                        if matches!(error.rejected(), Some(Rejected::UnknownJob { .. })) {
+                            self.replace_all(BTreeMap::new());
+                        }
+                        return Err(error);
+                    }
                     Err(_) => continue,
                 }
             };
@@ -137,7 +149,7 @@ impl EndpointWatch {
                 }
             };
             let address = address.clone();
-            let more = answer.more;
+            let (more, total) = (answer.more, answer.total);
             if let Err(error) = self.take_in(answer) {
                 self.lost(&address, &Failure::bad_answer(error.to_string()));
                 self.bad.insert(address.clone());
@@ -148,24 +160,48 @@ impl EndpointWatch {
             }
             self.backoff.reset();
             self.bad.clear();
-            if !more && (!self.fresh.is_empty() || !self.told_once) {
-                self.told_once = true;
+            if more {
+                continue;
+            }
+            if let Some(all) = self.listing.take() {
+                self.replace_all(all);
+            } else if total.is_some_and(|total| total != self.known.len() as u64) {
+                self.open = None; // only a new stream shows which workers were removed
+                continue;
+            }
+            if std::mem::take(&mut self.must_return) || !self.fresh.is_empty() {
                 return Ok(std::mem::take(&mut self.fresh));
             }
         }
     }
 
-    /// Takes endpoints that are newer than the known ones.
     fn take_in(&mut self, answer: pb::WatchEndpointsResponse) -> Result<(), CodecError> {
         for found in answer.endpoints {
             let (worker, endpoint) = wire::worker_endpoint_from_pb(found)?;
-            let known = self.known.get(&worker);
-            if known.is_none_or(|known| known.generation < endpoint.generation) {
-                self.known.insert(worker.clone(), endpoint.clone());
-                self.fresh.insert(worker, endpoint);
+            match &mut self.listing {
+                Some(listing) => drop(listing.insert(worker, endpoint)),
+                None => self.set(worker, endpoint),
             }
         }
         Ok(())
+    }
+
+    /// Compares whole endpoints: two histories may have different addresses under the same generation.
+    fn set(&mut self, worker: WorkerRef, endpoint: Endpoint) {
+        if self.known.get(&worker) != Some(&endpoint) {
+            self.known.insert(worker.clone(), endpoint.clone());
+            self.fresh.insert(worker, endpoint);
+        }
+    }
+
+    fn replace_all(&mut self, all: BTreeMap<WorkerRef, Endpoint>) {
+        let before = self.known.len();
+        self.known.retain(|worker, _| all.contains_key(worker));
+        self.fresh.retain(|worker, _| all.contains_key(worker));
+        self.must_return |= self.known.len() < before;
+        for (worker, endpoint) in all {
+            self.set(worker, endpoint);
+        }
     }
 
     fn what(&self) -> String {
@@ -214,6 +250,7 @@ impl EndpointWatch {
         let (answers, address) = self.client.call(plan, watch).await?;
         self.begin_behind = Some(address.clone());
         self.open = Some((address, answers));
+        self.listing = Some(BTreeMap::new());
         Ok(())
     }
 }

@@ -1,6 +1,8 @@
 //! `dos-cluster endpoint`: workers' addresses.
 
 mod format;
+mod hook;
+mod hosts;
 mod render;
 mod replace;
 mod template;
@@ -17,6 +19,7 @@ use super::{
     Context,
     arguments::{self, FloorArguments},
     exit::{Exit, Failure},
+    log::{LogFormat, LogFormatArgument},
     output::{fields, moment, table},
     worker::{say_if_stale, whoami},
 };
@@ -24,7 +27,9 @@ use crate::{
     client::{Floor, ListedEndpoints},
     domain::{Endpoint as EndpointRecord, JobName, WorkerRef},
 };
-use render::RenderArguments;
+use hook::{Hook, HookArguments};
+use hosts::Scope;
+use render::{RenderArguments, Renderer};
 
 /// Set and show the addresses of workers, and follow them when they move
 #[derive(Debug, Args)]
@@ -86,16 +91,17 @@ Examples:
 Waits for a job that does not exist yet, and for its first endpoint; nothing is written before that. If the file cannot be
 written, tries again until it can. The command runs once for each change, one at a time and after the file is written,
 with DOS_JOB, DOS_WORKER, DOS_GENERATION, DOS_ADDRESSES and DOS_ADDRESS_<ROLE> in its environment. A command that fails is
-reported, and does not end the watch.")]
+reported, and neither ends nor delays the watch. An endpoint that is gone is a change to generation 0, without addresses.")]
     Watch {
         /// The job
         #[arg(long)]
         job: JobName,
-        /// Command to run with `sh -c` for each change
-        #[arg(long, value_name = "CMD")]
-        exec: Option<String>,
+        #[command(flatten)]
+        hook: HookArguments,
         #[command(flatten)]
         render: RenderArguments,
+        #[command(flatten)]
+        log: LogFormatArgument,
     },
     /// Write endpoints to a file for other programs, atomically and only when they have changed
     #[command(after_help = "\
@@ -123,8 +129,8 @@ struct Listed {
     endpoints: Vec<Row>,
 }
 
-/// A worker's endpoint, as shown.
-#[derive(Debug, Serialize)]
+/// A worker's endpoint, as shown. One that is gone has generation 0.
+#[derive(Debug, Default, Serialize)]
 struct Row {
     worker: String,
     generation: u64,
@@ -161,6 +167,14 @@ struct Set {
 }
 
 impl Endpoint {
+    /// The format of the log, if the command runs until it is stopped.
+    pub(super) fn log_format(&self) -> Option<LogFormat> {
+        match &self.verb {
+            Verb::Watch { log, .. } => Some(log.log_format),
+            _ => None,
+        }
+    }
+
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         match self.verb {
             Verb::Set {
@@ -174,9 +188,9 @@ impl Endpoint {
             }
             Verb::Get { worker, floor } => get(context, &worker, floor).await,
             Verb::List { job, floor } => list(context, job.as_ref(), floor).await,
-            Verb::Watch { job, exec, render } => {
-                watch::watch(context, &job, &render, exec.as_deref()).await
-            }
+            Verb::Watch {
+                job, hook, render, ..
+            } => watch::watch(context, &job, &render, &Hook::new(hook)).await,
             Verb::Render {
                 job,
                 worker,
@@ -278,15 +292,19 @@ async fn rendered(
     render.check(false)?;
     let client = context.client()?;
     let listed = client.endpoints(job, worker, Floor::Linearizable).await?;
-    if listed.endpoints.is_empty() {
-        // Addresses are never withdrawn, so an older file is not replaced by an empty one.
+    let Some(first) = listed.endpoints.keys().next() else {
+        // The name may be mistyped, so an older file is not replaced by an empty one.
         return Err(match (worker, job) {
             (Some(worker), _) => none_of(worker),
             (None, Some(job)) => none_in(job),
             (None, None) => Failure::refused("no worker has an endpoint yet"),
         });
-    }
-    render.write(context, &listed.endpoints)?;
+    };
+    let scope = Scope {
+        job: first.job.clone(),
+        worker: worker.map(|worker| worker.worker.clone()),
+    };
+    Renderer::new(render.clone(), scope, context.output.clone()).write(&listed.endpoints)?;
     Ok(Exit::Done)
 }
 

@@ -1,16 +1,20 @@
 //! Writes endpoints to files.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 
 use super::{
     super::{
-        Context,
         exit::{Failure, cannot},
+        output::Output,
     },
     format::{self, Endpoints, Format, Rendered},
-    replace::replace,
+    hosts::{self, Scope},
+    replace::{replace, update},
     template::{Template, TemplateError},
 };
 use crate::env::fs;
@@ -24,7 +28,7 @@ pub(super) struct RenderArguments {
     #[arg(long, value_name = "wallaroo|env|json|hosts|template=FILE")]
     format: Option<Format>,
     /// Output file; for wallaroo, the directory. Without it `render` writes to stdout. `watch` needs it for all formats that are
-    /// whole documents. An existing file keeps its owner and mode
+    /// whole documents. An existing file keeps its owner and mode, and with the format hosts all lines of others
     #[arg(long, value_name = "PATH", requires = "format")]
     out: Option<PathBuf>,
     /// Name of the application, for the format wallaroo
@@ -56,37 +60,6 @@ impl RenderArguments {
         Ok(())
     }
 
-    /// Writes the output; returns the files that have changed.
-    pub(super) fn write(
-        &self,
-        context: &Context,
-        endpoints: &Endpoints,
-    ) -> Result<Vec<PathBuf>, Failure> {
-        let Some(format) = &self.format else {
-            return Err(Failure::usage("cannot render endpoints: name a --format"));
-        };
-        let rendered = match format {
-            Format::Wallaroo => return self.write_wallaroo(context, endpoints),
-            Format::Env => format::env(endpoints)?,
-            Format::Hosts => format::hosts(endpoints),
-            Format::Json => format::json(endpoints)?,
-            Format::Template(path) => {
-                let filled = template(path)?.fill(endpoints);
-                filled.map_err(|error| of_template(path, &error))?
-            }
-        };
-        let Rendered { text, skipped } = rendered;
-        for skipped in skipped {
-            context.output.talk(&format!("note: skipped {skipped}"));
-        }
-        let Some(out) = &self.out else {
-            context.output.raw(text.as_bytes())?;
-            return Ok(Vec::new());
-        };
-        let changed = replace(out, text.as_bytes())?;
-        Ok(changed.then(|| out.clone()).into_iter().collect())
-    }
-
     /// The directory and the application's name, for the format wallaroo.
     fn wallaroo(&self) -> Result<(&Path, &str), Failure> {
         let (Some(out), Some(prefix)) = (&self.out, &self.prefix) else {
@@ -100,26 +73,110 @@ impl RenderArguments {
         }
         Ok((out, prefix))
     }
+}
+
+/// Writes the output, once or again and again.
+#[derive(Debug)]
+pub(super) struct Renderer {
+    arguments: RenderArguments,
+    scope: Scope,
+    output: Output,
+    /// The warnings of the last time, which are not repeated.
+    warned: BTreeSet<String>,
+    /// The files of single workers that this renderer wrote, with their content.
+    written: BTreeMap<PathBuf, String>,
+}
+
+impl Renderer {
+    pub(super) fn new(arguments: RenderArguments, scope: Scope, output: Output) -> Self {
+        Self {
+            arguments,
+            scope,
+            output,
+            warned: BTreeSet::new(),
+            written: BTreeMap::new(),
+        }
+    }
+
+    /// Writes the output; returns the files that have new content. Blocks.
+    pub(super) fn write(&mut self, endpoints: &Endpoints) -> Result<Vec<PathBuf>, Failure> {
+        let mut warnings = BTreeSet::new();
+        let changed = self.write_format(endpoints, &mut warnings);
+        for warning in warnings.difference(&self.warned) {
+            self.output.warn(&format!("note: {warning}"));
+        }
+        self.warned = warnings;
+        changed
+    }
+
+    fn write_format(
+        &mut self,
+        endpoints: &Endpoints,
+        warnings: &mut BTreeSet<String>,
+    ) -> Result<Vec<PathBuf>, Failure> {
+        let Some(format) = &self.arguments.format else {
+            return Err(Failure::usage("cannot render endpoints: name a --format"));
+        };
+        let Rendered { text, skipped } = match format {
+            Format::Wallaroo => return self.write_wallaroo(endpoints, warnings),
+            Format::Env => format::env(endpoints)?,
+            Format::Hosts => format::hosts(endpoints),
+            Format::Json => format::json(endpoints)?,
+            Format::Template(path) => {
+                let filled = template(path)?.fill(endpoints);
+                filled.map_err(|error| of_template(path, &error))?
+            }
+        };
+        warnings.extend(skipped.iter().map(|what| format!("skipped {what}")));
+        let Some(out) = &self.arguments.out else {
+            self.output.raw(text.as_bytes())?;
+            return Ok(Vec::new());
+        };
+        let changed = if *format == Format::Hosts {
+            update(out, |old| {
+                let merged = hosts::merge(&old?, &text, &self.scope);
+                let out = out.display();
+                for line in merged.conflicts {
+                    warnings.insert(format!("{out} also names a worker in the line {line:?}: remove it if it is outdated"));
+                }
+                Ok(merged.content)
+            })?
+        } else {
+            replace(out, text.as_bytes())?
+        };
+        Ok(changed.then(|| out.clone()).into_iter().collect())
+    }
 
     fn write_wallaroo(
-        &self,
-        context: &Context,
+        &mut self,
         endpoints: &Endpoints,
+        warnings: &mut BTreeSet<String>,
     ) -> Result<Vec<PathBuf>, Failure> {
-        let (out, prefix) = self.wallaroo()?;
+        let (out, prefix) = self.arguments.wallaroo()?;
         let mut changed = Vec::new();
+        let mut outdated = self.written.clone();
         for (worker, endpoint) in endpoints {
             for role in ["control", "data"] {
                 let Some(text) = format::tcp_file(endpoint, role) else {
-                    let note = format!("note: skipped {worker}: it has no address in role {role}");
-                    context.output.talk(&note);
+                    warnings.insert(format!(
+                        "skipped {worker}: it has no address in role {role}"
+                    ));
                     continue;
                 };
                 let path = out.join(format!("{prefix}-{}.tcp-{role}", worker.worker));
+                outdated.remove(&path);
                 if replace(&path, text.as_bytes())? {
+                    self.written.insert(path.clone(), text);
                     changed.push(path);
                 }
             }
+        }
+        for (path, text) in outdated {
+            if fs::read(&path).is_ok_and(|found| found == text.as_bytes()) {
+                fs::remove_file(&path).map_err(|error| cannot("remove", &path, &error))?;
+                self.output.talk(&format!("removed {}", path.display()));
+            }
+            self.written.remove(&path);
         }
         Ok(changed)
     }

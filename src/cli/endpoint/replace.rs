@@ -18,16 +18,28 @@ use std::{
 };
 
 use super::super::exit::{Failure, cannot};
-use crate::env::fs;
+use crate::env::{fs, time::Duration};
 
 /// Linux follows as many links.
 const LINKS_MAX: usize = 40;
 /// If more names than this are taken, that is no accident.
 const NAMES_MAX: usize = 1000;
+/// How often a file that another process has locked is tried, and the pause in between.
+const LOCK_ATTEMPTS: u32 = 1000;
+const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Replaces a file's content, atomically where that is possible; returns false if it had that content already. An existing file
 /// keeps its mode and owner, and a link still leads to it. When this returns, the new content is durable.
 pub(super) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
+    update(path, |_| Ok(content.to_vec()))
+}
+
+/// Like [`replace`], with content that `make` derives from the old one, which is empty if there is no file. Other renderers
+/// wait meanwhile, so that none undoes the change of another.
+pub(super) fn update(
+    path: &Path,
+    make: impl FnOnce(io::Result<Vec<u8>>) -> io::Result<Vec<u8>>,
+) -> Result<bool, Failure> {
     let failed = |error: io::Error| {
         let missing = error.kind() == ErrorKind::NotFound;
         let failure = cannot("write", path, &error);
@@ -46,6 +58,7 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
         return refused("it names a directory");
     }
     let target = behind_links(path).map_err(failed)?;
+    let _lock = lock(&target).map_err(failed)?;
     // Use the path as given: a link that the kernel does not let us follow is not followed here either.
     let there = match fs::metadata(path) {
         Ok(there) if there.is_dir() => return refused("it is a directory"),
@@ -54,7 +67,10 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(failed(error)),
     };
-    let old = there.as_ref().and_then(|_| fs::read(&target).ok());
+    let read = there.as_ref().map(|_| fs::read(&target));
+    let old = read.as_ref().and_then(|read| read.as_ref().ok().cloned());
+    let content =
+        &*make(read.unwrap_or(Ok(Vec::new()))).map_err(|error| cannot("read", path, &error))?;
     if old.as_deref() == Some(content) {
         return Ok(false);
     }
@@ -70,15 +86,41 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
     Ok(true)
 }
 
+/// Locks the file, or its directory while there is no file. `None` where that cannot be opened, or the file system has no locks.
+fn lock(target: &Path) -> io::Result<Option<fs::File>> {
+    let id = |found: fs::Metadata| found.is_file().then(|| (found.dev(), found.ino()));
+    let current = || fs::metadata(target).ok().and_then(id);
+    for _ in 0..LOCK_ATTEMPTS {
+        let path = match current() {
+            Some(_) => target.to_owned(),
+            None => directory(target).join("."),
+        };
+        let Ok(file) = fs::open(&path) else {
+            return Ok(None);
+        };
+        match fs::lock_exclusive(&file) {
+            Ok(true) if id(file.metadata()?) == current() => return Ok(Some(file)),
+            Ok(true) => {} // the previous holder has replaced the file
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "blocking work, which is never simulated"
+            )]
+            Ok(false) => std::thread::sleep(LOCK_PAUSE),
+            Err(_) => return Ok(None),
+        }
+    }
+    Err(io::Error::new(
+        ErrorKind::WouldBlock,
+        "another process keeps it locked",
+    ))
+}
+
 /// Writes over the content of an existing file. Writes the `old` one back if that fails.
 fn rewrite(target: &Path, content: &[u8], old: &[u8]) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     // Nobody may put a link in its place meanwhile.
     let no_link = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
     let file = options.write(true).custom_flags(no_link).open(target)?;
-    if !fs::lock_exclusive(&file)? {
-        return Err(ErrorKind::WouldBlock.into()); // another renderer is at it
-    }
     let write = |bytes: &[u8]| {
         fs::write_all_at(&file, bytes, 0)?;
         file.set_len(bytes.len() as u64)?;
@@ -239,24 +281,20 @@ mod tests {
         assert_eq!(failure.tries, [step]);
     }
 
-    /// All writers once shared one name, and renamed files that others were still writing.
     #[test]
-    fn many_writers_at_once_all_succeed_and_leave_one_whole_file() {
+    fn many_writers_at_once_all_succeed_and_none_undoes_the_change_of_another() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out");
-        let content = |writer: u8| vec![writer; 100_000];
         std::thread::scope(|scope| {
-            for writer in 0..4 {
-                let path = &path;
-                scope.spawn(move || {
-                    for _ in 0..20 {
-                        replace(path, &content(writer)).unwrap();
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for _ in 0..5 {
+                        update(&path, |old| Ok([old?, vec![7; 1000]].concat())).unwrap();
                     }
                 });
             }
         });
-        let found = fs::read(&path).unwrap();
-        assert_eq!(found, content(found[0]));
+        assert_eq!(fs::read(&path).unwrap(), vec![7; 20_000]);
         assert_eq!(names(dir.path()), ["out"]);
     }
 
@@ -334,11 +372,6 @@ mod tests {
         rewrite(&path, b"new", b"a long old content").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::metadata(&path).unwrap().ino(), before);
-        // Another renderer is at it.
-        let other = fs::open(&path).unwrap();
-        assert!(fs::lock_exclusive(&other).unwrap());
-        assert!(rewrite(&path, b"newer", b"new").is_err());
-        assert_eq!(fs::read(&path).unwrap(), b"new");
     }
 
     #[test]

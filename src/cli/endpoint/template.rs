@@ -95,7 +95,9 @@ impl Template {
     /// # Errors
     /// When a template names a role that no worker has.
     pub(super) fn fill(&self, endpoints: &Endpoints) -> Result<Rendered, TemplateError> {
-        self.check_roles(endpoints)?;
+        if !endpoints.is_empty() {
+            self.check_roles(endpoints)?;
+        }
         let mut rendered = Rendered::default();
         for line in &self.lines {
             let literal = |part: &Part| matches!(part, Part::Text(_));

@@ -1,20 +1,22 @@
 //! Watches endpoints: prints them, writes them to files, and runs a command for each change.
 
-use std::{future::Future, process::Stdio};
+use std::{collections::BTreeMap, pin::pin};
 
 use super::{
     super::{
         Context,
         exit::{Exit, Failure},
-        output, signals,
+        log, output, signals,
     },
     Row,
-    format::{Endpoints, variable},
-    render::RenderArguments,
+    format::Endpoints,
+    hook::Hook,
+    hosts::Scope,
+    render::{RenderArguments, Renderer},
 };
 use crate::{
-    client::EndpointWatch,
-    domain::{Endpoint, JobName, Rejected, WorkerRef},
+    client::{Client, ClientError, EndpointWatch},
+    domain::{JobName, Rejected, WorkerRef},
     env::time::{self, Duration},
 };
 
@@ -22,18 +24,24 @@ use crate::{
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause between attempts, short enough that whoever fixes the cause need not wait.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
+/// How often the file is checked without a change: another program may have replaced it, or its template.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// Runs until a signal, or until nobody reads what it prints. Reports a command that fails. Reports a file that cannot be written, and tries again until it can.
+type Changes = BTreeMap<WorkerRef, Row>;
+
+/// Runs until a signal, or until nobody reads what it prints.
 pub(super) async fn watch(
     context: &Context,
     job: &JobName,
     render: &RenderArguments,
-    exec: Option<&str>,
+    hook: &Hook,
 ) -> Result<Exit, Failure> {
     render.check(true)?;
+    log::never_block()?;
     let mut stop = Box::pin(signals::stop_signal()?);
     tokio::select! {
-        ended = follow(context, job, render, exec) => ended,
+        ended = follow(context, job, render, hook) => ended,
+        () = hook.serve(&context.output) => Ok(Exit::Done),
         () = &mut stop => Ok(Exit::Done),
         () = output::output_closed(), if !render.is_given() => Ok(Exit::Done),
     }
@@ -43,68 +51,124 @@ async fn follow(
     context: &Context,
     job: &JobName,
     render: &RenderArguments,
-    exec: Option<&str>,
+    hook: &Hook,
 ) -> Result<Exit, Failure> {
-    let mut watch = open(context, job).await?;
+    let mut watch = open(context, &context.client()?, job).await?;
+    let scope = Scope {
+        job: job.clone(),
+        worker: None,
+    };
+    let mut renderer = Renderer::new(render.clone(), scope, context.output.clone());
+    let mut current = Endpoints::new();
     // Changes whose command must run after they are written.
-    let mut due = Endpoints::new();
+    let mut unwritten = Changes::new();
     let mut attempts = Attempts::default();
+    // Nothing is written before the first endpoint, as by `render`.
+    let mut writes = false;
     loop {
-        // While a command runs, changes gather at the node: then only the newest one counts.
-        let changed = match attempts.pause() {
-            None => watch.next().await?,
-            Some(pause) => tokio::select! {
-                changed = watch.next() => changed?,
-                () = time::sleep(pause) => Endpoints::new(),
-            },
+        let changed = {
+            // One wait outlasts all checks of the file, or a node that hangs would never time out.
+            let mut next = pin!(next(&mut watch));
+            loop {
+                if writes && write(context, &mut renderer, &current, &mut attempts)? {
+                    hook.queue(std::mem::take(&mut unwritten));
+                }
+                let pause = attempts.pause().unwrap_or(CHECK_EVERY);
+                if let Ok(changed) = time::timeout(pause, &mut next).await {
+                    break changed?;
+                }
+            }
         };
+        let changes = apply(&mut current, changed, watch.known());
         if render.is_given() {
-            due.extend(changed);
-            if watch.known().is_empty() {
+            if current.is_empty() {
                 let note =
                     format!("note: no worker of job {job} has an endpoint yet: waiting for one");
                 context.output.talk(&note);
-                continue;
             }
-            match render.write(context, watch.known()) {
-                Ok(paths) => {
-                    attempts = Attempts::default();
-                    for path in paths {
-                        context.output.talk(&format!("wrote {}", path.display()));
-                    }
-                }
-                Err(failure) if failure.exit == Exit::Error => {
-                    attempts.failed(context, failure);
-                    // The file that the command would read is not written yet.
-                    continue;
-                }
-                Err(failure) => return Err(failure),
-            }
+            writes |= !current.is_empty();
+            unwritten.extend(changes);
         } else {
-            print(context, &changed)?;
-            due = changed;
-        }
-        for (worker, endpoint) in std::mem::take(&mut due) {
-            if let Some(command) = exec {
-                run(context, command, &worker, &endpoint).await;
-            }
+            print(context, &changes).await?;
+            hook.queue(changes);
         }
     }
 }
 
+/// Waits for the next change. A job that is gone has no endpoints, and may come back.
+async fn next(watch: &mut EndpointWatch) -> Result<Endpoints, ClientError> {
+    let had_any = !watch.known().is_empty();
+    loop {
+        match watch.next().await {
+            Err(error) if is_unknown_job(&error) && had_any => return Ok(Endpoints::new()),
+            Err(error) if is_unknown_job(&error) => {} // the watch pauses between its attempts
+            next => return next,
+        }
+    }
+}
+
+fn is_unknown_job(error: &ClientError) -> bool {
+    matches!(error.rejected(), Some(Rejected::UnknownJob { .. }))
+}
+
+/// Brings `current` up to `known`; returns the changes, removals included.
+fn apply(current: &mut Endpoints, changed: Endpoints, known: &Endpoints) -> Changes {
+    let rows = changed
+        .iter()
+        .map(|change| (change.0.clone(), Row::of(change)));
+    let mut changes: Changes = rows.collect();
+    current.extend(changed);
+    if current.len() > known.len() {
+        for (worker, _) in current.extract_if(.., |worker, _| !known.contains_key(worker)) {
+            let row = Row {
+                worker: worker.to_string(),
+                ..Row::default()
+            };
+            changes.insert(worker, row);
+        }
+    }
+    changes
+}
+
+/// Writes the file; false if that is to be tried again.
+fn write(
+    context: &Context,
+    renderer: &mut Renderer,
+    endpoints: &Endpoints,
+    attempts: &mut Attempts,
+) -> Result<bool, Failure> {
+    match renderer.write(endpoints) {
+        Ok(paths) => {
+            *attempts = Attempts::default();
+            for path in paths {
+                context.output.talk(&format!("wrote {}", path.display()));
+            }
+            Ok(true)
+        }
+        Err(failure) if failure.exit == Exit::Error => {
+            attempts.failed(context, failure);
+            Ok(false)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
 /// Starts the watch, once the job exists.
-async fn open(context: &Context, job: &JobName) -> Result<EndpointWatch, Failure> {
-    let client = context.client()?;
+async fn open(context: &Context, client: &Client, job: &JobName) -> Result<EndpointWatch, Failure> {
     let mut pauses = Attempts::default();
     loop {
         match client.watch_endpoints(job).await {
             Ok(watch) => return Ok(watch),
-            Err(error) if matches!(error.rejected(), Some(Rejected::UnknownJob { .. })) => {
+            Err(error) if is_unknown_job(&error) => {
                 if pauses.pause().is_none() {
                     let note = format!("note: there is no job {job} yet: waiting for it");
                     context.output.talk(&note);
                 }
                 time::sleep(pauses.longer()).await;
+            }
+            // The cluster has answered before, so the addresses are right and this is an outage.
+            Err(error) if pauses.pause().is_some() && error.rejected().is_none() => {
+                time::sleep(pauses.longer()).await
             }
             Err(error) => return Err(error.into()),
         }
@@ -145,8 +209,8 @@ impl Attempts {
 }
 
 /// Prints a line for each change; for programs, an object.
-fn print(context: &Context, changed: &Endpoints) -> Result<(), Failure> {
-    for row in changed.iter().map(Row::of) {
+async fn print(context: &Context, changes: &Changes) -> Result<(), Failure> {
+    for row in changes.values() {
         let mut line = if context.output.is_json() {
             serde_json::to_string(&row)
                 .map_err(|error| Failure::error(format!("cannot write JSON: {error}")))?
@@ -154,39 +218,9 @@ fn print(context: &Context, changed: &Endpoints) -> Result<(), Failure> {
             format!("{} {} {}", row.worker, row.generation, row.addresses())
         };
         line.push('\n');
-        context.output.raw(line.as_bytes())?;
+        context.output.stream(line.as_bytes()).await?;
     }
     Ok(())
-}
-
-/// Runs the command, which is killed if this process ends; returns how it failed.
-fn run(
-    context: &Context,
-    command: &str,
-    worker: &WorkerRef,
-    endpoint: &Endpoint,
-) -> impl Future<Output = ()> {
-    let mut shell = tokio::process::Command::new("sh");
-    shell
-        .args(["-c", command])
-        .env("DOS_JOB", worker.job.as_str())
-        .env("DOS_WORKER", worker.worker.as_str())
-        .env("DOS_GENERATION", endpoint.generation.to_string())
-        .env("DOS_ADDRESSES", Row::of((worker, endpoint)).addresses())
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    for (role, address) in endpoint.addresses.iter() {
-        shell.env(format!("DOS_ADDRESS_{}", variable(role)), address);
-    }
-    let output = context.output.clone();
-    let of = format!("{worker} generation {}", endpoint.generation);
-    async move {
-        match shell.status().await {
-            Ok(status) if status.success() => {}
-            Ok(status) => output.talk(&format!("note: the command for {of} failed: {status}")),
-            Err(error) => output.talk(&format!("note: cannot run the command for {of}: {error}")),
-        }
-    }
 }
 
 #[cfg(test)]

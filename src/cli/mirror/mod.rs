@@ -10,14 +10,14 @@ use clap::Args;
 use super::{
     Context, Signals,
     exit::{Exit, Failure},
+    log::{self, LogFormatArgument},
     metrics::MetricsListen,
+    output,
 };
 use crate::{
-    client::{
-        Client,
-        mirror_dir::{
-            DirMirror, IN_USE_PATIENCE, MirrorError, MirrorOptions, NamePattern, Step, find_gone,
-        },
+    client::mirror_dir::{
+        DirMirror, IN_USE_PATIENCE, MirrorError, MirrorOptions, MirrorSettings, NamePattern, Step,
+        preview,
     },
     domain::{JobName, WorkerName, WorkerRef},
     env::time,
@@ -41,11 +41,13 @@ these under \"skipped\". \
 SIGTERM and SIGINT end the mirror as soon as everything read is durable; exit code 8 if that takes longer than --timeout.
 
 When the worker is taken over, the mirror stops with exit code 4, and so does every later mirror of this directory: \
-the file .dos-mirror-WORKER@JOB in it records the epoch and the cluster that it was mirrored to.
+the file .dos-mirror-WORKER@JOB in it records the epoch and the cluster that it was mirrored to. A directory that cannot \
+be written is mirrored without that record, unless the worker was ever taken over; --state-dir keeps the record elsewhere.
 
 With --delete, a file that is removed from the directory is no failure, and its journal goes, too, with earlier checkpoints that \
 cover it, unless the recovery line or a newer checkpoint needs it. `checkpoint commit --files-in DIR` leaves such journals out. \
-Any journal of the worker that matches the pattern and has no file counts as gone: --dry-run shows them. While the directory has \
+Only a file that was mirrored from this very directory counts as gone, so the journals of an earlier host stay: --dry-run shows \
+both kinds. While the directory has \
 no file to mirror, nothing is removed.
 
 If several workers share a directory, run one mirror for each, with a pattern such as --journal '*-worker2*.journal'. \
@@ -79,8 +81,13 @@ pub(super) struct Mirror {
     /// only once
     #[arg(long)]
     adopt: bool,
+    /// Directory for the mirror's own files, which record the epoch and what was sent [default: DIR]
+    #[arg(long, value_name = "PATH")]
+    state_dir: Option<PathBuf>,
     #[command(flatten)]
     metrics: MetricsListen,
+    #[command(flatten)]
+    pub(super) format: LogFormatArgument,
 }
 
 impl Mirror {
@@ -90,13 +97,22 @@ impl Mirror {
             job: self.job.clone(),
             worker: self.worker.clone(),
         };
+        let options = self.options(&worker);
+        let settings = MirrorSettings {
+            delete: self.delete,
+            state_dir: self.state_dir.clone(),
+        };
         if self.dry_run {
-            let gone = find_gone(&client, &self.options(&worker)).await?;
-            return report::show_gone(context, &gone);
+            let (gone, unseen) = preview(&client, &options, &settings).await?;
+            return report::show_gone(context, &gone, &unseen);
+        }
+        // On a terminal, lines must take turns with the progress bar.
+        if !self.once && !output::stderr_is_terminal() {
+            log::never_block()?;
         }
         let mut signals = Signals::install()?;
         let listener = self.metrics.bind().await?;
-        let mut mirror = self.start(&client, &worker);
+        let mut mirror = DirMirror::start_with(&client, options, settings);
         let view = mirror.view();
         let shown = view.clone();
         let serving =
@@ -128,15 +144,6 @@ impl Mirror {
             steal: self.steal,
             adopt: self.adopt,
             patience: IN_USE_PATIENCE,
-        }
-    }
-
-    fn start(&self, client: &Client, worker: &WorkerRef) -> DirMirror {
-        let options = self.options(worker);
-        if self.delete {
-            DirMirror::start_deleting(client, options)
-        } else {
-            DirMirror::start(client, options)
         }
     }
 }

@@ -53,6 +53,8 @@ struct Deleted {
     removed: Vec<String>,
     /// Those that stay for now.
     held: Vec<Held>,
+    /// Those that stay because their files were never seen in this directory.
+    unseen: Vec<String>,
 }
 
 impl Deleted {
@@ -61,6 +63,7 @@ impl Deleted {
             removed_journals: view.removed_count(),
             removed: view.removed().iter().map(ToString::to_string).collect(),
             held: view.held().iter().map(Held::of).collect(),
+            unseen: view.unseen().iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -112,6 +115,9 @@ pub(super) struct Reporter {
     removed: usize,
     /// Journals that were said to stay.
     held: BTreeSet<JournalName>,
+    /// How many journals were said to be of files that were never seen here.
+    unseen: usize,
+    warning: Option<String>,
     is_outage_said: bool,
     is_new_said: bool,
     is_idle_said: bool,
@@ -132,6 +138,8 @@ impl Reporter {
             refused: BTreeSet::new(),
             removed: 0,
             held: BTreeSet::new(),
+            unseen: 0,
+            warning: None,
             is_outage_said: false,
             is_new_said: false,
             is_idle_said: false,
@@ -164,9 +172,29 @@ impl Reporter {
     /// Reports every change except progress.
     pub(super) fn news(&mut self) {
         let snapshot = self.view.snapshot();
-        for line in self.lines(&snapshot) {
+        for line in self.warnings().into_iter().chain(self.lines(&snapshot)) {
             self.progress.aside(|| line.print(&self.output));
         }
+    }
+
+    fn warnings(&mut self) -> Vec<Line> {
+        let mut lines = Vec::new();
+        let warning = self.view.warning();
+        if warning != self.warning {
+            lines.extend(
+                warning
+                    .iter()
+                    .map(|why| Line::Warning(format!("note: {why}"))),
+            );
+            self.warning = warning;
+        }
+        let unseen = self.view.unseen();
+        let (count, worker) = (unseen.len(), &self.worker);
+        if let Some(first) = unseen.first().filter(|_| count > self.unseen) {
+            lines.push(Line::Warning(format!("note: journals that were not mirrored from this directory stay ({count}, such as {first}): `dos-cluster restore` gets their files back, `dos-cluster journal rm {worker}/NAME` removes one")));
+        }
+        self.unseen = count;
+        lines
     }
 
     fn lines(&mut self, snapshot: &MirrorSnapshot) -> Vec<Line> {
@@ -184,7 +212,7 @@ impl Reporter {
         }
         match &snapshot.outage {
             Some(why) if !self.is_outage_said => {
-                lines.push(Line::Note(format!("waiting for the cluster: {why}")));
+                lines.push(Line::Warning(format!("waiting for the cluster: {why}")));
             }
             None if self.is_outage_said => lines.push(Line::Note("the cluster answers".into())),
             _ => {}
@@ -192,7 +220,9 @@ impl Reporter {
         self.is_outage_said = snapshot.outage.is_some();
         for (name, why) in &snapshot.refused {
             if self.refused.insert(name.clone()) {
-                lines.push(Line::Note(format!("note: file {name} is skipped: {why}")));
+                lines.push(Line::Warning(format!(
+                    "note: file {name} is skipped: {why}"
+                )));
             }
         }
         let removed = self.view.removed();
@@ -220,7 +250,7 @@ impl Reporter {
             match &file.phase {
                 FilePhase::Stopped(fault) => lines.push(Line::Failure(failure(fault))),
                 FilePhase::Waiting { reason: Some(why) } => {
-                    lines.push(Line::Note(format!("{name} waits: {why}")));
+                    lines.push(Line::Warning(format!("{name} waits: {why}")));
                 }
                 _ => {}
             }
@@ -258,16 +288,22 @@ impl Reporter {
 #[derive(Debug, Serialize)]
 struct Gone {
     gone: Vec<Held>,
+    unseen: Vec<String>,
 }
 
 /// Shows what a mirror with `--delete` would remove.
-pub(super) fn show_gone(context: &Context, gone: &[GoneFile]) -> Result<Exit, Failure> {
+pub(super) fn show_gone(
+    context: &Context,
+    gone: &[GoneFile],
+    unseen: &[JournalName],
+) -> Result<Exit, Failure> {
     let gone = Gone {
         gone: gone.iter().map(Held::of).collect(),
+        unseen: unseen.iter().map(ToString::to_string).collect(),
     };
     context.output.show(&gone, |gone| {
-        if gone.gone.is_empty() {
-            return "no journal would be removed: each has its file".to_owned();
+        if gone.gone.is_empty() && gone.unseen.is_empty() {
+            return "no journal would be removed".to_owned();
         }
         let lines = gone.gone.iter().map(|file| match &file.needed_by {
             None => format!("would remove {}", file.journal),
@@ -278,7 +314,11 @@ pub(super) fn show_gone(context: &Context, gone: &[GoneFile]) -> Result<Exit, Fa
                 )
             }
         });
-        lines.collect::<Vec<_>>().join("\n")
+        let unseen = gone
+            .unseen
+            .iter()
+            .map(|name| format!("would keep {name}: it was not mirrored from this directory"));
+        lines.chain(unseen).collect::<Vec<_>>().join("\n")
     })?;
     Ok(Exit::Done)
 }
@@ -286,6 +326,7 @@ pub(super) fn show_gone(context: &Context, gone: &[GoneFile]) -> Result<Exit, Fa
 /// A line on stderr.
 enum Line {
     Note(String),
+    Warning(String),
     Failure(Failure),
 }
 
@@ -293,6 +334,7 @@ impl Line {
     fn print(&self, output: &Output) {
         match self {
             Self::Note(line) => output.talk(line),
+            Self::Warning(line) => output.warn(line),
             Self::Failure(failure) => output.failure(failure),
         }
     }

@@ -124,6 +124,7 @@ impl pb::workers_server::Workers for Node {
         let mut now = pb::WatchEndpointsResponse {
             endpoints: self.endpoints(),
             more: false,
+            total: None,
             applied_index: self.shared().log_index,
         };
         let mut shared = self.shared();

@@ -26,6 +26,11 @@ pub struct OpenWorker {
     pub at_unix_ms: u64,
 }
 
+impl OpenWorker {
+    /// Who began the epoch of a worker that was never taken over.
+    pub(crate) const FIRST_OPEN: &str = "first open";
+}
+
 impl State {
     pub(in crate::domain) fn open_worker(
         &mut self,
@@ -60,7 +65,7 @@ impl State {
             name: open.worker.clone(),
             epoch,
             succession: TakeoverInfo {
-                by: "first open".to_owned(),
+                by: OpenWorker::FIRST_OPEN.to_owned(),
                 at_unix_ms: open.at_unix_ms,
                 log_index,
             },

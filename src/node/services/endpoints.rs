@@ -115,6 +115,7 @@ impl Endpoints {
             endpoints: endpoints.collect(),
             more: unsent.next().is_some(),
             applied_index: self.applied_index,
+            total: Some(self.by_change.len() as u64),
         }
     }
 }
@@ -183,6 +184,7 @@ impl Watchers {
             context: context.clone(),
             endpoints: self.jobs.watch(view, &job),
             sent: 0,
+            total: None,
             confirmation: self.confirmation.clone(),
             active,
             output,
@@ -200,6 +202,8 @@ struct Watch {
     endpoints: watch::Receiver<Endpoints>,
     /// The last change that was sent.
     sent: u64,
+    /// The number of endpoints that was last sent: a removal changes nothing else.
+    total: Option<u64>,
     confirmation: Arc<Confirmation>,
     output: mpsc::Sender<Result<pb::WatchEndpointsResponse, Status>>,
     _room: OwnedSemaphorePermit,
@@ -257,7 +261,8 @@ impl Watch {
                 .borrow_and_update()
                 .take_unsent(&mut self.sent);
             let more = message.more;
-            if must || !message.endpoints.is_empty() {
+            if must || !message.endpoints.is_empty() || message.total != self.total {
+                self.total = message.total;
                 room.send(Ok(message));
             }
             if !more {

@@ -69,7 +69,7 @@ impl FileMirror {
     /// What an earlier mirror has sent of the file, if the file still begins with it.
     async fn recall(&self, file: &Arc<File>, found: &RemoteJournal) -> Option<(History, Sent)> {
         let name = &self.journal.journal;
-        let known = self.sums.get(name, found.history);
+        let known = self.sums.get(name, found.history).map(|line| line.sent);
         let known = known.filter(|known| known.end <= found.tail)?;
         let done = |end| self.board.compared(name, end, found.tail);
         // Whatever is wrong with the file, the comparison with the journal will tell.

@@ -1,4 +1,4 @@
-//! Remembers, in the directory itself, under which epoch a worker's files are mirrored. So the mirror of an incarnation that was
+//! Remembers, in the state directory, under which epoch a worker's files are mirrored. So the mirror of an incarnation that was
 //! taken over stays out when it is started again.
 //!
 //! ```text
@@ -10,14 +10,14 @@
 //! ```
 //!
 //! There is one file for each worker, because several workers may share a directory. It is written before the first byte goes to
-//! the cluster.
+//! the cluster. Where it cannot be written, only a worker that was never taken over is mirrored.
 
 use std::{io, path::Path};
 
-use super::{MirrorOptions, fault::MirrorError};
+use super::{MirrorOptions, MirrorSettings, fault::MirrorError};
 use crate::{
-    client::{Client, ClientError, Effect, Tried, small_file},
-    domain::{Epoch, Rejected, WorkerRef},
+    client::{Client, ClientError, Effect, Floor, Tried, small_file},
+    domain::{Epoch, OpenWorker, Rejected, WorkerRef},
     env::{fs, task},
 };
 
@@ -48,20 +48,38 @@ pub(super) struct OpenedWorker {
     pub(super) is_new: bool,
     /// The id of its cluster.
     pub(super) cluster: String,
+    /// Why the epoch is not recorded, if it is not.
+    pub(super) unrecorded: Option<ClientError>,
 }
 
 /// Opens the worker. If the directory was mirrored before, and is not
-/// adopted, that must still be under the current epoch. Records the epoch in the directory.
+/// adopted, that must still be under the current epoch. Records the epoch in the state directory.
 ///
 /// # Errors
 /// `TakenOverSince` or `OtherCluster`, with nothing changed; or as any call, or a file operation.
 pub(super) async fn open_worker(
     client: &Client,
     options: &MirrorOptions,
+    settings: &MirrorSettings,
 ) -> Result<OpenedWorker, MirrorError> {
     let (directory, worker) = (options.directory.clone(), options.worker.clone());
-    let known = task::blocking(move || MirroredEpoch::read(&directory, &worker)).await?;
-    let held = known.as_ref().filter(|_| !options.adopt);
+    let state_dir = settings.state_dir(options).to_owned();
+    let (known, earlier) = task::blocking(move || {
+        if state_dir != directory {
+            fs::create_dir_all_synced(&state_dir)
+                .map_err(|error| ClientError::local("create", &state_dir, error))?;
+        }
+        Ok::<_, ClientError>(match MirroredEpoch::read(&state_dir, &worker)? {
+            // A new state directory does not lift the fence that an earlier mirror has recorded beside the files.
+            None => (None, MirroredEpoch::read(&directory, &worker)?),
+            known => (known, None),
+        })
+    })
+    .await?;
+    let held = known
+        .as_ref()
+        .or(earlier.as_ref())
+        .filter(|_| !options.adopt);
     let opened = client
         .open_worker(&options.worker, held.map(|held| held.epoch))
         .await;
@@ -91,19 +109,65 @@ pub(super) async fn open_worker(
         worker: options.worker.clone(),
         epoch,
     };
+    let mut unrecorded = None;
     if known.as_ref() != Some(&mirrored) {
-        let directory = options.directory.clone();
-        task::blocking(move || mirrored.write(&directory)).await?;
+        let state_dir = settings.state_dir(options).to_owned();
+        match task::blocking(move || mirrored.write(&state_dir)).await {
+            Err(error) if settings.state_dir.is_none() && is_unwritable(&error) => {
+                if !options.adopt && !is_new {
+                    check_never_taken_over(client, options).await?;
+                }
+                unrecorded = Some(error);
+            }
+            written => written?,
+        }
     }
     Ok(OpenedWorker {
         epoch,
         is_new,
         cluster,
+        unrecorded,
     })
 }
 
+fn is_unwritable(error: &ClientError) -> bool {
+    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+    matches!(error, ClientError::Local { source, .. }
+        if matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem) || fs::is_full(source))
+}
+
+/// Without a record, the files of a worker that was taken over may be those of the incarnation that was fenced.
+async fn check_never_taken_over(
+    client: &Client,
+    options: &MirrorOptions,
+) -> Result<(), ClientError> {
+    let worker = &options.worker;
+    let listed = client
+        .list_workers(Some(&worker.job), Floor::Linearizable)
+        .await?;
+    let found = listed.workers.into_iter().find(|stat| {
+        stat.worker
+            .as_ref()
+            .is_some_and(|name| name.worker == worker.worker.as_str())
+    });
+    match found.and_then(|stat| stat.succession) {
+        Some(succession) if succession.by != OpenWorker::FIRST_OPEN => {
+            Err(ClientError::LocalState {
+                path: options.directory.clone(),
+                why: format!(
+                    "worker {worker} was taken over (by {:?}), and the mirror cannot record here which incarnation the files belong to",
+                    succession.by
+                ),
+                next: "if they are the current ones, name a writable directory with --state-dir"
+                    .into(),
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The id of the cluster; fails when the node that answers is in none.
-async fn cluster_id(client: &Client) -> Result<String, ClientError> {
+pub(super) async fn cluster_id(client: &Client) -> Result<String, ClientError> {
     let status = client.status().await?;
     if !status.cluster_id.is_empty() {
         return Ok(status.cluster_id);

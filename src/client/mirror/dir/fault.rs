@@ -210,6 +210,25 @@ impl MirrorFault {
         }
     }
 
+    /// Whether the file lacks bytes that its journal has, or may lack them because another writer has the journal.
+    pub(super) fn is_other_content(&self) -> bool {
+        matches!(
+            self,
+            Self::Shorter { .. }
+                | Self::Different { .. }
+                | Self::Cut { .. }
+                | Self::Replaced { .. }
+        ) || self.is_lost_journal()
+    }
+
+    /// Whether the stream found its journal changed: by another writer, or because the cluster went back.
+    pub(super) fn is_lost_journal(&self) -> bool {
+        matches!(
+            self,
+            Self::Client(ClientError::TailMismatch { .. } | ClientError::Superseded { .. })
+        )
+    }
+
     /// Whether the fault may pass by itself.
     pub(super) fn is_outage(&self) -> bool {
         matches!(self, Self::Client(error) if is_outage(error))

@@ -14,7 +14,7 @@ use super::{
     slots::Slots,
     status::{Board, FilePhase},
     stopped,
-    sums::SentSums,
+    sums::{Line, SentSums},
 };
 use crate::{
     client::{
@@ -138,6 +138,11 @@ impl FileMirror {
             return Ok(());
         }
         if let Err(fault) = &ended {
+            if fault.is_other_content() {
+                // The journal may be the only copy of what it has: it must stay when this file is removed.
+                self.sums.forget(&self.journal.journal);
+                self.sums.save_news().await;
+            }
             let phase = FilePhase::Stopped(fault.clone());
             self.board.phase(&self.journal.journal, phase, None);
         }
@@ -232,6 +237,8 @@ impl FileMirror {
                 match self.open_stream(&found).await {
                     Ok(stream) => {
                         self.note_new_journal(&found).await;
+                        self.note_durable(sent.checksum, true);
+                        self.sums.save_news().await;
                         return Ok(Feed::new(stream, file, self.path.clone(), sent));
                     }
                     // Another writer came, or the last bytes of the previous one. It may also be an earlier open of this mirror
@@ -346,7 +353,7 @@ impl FileMirror {
             let is_idle = !has_more && durable >= feed.end();
             let sent = feed.sent().checksum;
             if durable >= marked.end {
-                self.note_durable(marked);
+                self.note_durable(marked, true);
                 marked = sent;
             }
             tokio::select! {
@@ -372,16 +379,21 @@ impl FileMirror {
         if self.once || (is_last && sent.checksum.end <= CHECKED_AT_STOP_MAX) {
             self.check_copy(&file, &sent).await?;
         }
-        self.note_durable(sent.checksum);
+        self.note_durable(sent.checksum, !is_last);
         if let Some((_, known)) = &mut self.sent {
             *known = sent;
         }
         Ok(closed)
     }
 
-    fn note_durable(&self, sent: Checksum) {
-        if let Some((history, _)) = &self.sent {
-            self.sums.set(&self.journal.journal, *history, sent);
+    fn note_durable(&self, sent: Checksum, is_open: bool) {
+        if let Some((history, _)) = self.sent {
+            let line = Line {
+                history,
+                sent,
+                is_open,
+            };
+            self.sums.set(&self.journal.journal, line);
         }
     }
 

@@ -5,14 +5,16 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 use tokio::sync::watch;
 
 use super::{
-    MirrorOptions, epoch,
+    MirrorOptions, MirrorSettings,
+    audit::Audit,
+    epoch,
     fault::{MirrorError, MirrorFault, is_outage, no_file},
     file::{FileId, FileMirror, Seen},
-    gone::Gone,
+    gone::{GoneFile, missing},
     names::{NamePattern, Named, named, shown},
     recheck::Recheck,
     slots::Slots,
-    status::Board,
+    status::{Board, FilePhase, MirrorSnapshot},
     stopped,
     sums::SentSums,
 };
@@ -35,14 +37,15 @@ const SCAN_EVERY: Duration = Duration::from_secs(5);
 const GATHER: Duration = Duration::from_millis(50);
 /// How often it is written down what was sent.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
+/// How often the cluster is asked what it has.
+const AUDIT_EVERY: Duration = Duration::from_secs(10);
 
 /// Scans the directory and mirrors its files.
 #[derive(Debug)]
 pub(super) struct DirScanner {
     client: Client,
     options: MirrorOptions,
-    /// Set if the journals of files that are gone are to go, too.
-    gone: Option<Gone>,
+    settings: MirrorSettings,
     board: Arc<Board>,
     stop: watch::Receiver<bool>,
     slots: Arc<Slots>,
@@ -51,20 +54,16 @@ pub(super) struct DirScanner {
     /// All files, including those whose mirror has stopped, so that they are not started again.
     files: BTreeMap<JournalName, watch::Sender<Option<Seen>>>,
     tasks: JoinSet<Result<(), MirrorFault>>,
+    /// The next audit, with the status before it. A task of its own, so that an outage does not delay the scans.
+    audits: JoinSet<(MirrorSnapshot, Result<Audit, ClientError>)>,
 }
 
 /// The worker as which the files are mirrored.
 #[derive(Debug)]
 struct Worker {
     epoch: Epoch,
+    cluster: String,
     sums: Arc<SentSums>,
-}
-
-impl Worker {
-    async fn save_sums(&self) {
-        let sums = self.sums.clone();
-        task::blocking(move || sums.save()).await;
-    }
 }
 
 /// The result of a scan.
@@ -80,20 +79,21 @@ impl DirScanner {
     pub(super) fn new(
         client: Client,
         options: MirrorOptions,
-        deletes: bool,
+        settings: MirrorSettings,
         board: Arc<Board>,
         stop: watch::Receiver<bool>,
     ) -> Self {
         Self {
             client,
             options,
-            gone: deletes.then(Gone::default),
+            settings,
             board,
             stop,
             slots: Arc::new(Slots::new(STREAMS_MAX)),
             rechecks: Arc::new(Slots::new(1)),
             files: BTreeMap::new(),
             tasks: JoinSet::new(),
+            audits: JoinSet::new(),
         }
     }
 
@@ -134,56 +134,147 @@ impl DirScanner {
         let Some(worker) = self.open_worker().await? else {
             return Ok(());
         };
-        let mut saved = time::Instant::now();
-        loop {
-            let has_files = !scan.files.is_empty();
-            self.take_in(scan, &worker);
-            if has_files && watch.is_some() {
-                self.prune(&worker).await;
-            }
-            if saved.elapsed() >= SAVE_EVERY {
-                worker.save_sums().await;
-                saved = time::Instant::now();
-            }
-            match &watch {
-                // All files have stopped, and no new one has appeared. Whoever started the mirror must be told.
-                Some(_) if self.tasks.is_empty() && !self.are_all_gone() => break,
-                Some(watch) if !*self.stop.borrow() => self.wake(watch).await?,
-                _ => break,
-            }
-            scan = self.look(Some(directory)).await?;
+        self.take_in(scan, &worker);
+        if let Some(watch) = &watch {
+            self.follow(watch, directory, &worker).await?;
         }
         while let Some(ended) = self.tasks.join_next().await {
             check_takeover(ended)?;
         }
-        if watch.is_none() {
-            self.prune(&worker).await;
+        self.save(&worker).await;
+        if watch.is_none() && self.settings.delete {
+            let audit = Audit::of(&self.client, &self.options.worker).await?;
+            self.settle(MirrorSnapshot::default(), &audit, &worker)
+                .await?;
         }
-        worker.save_sums().await;
+        Ok(())
+    }
+
+    /// Scans until the mirror is stopped, or all files have stopped: whoever started the mirror must be told that.
+    async fn follow(
+        &mut self,
+        watch: &DirWatch,
+        directory: FileId,
+        worker: &Worker,
+    ) -> Result<(), MirrorError> {
+        let mut saved = time::Instant::now();
+        self.audit_after(Duration::ZERO);
+        while !*self.stop.borrow() && (!self.tasks.is_empty() || self.are_all_gone()) {
+            let mut audited = self.wake(watch).await?;
+            if self.tasks.is_empty() && self.has_lost_a_journal() {
+                let audit = Audit::of(&self.client, &self.options.worker).await;
+                audited = audit.ok().map(|audit| (self.board.snapshot(), audit));
+            }
+            if let Some((before, audit)) = audited {
+                self.settle(before, &audit, worker).await?;
+                self.audit_after(AUDIT_EVERY);
+            }
+            let scan = self.look(Some(directory)).await?;
+            self.take_in(scan, worker);
+            if saved.elapsed() >= SAVE_EVERY {
+                self.save(worker).await;
+                saved = time::Instant::now();
+            }
+        }
         Ok(())
     }
 
     /// Whether the files are gone, and may be: others may come.
     fn are_all_gone(&self) -> bool {
-        self.gone.is_some() && self.files.values().all(|seen| seen.borrow().is_none())
+        self.settings.delete && self.files.values().all(|seen| seen.borrow().is_none())
     }
 
-    /// Removes the journals of files that are gone, if that is asked for, and forgets these files: a new one may have the name.
-    async fn prune(&mut self, worker: &Worker) {
-        let Some(gone) = &mut self.gone else {
-            return;
-        };
-        let found = gone.prune(&self.client, &self.options, worker.epoch).await;
-        let Some(found) = found else {
-            return;
-        };
-        let (held, removed): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|file| file.needed_by.is_some());
-        for file in removed {
-            self.files.remove(&file.journal);
-            self.board.removed(file.journal);
+    fn has_lost_a_journal(&self) -> bool {
+        let mut files = self.board.snapshot().files.into_values();
+        files.any(|file| matches!(file.phase, FilePhase::Stopped(fault) if fault.is_lost_journal()))
+    }
+
+    async fn save(&self, worker: &Worker) {
+        // Without `delete`, the next mirror only has more to read.
+        if let Err(error) = worker.sums.save().await
+            && self.settings.delete
+        {
+            self.board.warn(format!("{error}; journals stay if their files are removed while no mirror runs: name a writable directory with --state-dir"));
+        }
+    }
+
+    /// Schedules the next audit, in place of any other.
+    fn audit_after(&mut self, pause: Duration) {
+        let (client, worker, board) = (
+            self.client.clone(),
+            self.options.worker.clone(),
+            self.board.clone(),
+        );
+        self.audits = JoinSet::new();
+        self.audits.spawn(async move {
+            time::sleep(pause).await;
+            (board.snapshot(), Audit::of(&client, &worker).await)
+        });
+    }
+
+    /// Acts on an audit: refuses another cluster, starts anew with files of which the cluster has lost bytes, and removes journals.
+    async fn settle(
+        &mut self,
+        before: MirrorSnapshot,
+        audit: &Audit,
+        worker: &Worker,
+    ) -> Result<(), MirrorError> {
+        if audit.cluster != worker.cluster {
+            return Err(MirrorError::OtherCluster {
+                directory: self.options.directory.clone(),
+                worker: self.options.worker.clone(),
+                held: worker.epoch,
+                held_cluster: worker.cluster.as_str().into(),
+                current: audit.epoch,
+                current_cluster: audit.cluster.as_str().into(),
+            });
+        }
+        for name in audit.lacking(before) {
+            if self
+                .files
+                .get(&name)
+                .is_some_and(|seen| seen.borrow().is_some())
+            {
+                self.board.warn(format!("the cluster has less of {name} than it had acknowledged: the file is compared and sent again"));
+                worker.sums.forget(&name);
+                self.forget(&name);
+            }
+        }
+        if self.settings.delete {
+            if let Err(error) = self.prune(audit, worker).await {
+                self.board.warn(format!(
+                    "journals of files that are gone stay for now: {error}"
+                ));
+            }
+            worker.sums.save_news().await;
+        }
+        Ok(())
+    }
+
+    /// Makes the file a new one to the next scan.
+    fn forget(&mut self, name: &JournalName) {
+        self.files.remove(name);
+        self.board.forget(name);
+    }
+
+    /// Removes the journals of files that are gone, and forgets these files: a new one may have the name.
+    async fn prune(&mut self, audit: &Audit, worker: &Worker) -> Result<(), ClientError> {
+        let missing = missing(&self.options, audit, &worker.sums).await?;
+        self.board.unseen(missing.unseen);
+        let mut held = Vec::new();
+        for journal in missing.gone {
+            let whole_name = self.options.worker.journal(journal.clone());
+            let needed_by = self.client.prune_journal(&whole_name, worker.epoch).await?;
+            if needed_by.is_some() {
+                held.push(GoneFile { journal, needed_by });
+            } else {
+                worker.sums.forget(&journal);
+                self.files.remove(&journal);
+                self.board.removed(journal);
+            }
         }
         self.board.held(held);
+        Ok(())
     }
 
     fn watch(&self) -> Result<DirWatch, ClientError> {
@@ -200,26 +291,33 @@ impl DirScanner {
         })
     }
 
-    /// Waits for a reason to scan.
-    async fn wake(&mut self, watch: &DirWatch) -> Result<(), MirrorError> {
+    /// Waits for a reason to scan; returns the audit, if its end is the reason.
+    async fn wake(
+        &mut self,
+        watch: &DirWatch,
+    ) -> Result<Option<(MirrorSnapshot, Audit)>, MirrorError> {
         let scan_at = time::Instant::now() + SCAN_EVERY;
         loop {
             tokio::select! {
                 biased;
-                () = stopped(&mut self.stop) => return Ok(()),
+                () = stopped(&mut self.stop) => return Ok(None),
                 Some(ended) = self.tasks.join_next() => {
                     check_takeover(ended)?;
                     if self.tasks.is_empty() {
-                        return Ok(());
+                        return Ok(None);
                     }
                 }
+                Some(audited) = self.audits.join_next() => match audited {
+                    Ok((before, Ok(audit))) => return Ok(Some((before, audit))),
+                    _ => self.audit_after(AUDIT_EVERY), // the files report an outage
+                },
                 changed = watch.changed() => {
                     let directory = &self.options.directory;
                     changed.map_err(|error| ClientError::local("watch", directory, error))?;
                     time::sleep(GATHER).await;
-                    return Ok(());
+                    return Ok(None);
                 }
-                () = time::sleep_until(scan_at) => return Ok(()),
+                () = time::sleep_until(scan_at) => return Ok(None),
             }
         }
     }
@@ -231,17 +329,24 @@ impl DirScanner {
             let opened = tokio::select! {
                 biased;
                 () = stopped(&mut self.stop) => return Ok(None),
-                opened = epoch::open_worker(&self.client, &self.options) => opened,
+                opened = epoch::open_worker(&self.client, &self.options, &self.settings) => opened,
             };
             match opened {
                 Ok(opened) => {
                     self.board.worker(Ok(opened.is_new));
-                    let (directory, worker) =
-                        (self.options.directory.clone(), self.options.worker.clone());
-                    let read = move || SentSums::read(&directory, &worker, opened.cluster);
+                    if let Some(error) = opened.unrecorded {
+                        self.board.warn(format!("{error}; mirroring without a record of it: name a writable directory with --state-dir to keep one"));
+                    }
+                    let MirrorOptions {
+                        directory, worker, ..
+                    } = &self.options;
+                    let state_dir = self.settings.state_dir(&self.options);
+                    let sums =
+                        SentSums::read(directory, state_dir, worker, opened.cluster.clone()).await;
                     return Ok(Some(Worker {
                         epoch: opened.epoch,
-                        sums: Arc::new(task::blocking(read).await),
+                        cluster: opened.cluster,
+                        sums,
                     }));
                 }
                 Err(MirrorError::Client(error)) if !self.options.once && is_outage(&error) => {
@@ -301,6 +406,9 @@ impl DirScanner {
             });
         }
         for (name, (kind, seen)) in scan.files {
+            if self.board.is_gone(&name) {
+                self.forget(&name); // it is back, or another file has its name
+            }
             if self.files.contains_key(&name) {
                 self.board.seen(&name, kind, seen.length);
             } else if self.files.len() < JOURNALS_PER_WORKER_MAX {
@@ -333,7 +441,7 @@ impl DirScanner {
             sent: None,
             recheck: Recheck::new(self.rechecks.clone()),
             sums: worker.sums.clone(),
-            may_go: self.gone.is_some(),
+            may_go: self.settings.delete,
         };
         self.files.insert(name, sender);
         self.tasks.spawn(file.run());

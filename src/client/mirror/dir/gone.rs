@@ -1,26 +1,22 @@
-//! Removes the journals of files that are gone from the directory, once nobody needs them.
+//! Finds the journals of files that are gone from the directory.
+//!
+//! A file is gone only if it was here: [`SentSums`] must list that very journal. Any other journal without a file may be the only
+//! copy of what another host had.
 
-use std::{
-    ffi::{OsStr, OsString},
-    io,
-};
+use std::{collections::BTreeSet, ffi::OsStr, io};
 
 use super::{
-    MirrorOptions,
+    MirrorOptions, MirrorSettings,
+    audit::Audit,
     names::{Named, named},
+    sums::SentSums,
 };
 use crate::{
     client::{Client, ClientError, Floor},
     codec::wire,
-    domain::{CheckpointId, Epoch, JournalName},
-    env::{
-        fs, task,
-        time::{Duration, Instant},
-    },
+    domain::{CheckpointId, JournalName},
+    env::{fs, task},
 };
-
-/// How often the cluster is asked.
-const PRUNE_EVERY: Duration = Duration::from_secs(10);
 
 /// A file that is gone from the directory, while the cluster has its journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,11 +37,30 @@ pub async fn find_gone(
     client: &Client,
     options: &MirrorOptions,
 ) -> Result<Vec<GoneFile>, ClientError> {
+    Ok(preview(client, options, &MirrorSettings::default())
+        .await?
+        .0)
+}
+
+/// As [`find_gone`]; also returns the journals that stay because their files were never seen here.
+pub(crate) async fn preview(
+    client: &Client,
+    options: &MirrorOptions,
+    settings: &MirrorSettings,
+) -> Result<(Vec<GoneFile>, Vec<JournalName>), ClientError> {
     let worker = &options.worker;
-    let gone = match gone(client, options).await {
-        Err(error) if error.rejected().is_some() => return Ok(Vec::new()), // nobody has mirrored it yet
-        gone => gone?,
-    };
+    let audit = Audit::of(client, worker).await?;
+    let sums = SentSums::read(
+        &options.directory,
+        settings.state_dir(options),
+        worker,
+        audit.cluster.clone(),
+    )
+    .await;
+    let Missing { gone, unseen } = missing(options, &audit, &sums).await?;
+    if gone.is_empty() {
+        return Ok((Vec::new(), unseen));
+    }
     let line = client.line(&worker.job, Floor::Linearizable).await?.line;
     let line = line.and_then(|id| wire::checkpoint_id_from_pb(Some(id)).ok());
     let listed = client
@@ -61,129 +76,50 @@ pub async fn find_gone(
         needed_by: needed_by(&journal),
         journal,
     });
-    Ok(gone.collect())
-}
-
-/// When the cluster was asked last.
-#[derive(Debug, Default)]
-pub(super) struct Gone {
-    asked_at: Option<Instant>,
-}
-
-impl Gone {
-    /// Removes what can be removed, if it is time to look; returns what is gone from the directory, and `None` when it was not looked, or
-    /// during an outage.
-    pub(super) async fn prune(
-        &mut self,
-        client: &Client,
-        options: &MirrorOptions,
-        epoch: Epoch,
-    ) -> Option<Vec<GoneFile>> {
-        if self.asked_at.is_some_and(|at| at.elapsed() < PRUNE_EVERY) {
-            return None;
-        }
-        self.asked_at = Some(Instant::now());
-        let pruned = prune(client, options, epoch).await;
-        let pruned = pruned.inspect_err(
-            |error| tracing::debug!(%error, "journals of files that are gone stay for now"),
-        );
-        pruned.ok()
-    }
-}
-
-async fn prune(
-    client: &Client,
-    options: &MirrorOptions,
-    epoch: Epoch,
-) -> Result<Vec<GoneFile>, ClientError> {
-    let mut found = Vec::new();
-    for journal in gone(client, options).await? {
-        let needed_by = client
-            .prune_journal(&options.worker.journal(journal.clone()), epoch)
-            .await?;
-        found.push(GoneFile { journal, needed_by });
-    }
-    Ok(found)
-}
-
-async fn has_files(options: &MirrorOptions) -> Result<bool, ClientError> {
-    let (directory, pattern) = (options.directory.clone(), options.pattern.clone());
-    let has_files = move || {
-        let names = fs::list_dir(&directory)?;
-        let is_journal = |name: &OsString| matches!(named(&pattern, name), Named::Journal(..));
-        Ok(names.iter().any(is_journal))
-    };
-    let has_files = task::blocking(has_files).await;
-    has_files.map_err(|error| ClientError::local("list", &options.directory, error))
+    Ok((gone.collect(), unseen))
 }
 
 /// The worker's journals that match the pattern and have no file.
-async fn gone(client: &Client, options: &MirrorOptions) -> Result<Vec<JournalName>, ClientError> {
-    let listed = client.list_journals(None, Some(&options.worker), Floor::Linearizable);
-    let names = listed.await?.journals.into_iter();
-    let mut gone = Vec::new();
-    for name in names.filter_map(|stat| JournalName::new(&stat.journal?.journal).ok()) {
-        let is_ours = matches!(
-            named(&options.pattern, OsStr::new(name.as_str())),
-            Named::Journal(..)
-        );
-        let path = options.directory.join(name.as_str());
-        let is_gone = move || match fs::symlink_metadata(&path) {
-            Ok(_) => false,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        if is_ours && task::blocking(is_gone).await {
-            gone.push(name);
-        }
-    }
-    // IMPORTANT: looked at last. A file system that was unmounted meanwhile takes no journals along.
-    Ok(match has_files(options).await? {
-        true => gone,
-        false => Vec::new(),
-    })
+#[derive(Debug, Default)]
+pub(super) struct Missing {
+    /// Those that were mirrored from this directory.
+    pub(super) gone: Vec<JournalName>,
+    /// The others.
+    pub(super) unseen: Vec<JournalName>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::{
-        AppendOptions, AppendStream,
-        testing::{FakeCluster, RAW, open_worker, worker},
+pub(super) async fn missing(
+    options: &MirrorOptions,
+    audit: &Audit,
+    sums: &SentSums,
+) -> Result<Missing, ClientError> {
+    let directory = options.directory.clone();
+    let list = move || {
+        Ok::<_, io::Error>((
+            fs::list_dir(&directory)?,
+            super::sums::directory_id(&directory),
+        ))
     };
-
-    /// It was unmounted, for example.
-    #[tokio::test]
-    async fn a_directory_without_any_journals_takes_none_along() {
-        let cluster = FakeCluster::start(1).await;
-        let client = cluster.client(&[0]);
-        let (epoch, journal) = open_worker(&client, "a.journal").await;
-        let options = AppendOptions::of(&client);
-        let stream = AppendStream::open(&client, &journal, RAW, epoch, None, options).await;
-        stream.unwrap().close().await.unwrap();
-        let directory = tempfile::tempdir().unwrap();
-        let options = MirrorOptions {
-            worker: worker(),
-            directory: directory.path().to_owned(),
-            pattern: "*.journal".parse().unwrap(),
-            once: false,
-            steal: false,
-            adopt: false,
-            patience: Duration::from_millis(100),
-        };
-        let left = async || {
-            let worker = worker();
-            let listed = client.list_journals(None, Some(&worker), Floor::Linearizable);
-            listed.await.unwrap().journals.len()
-        };
-        assert_eq!(left().await, 1);
-        let gone = Gone::default().prune(&client, &options, epoch).await;
-        assert_eq!(gone, Some(Vec::new()));
-        assert_eq!(left().await, 1);
-
-        let other = directory.path().join("b.journal");
-        drop(fs::open_or_create(&other).unwrap());
-        let gone = Gone::default().prune(&client, &options, epoch).await;
-        assert_eq!(gone.unwrap().len(), 1);
-        assert_eq!(left().await, 0);
+    let listed = task::blocking(list).await;
+    let (names, directory_id) =
+        listed.map_err(|error| ClientError::local("list", &options.directory, error))?;
+    let names = BTreeSet::from_iter(names);
+    let matches = |name: &OsStr| matches!(named(&options.pattern, name), Named::Journal(..));
+    // IMPORTANT: a file system that was unmounted or emptied takes no journals along.
+    let is_intact = directory_id == sums.directory_id && names.iter().any(|name| matches(name));
+    let mut missing = Missing::default();
+    for (journal, (history, tail)) in &audit.journals {
+        let name = OsStr::new(journal.as_str());
+        if !matches(name) || names.contains(name) {
+            continue;
+        }
+        // Bytes after the last ones from here are those of another writer.
+        let line = sums.get(journal, *history);
+        if !line.is_some_and(|line| line.is_open || *tail <= line.sent.end) {
+            missing.unseen.push(journal.clone());
+        } else if is_intact {
+            missing.gone.push(journal.clone());
+        }
     }
+    Ok(missing)
 }

@@ -5,7 +5,8 @@
 //! names     which files, and of what kind their journals are
 //! file      one file: wait for a turn -> look who writes -> compare -> stream what is there and what comes
 //! compare   whether the file begins with what the cluster has
-//! gone      removes the journals of files that are gone, if that is asked for
+//! audit     asks the cluster what it has, every few seconds: it may have gone back, or be another one
+//! gone      removes the journals of files that were here and are gone, if that is asked for
 //! recheck   reads what was sent again, after the file has changed
 //! epoch     under which epoch the directory is mirrored: the mirror of an incarnation that was taken over stays out
 //! sums      what of the files is in the cluster, for the next mirror of the directory
@@ -20,6 +21,7 @@
 //! Nobody is fenced by mistake: a journal is opened only if its last writer was seen to have ended, and a file whose stream was
 //! fenced is not opened again.
 
+mod audit;
 mod compare;
 mod epoch;
 mod fault;
@@ -32,12 +34,17 @@ mod slots;
 mod status;
 mod sums;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::sync::watch;
 
 pub use epoch::forget;
 pub use fault::{MirrorError, MirrorFault};
+pub(crate) use gone::preview;
 pub use gone::{GoneFile, find_gone};
 pub use names::{NamePattern, PatternError};
 pub use status::{FilePhase, FileStatus, MirrorSnapshot};
@@ -71,6 +78,22 @@ pub struct MirrorOptions {
     pub adopt: bool,
     /// How long to wait for a journal that somebody else is writing, before its file is refused.
     pub patience: Duration,
+}
+
+/// Further options of a mirror, for [`DirMirror::start_with`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct MirrorSettings {
+    /// Remove the journals of files that are gone, as [`DirMirror::start_deleting`] does.
+    pub delete: bool,
+    /// Where the mirror keeps its own files; created if it is missing. By default the mirrored directory.
+    pub state_dir: Option<PathBuf>,
+}
+
+impl MirrorSettings {
+    fn state_dir<'a>(&'a self, options: &'a MirrorOptions) -> &'a Path {
+        self.state_dir.as_ref().unwrap_or(&options.directory)
+    }
 }
 
 /// A mirror that runs in the background until it is stopped or dropped, or has finished. Memory use and open files are bounded.
@@ -125,6 +148,18 @@ impl DirMirrorView {
         self.board.all_held()
     }
 
+    /// Journals that match the pattern and have no file, and stay because no mirror has seen their files in this directory.
+    #[must_use]
+    pub fn unseen(&self) -> Vec<JournalName> {
+        self.board.all_unseen()
+    }
+
+    /// The newest problem that does not stop the mirror.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        self.board.warning()
+    }
+
     /// While files are compared with what the cluster has of them: how many bytes are done, and how many there are.
     #[must_use]
     pub fn comparison(&self) -> Option<(u64, u64)> {
@@ -136,21 +171,27 @@ impl DirMirror {
     /// Starts the mirror. Once there is a first file, the worker is opened, and registered if it is new.
     #[must_use]
     pub fn start(client: &Client, options: MirrorOptions) -> Self {
-        Self::start_with(client, options, false)
+        Self::start_with(client, options, MirrorSettings::default())
     }
 
-    /// Starts a mirror that also removes journals from the cluster: those that match the pattern and whose files are gone from the
-    /// directory, as soon as no checkpoint needs them that is the job's recovery line or newer. It removes nothing while the directory
+    /// Starts a mirror that also removes journals from the cluster: those whose files were mirrored from this directory and are
+    /// gone, as soon as no checkpoint needs them that is the job's recovery line or newer. It removes nothing while the directory
     /// has no file to mirror, for then it may be a disk that is not there.
     #[must_use]
     pub fn start_deleting(client: &Client, options: MirrorOptions) -> Self {
-        Self::start_with(client, options, true)
+        let settings = MirrorSettings {
+            delete: true,
+            state_dir: None,
+        };
+        Self::start_with(client, options, settings)
     }
 
-    fn start_with(client: &Client, options: MirrorOptions, deletes: bool) -> Self {
+    /// Starts a mirror with further options.
+    #[must_use]
+    pub fn start_with(client: &Client, options: MirrorOptions, settings: MirrorSettings) -> Self {
         let board = Arc::new(Board::default());
         let (stop, stopped) = watch::channel(false);
-        let scanner = DirScanner::new(client.clone(), options, deletes, board.clone(), stopped);
+        let scanner = DirScanner::new(client.clone(), options, settings, board.clone(), stopped);
         Self {
             news: board.news(),
             board,

@@ -99,7 +99,8 @@ pub(super) enum Named {
 pub(super) fn named(pattern: &NamePattern, name: &OsStr) -> Named {
     // A name that is not valid text is matched in its escaped form, so that it can be reported and is not silently skipped.
     let is_ours = |name| identity::is_identity_name(name) || epoch::is_epoch_file(name);
-    if !pattern.matches(&name.to_string_lossy()) || is_ours(name.as_bytes()) {
+    if !pattern.matches(&name.to_string_lossy()) || is_ours(name.as_bytes()) || name == "lost+found"
+    {
         return Named::Other;
     }
     let Some(text) = name.to_str() else {

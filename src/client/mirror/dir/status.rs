@@ -107,6 +107,8 @@ struct Tracked {
     stream: Option<AppendWatch>,
     /// While the file is compared with the cluster's journal: how much of it is done, and how much there is.
     compared: Option<(u64, u64)>,
+    /// Whether its mirror has ended because the file was removed.
+    is_gone: bool,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +120,8 @@ struct Inner {
     removed_count: usize,
     /// Those that are gone, and stay in the cluster for now.
     held: Vec<GoneFile>,
+    unseen: Vec<JournalName>,
+    warning: Option<String>,
     outage: Option<String>,
     worker_is_new: bool,
     idle: Option<String>,
@@ -194,6 +198,7 @@ impl Board {
             status,
             stream: None,
             compared: None,
+            is_gone: false,
         };
         inner.files.insert(name.clone(), tracked);
         drop(inner);
@@ -274,7 +279,38 @@ impl Board {
         self.phase(name, FilePhase::Durable, None);
         if let Some(tracked) = self.inner().files.get_mut(name) {
             tracked.status.local = tracked.status.durable;
+            tracked.is_gone = true;
         }
+    }
+
+    pub(super) fn is_gone(&self, name: &JournalName) -> bool {
+        self.inner()
+            .files
+            .get(name)
+            .is_some_and(|tracked| tracked.is_gone)
+    }
+
+    /// Drops the status of a file whose mirror starts anew.
+    pub(super) fn forget(&self, name: &JournalName) {
+        self.inner().files.remove(name);
+    }
+
+    /// Records the journals whose files were never seen here.
+    pub(super) fn unseen(&self, unseen: Vec<JournalName>) {
+        self.replace(|inner| &mut inner.unseen, unseen);
+    }
+
+    pub(super) fn all_unseen(&self) -> Vec<JournalName> {
+        self.inner().unseen.clone()
+    }
+
+    /// Records a problem that does not stop the mirror.
+    pub(super) fn warn(&self, warning: String) {
+        self.replace(|inner| &mut inner.warning, Some(warning));
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.inner().warning.clone()
     }
 
     /// Records that the journal of a file that is gone was removed from the cluster.

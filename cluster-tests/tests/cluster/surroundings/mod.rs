@@ -1,5 +1,7 @@
 //! What surrounds a process: the log that it writes, the signals that it gets, the connections that it may have.
 
+mod collectors;
+
 use std::{
     io::{ErrorKind, Read},
     net::SocketAddr,

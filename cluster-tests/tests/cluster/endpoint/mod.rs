@@ -1,5 +1,8 @@
 //! Where workers are reached: told to whoever watches through the loss of the leader, and written for other programs.
 
+pub(crate) mod going_back;
+mod service;
+
 use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -28,6 +31,28 @@ fn addresses(control: &str) -> Addresses {
 
 fn worker(name: &str) -> WorkerRef {
     name.parse().unwrap()
+}
+
+/// Registers a worker, and sets its control address.
+async fn place(cluster: &TestCluster, name: &str, control: &str) {
+    let (client, name) = (cluster.client(), worker(name));
+    client.open_worker(&name, None).await.unwrap();
+    client
+        .set_endpoint(&name, None, addresses(control), "test")
+        .await
+        .unwrap();
+}
+
+async fn remove(cluster: &TestCluster, name: &str) {
+    let _ = cluster
+        .cli(&["worker", "rm", name, "--now", "--yes"])
+        .await
+        .done();
+}
+
+/// The lines of a job in a hosts file.
+fn block(job: &str, lines: &str) -> String {
+    format!("# BEGIN dos-cluster job {job}\n{lines}# END dos-cluster job {job}\n")
 }
 
 /// What a watch tells next: each worker with its generation and its control address.
@@ -78,6 +103,10 @@ impl Watcher {
         }
     }
 
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
     /// Waits until it has said all these words on stderr.
     pub(crate) async fn talked(&mut self, words: &[&str]) -> String {
         eventually("the watch says it", SETTLE_WITHIN, async || {
@@ -117,7 +146,7 @@ impl Watcher {
 
     /// SIGTERM: a watch is done when it is told so.
     pub(crate) async fn stop(mut self) -> String {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+        self.signal(Signal::TERM);
         assert_eq!(self.ended().await.0, Some(0));
         std::fs::read_to_string(&self.stdout).unwrap()
     }
@@ -393,7 +422,6 @@ async fn endpoints_are_written_for_other_programs_all_at_once_and_only_when_they
              DOS_ENDPOINT_W2_CONTROL='[::1]:1'\nDOS_ENDPOINT_W2_DATA='w2.example:2'\n",
         ),
         ("json", &json),
-        ("hosts", "10.0.0.7 w1.job\n::1 w2.job\n"),
         (
             &template,
             "# of job\n# of job\nw1@1 10.0.0.7 3132 10.0.0.7:3132\nw2@1 ::1 2 w2.example:2\nend",
@@ -453,8 +481,10 @@ async fn endpoints_are_written_for_other_programs_all_at_once_and_only_when_they
     for one in [first, second, third, fourth] {
         let _ = one.done();
     }
+    let lines = "10.0.0.8 w1.job\n::1 w2.job\n";
     let written = std::fs::read_to_string(&real).unwrap();
-    assert_eq!(written, "10.0.0.8 w1.job\n::1 w2.job\n");
+    assert_eq!(written, block("job", lines));
+    assert_eq!(render(&cluster, "hosts", &[]).await.done().stdout, lines);
     assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
     assert_eq!(std::fs::metadata(&real).unwrap().mode() & 0o777, 0o600);
 

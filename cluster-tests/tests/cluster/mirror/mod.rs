@@ -1,5 +1,7 @@
 //! `dos-cluster mirror` as a process of its own, beside files that grow, while nodes and the mirror itself are killed.
 
+mod replaced;
+
 use std::{
     ffi::OsStr,
     fs::OpenOptions,
@@ -554,9 +556,9 @@ async fn with_delete_a_removed_file_takes_its_journal_along_and_a_new_one_may_ha
     })
     .await;
     let removed = "removed journal a.journal: its file is gone";
-    assert_eq!(mirror.said().matches(removed).count(), 2);
     mirror.signal(Signal::TERM);
     assert_eq!(mirror.ended().await, 0);
+    assert_eq!(mirror.said().matches(removed).count(), 2);
     cluster.finish().await;
 }
 
