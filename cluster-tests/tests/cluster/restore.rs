@@ -3,12 +3,13 @@
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
+    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
 use dos_cluster::{
-    client::{AppendOptions, AppendStream},
+    client::{AppendOptions, AppendStream, restore::JobRestoreOptions},
     codec::ops::{Op, OpRecord, encode},
     domain::{Epoch, JournalKind},
 };
@@ -263,5 +264,66 @@ async fn a_restore_that_is_killed_leaves_no_directory_and_can_be_repeated() {
     let found = std::fs::read(to.join("state/data")).unwrap();
     assert!(found == data.repeat(24), "{} bytes", found.len());
     assert!(std::fs::read(to.join("w.journal")).unwrap() == whole);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_restore_of_a_removed_job_is_finished_by_the_next() {
+    let cluster = TestCluster::start(1).await;
+    let done = async |arguments: &[&str]| cluster.cli(arguments).await.done();
+    for (worker, checkpoints) in [("job/a", 3), ("job/b", 3), ("job/b-typo", 0), ("job/c", 2)] {
+        append(&cluster, &format!("{worker}/j"), &write("f", 0, b"f")).await;
+        for number in 1..=checkpoints {
+            done(&[
+                "checkpoint",
+                "commit",
+                worker,
+                &number.to_string(),
+                "--epoch",
+                "1",
+            ])
+            .await;
+        }
+    }
+    done(&["job", "rm", "job", "--yes"]).await;
+    let to = cluster.dir().join("job");
+    for takeovers in [1, 2] {
+        phase("a restore ends before its next takeover");
+        let client = cluster.client();
+        let options = JobRestoreOptions::new("job".parse().unwrap(), &to, "test");
+        let interrupted = tokio::spawn(async move {
+            let begun = AtomicU32::new(0);
+            let interrupt = |_| {
+                assert!(
+                    begun.fetch_add(1, Ordering::Relaxed) < takeovers,
+                    "interrupted"
+                )
+            };
+            client.restore_job(options, &interrupt).await
+        });
+        assert!(interrupted.await.unwrap_err().is_panic());
+    }
+    let restored = async || {
+        let all = [
+            "restore",
+            "--job",
+            "job",
+            "--all",
+            "--force",
+            "-o",
+            "json",
+            "--to",
+            to.to_str().unwrap(),
+        ];
+        let restored = done(&all).await.json();
+        let workers = restored["workers"].as_array().unwrap().iter();
+        let workers = workers.map(|row| format!("{} {}", row["worker"], row["checkpoint"]));
+        workers.collect::<Vec<_>>().join(", ").replace('"', "")
+    };
+    assert_eq!(restored().await, "job/a 0:2, job/b 0:2, job/c 0:2");
+
+    phase("a worker that is retired afterwards stays out");
+    done(&["worker", "rm", "job/c", "--yes"]).await;
+    assert_eq!(restored().await, "job/a 0:2, job/b 0:2");
     cluster.finish().await;
 }

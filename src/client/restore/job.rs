@@ -1,7 +1,7 @@
 //! Restores all workers of a job together: every one is fenced and cut before the first one is restored.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     path::PathBuf,
 };
 
@@ -10,6 +10,7 @@ use super::{
     options::{OnProgress, Restore, RestoreOptions},
     pipeline::Checked,
     plan::{RestorePlan, rejected},
+    removal::Removal,
     report::RestoreReport,
     strategy::{Found, Strategy},
     takeover,
@@ -158,10 +159,13 @@ impl Client {
         let job = &options.job;
         let listed = self.list_workers(Some(job), Floor::Linearizable).await?;
         let (mut workers, _) = of_job(listed.workers);
-        let is_removed = workers.iter().all(|stat| stat.retired_at_unix_ms.is_some());
+        let is_removed = workers.iter().any(|stat| stat.retired_at_unix_ms.is_some());
         if is_removed && options.point == RestorePoint::Line {
             // One without any was not needed before the job was removed.
             workers.retain(|stat| stat.newest_checkpoint.is_some());
+        }
+        if let Some(removal) = Removal::of(&workers, options.point == RestorePoint::Line) {
+            options.by = removal.sign(&options.by);
         }
         let workers = workers.into_iter();
         let workers = workers.filter_map(|stat| wire::worker_from_pb(stat.worker).ok());
@@ -203,14 +207,17 @@ impl Client {
 }
 
 /// Divides the workers of a job into those that a restore of the whole job brings back, and those that it leaves out: who was retired
-/// before. When the job itself was removed, those that went with it come back.
+/// before. When the job itself was removed, those that went with it come back, also after a restore that brought back only some.
 #[must_use]
 pub(crate) fn of_job(
     mut workers: Vec<pb::WorkerStat>,
 ) -> (Vec<pb::WorkerStat>, Vec<pb::WorkerStat>) {
     let is_there = |stat: &pb::WorkerStat| stat.retired_at_unix_ms.is_none();
     if workers.iter().any(is_there) {
-        return workers.into_iter().partition(is_there);
+        let begun: HashSet<_> = workers.iter().filter_map(Removal::named_by).collect();
+        return workers
+            .into_iter()
+            .partition(|stat| is_there(stat) || begun.iter().any(|removal| removal.has(stat)));
     }
     workers.sort_by_key(|stat| stat.retired_at_unix_ms);
     let is_apart = |pair: &[pb::WorkerStat]| match pair {

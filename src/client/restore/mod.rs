@@ -33,6 +33,7 @@ mod owner;
 mod pipeline;
 mod plan;
 mod rehearsal;
+mod removal;
 mod report;
 mod room;
 mod staging;
