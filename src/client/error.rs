@@ -235,7 +235,11 @@ pub enum ClientError {
     },
     /// Somebody else opened the journal for appending, under the same epoch.
     #[error(
-        "the append stream of journal {journal} ({held}) is fenced: {newest} was opened by someone else under the same epoch; only one process may write as this worker"
+        "the append stream of journal {journal} ({held}) {}", if .newest.writer.0 < .held.writer.0 {
+            format!("cannot go on: the cluster went back to {newest}; keep the local files and restart the worker, which sends the rest again")
+        } else {
+            format!("is fenced: {newest} was opened by someone else under the same epoch; only one process may write as this worker")
+        }
     )]
     Superseded {
         /// The journal.

@@ -1,7 +1,7 @@
 //! The identity file in a worker's directory. A restore and the worker write it; the worker reads it when it starts.
 //!
 //! ```text
-//! # ...                      comments
+//! # ...                      comments; those that begin with `#:` hold its provenance
 //! format 1
 //! worker JOB/WORKER
 //! epoch 3
@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{ClientError, replay::PathMap, small_file};
+use super::{ClientError, journaled_dir::Provenance, replay::PathMap, small_file};
 use crate::{
     domain::{Epoch, JournalKind, JournalName, WorkerRef, journal::is_fold_copy},
     env::fs::{self, File},
@@ -31,6 +31,14 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub(super) const FOLDED_FILE: &str = ".dos-worker.folded";
 /// Its name while it is being written.
 pub(super) const NEW_FOLDED_FILE: &str = ".dos-worker.folded.new";
+/// Name of the directory with all segments of the journals but their first.
+pub(super) const SEGMENTS_DIR: &str = ".dos-worker.segments";
+/// Name of the file that lists the worker's files while they are sent as a new beginning.
+pub(super) const SENDING_FILE: &str = ".dos-worker.sending";
+/// Name of the file that an operator creates to have the directory's files replace the cluster's.
+pub(super) const ADOPT_FILE: &str = ".dos-worker.adopt";
+/// What to do about an identity file that cannot be used.
+const UNUSABLE: &str = "restore the worker into a new directory";
 const FORMAT: &str = "1";
 /// Replaces the identity of a directory while a restore replaces its content entry by entry.
 const MARK: &str = "# A restore is under way here. Written by dos-cluster; if it was interrupted, repeat it.\nrestoring\n";
@@ -55,8 +63,7 @@ impl WorkerIdentity {
     /// `Local` when it cannot be read, `LocalState` when it is damaged or of another version.
     pub fn read(directory: &Path) -> Result<Option<Self>, ClientError> {
         let path = directory.join(IDENTITY_FILE);
-        let next = "restore the worker into a new directory";
-        let Some(text) = small_file::read(&path, FILE_BYTES_MAX, next)? else {
+        let Some(text) = text(directory)? else {
             return Ok(None);
         };
         let bad = |why: String, next: &str| ClientError::LocalState {
@@ -68,7 +75,9 @@ impl WorkerIdentity {
             let why = "a restore into its directory has not ended";
             return Err(bad(why.into(), "wait for it, or repeat it"));
         }
-        Self::parse(&text).map(Some).map_err(|why| bad(why, next))
+        Self::parse(&text)
+            .map(Some)
+            .map_err(|why| bad(why, UNUSABLE))
     }
 
     /// Replaces the identity of a directory. Durable, and all or nothing.
@@ -76,16 +85,32 @@ impl WorkerIdentity {
     /// # Errors
     /// `Local` when the disk refuses.
     pub fn write(&self, directory: &Path) -> Result<(), ClientError> {
+        self.write_with(directory, &Provenance::default())
+    }
+
+    /// Replaces the identity and the provenance of a directory together.
+    pub(super) fn write_with(
+        &self,
+        directory: &Path,
+        provenance: &Provenance,
+    ) -> Result<(), ClientError> {
         let (path, new) = (directory.join(IDENTITY_FILE), directory.join(NEW_FILE));
-        small_file::replace(&path, &new, self.to_text().as_bytes())
+        small_file::replace(&path, &new, self.to_text(provenance).as_bytes())
     }
 
     /// Writes the identity of a new directory, which is synced later, with all that is in it.
-    pub(super) fn write_unsynced(&self, directory: &Path) -> Result<(), ClientError> {
-        small_file::write_unsynced(&directory.join(IDENTITY_FILE), self.to_text().as_bytes())
+    pub(super) fn write_unsynced(
+        &self,
+        directory: &Path,
+        provenance: &Provenance,
+    ) -> Result<(), ClientError> {
+        small_file::write_unsynced(
+            &directory.join(IDENTITY_FILE),
+            self.to_text(provenance).as_bytes(),
+        )
     }
 
-    fn to_text(&self) -> String {
+    fn to_text(&self, provenance: &Provenance) -> String {
         use std::fmt::Write;
         let Self {
             worker,
@@ -103,7 +128,7 @@ impl WorkerIdentity {
         for (name, kind) in journals {
             let _ = writeln!(text, "journal {} {name}", kind.as_str());
         }
-        text
+        text + &provenance.to_string()
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -153,13 +178,12 @@ pub(super) fn mark(directory: &Path) -> Result<(), ClientError> {
 
 /// Whether a directory has that mark.
 pub(super) fn is_marked(directory: &Path) -> Result<bool, ClientError> {
-    let path = directory.join(IDENTITY_FILE);
-    let text = small_file::read(
-        &path,
-        FILE_BYTES_MAX,
-        "restore the worker into a new directory",
-    )?;
-    Ok(text.is_some_and(|text| text == MARK))
+    Ok(text(directory)?.is_some_and(|text| text == MARK))
+}
+
+/// The content of a directory's identity file, if it has one.
+pub(super) fn text(directory: &Path) -> Result<Option<String>, ClientError> {
+    small_file::read(&directory.join(IDENTITY_FILE), FILE_BYTES_MAX, UNUSABLE)
 }
 
 /// Exclusive lock on the directory; the OS releases it if the process dies.
@@ -236,10 +260,16 @@ pub(super) fn is_identity_name(name: &[u8]) -> bool {
 
 /// Whether a name in the worker's directory is one of this library's files, and no journal's or worker's.
 pub(super) fn is_own_name(name: &[u8]) -> bool {
-    let folded = [FOLDED_FILE, NEW_FOLDED_FILE];
+    let others = [
+        FOLDED_FILE,
+        NEW_FOLDED_FILE,
+        SEGMENTS_DIR,
+        SENDING_FILE,
+        ADOPT_FILE,
+    ];
     is_identity_name(name)
         || is_fold_copy(name)
-        || folded.iter().any(|taken| taken.as_bytes() == name)
+        || others.iter().any(|taken| taken.as_bytes() == name)
 }
 
 /// Whether this is the name of the lock file: a directory with nothing else counts as empty.

@@ -256,7 +256,7 @@ fn fenced(worker: &WorkerRef, held: Epoch, current: Epoch, succession: &Takeover
     } = succession;
     let at = moment(*at_unix_ms);
     format!(
-        "worker {worker} is fenced: it holds epoch {held}, but epoch {current} took over (by {by:?}, at {at}, log index {log_index}); stop this incarnation, or restore it"
+        "worker {worker} is fenced: it holds epoch {held}, but epoch {current} took over (by {by:?}, at {at}, log index {log_index}); stop this incarnation, or restore it into a new directory"
     )
 }
 

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// How many epochs a recovered cluster skips: more takeovers of one worker than it can have lost.
+pub(crate) const EPOCHS_SKIPPED: u64 = 1_000_000;
+
 /// A worker's incarnation, from 1; raised by each takeover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);

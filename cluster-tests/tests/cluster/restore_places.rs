@@ -19,7 +19,7 @@ use crate::restore::{append, epoch, write};
 const RESTORE: &str = r#""$BIN" restore --job job --worker "$1" --to "$2" $3"#;
 
 /// All files below a directory, with their lengths.
-fn files(root: &Path) -> BTreeMap<String, u64> {
+pub(crate) fn files(root: &Path) -> BTreeMap<String, u64> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(root).unwrap().map(Result::unwrap) {
         let name = entry.file_name().into_string().unwrap();
@@ -299,6 +299,43 @@ async fn each_file_is_synced_once_however_often_the_writes_take_turns() {
             (1..=most).contains(&flushes),
             "{flushes} flushes for {worker}"
         );
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_works_and_restores_on_a_fresh_file_system() {
+    let cluster = TestCluster::start(1).await;
+    let script = r#"
+        exec 9<"$BIN"
+        service() { setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 "$@"; }
+        work() { service demo-worker --worker w --checkpoint-lines 2 --share 0 --of 1 --lines-per-second 0 --input text --dir "$1"; }
+        mount -t tmpfs none /mnt
+        cd /mnt
+        seq 10 >text
+        for disk in first second all; do
+            truncate -s 16M $disk.image
+            mkfs.ext4 -q -F $disk.image
+            mkdir $disk
+            mount -o loop $disk.image $disk
+        done
+        cp -a first copied
+        chown 1234:1234 first second all copied
+        work first
+        # After a crash the next close syncs all that is in the directory.
+        echo "in-use $(cat /proc/sys/kernel/random/boot_id)" >>first/.dos-worker
+        work first
+        for to in second copied; do
+            service restore --job wordcount --worker w --to $to
+            work $to
+            service restore --job wordcount --worker w --to $to --force
+            cmp first/counts $to/counts
+            test -d $to/lost+found
+        done
+        service restore --job wordcount --all --to all
+        cmp first/counts all/w/counts"#;
+    if let Some(output) = with_mounts(&cluster.endpoints(), script, &[""]).await {
+        let _ = output.done();
     }
     cluster.finish().await;
 }

@@ -8,21 +8,18 @@ use crate::{
     client::{
         ClientError,
         identity::{FOLDED_FILE, NEW_FOLDED_FILE},
-        local_journal::read_block,
+        local_journal::{Segments, read_block},
         small_file,
     },
-    codec::ops::{self, Op, OpReader, OpRecord, Record, padding_heads},
-    domain::{JournalName, Offset, OffsetRange},
-    env::fs::{self, File},
+    codec::ops::{self, Op, OpReader, OpRecord, Record},
+    domain::{JournalName, Offset},
+    env::fs,
 };
 
 /// A shorter beginning is not worth giving back.
 const RELEASED_BYTES_MIN: u64 = 1 << 20;
 /// So many bytes before the rest are left as they were: the mirror compares them before it sends the next ones.
 const LEFT_BYTES: u64 = 64 << 10;
-
-/// About as much room as padding takes in a file, and what is left before the rest.
-const PADDING_ROOM: u64 = 5 << 20;
 
 /// The paths of the files that a journal has made, as its records name them. Some may be gone, but none is missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,6 +41,10 @@ impl MadeFiles {
         }
     }
 
+    pub(super) fn extend(&mut self, more: Self) {
+        self.0.extend(more.0);
+    }
+
     /// The paths, in order.
     pub(super) fn paths(&self) -> Vec<Bytes> {
         let mut paths: Vec<_> = self.0.iter().cloned().collect();
@@ -62,10 +63,19 @@ pub(in crate::client) struct Beginning {
 impl Beginning {
     /// Reads where the journal in a directory begins: at 0, unless it was folded here.
     pub(super) fn read(directory: &Path, journal: &JournalName) -> Result<Self, ClientError> {
-        let path = directory.join(FOLDED_FILE);
+        Self::read_from(FOLDED_FILE, directory, journal).map(Option::unwrap_or_default)
+    }
+
+    /// Reads it from a file of the directory; `None` if that is missing, or is about another journal.
+    pub(super) fn read_from(
+        file: &str,
+        directory: &Path,
+        journal: &JournalName,
+    ) -> Result<Option<Self>, ClientError> {
+        let path = directory.join(file);
         let failed = |error| ClientError::local("read", &path, error);
         if !fs::exists(&path).map_err(failed)? {
-            return Ok(Self::default());
+            return Ok(None);
         }
         let mut reader = OpReader::new(0);
         reader.push(fs::read(&path).map_err(failed)?.into());
@@ -83,17 +93,27 @@ impl Beginning {
                 (None, _) => break, // of another journal
             }
         }
-        Ok(found.unwrap_or_default())
+        Ok(found)
     }
 
     /// Whether what is before it is worth giving back.
-    pub(in crate::client) fn is_long(&self) -> bool {
+    pub(super) fn is_long(&self) -> bool {
         self.at.0 >= RELEASED_BYTES_MIN
     }
 
     /// Writes it, durably.
     pub(super) fn write(&self, directory: &Path, journal: &JournalName) -> Result<(), ClientError> {
-        let (path, new) = (directory.join(FOLDED_FILE), directory.join(NEW_FOLDED_FILE));
+        self.write_as(FOLDED_FILE, directory, journal)
+    }
+
+    /// Writes it to a file of the directory, durably.
+    pub(super) fn write_as(
+        &self,
+        file: &str,
+        directory: &Path,
+        journal: &JournalName,
+    ) -> Result<(), ClientError> {
+        let (path, new) = (directory.join(file), directory.join(NEW_FOLDED_FILE));
         small_file::replace(&path, &new, &self.encode(journal)?)
     }
 
@@ -125,43 +145,35 @@ impl Beginning {
         Ok(content)
     }
 
-    /// Whether the disk still has much of what is before it.
-    pub(super) fn is_left(&self, file: &File, path: &Path) -> Result<bool, ClientError> {
-        let found = file.metadata();
-        let found = found.map_err(|e| ClientError::local("look at", path, e))?;
-        let rest = Offset(found.len()).since(self.at);
-        Ok(fs::taken_bytes(&found) > rest + PADDING_ROOM)
+    /// Frees the space of what is before it.
+    pub(super) fn release(&self, journal: &Segments) -> Result<(), ClientError> {
+        let released = journal.release(Offset(self.at.0.saturating_sub(LEFT_BYTES)));
+        let padded = released.and_then(|()| journal.pad(self.at));
+        padded.map_err(|error| ClientError::local("release a part of", journal.path(), error))
     }
 
-    /// Gives the room of what is before it back to the disk.
-    pub(super) fn release(&self, file: &File, path: &Path) -> Result<(), ClientError> {
-        let released = fs::release(file, 0, self.at.0.saturating_sub(LEFT_BYTES));
-        let padded = released.and_then(|()| self.pad(file));
-        padded.map_err(|error| ClientError::local("release a part of", path, error))
+    /// Creates a journal that begins and ends here.
+    pub(super) fn create(&self, directory: &Path, name: &JournalName) -> io::Result<Segments> {
+        let journal = Segments::open(directory, name)?;
+        journal.set_end(self.at)?;
+        journal.pad(self.at)?;
+        Ok(journal)
     }
 
-    /// Copies a journal without what is before it. A beginning that was only just written never gets to the disk then: the system
+    /// Moves a journal to another directory, without what is before it. That part never gets to the disk then: the system
     /// forgets it when the original is removed, but would write it before it released a part of the file.
-    pub(in crate::client) fn copy_rest(&self, from: &Path, to: &Path) -> Result<(), ClientError> {
-        let copied = fs::open(from).and_then(|original| {
-            let copy = fs::open_or_create(to)?;
-            let length = original.metadata()?.len();
-            copy.set_len(length)?;
-            self.pad(&copy)?;
-            let rest = usize::try_from(Offset(length).since(self.at)).unwrap_or(usize::MAX);
-            let rest = read_block(&original, self.at, rest)?;
-            fs::write_all_at(&copy, &rest, self.at.0)
-        });
-        copied.map_err(|error| ClientError::local("copy to", to, error))
-    }
-
-    /// Has padding take the place of what was before it, so it is a journal for everybody else, too.
-    fn pad(&self, file: &File) -> io::Result<()> {
-        let gone = OffsetRange {
-            from: Offset::ZERO,
-            to: self.at,
-        };
-        padding_heads(gone).try_for_each(|(at, head)| fs::write_all_at(file, &head, at.0))
+    pub(in crate::client) fn move_rest(
+        &self,
+        name: &JournalName,
+        from: &Path,
+        to: &Path,
+    ) -> io::Result<()> {
+        let original = Segments::open(from, name)?;
+        let rest = usize::try_from(original.length()?.since(self.at)).unwrap_or(usize::MAX);
+        let rest = read_block(&original, self.at, rest)?;
+        drop(original);
+        self.create(to, name)?.write_all_at(&rest, self.at)?;
+        Segments::remove(from, name)
     }
 }
 

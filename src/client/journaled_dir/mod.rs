@@ -13,11 +13,15 @@
 //! ```
 //!
 //! If the directory is refused, that happens before any writer is fenced. So opening the wrong directory does no harm to the
-//! worker that runs.
+//! worker that runs. A cluster that went back behind the local journal first gets the files as a [`new_beginning`].
 
+mod file_records;
 mod fold;
 mod made;
+mod new_beginning;
 mod open;
+mod provenance;
+mod went_back;
 
 use std::{
     collections::BTreeMap,
@@ -46,6 +50,11 @@ use fold::{Checkpoints, Folder};
 pub use fold::FoldOptions;
 pub(super) use made::{Beginning, MadeFiles};
 pub(super) use open::COMPARED_BYTES;
+pub(super) use provenance::Provenance;
+
+/// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.
+pub(super) const RESTORE: &str =
+    "keep the directory, and restore the worker into a new one (`dos-cluster restore`)";
 
 /// Most bytes of one record: longer writes are split.
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -90,7 +99,7 @@ pub struct JournaledDir {
     folder: Folder,
     /// Whether the previous process did not close the directory: files that this one never touches may then be unsynced.
     unclean: bool,
-    lock: DirectoryLock,
+    lock: Arc<DirectoryLock>,
 }
 
 /// The local journal and files; locked during each change.
@@ -109,6 +118,9 @@ impl JournaledDir {
     /// Opens a worker's directory: a new one, one that its process left in a crash, or a restored one. Attaches to the worker
     /// (and registers a new one), fences every other writer of its journal, and streams what the cluster does not have yet, in
     /// the background. The directory is locked until it is closed or dropped.
+    ///
+    /// If the cluster went back (to a backup, for instance) and has lost more than the local journal still holds, this call takes the
+    /// worker over and sends all files before it returns. The epoch and the journal's offsets are new ones then.
     ///
     /// # Errors
     /// `Rejected` with `EpochFenced` when the worker was taken over since. `LocalState` when another process has the directory
@@ -271,14 +283,15 @@ impl JournaledDir {
     /// it next can trust it, even after the machine went down.
     ///
     /// # Errors
-    /// The error that stopped the mirror for good, or `Local` when a file operation failed.
+    /// The error that stopped the mirror for good: the directory is synced and closed all the same, for it may be the only copy. Or
+    /// `Local` when a file operation failed.
     pub async fn close(self) -> Result<(), ClientError> {
         drop(self.folder);
-        self.mirror.close().await?;
+        let mirrored = self.mirror.close().await;
         let (directory, mut identity) = (self.directory, self.identity);
         let (lock, unclean, map) = (self.lock, self.unclean, self.map);
         let local = self.local;
-        task::blocking(move || {
+        let closing = task::blocking(move || {
             let mut local = local.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(broken) = &local.broken {
                 return Err(broken.clone());
@@ -293,11 +306,11 @@ impl JournaledDir {
             }
             fs::sync_dir(&directory).map_err(|e| ClientError::local("sync", &directory, e))?;
             identity.in_use = None;
-            identity.write(&directory)?;
+            identity.write_with(&directory, &Provenance::read(&directory)?)?;
             drop(lock); // the last: from here on another process may open it
             Ok(())
-        })
-        .await
+        });
+        mirrored.and(closing.await)
     }
 
     fn local(&self) -> MutexGuard<'_, Local> {
@@ -392,7 +405,7 @@ pub(super) fn replay_error(directory: &Path, error: ReplayError) -> ClientError 
         other => ClientError::LocalState {
             path: directory.to_owned(),
             why: other.to_string(),
-            next: "its journal and its files differ now: restore the worker (`dos-cluster restore --force`)".into(),
+            next: format!("its journal and its files differ now: {RESTORE}"),
         },
     }
 }

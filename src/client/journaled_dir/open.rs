@@ -7,16 +7,17 @@ use std::{
 };
 
 use super::{
-    JournaledDir, JournaledDirOptions, Local,
+    JournaledDir, JournaledDirOptions, Local, Provenance, RESTORE,
     fold::{Checkpoints, Folder, Folding},
     made::Beginning,
-    replay_error,
+    new_beginning, replay_error,
+    went_back::{FIRST_OPEN, how_to_adopt},
 };
 use crate::{
     client::{
         AppendOptions, AppendStream, Client, ClientError, Effect,
         identity::{self, DirectoryLock, WorkerIdentity},
-        local_journal::{LocalJournal, Scan},
+        local_journal::{LocalJournal, Scan, Segments},
         mirror::{self, JournalMirror},
         read::Floor,
         replay::{PathMap, ReplayError, Replayer},
@@ -26,17 +27,12 @@ use crate::{
         Epoch, JournalKind, JournalName, JournalRef, Offset, Rejected, WorkerRef,
         journal::is_fold_copy,
     },
-    env::{
-        fs::{self, File},
-        task,
-    },
+    env::{fs, task},
 };
 
 /// How much of the journal's end is compared with the cluster's when the directory is opened. Only this library writes the journal,
 /// record after record, so two copies that went on separately differ there.
 pub(in crate::client) const COMPARED_BYTES: u64 = 1 << 20;
-/// What to do with a directory that does not fit the cluster's journal.
-const RESTORE: &str = "restore the worker (`dos-cluster restore --force`)";
 /// How often the stream is opened while the tail still moves, as it does as long as bytes of a killed process arrive.
 const OPENS_MAX: u32 = 8;
 
@@ -48,77 +44,221 @@ pub(super) async fn open(
     options: JournaledDirOptions,
 ) -> Result<JournaledDir, ClientError> {
     let journal = journal_name(worker, options.journal.clone())?;
-    let (lock, known) = prepare(worker, directory).await?;
-    let held = known.as_ref().map(|identity| identity.epoch);
-    let (epoch, _) = client.open_worker(worker, held).await?;
-    let (begin, local, scan) = open_local(directory, &journal).await?;
-    let full = worker.journal(journal.clone());
-    let map = PathMap::new(directory.to_owned());
-    let unclean = known.as_ref().is_some_and(|known| known.in_use.is_some());
-    let there = There::find(client, &full).await?;
-    let copy = LocalCopy {
+    let opening = Opening {
         client,
-        journal: &full,
-        file: local.file(),
+        journal: worker.journal(journal),
         directory,
-        begin: begin.max(there.own_from),
+        options,
+        lock: Arc::new(prepare(worker, directory).await?),
     };
-    copy.check(scan.whole, scan.length, there.tail).await?;
-    let journals = known.as_ref().map(|known| known.journals.clone());
-    let journals = journals.unwrap_or_default();
-    let others = other_journals(client, worker, &journal, &journals, directory).await?;
-    let reserved = Reserved {
-        map: &map,
-        journals: &journals,
-    };
-    let local = settle(local, scan, there.tail, &reserved, unclean, directory)?;
-    let length = local.journal.length();
-    let stream = copy
-        .open_stream(epoch, there.tail, length, append_options(&options))
-        .await?;
-    let mut identity = known.unwrap_or_else(|| new_identity(worker, epoch));
-    identity.journals.insert(journal.clone(), JournalKind::Ops);
-    mark_in_use(&mut identity, directory)?;
-    let mirror = JournalMirror::start(
-        stream,
-        directory.join(journal.as_str()),
-        local.journal.file(),
-        local.journal.length(),
-    );
-    let (handle, local) = (mirror.handle(), Arc::new(Mutex::new(local)));
-    let checkpoints = Checkpoints::new();
-    let folder = Folder::start(Folding {
-        client: client.clone(),
-        journal: full,
-        epoch,
-        directory: directory.to_owned(),
-        map: map.clone(),
-        local: local.clone(),
-        mirror: handle.clone(),
-        checkpoints: checkpoints.clone(),
-        folded: (there.base_end, there.own_from),
-        begin,
-        is_closed: Arc::default(),
-    });
-    Ok(JournaledDir {
-        client: client.clone(),
-        handle,
-        identity,
-        directory: directory.to_owned(),
-        journal,
-        others,
-        map,
-        local,
-        mirror,
-        checkpoints,
-        folder,
-        unclean,
-        lock,
-    })
+    if !new_beginning::is_due(directory)?
+        && let Some(opened) = opening.resume().await?
+    {
+        return Ok(opened);
+    }
+    Box::pin(opening.begin_anew()).await?;
+    let again = || opening.refuse("the cluster went back once more".into(), "open it again");
+    opening.resume().await?.ok_or_else(again)
+}
+
+/// A locked directory that is being opened.
+pub(super) struct Opening<'a> {
+    pub(super) client: &'a Client,
+    pub(super) journal: JournalRef,
+    pub(super) directory: &'a Path,
+    options: JournaledDirOptions,
+    lock: Arc<DirectoryLock>,
+}
+
+impl Opening<'_> {
+    /// Goes on where the cluster's journal ends. Returns `None`, with no writer fenced, if the cluster lacks the worker, its epoch, or
+    /// bytes that the local journal cannot supply.
+    async fn resume(&self) -> Result<Option<JournaledDir>, ClientError> {
+        let (client, directory, name) = (self.client, self.directory, &self.journal.journal);
+        let Some(mut identity) = self.attach().await? else {
+            return Ok(None);
+        };
+        let (begin, local, scan) = open_local(directory, name).await?;
+        let there = There::find(client, &self.journal).await?;
+        // IMPORTANT: what is before `own_from` must never be sent.
+        if there.tail < scan.own_from {
+            return Ok(None);
+        }
+        let copy = LocalCopy {
+            client,
+            journal: &self.journal,
+            file: local.file(),
+            directory,
+            begin: scan.own_from.max(there.own_from),
+        };
+        copy.check(scan.whole, scan.length, there.tail).await?;
+        let Some(others) = self.other_journals(&identity).await? else {
+            return Ok(None);
+        };
+        let mut provenance = Provenance::read(directory)?;
+        provenance.confirm(client).await;
+        let local = self.settle(local, scan, there.tail, &identity)?;
+        let (length, options) = (local.journal.length(), append_options(&self.options));
+        let stream = copy.open_stream(identity.epoch, there.tail, length, options);
+        let stream = stream.await?;
+        identity.journals.insert(name.clone(), JournalKind::Ops);
+        // Nothing in the directory is synced from here on, so it counts only during this boot of the machine.
+        let boot = identity::this_boot().unwrap_or_else(|| "unknown".into());
+        let unclean = identity.in_use.replace(boot).is_some();
+        identity.write_with(directory, &provenance)?;
+        let mirror = JournalMirror::start(stream, local.journal.file(), length);
+        let (handle, local) = (mirror.handle(), Arc::new(Mutex::new(local)));
+        let (checkpoints, map) = (Checkpoints::new(), PathMap::new(directory.to_owned()));
+        let folder = Folder::start(Folding {
+            client: client.clone(),
+            journal: self.journal.clone(),
+            identity: identity.clone(),
+            provenance,
+            directory: directory.to_owned(),
+            map: map.clone(),
+            local: local.clone(),
+            mirror: handle.clone(),
+            checkpoints: checkpoints.clone(),
+            folded: (there.base_end, there.own_from),
+            begin,
+            is_closed: Arc::default(),
+        });
+        Ok(Some(JournaledDir {
+            client: client.clone(),
+            handle,
+            identity,
+            directory: directory.to_owned(),
+            journal: name.clone(),
+            others,
+            map,
+            local,
+            mirror,
+            checkpoints,
+            folder,
+            unclean,
+            lock: self.lock.clone(),
+        }))
+    }
+
+    /// Attaches to the worker under the directory's epoch. Returns `None` if the cluster may have lost that epoch.
+    async fn attach(&self) -> Result<Option<WorkerIdentity>, ClientError> {
+        let (worker, known) = (&self.journal.owner, WorkerIdentity::read(self.directory)?);
+        let held = known.as_ref().map(|identity| identity.epoch);
+        match self.client.open_worker(worker, held).await {
+            Ok((epoch, _)) => Ok(known.or_else(|| Some(new_identity(worker, epoch)))),
+            Err(error) => match error.rejected() {
+                Some(Rejected::UnknownWorker { .. }) => Ok(None),
+                Some(Rejected::EpochFenced {
+                    held,
+                    current,
+                    succession,
+                    ..
+                }) if held > current || succession.by == FIRST_OPEN => Ok(None),
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// The tails of the worker's other journals, which a checkpoint must cover too. If the end of an ops journal exists only here,
+    /// its changes are in the files already; then the directory must be opened with that journal first. Returns `None` if the cluster
+    /// has lost the end of one that it had whole when the worker changed to this one.
+    async fn other_journals(
+        &self,
+        identity: &WorkerIdentity,
+    ) -> Result<Option<BTreeMap<JournalName, Offset>>, ClientError> {
+        let (client, directory, own) = (self.client, self.directory, &self.journal.journal);
+        let mut others = BTreeMap::new();
+        for (name, kind) in &identity.journals {
+            if name == own || is_fold_copy(name.as_str().as_bytes()) {
+                continue;
+            }
+            let journal = &identity.worker.journal(name.clone());
+            let There { tail, own_from, .. } = There::find(client, journal).await?;
+            let failed = |e| ClientError::local("open", directory.join(name.as_str()), e);
+            if *kind == JournalKind::Ops
+                && let Some(length) = Segments::length_of(directory, name).map_err(failed)?
+            {
+                if length > tail && name < own && identity.journals.contains_key(own) {
+                    return Ok(None);
+                }
+                if length != tail {
+                    let why = format!(
+                        "its journal {name} is not as long here as in the cluster, which has {tail}"
+                    );
+                    let next = "open it with that journal first, which brings the cluster up";
+                    return Err(self.refuse(why, next));
+                }
+                let copy = LocalCopy {
+                    client,
+                    journal,
+                    file: Arc::new(Segments::open(directory, name).map_err(failed)?),
+                    directory,
+                    begin: own_from.max(Beginning::read(directory, name)?.at),
+                };
+                copy.check(tail, tail, tail).await?;
+            }
+            if tail > Offset::ZERO {
+                others.insert(name.clone(), tail);
+            }
+        }
+        Ok(Some(others))
+    }
+
+    /// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
+    /// out, and carries out those that may not have been.
+    pub(super) fn settle(
+        &self,
+        mut journal: LocalJournal,
+        scan: Scan,
+        tail: Offset,
+        identity: &WorkerIdentity,
+    ) -> Result<Local, ClientError> {
+        if scan.whole < scan.length {
+            journal.cut(scan.whole)?;
+        }
+        let map = PathMap::new(self.directory.to_owned());
+        let mut files = Replayer::new(map.clone());
+        let is_reserved = |record: &OpRecord| {
+            identity::is_reserved(&map, record.op.path(), identity.journals.keys())
+        };
+        if identity.in_use.is_some()
+            && let Some((offset, record)) = &scan.last
+            && !is_reserved(record)
+        {
+            // The record may be in the journal but not in the file.
+            match files.apply(*offset, record) {
+                Ok(_) => {}
+                // The change was refused when it was made, too, and the process ended before it could remove the record.
+                Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. })
+                    if tail.0 <= *offset =>
+                {
+                    journal.cut(Offset(*offset))?;
+                }
+                // A restore skipped it, too.
+                Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. }) => {}
+                Err(error) => return Err(replay_error(self.directory, error)),
+            }
+        }
+        Ok(Local {
+            journal,
+            files,
+            made: scan.made,
+            next_tag: 1,
+            broken: None,
+        })
+    }
+
+    pub(super) fn refuse(&self, why: String, next: &str) -> ClientError {
+        ClientError::LocalState {
+            path: self.directory.to_owned(),
+            why,
+            next: next.to_owned(),
+        }
+    }
 }
 
 /// Opens the local journal; also returns where it begins, and what is in it.
-async fn open_local(
+pub(super) async fn open_local(
     directory: &Path,
     journal: &JournalName,
 ) -> Result<(Offset, LocalJournal, Scan), ClientError> {
@@ -126,8 +266,8 @@ async fn open_local(
     let opening = move || {
         let beginning = Beginning::read(&directory, &journal)?;
         let begin = beginning.at;
-        let path = directory.join(journal.as_str());
-        LocalJournal::open(&path, beginning).map(|(local, scan)| (begin, local, scan))
+        LocalJournal::open(&directory, &journal, beginning)
+            .map(|(local, scan)| (begin, local, scan))
     };
     task::blocking(opening).await
 }
@@ -139,12 +279,6 @@ fn append_options(options: &JournaledDirOptions) -> AppendOptions {
         window_bytes: options.window_bytes.unwrap_or(8 << 20),
         over: None,
     }
-}
-
-/// Notes on which boot of this machine the directory is written, for nothing in it is synced.
-fn mark_in_use(identity: &mut WorkerIdentity, directory: &Path) -> Result<(), ClientError> {
-    identity.in_use = Some(identity::this_boot().unwrap_or_else(|| "unknown".into()));
-    identity.write(directory)
 }
 
 /// The journal's name; it must differ from the identity file's.
@@ -170,7 +304,7 @@ fn journal_name(
     Ok(name)
 }
 
-fn new_identity(worker: &WorkerRef, epoch: Epoch) -> WorkerIdentity {
+pub(super) fn new_identity(worker: &WorkerRef, epoch: Epoch) -> WorkerIdentity {
     WorkerIdentity {
         worker: worker.clone(),
         epoch,
@@ -179,18 +313,15 @@ fn new_identity(worker: &WorkerRef, epoch: Epoch) -> WorkerIdentity {
     }
 }
 
-/// Creates the directory if it does not exist, locks it, and reads its identity.
-async fn prepare(
-    worker: &WorkerRef,
-    directory: &Path,
-) -> Result<(DirectoryLock, Option<WorkerIdentity>), ClientError> {
+/// Creates the directory if it does not exist, locks it, and checks its identity.
+async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, ClientError> {
     let (worker, directory) = (worker.clone(), directory.to_owned());
     task::blocking(move || {
         let made = fs::create_dir_all_synced(&directory);
         made.map_err(|e| ClientError::local("create", &directory, e))?;
         let lock = DirectoryLock::take(&directory)?;
         let Some(identity) = WorkerIdentity::read(&directory)? else {
-            return Ok((lock, None));
+            return Ok(lock);
         };
         let refuse = |why: String, next: &str| {
             Err(ClientError::LocalState {
@@ -211,24 +342,24 @@ async fn prepare(
         {
             return refuse(
                 "it was in use when the machine went down, so files may lack bytes that were never synced".into(),
-                "restore the worker (`dos-cluster restore --force`)",
+                RESTORE,
             );
         }
-        Ok((lock, Some(identity)))
+        Ok(lock)
     })
     .await
 }
 
 /// A journal in the cluster.
-struct There {
-    tail: Offset,
+pub(super) struct There {
+    pub(super) tail: Offset,
     /// The end of what took the place of its beginning, and where its own bytes go on.
-    base_end: Offset,
-    own_from: Offset,
+    pub(super) base_end: Offset,
+    pub(super) own_from: Offset,
 }
 
 impl There {
-    async fn find(client: &Client, journal: &JournalRef) -> Result<Self, ClientError> {
+    pub(super) async fn find(client: &Client, journal: &JournalRef) -> Result<Self, ClientError> {
         let stat = mirror::stat(client, journal).await?.stat;
         let stat = stat.unwrap_or_default();
         let folded = stat.folded.unwrap_or_default();
@@ -280,7 +411,7 @@ fn check_tail(
 struct LocalCopy<'a> {
     client: &'a Client,
     journal: &'a JournalRef,
-    file: Arc<File>,
+    file: Arc<Segments>,
     directory: &'a Path,
     /// Both have the same bytes from here on.
     begin: Offset,
@@ -297,8 +428,7 @@ impl LocalCopy<'_> {
         let there = self
             .client
             .read(self.journal, from, Some(tail), Floor::Linearizable);
-        let path = self.directory.join(self.journal.journal.as_str());
-        match mirror::compare(there.await?, &self.file, &path, |_| {}).await? {
+        match mirror::compare(there.await?, &self.file, self.file.path(), |_| {}).await? {
             None => Ok(()),
             Some(difference) => Err(ClientError::LocalState {
                 path: self.directory.to_owned(),
@@ -306,7 +436,7 @@ impl LocalCopy<'_> {
                     "its journal {} differs from the cluster's from byte {} on: another copy of the directory was used",
                     self.journal.journal, difference.at
                 ),
-                next: RESTORE.into(),
+                next: format!("{RESTORE}; or, {}", how_to_adopt(self.directory)),
             }),
         }
     }
@@ -332,7 +462,7 @@ impl LocalCopy<'_> {
                 .map_err(|error| (error.rejected(), error.effect()))
             {
                 Err((Some(Rejected::WrongOffset { tail: now, .. }), Effect::None))
-                    if opens < OPENS_MAX =>
+                    if opens < OPENS_MAX && *now >= self.begin =>
                 {
                     tail = *now;
                 }
@@ -341,100 +471,4 @@ impl LocalCopy<'_> {
             self.check(length, length, tail).await?;
         }
     }
-}
-
-/// The tails of the worker's other journals, which a checkpoint must cover too. If the end of an ops journal exists only here,
-/// its changes are in the files already; then the directory must be opened with that journal first.
-async fn other_journals(
-    client: &Client,
-    worker: &WorkerRef,
-    journal: &JournalName,
-    journals: &BTreeMap<JournalName, JournalKind>,
-    directory: &Path,
-) -> Result<BTreeMap<JournalName, Offset>, ClientError> {
-    let is_other = |(name, _): &(&JournalName, &JournalKind)| {
-        *name != journal && !is_fold_copy(name.as_str().as_bytes())
-    };
-    let mut others = BTreeMap::new();
-    for (name, kind) in journals.iter().filter(is_other) {
-        let journal = &worker.journal(name.clone());
-        let There { tail, own_from, .. } = There::find(client, journal).await?;
-        let here = fs::open(&directory.join(name.as_str()));
-        let here = here.and_then(|file| Ok((file.metadata()?.len(), file)));
-        if *kind == JournalKind::Ops
-            && let Ok((length, file)) = here
-        {
-            if length != tail.0 {
-                return Err(ClientError::LocalState {
-                    path: directory.to_owned(),
-                    why: format!(
-                        "its journal {name} is not as long here as in the cluster, which has {tail}"
-                    ),
-                    next: "open it with that journal first, which brings the cluster up".into(),
-                });
-            }
-            let copy = LocalCopy {
-                client,
-                journal,
-                file: Arc::new(file),
-                directory,
-                begin: own_from,
-            };
-            copy.check(tail, tail, tail).await?;
-        }
-        if tail > Offset::ZERO {
-            others.insert(name.clone(), tail);
-        }
-    }
-    Ok(others)
-}
-
-/// Names that no operation may touch.
-struct Reserved<'a> {
-    map: &'a PathMap,
-    journals: &'a BTreeMap<JournalName, JournalKind>,
-}
-
-/// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
-/// out, and carries out those that may not have been.
-fn settle(
-    mut journal: LocalJournal,
-    scan: Scan,
-    tail: Offset,
-    reserved: &Reserved<'_>,
-    unclean: bool,
-    directory: &Path,
-) -> Result<Local, ClientError> {
-    if scan.whole < scan.length {
-        journal.cut(scan.whole)?;
-    }
-    let mut files = Replayer::new(reserved.map.clone());
-    let is_reserved = |record: &OpRecord| {
-        identity::is_reserved(reserved.map, record.op.path(), reserved.journals.keys())
-    };
-    if unclean
-        && let Some((offset, record)) = &scan.last
-        && !is_reserved(record)
-    {
-        // The record may be in the journal but not in the file.
-        match files.apply(*offset, record) {
-            Ok(_) => {}
-            // The change was refused when it was made, too, and the process ended before it could remove the record.
-            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. })
-                if tail.0 <= *offset =>
-            {
-                journal.cut(Offset(*offset))?;
-            }
-            // A restore skipped it, too.
-            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. }) => {}
-            Err(error) => return Err(replay_error(directory, error)),
-        }
-    }
-    Ok(Local {
-        journal,
-        files,
-        made: scan.made,
-        next_tag: 1,
-        broken: None,
-    })
 }

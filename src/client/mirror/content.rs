@@ -3,9 +3,12 @@
 use std::{path::Path, sync::Arc};
 
 use crate::{
-    client::{Client, ClientError, Floor, JournalReader, local_journal::read_block},
+    client::{
+        Client, ClientError, Floor, JournalReader,
+        local_journal::{ReadAt, read_block},
+    },
     domain::{JournalRef, Offset, Rejected},
-    env::{fs::File, task},
+    env::task,
     pb,
 };
 
@@ -87,7 +90,7 @@ pub(in crate::client) struct Difference {
 /// `Local` when the file cannot be read, or is shorter; or as the reads of the journal.
 pub(in crate::client) async fn compare(
     mut journal: JournalReader,
-    file: &Arc<File>,
+    file: &Arc<impl ReadAt>,
     path: &Path,
     mut same: impl FnMut(&[u8]) + Send,
 ) -> Result<Option<Difference>, ClientError> {

@@ -8,7 +8,10 @@ use super::content::Sent;
 #[cfg(feature = "cli")]
 use crate::client::AppendWatch;
 use crate::{
-    client::{AppendProgress, AppendStream, ClientError, local_journal::read_block},
+    client::{
+        AppendProgress, AppendStream, ClientError,
+        local_journal::{ReadAt, read_block},
+    },
     domain::Offset,
     env::{fs::File, task},
 };
@@ -18,9 +21,9 @@ const BLOCK_BYTES: u64 = 256 * 1024;
 
 /// A file on its way into its journal.
 #[derive(Debug)]
-pub(super) struct Feed {
+pub(super) struct Feed<F = File> {
     stream: AppendStream,
-    file: Arc<File>,
+    file: Arc<F>,
     path: PathBuf,
     sent: Sent,
     /// Bytes behind `sent` that were read, and of which the stream may have taken some already.
@@ -41,9 +44,9 @@ impl From<ClientError> for FeedError {
     }
 }
 
-impl Feed {
+impl<F: ReadAt> Feed<F> {
     /// Sends what follows `sent`, which ends where the stream was opened.
-    pub(super) fn new(stream: AppendStream, file: Arc<File>, path: PathBuf, sent: Sent) -> Self {
+    pub(super) fn new(stream: AppendStream, file: Arc<F>, path: PathBuf, sent: Sent) -> Self {
         Self {
             stream,
             file,
@@ -59,7 +62,7 @@ impl Feed {
     }
 
     #[cfg(feature = "cli")]
-    pub(super) fn file(&self) -> Arc<File> {
+    pub(super) fn file(&self) -> Arc<F> {
         self.file.clone()
     }
 

@@ -1,10 +1,7 @@
 //! Mirrors a file that this process writes, and whose writer says how long it is. Memory use is bounded, however far behind the
 //! cluster is.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 
@@ -13,12 +10,12 @@ use super::{
     feed::{Feed, FeedError},
 };
 use crate::{
-    client::{AppendPhase, AppendProgress, AppendStream, AppendWatch, ClientError},
-    domain::Offset,
-    env::{
-        fs::File,
-        task::{self, JoinHandle},
+    client::{
+        AppendPhase, AppendProgress, AppendStream, AppendWatch, ClientError,
+        journaled_dir::RESTORE, local_journal::Segments,
     },
+    domain::Offset,
+    env::task::{self, JoinHandle},
 };
 
 /// Progress of a mirror.
@@ -68,8 +65,7 @@ impl JournalMirror {
     /// Mirrors `file`, which has `local` bytes so far, over a stream whose tail is within them.
     pub(in crate::client) fn start(
         stream: AppendStream,
-        path: PathBuf,
-        file: Arc<File>,
+        file: Arc<Segments>,
         local: Offset,
     ) -> Self {
         let (sender, receiver) = watch::channel(local);
@@ -80,6 +76,7 @@ impl JournalMirror {
         };
         let failure = handle.failure.clone();
         let sent = Sent::up_to(stream.end());
+        let path = file.path().to_owned();
         let feed = Feed::new(stream, file, path.clone(), sent);
         let task = task::spawn(async move {
             let result = run(feed, receiver).await.map_err(|error| match error {
@@ -87,7 +84,7 @@ impl JournalMirror {
                 FeedError::Changed => ClientError::LocalState {
                     path,
                     why: "another program has changed what was sent of it to the cluster".into(),
-                    next: "restore the worker (`dos-cluster restore --force`)".into(),
+                    next: RESTORE.into(),
                 },
             });
             if let Err(error) = &result {
@@ -172,7 +169,7 @@ impl MirrorHandle {
 
 /// Sends the file's bytes, from the stream's tail on, until the file is closed.
 async fn run(
-    mut feed: Feed,
+    mut feed: Feed<Segments>,
     mut local: watch::Receiver<Offset>,
 ) -> Result<AppendProgress, FeedError> {
     loop {

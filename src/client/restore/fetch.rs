@@ -19,6 +19,7 @@ use super::{
     super::{
         Client, ClientError, Effect, Floor, Tried,
         failure::Failure,
+        local_journal::Segments,
         patience::Wait,
         read::{NodeRead, ReadRange},
         retry::Backoff,
@@ -29,7 +30,6 @@ use super::{
 use crate::{
     domain::{JournalName, JournalRef, Offset, TakenOver},
     env::{
-        fs::{self, File},
         task,
         time::{self, Instant},
     },
@@ -46,7 +46,7 @@ struct Range {
     journal: JournalRef,
     from: Offset,
     to: Offset,
-    path: PathBuf,
+    directory: PathBuf,
     /// Locked while a range writes to the file: the file system lets only one writer in, and the others would spin.
     writing: Arc<AsyncMutex<()>>,
     /// Which member to ask first, so that the ranges are spread over all members.
@@ -67,7 +67,7 @@ struct FetchContext<'a> {
     floor: Floor,
 }
 
-/// Fetches every journal of the takeover into a directory, to files named like the journals, but for the `gaps`. At most as many files are
+/// Fetches every journal of the takeover into its files in a directory, which have their lengths, but for the `gaps`. At most as many files are
 /// open as ranges are fetched at once.
 pub(super) async fn fetch(
     client: &Client,
@@ -117,7 +117,7 @@ pub(super) async fn healthy(client: &Client) -> Vec<String> {
     members
 }
 
-/// Splits the journals into ranges, and creates their files.
+/// Splits the journals into ranges, and writes what takes the place of their gaps.
 fn ranges(
     options: &RestoreOptions,
     taken: &TakenOver,
@@ -129,10 +129,9 @@ fn ranges(
     for (name, (_, _, tail)) in &taken.journals {
         let path = directory.join(name.as_str());
         let gaps = gaps.get(name).map_or(&[][..], Vec::as_slice);
-        let made = fs::open_or_create(&path).and_then(|file| {
-            file.set_len(tail.0)?;
+        let made = Segments::open(directory, name).and_then(|file| {
             let mut instead = gaps.iter().flat_map(|gap| &gap.instead);
-            instead.try_for_each(|(at, data)| fs::write_all_at(&file, data, at.0))
+            instead.try_for_each(|(at, data)| file.write_all_at(data, *at))
         });
         made.map_err(|e| ClientError::local("create", &path, e))?;
         let writing = Arc::new(AsyncMutex::new(()));
@@ -145,7 +144,7 @@ fn ranges(
                     journal: options.worker.journal(name.clone()),
                     from,
                     to,
-                    path: path.clone(),
+                    directory: directory.to_owned(),
                     writing: writing.clone(),
                     first: ranges.len(),
                 });
@@ -160,8 +159,9 @@ fn ranges(
 impl FetchContext<'_> {
     /// Fetches a range from any member; if one fails, continues at the next.
     async fn fetch_range(&self, mut range: Range) -> Result<(), ClientError> {
-        let file = fs::open_or_create(&range.path);
-        let file = file.map_err(|e| ClientError::local("open", &range.path, e))?;
+        let file = Segments::open(&range.directory, &range.journal.journal);
+        let file =
+            file.map_err(|e| ClientError::local("open a journal in", &range.directory, e))?;
         let file = Arc::new(file);
         let mut tried = Tried::default();
         let mut worst: Option<Failure> = None;
@@ -214,7 +214,7 @@ impl FetchContext<'_> {
         &self,
         address: &str,
         range: &mut Range,
-        file: &Arc<File>,
+        file: &Arc<Segments>,
     ) -> Result<Result<(), Failure>, ClientError> {
         let wanted = ReadRange {
             journal: range.journal.clone(),
@@ -233,14 +233,14 @@ impl FetchContext<'_> {
             let bytes = pieces.iter().map(|(_, data)| data.len() as u64).sum();
             if bytes > 0 {
                 let turn = range.writing.clone().lock_owned().await;
-                let file = file.clone();
+                let to = file.clone();
                 let written = task::blocking(move || {
-                    let written = write(&file, &pieces);
+                    let written = write(&to, &pieces);
                     drop(turn);
                     written
                 });
                 let written = written.await;
-                written.map_err(|e| ClientError::local("write", &range.path, e))?;
+                written.map_err(|e| ClientError::local("write", file.path(), e))?;
                 range.from = read.at;
                 self.count(&range.journal.journal, address, bytes);
             }
@@ -299,8 +299,8 @@ async fn arrived(read: &mut NodeRead) -> (Vec<(Offset, Bytes)>, Option<Result<()
     }
 }
 
-fn write(file: &File, pieces: &[(Offset, Bytes)]) -> io::Result<()> {
+fn write(file: &Segments, pieces: &[(Offset, Bytes)]) -> io::Result<()> {
     pieces
         .iter()
-        .try_for_each(|(at, data)| fs::write_all_at(file, data, at.0))
+        .try_for_each(|(at, data)| file.write_all_at(data, *at))
 }

@@ -1,10 +1,14 @@
 //! A worker's journals, as the cluster lists them before the takeover, and what a restore would fetch of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    client::local_journal::SEGMENT_BYTES,
     codec::wire,
-    domain::{JournalKind, JournalName, Offset, OffsetRange, journal::is_fold_copy},
+    domain::{
+        JournalKind, JournalName, Offset, OffsetRange,
+        journal::{fold_copy, is_fold_copy},
+    },
     pb,
 };
 
@@ -19,23 +23,31 @@ pub(super) struct ListedJournal {
     pub(super) bytes: u64,
     /// Where a takeover at the latest bytes would cut it, if at all.
     pub(super) restart_cut: Option<Offset>,
-    /// What a fold has left out.
+    /// What a fold has left out. Empty for a long journal whose first fold still waits, which is restored like a folded one.
     pub(super) padding: Option<OffsetRange>,
 }
 
 /// The journals in an answer, without copies that are made to fold one, and those whose names this version does not allow.
 pub(super) fn listed(answer: pb::ListJournalsResponse) -> Listed {
+    let names = answer
+        .journals
+        .iter()
+        .filter_map(|stat| stat.journal.as_ref());
+    let names: BTreeSet<_> = names.map(|name| name.journal.clone()).collect();
     let journal = |stat: pb::JournalStat| {
         let journal = wire::journal_from_pb(stat.journal).ok()?;
         if is_fold_copy(journal.journal.as_str().as_bytes()) {
             return None;
         }
         let kind = wire::kind_from_pb(stat.kind).ok()?;
+        let has_copy =
+            fold_copy(&journal.journal).is_some_and(|copy| names.contains(copy.as_str()));
+        let waiting = (has_copy && stat.tail > SEGMENT_BYTES).then(pb::Folded::default);
         let listed = ListedJournal {
             kind,
             bytes: stat.tail,
             restart_cut: stat.restart_cut.map(Offset),
-            padding: stat.folded.map(|folded| OffsetRange {
+            padding: stat.folded.or(waiting).map(|folded| OffsetRange {
                 from: Offset(folded.base_end),
                 to: Offset(folded.own_from),
             }),

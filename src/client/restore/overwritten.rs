@@ -13,6 +13,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 
+use super::listed::listed;
 use crate::{
     client::{
         Client, ClientError, Floor, call::stub, connections::BulkChannel,
@@ -53,17 +54,12 @@ pub(super) async fn folds(
     taken: &TakenOver,
 ) -> Result<Folds, ClientError> {
     let floor = Floor::LogIndex(taken.log_index);
-    let listed = client.list_journals(None, Some(worker), floor);
-    let padding = |stat: pb::JournalStat| {
-        let (folded, name) = (stat.folded?, stat.journal?.journal);
-        let padding = OffsetRange {
-            from: Offset(folded.base_end),
-            to: Offset(folded.own_from),
-        };
-        Some((name.parse().ok()?, padding))
-    };
-    let journals = listed.await?.journals;
-    Ok(journals.into_iter().filter_map(padding).collect())
+    let journals = listed(client.list_journals(None, Some(worker), floor).await?);
+    let folds = taken.journals.iter().filter_map(|(name, (_, _, tail))| {
+        let padding = journals.get(name)?.padding?;
+        (padding.to <= *tail).then(|| (name.clone(), padding))
+    });
+    Ok(folds.collect())
 }
 
 /// Asks the members what was overwritten. Where none knows, everything is fetched but the padding.
@@ -80,9 +76,6 @@ pub(super) async fn find(
         let Some((_, _, tail)) = taken.journals.get(name) else {
             continue;
         };
-        if padding.to > *tail {
-            continue;
-        }
         // The end of the journal stays as it is, for the worker goes on there.
         let kept_from = Offset(tail.0.saturating_sub(COMPARED_BYTES));
         // Of a worker that goes on, members may know more than is restored.
@@ -103,9 +96,9 @@ pub(super) async fn find(
         let mut gaps = found.max_by_key(bytes).unwrap_or_default();
         gaps.push(Gap {
             range: *padding,
-            instead: padding_heads(*padding).collect(),
+            instead: Vec::new(),
         });
-        gaps.sort_unstable_by_key(|gap| gap.range.from);
+        gaps.sort_unstable_by_key(|gap| (gap.range.from, gap.range.to));
         all.insert(name.clone(), gaps);
     }
     all

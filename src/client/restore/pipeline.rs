@@ -14,8 +14,8 @@ use super::{
     takeover,
 };
 use crate::{
-    client::{Client, ClientError},
-    domain::TakenOver,
+    client::{Client, ClientError, journaled_dir::Provenance},
+    domain::{JournalName, TakenOver},
     env::task,
 };
 
@@ -24,6 +24,7 @@ pub(super) struct Checked<'a> {
     restore: Restore<'a>,
     strategy: Strategy,
     needed: Vec<Needed>,
+    in_segments: Option<JournalName>,
     created: Created,
 }
 
@@ -31,6 +32,7 @@ impl<'a> Checked<'a> {
     /// Checks the target, and creates what is missing around it.
     pub(super) async fn new(mut restore: Restore<'a>, found: Found) -> Result<Self, ClientError> {
         let needed = found.needed();
+        let in_segments = found.in_segments();
         let mut strategy = found.strategy;
         restore.options.endpoint = strategy.endpoint();
         let checking = move || {
@@ -42,6 +44,7 @@ impl<'a> Checked<'a> {
             restore,
             strategy,
             needed,
+            in_segments,
             created,
         })
     }
@@ -57,7 +60,9 @@ impl<'a> Checked<'a> {
         }
         for one in restores {
             let (place, needed) = (one.strategy.staging(), one.needed.clone());
-            task::blocking(move || Staging::rehearse(&place, &needed)).await?;
+            let in_segments = one.in_segments.clone();
+            task::blocking(move || Staging::rehearse(&place, &needed, in_segments.as_ref()))
+                .await?;
         }
         Ok(())
     }
@@ -119,13 +124,20 @@ impl Restore<'_> {
             None => fetch::healthy(client).await,
         };
         let folds = overwritten::folds(client, &options.worker, taken).await?;
-        let gaps = overwritten::find(client, &options.worker, &members, taken, &folds).await;
-        let told = |done, total| self.report(RestorePhase::Fetching, done, total);
-        let journals = staging.journals();
-        let fetched =
-            fetch::fetch(client, options, members, taken, &gaps, &journals, &told).await?;
-        let replayed = strategy.replay(self, staging, taken, &folds).await?;
-        Ok((fetched, replayed))
+        // Every round but the last cuts a journal.
+        loop {
+            staging.create_journals(taken, &folds, strategy.in_segments(folds.keys()))?;
+            let gaps = overwritten::find(client, &options.worker, &members, taken, &folds).await;
+            let told = |done, total| self.report(RestorePhase::Fetching, done, total);
+            let (journals, members) = (staging.journals(), members.clone());
+            let fetched =
+                fetch::fetch(client, options, members, taken, &gaps, &journals, &told).await?;
+            if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
+                return Ok((fetched, replayed));
+            }
+            let staging = staging.clone();
+            task::blocking(move || staging.clear()).await?;
+        }
     }
 
     /// Fetches, replays and syncs in the staging directory, and puts the result into place. May have to raise the epoch once more.
@@ -139,10 +151,13 @@ impl Restore<'_> {
         let (fetched, replayed) = self.remake(&mut strategy, staging, taken).await?;
         let total = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
         self.report(RestorePhase::Finishing, 0, total);
+        let mut provenance = Provenance::default();
+        provenance.rolled_back = taken.checkpoint.map(|id| (taken.epoch, id));
+        provenance.confirm(client).await;
         let (strategy, taken_over) = {
             let (options, staging, taken) = (options.clone(), staging.clone(), taken.clone());
             let completing = move || {
-                strategy.complete(&options, &staging, &taken)?;
+                strategy.complete(&options, &staging, &taken, &provenance)?;
                 staging.sync()?;
                 Ok::<_, ClientError>((strategy, taken))
             };

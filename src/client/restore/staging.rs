@@ -2,7 +2,7 @@
 //! place.
 //!
 //! ```text
-//! STAGING-7/journals/NAME     as fetched
+//! STAGING-7/journals/NAME     as fetched; a folded one in segments, without its padding
 //! STAGING-7/files/...         as replayed
 //! STAGING-7/installing        there while files are put into a directory that others share
 //! ```
@@ -18,14 +18,16 @@ use std::{
     sync::Arc,
 };
 
-use super::{owner::nearest, room::Needed};
+use super::{overwritten::Folds, owner::nearest, room::Needed};
 use crate::{
     client::{
         ClientError,
         files::{sync_dir, sync_tree_on},
         identity::DirectoryLock,
+        local_journal::{SEGMENT_BYTES, Segments},
     },
-    domain::{Epoch, JournalName, Offset},
+    codec::ops::padding_heads,
+    domain::{Epoch, JournalName, Offset, OffsetRange, TakenOver},
     env::fs::{self, FileSystem},
 };
 
@@ -127,7 +129,11 @@ impl Staging {
 
     /// Does what a restore begins with, in the nearest existing directory, and undoes it. So missing rights, names that are too long
     /// and quotas show before anything is fenced.
-    pub(super) fn rehearse(place: &Numbered, journals: &[Needed]) -> Result<(), ClientError> {
+    pub(super) fn rehearse(
+        place: &Numbered,
+        journals: &[Needed],
+        in_segments: Option<&JournalName>,
+    ) -> Result<(), ClientError> {
         let there = Numbered {
             parent: nearest(&place.parent),
             prefix: place.prefix.clone(),
@@ -144,12 +150,60 @@ impl Staging {
         })?;
         for journal in journals {
             let path = trial.journal(&journal.name);
-            let file = fs::open_or_create(&path);
-            let made = file.and_then(|file| {
+            let made = fs::open_or_create(&path).and_then(|file| {
+                if in_segments == Some(&journal.name) {
+                    file.set_len(journal.end.0.min(SEGMENT_BYTES))?;
+                    return trial.reserve_segments(journal.bytes());
+                }
                 fs::reserve(&file, journal.bytes())?;
                 file.set_len(journal.end.0) // there is a limit for that, too
             });
             made.map_err(|e| ClientError::local("make room for", &path, e))?;
+        }
+        Ok(())
+    }
+
+    /// Takes the space of so many bytes, in files no longer than a segment.
+    fn reserve_segments(&self, bytes: u64) -> io::Result<()> {
+        (0..bytes.div_ceil(SEGMENT_BYTES)).try_for_each(|nth| {
+            let file = fs::open_or_create(&self.files().join(nth.to_string()))?;
+            fs::reserve(&file, SEGMENT_BYTES.min(bytes - nth * SEGMENT_BYTES))
+        })
+    }
+
+    /// Creates the files into which the journals are fetched. Each journal gets one file, with its padding, but for the one `in_segments`.
+    pub(super) fn create_journals(
+        &self,
+        taken: &TakenOver,
+        folds: &Folds,
+        in_segments: Option<&JournalName>,
+    ) -> Result<(), ClientError> {
+        for (name, (_, _, tail)) in &taken.journals {
+            let (path, padding) = (self.journal(name), folds.get(name).copied());
+            let made = match padding.filter(|_| in_segments == Some(name)) {
+                Some(padding) => Segments::open(&self.journals(), name).and_then(|file| {
+                    around(padding, *tail)
+                        .into_iter()
+                        .try_for_each(|part| file.extend(part))?;
+                    file.set_end(*tail)
+                }),
+                None => fs::open_or_create(&path).and_then(|file| {
+                    file.set_len(tail.0)?;
+                    let mut heads = padding.into_iter().flat_map(padding_heads);
+                    heads.try_for_each(|(at, head)| fs::write_all_at(&file, &head, at.0))
+                }),
+            };
+            made.map_err(|e| ClientError::local("create", &path, e))?;
+        }
+        Ok(())
+    }
+
+    /// Removes what was fetched and replayed.
+    pub(super) fn clear(&self) -> Result<(), ClientError> {
+        for directory in [self.files(), self.journals()] {
+            let cleared = fs::remove_dir_all(&directory)
+                .and_then(|()| fs::create_private_dir_all(&directory));
+            cleared.map_err(|e| ClientError::local("empty", &directory, e))?;
         }
         Ok(())
     }
@@ -189,7 +243,7 @@ impl Staging {
     /// Cuts the fetched copy of a journal.
     pub(super) fn cut_journal(&self, name: &JournalName, at: Offset) -> Result<(), ClientError> {
         let path = self.journal(name);
-        let cut = fs::open_or_create(&path).and_then(|file| file.set_len(at.0));
+        let cut = Segments::open(&self.journals(), name).and_then(|file| file.set_end(at));
         cut.map_err(|e| ClientError::local("cut", &path, e))
     }
 
@@ -215,6 +269,11 @@ impl Staging {
         let noted = fs::open_or_create(&path).and_then(|_| sync_dir(&self.root.path));
         noted.map_err(|e| ClientError::local("write", path, e))
     }
+}
+
+/// The parts of a journal before and after its padding.
+pub(super) fn around(padding: OffsetRange, tail: Offset) -> [OffsetRange; 2] {
+    [(Offset::ZERO, padding.from), (padding.to, tail)].map(|(from, to)| OffsetRange { from, to })
 }
 
 /// Whether a restore ended while it put files into the target one by one, so that some of them are there.

@@ -16,9 +16,9 @@ use super::{
     suggest::suggest_known,
 };
 use crate::{
-    client::{Client, ClientError, Floor},
+    client::{Client, ClientError, Floor, journaled_dir::Provenance},
     codec::wire,
-    domain::{Addresses, CheckpointId, TakenOver},
+    domain::{Addresses, CheckpointId, JournalName, TakenOver},
 };
 
 /// A kind of worker.
@@ -80,6 +80,13 @@ impl Found {
         Needed::all(&self.journals, &self.listed)
     }
 
+    /// The journal that would be staged in segments.
+    pub(super) fn in_segments(&self) -> Option<JournalName> {
+        let listed = self.listed.iter();
+        let folded = listed.filter_map(|(name, listed)| listed.padding.map(|_| name));
+        self.strategy.in_segments(folded).cloned()
+    }
+
     /// Refuses to cut a legacy worker alone where the rest of its job would not find it again.
     pub(super) async fn refuse_lone_cut(
         &self,
@@ -129,6 +136,14 @@ impl Strategy {
         }
     }
 
+    /// Which of the `folded` journals is staged in segments, of which only the end is kept. Legacy workers need theirs whole.
+    pub(super) fn in_segments<'a>(
+        &self,
+        mut folded: impl Iterator<Item = &'a JournalName>,
+    ) -> Option<&'a JournalName> {
+        folded.next().filter(|_| matches!(self, Self::Native(_)))
+    }
+
     /// The addresses for the takeover.
     pub(super) fn endpoint(&self) -> Option<Addresses> {
         match self {
@@ -152,17 +167,18 @@ impl Strategy {
         }
     }
 
-    /// Replays the fetched journals, and cuts torn ends off, here and in the cluster.
+    /// Replays the fetched journals, and cuts torn ends off, here and in the cluster. Returns `None` if it has cut off records that it
+    /// had replayed.
     pub(super) async fn replay(
         &mut self,
         restore: &Restore<'_>,
         staging: &Staging,
         taken: &mut TakenOver,
         folds: &Folds,
-    ) -> Result<Replayed, ClientError> {
+    ) -> Result<Option<Replayed>, ClientError> {
         match self {
             Self::Native(native) => native.replay(restore, staging, taken, folds).await,
-            Self::Legacy(legacy) => legacy.replay(restore, staging, taken).await,
+            Self::Legacy(legacy) => legacy.replay(restore, staging, taken).await.map(Some),
         }
     }
 
@@ -172,9 +188,10 @@ impl Strategy {
         options: &RestoreOptions,
         staging: &Staging,
         taken: &TakenOver,
+        provenance: &Provenance,
     ) -> Result<(), ClientError> {
         match self {
-            Self::Native(native) => native.complete(options, staging, taken),
+            Self::Native(native) => native.complete(options, staging, taken, provenance),
             Self::Legacy(legacy) => legacy.complete(staging),
         }
     }

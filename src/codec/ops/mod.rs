@@ -16,11 +16,13 @@
 
 #![deny(clippy::indexing_slicing)]
 
+mod group;
 mod outline;
 mod padding;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+pub(crate) use group::{GroupMark, OpenGroup};
 pub use outline::{LongWrite, Outline};
 pub use padding::{padding, padding_heads};
 

@@ -29,7 +29,7 @@ pub fn padding(gap: OffsetRange, range: OffsetRange) -> Bytes {
         if record.from >= range.to {
             break;
         }
-        for (at, byte) in (record.from.0..).zip(head(record.to.since(record.from))) {
+        for (at, byte) in (record.from.0..).zip(head(record.to.since(record.from), 0)) {
             let place = at.checked_sub(range.from.0).map(usize::try_from);
             if let Some(Ok(place)) = place
                 && let Some(place) = out.get_mut(place)
@@ -45,7 +45,7 @@ pub fn padding(gap: OffsetRange, range: OffsetRange) -> Bytes {
 pub fn padding_heads(gap: OffsetRange) -> impl Iterator<Item = (Offset, Bytes)> {
     let record_bytes = gap.to.since(gap.from) / IN_FILE_MAX;
     records(gap, record_bytes.clamp(RECORD_BYTES, IN_FILE_BYTES_MAX)).map(|record| {
-        let head = head(record.to.since(record.from));
+        let head = head(record.to.since(record.from), 0);
         (record.from, head.collect::<Vec<_>>().into())
     })
 }
@@ -65,11 +65,11 @@ fn records(gap: OffsetRange, record_bytes: u64) -> impl Iterator<Item = OffsetRa
 }
 
 /// The beginning of a record of this length: one string of zeros follows.
-fn head(bytes: u64) -> impl Iterator<Item = u8> {
+pub(super) fn head(bytes: u64, tag: u64) -> impl Iterator<Item = u8> {
     let body = u32::try_from(bytes - LENGTH_BYTES as u64).unwrap_or(u32::MAX);
     let string = bytes - PADDING_BYTES_MIN;
     let fields = [VERSION, OP, 0, 1];
-    let tag = [0; 8];
+    let tag = tag.to_be_bytes();
     let fixed = body.to_be_bytes().into_iter().chain(fields).chain(tag);
     fixed.chain(string.to_be_bytes())
 }

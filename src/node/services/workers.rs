@@ -35,11 +35,11 @@ impl Workers {
         }
     }
 
-    /// The list that a request asks for, and where it is served from.
+    /// The list that a request asks for, and the other fields of its answer.
     async fn listed(
         &self,
         request: Request<pb::ListWorkersRequest>,
-    ) -> Result<(List<pb::WorkerStat>, ServedFrom), Status> {
+    ) -> Result<(List<pb::WorkerStat>, pb::ListWorkersResponse), Status> {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
         let request = request.into_inner();
         let active = self.context.active()?;
@@ -50,7 +50,13 @@ impl Workers {
             stats.push(worker_stat(state, worker));
             true
         });
-        Ok((list, served))
+        let empty = pb::ListWorkersResponse {
+            workers: Vec::new(),
+            applied_index: served.applied_index,
+            stale: served.stale,
+            first_epoch: view.read().counters().first_epoch.0,
+        };
+        Ok((list, empty))
     }
 
     /// The same for endpoints.
@@ -69,14 +75,6 @@ impl Workers {
             true
         });
         Ok((list, served))
-    }
-}
-
-fn answer(workers: Vec<pb::WorkerStat>, served: ServedFrom) -> pb::ListWorkersResponse {
-    pb::ListWorkersResponse {
-        workers,
-        applied_index: served.applied_index,
-        stale: served.stale,
     }
 }
 
@@ -145,16 +143,18 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::ListWorkersRequest>,
     ) -> Result<Response<pb::ListWorkersResponse>, Status> {
-        let (list, served) = self.listed(request).await?;
-        Ok(Response::new(answer(list.whole().await?, served)))
+        let (list, empty) = self.listed(request).await?;
+        let workers = list.whole().await?;
+        Ok(Response::new(pb::ListWorkersResponse { workers, ..empty }))
     }
 
     async fn scan(
         &self,
         request: Request<pb::ListWorkersRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        let (list, served) = self.listed(request).await?;
-        Ok(Response::new(list.parts(move |part| answer(part, served))))
+        let (list, empty) = self.listed(request).await?;
+        let answer = move |workers| pb::ListWorkersResponse { workers, ..empty };
+        Ok(Response::new(list.parts(answer)))
     }
 
     async fn set_endpoint(

@@ -13,37 +13,32 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::OsStr,
-    io,
-    os::unix::ffi::OsStrExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::sync::watch;
 
 use super::{
-    Local,
+    Local, Provenance,
+    file_records::{BLOCK_BYTES, FileRecords, bytes_of},
     made::{Beginning, MadeFiles},
 };
 use crate::{
     client::{
-        AppendOptions, AppendStream, Client, ClientError, ErrorKind, Floor,
+        AppendOptions, AppendStream, Client, ClientError, ErrorKind, Floor, WorkerIdentity,
+        local_journal::Segments,
         mirror::{MirrorHandle, stat},
         replay::PathMap,
     },
-    codec::{
-        ops::{self, Op, OpRecord},
-        wire::kind_to_pb,
-    },
+    codec::wire::kind_to_pb,
     domain::{
-        Epoch, FoldJournal, JournalKind, JournalName, JournalRef, Offset, journal::fold_copy,
+        FoldJournal, JournalKind, JournalName, JournalRef, Offset, journal::fold_copy,
         limits::PADDING_BYTES_MIN,
     },
     env::{
-        fs::{self, File},
         task::{self, JoinHandle},
         time,
     },
@@ -55,10 +50,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// How often the cluster is asked at first whether it still needs the old beginning, and at last.
 const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
-/// How much of a file is read at a time.
-const BLOCK_BYTES: usize = 2 << 20;
-/// Runs of zeros are left out in units of this.
-const PAGE_BYTES: usize = 4096;
 
 /// When the history of a [`JournaledDir`](super::JournaledDir) is folded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,7 +154,8 @@ impl Folder {
 pub(super) struct Folding {
     pub(super) client: Client,
     pub(super) journal: JournalRef,
-    pub(super) epoch: Epoch,
+    pub(super) identity: WorkerIdentity,
+    pub(super) provenance: Provenance,
     pub(super) directory: PathBuf,
     pub(super) map: PathMap,
     pub(super) local: Arc<Mutex<Local>>,
@@ -242,8 +234,11 @@ impl Folding {
             (local.journal.length(), local.made.paths())
         };
         let mut copy = Copy::begin(self, &base).await?;
-        for path in paths {
-            copy.add_file(path).await?;
+        let mut files = FileRecords::new(self.map.clone(), paths);
+        while files.read(&mut copy.records).await? {
+            if copy.records.len() >= BLOCK_BYTES {
+                copy.send().await?;
+            }
         }
         let (base_end, cut_min) = copy.finish().await?;
         if own_from.0 < base_end.0.saturating_add(PADDING_BYTES_MIN) {
@@ -252,7 +247,7 @@ impl Folding {
         self.checkpoints.all_from(cut_min).await;
         let fold = FoldJournal {
             journal: self.journal.clone(),
-            epoch: self.epoch,
+            epoch: self.identity.epoch,
             base,
             base_end,
             own_from,
@@ -281,7 +276,7 @@ impl Folding {
     async fn check_alone(&self, base: &JournalName) -> Result<(), ClientError> {
         let impossible = FoldJournal {
             journal: self.journal.clone(),
-            epoch: self.epoch,
+            epoch: self.identity.epoch,
             base: base.clone(),
             base_end: Offset(u64::MAX),
             own_from: Offset::ZERO,
@@ -334,10 +329,14 @@ impl Folding {
         let beginning = Beginning { at, made };
         if beginning.is_long() {
             let (directory, journal) = (self.directory.clone(), self.journal.journal.clone());
-            self.while_open(move |file, path| {
+            self.provenance.confirm(&self.client).await;
+            let (identity, provenance) = (self.identity.clone(), self.provenance.clone());
+            self.while_open(move |file| {
+                // A cluster that goes back to before this fold must be recognised as older.
+                identity.write_with(&directory, &provenance)?;
                 // IMPORTANT: what is released must not be needed to know the files.
                 beginning.write(&directory, &journal)?;
-                beginning.release(file, path)
+                beginning.release(file)
             })
             .await?;
         }
@@ -354,62 +353,24 @@ impl Folding {
         if !beginning.is_long() {
             return Ok(());
         }
-        self.while_open(move |file, path| match beginning.is_left(file, path)? {
-            true => beginning.release(file, path),
-            false => Ok(()),
-        })
-        .await
+        self.while_open(move |file| beginning.release(file)).await
     }
 
     /// Changes the local journal's file, unless the directory is closed: then it may be another process's.
     async fn while_open(
         &self,
-        change: impl FnOnce(&File, &Path) -> Result<(), ClientError> + Send + 'static,
+        change: impl FnOnce(&Segments) -> Result<(), ClientError> + Send + 'static,
     ) -> Result<(), ClientError> {
-        let path = self.directory.join(self.journal.journal.as_str());
         let (file, is_closed) = (lock(&self.local).journal.file(), self.is_closed.clone());
         let changing = move || {
             let is_closed = lock(&is_closed);
             match *is_closed {
                 true => Ok(()),
-                false => change(&file, &path),
+                false => change(&file),
             }
         };
         task::blocking(changing).await
     }
-}
-
-/// Where the file is that a path of the journal means.
-fn place(map: &PathMap, path: &[u8]) -> Option<PathBuf> {
-    let components = map.resolve(path).ok()?;
-    let mut there = map.root.clone();
-    there.extend(components.iter().map(|name| OsStr::from_bytes(name)));
-    Some(there)
-}
-
-/// Opens a file; `None` if it is gone, or no regular file.
-fn open(map: &PathMap, path: &[u8]) -> io::Result<Option<(File, fs::Metadata)>> {
-    let Some(there) = place(map, path) else {
-        return Ok(None);
-    };
-    let opened = fs::symlink_metadata(&there).and_then(|found| match found.is_file() {
-        true => fs::open(&there).map(|file| Some((file, found))),
-        false => Ok(None),
-    });
-    match opened {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        opened => opened,
-    }
-}
-
-/// How much room the files take.
-fn bytes_of(map: &PathMap, paths: &[Bytes]) -> u64 {
-    let places = paths.iter().filter_map(|path| place(map, path));
-    let files = places.filter_map(|there| fs::symlink_metadata(&there).ok());
-    files
-        .filter(fs::Metadata::is_file)
-        .map(|found| fs::taken_bytes(&found))
-        .sum()
 }
 
 /// The copy that is being made.
@@ -424,7 +385,7 @@ struct Copy<'a> {
 
 impl<'a> Copy<'a> {
     async fn begin(folding: &'a Folding, base: &JournalName) -> Result<Self, ClientError> {
-        let (client, epoch) = (&folding.client, folding.epoch);
+        let (client, epoch) = (&folding.client, folding.identity.epoch);
         let base = folding.journal.owner.journal(base.clone());
         let found = stat(client, &base).await?.stat;
         if found.is_some_and(|left| left.tail > 0) {
@@ -445,48 +406,6 @@ impl<'a> Copy<'a> {
         })
     }
 
-    async fn add_file(&mut self, path: Bytes) -> Result<(), ClientError> {
-        let failed = |error| {
-            let name = String::from_utf8_lossy(&path).into_owned();
-            ClientError::local("read", self.folding.directory.join(name), error)
-        };
-        let (map, named) = (self.folding.map.clone(), path.clone());
-        let opened = task::blocking(move || open(&map, &named)).await;
-        let Some((file, found)) = opened.map_err(failed)? else {
-            return Ok(()); // removed since, which a later record says
-        };
-        let file = Arc::new(file);
-        self.add(Op::SetLength {
-            path: path.clone(),
-            length: found.len(),
-        })?;
-        let mut at = 0;
-        loop {
-            if self.records.len() >= BLOCK_BYTES {
-                self.send().await?;
-            }
-            let from = file.clone();
-            let read = task::blocking(move || read_block(&from, at)).await;
-            let block = read.map_err(failed)?;
-            if block.is_empty() {
-                return Ok(());
-            }
-            for (offset, data) in written(&block) {
-                self.add(Op::WriteV {
-                    offset: at + offset as u64,
-                    path: path.clone(),
-                    data,
-                })?;
-            }
-            at += block.len() as u64;
-        }
-    }
-
-    fn add(&mut self, op: Op) -> Result<(), ClientError> {
-        let added = ops::encode(&OpRecord { tag: 0, op }, &mut self.records);
-        added.map_err(|fault| self.folding.impossible(fault.to_string()))
-    }
-
     async fn send(&mut self) -> Result<(), ClientError> {
         self.read_at = lock(&self.folding.local).journal.length();
         // IMPORTANT: a restore must not find anything here that the journal does not tell yet.
@@ -501,29 +420,6 @@ impl<'a> Copy<'a> {
         let progress = self.stream.close().await?;
         Ok((progress.durable, self.read_at))
     }
-}
-
-fn read_block(file: &File, at: u64) -> io::Result<Bytes> {
-    let mut block = BytesMut::zeroed(BLOCK_BYTES);
-    let bytes = fs::read_at(file, &mut block, at)?;
-    block.truncate(bytes);
-    Ok(block.freeze())
-}
-
-/// The parts of a block that are not zeros.
-fn written(block: &Bytes) -> impl Iterator<Item = (usize, Bytes)> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let has_some = |at: &usize| {
-            let page = &block[*at..block.len().min(at + PAGE_BYTES)];
-            page.iter().any(|byte| *byte != 0)
-        };
-        let mut pages = (at..block.len()).step_by(PAGE_BYTES);
-        let from = pages.find(has_some)?;
-        let to = pages.find(|at| !has_some(at)).unwrap_or(block.len());
-        at = to;
-        Some((from, block.slice(from..to)))
-    })
 }
 
 #[cfg(test)]

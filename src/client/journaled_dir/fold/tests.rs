@@ -1,9 +1,13 @@
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::client::replay::Replayer;
+use crate::{
+    client::replay::Replayer,
+    codec::ops::{Op, OpRecord},
+};
 
 /// An operation on one of three files.
 fn ops() -> impl Strategy<Value = Op> {
@@ -122,17 +126,4 @@ proptest! {
             prop_assert_eq!(unfolded.content(), files.content());
         }
     }
-}
-
-#[test]
-fn zeros_are_left_out_of_a_block() {
-    let mut block = vec![0; 5 * PAGE_BYTES + 10];
-    assert_eq!(written(&block.clone().into()).count(), 0);
-    block[PAGE_BYTES] = 1;
-    block[3 * PAGE_BYTES - 1] = 1;
-    block[5 * PAGE_BYTES + 3] = 1;
-    let parts: Vec<_> = written(&block.into())
-        .map(|(at, data)| (at, data.len()))
-        .collect();
-    assert_eq!(parts, [(PAGE_BYTES, 2 * PAGE_BYTES), (5 * PAGE_BYTES, 10)]);
 }

@@ -32,7 +32,7 @@ const REPLACED: &str = ".dos-replaced";
 /// The beginning of the names of staging directories.
 pub(super) const STAGING: &str = ".dos-restoring-";
 /// Every new ext4 volume has this directory, which belongs to the file system.
-const LOST_AND_FOUND: &[u8] = b"lost+found";
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Lists what a restore into a directory would replace; `stays`: the directory itself is not replaced.
 pub(super) fn content(directory: &Path, stays: bool) -> Result<Vec<OsString>, ClientError> {
@@ -59,7 +59,7 @@ fn visible(directory: &Path, stays: bool) -> Result<Vec<OsString>, ClientError> 
         let name = name.as_bytes();
         let is_of_restores = [REPLACING, REPLACED].map(str::as_bytes).contains(&name)
             || name.starts_with(STAGING.as_bytes());
-        let is_content = !stays || name != LOST_AND_FOUND;
+        let is_content = !stays || name != LOST_AND_FOUND.as_bytes();
         is_content && !is_of_restores && !is_lock_name(name)
     });
     Ok(names)

@@ -17,7 +17,10 @@ use super::{
     staging::{Numbered, Staging},
 };
 use crate::{
-    client::{ClientError, WorkerIdentity, identity, journaled_dir::Beginning},
+    client::{
+        ClientError, WorkerIdentity, identity,
+        journaled_dir::{Beginning, Provenance},
+    },
     domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
     env::{fs, task},
 };
@@ -72,19 +75,24 @@ impl Native {
             .collect();
     }
 
-    /// Replays the journals, cuts torn ends off, and moves the journals to the files.
+    /// Replays the journals, and cuts torn ends off. Returns `None` after it has cut off a group without an end: the files have a part
+    /// of that group then, and must be made again.
     pub(super) async fn replay(
         &mut self,
         restore: &Restore<'_>,
         staging: &Staging,
         taken: &mut TakenOver,
         folds: &Folds,
-    ) -> Result<Replayed, ClientError> {
+    ) -> Result<Option<Replayed>, ClientError> {
         let total = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
-        let (mut replayed, begin) = {
+        let replay::Outcome {
+            mut replayed,
+            begin,
+            open_groups,
+        } = {
             let (map, staging) = (self.target.path_map(staging.files()), staging.clone());
             let folded = folds.iter().next();
-            let folded = folded.map(|(name, padding)| (name.clone(), padding.to));
+            let folded = folded.map(|(name, padding)| (name.clone(), *padding));
             let journals = taken.journals.clone();
             let (done, watched) = watch::channel(0);
             let replaying =
@@ -92,6 +100,12 @@ impl Native {
             let replayed_bytes = |done| restore.report(RestorePhase::Replaying, done, total);
             watching(replaying, watched, replayed_bytes).await?
         };
+        for (name, group) in open_groups {
+            if restore.cut(taken, &name, group.from).await? {
+                taken.cut.entry(name).or_insert(group.to);
+                return Ok(None);
+            }
+        }
         self.begin = begin;
         restore.report(RestorePhase::Replaying, total, total);
         for torn in &mut replayed.torn {
@@ -101,7 +115,7 @@ impl Native {
             }
         }
         replayed.refused.splice(0..0, self.reserved.drain(..));
-        Ok(replayed)
+        Ok(Some(replayed))
     }
 
     /// Makes the files what the directory is to be.
@@ -110,22 +124,19 @@ impl Native {
         options: &RestoreOptions,
         staging: &Staging,
         taken: &TakenOver,
+        provenance: &Provenance,
     ) -> Result<(), ClientError> {
         let files = staging.files();
         for name in taken.journals.keys() {
             let (from, to) = (staging.journal(name), files.join(name.as_str()));
-            match &self.begin {
+            let moved = match &self.begin {
                 Some((folded, begin)) if folded == name => {
                     begin.write_unsynced(&files, name)?;
-                    begin.copy_rest(&from, &to)?;
-                    let removed = fs::remove_file(&from);
-                    removed.map_err(|e| ClientError::local("remove", from, e))?;
+                    begin.move_rest(name, &staging.journals(), &files)
                 }
-                _ => {
-                    let moved = fs::rename_unsynced(&from, &to);
-                    moved.map_err(|e| ClientError::local("move", from, e))?;
-                }
-            }
+                _ => fs::rename_unsynced(&from, &to),
+            };
+            moved.map_err(|e| ClientError::local("move", from, e))?;
         }
         let journals = taken.journals.iter();
         let identity = WorkerIdentity {
@@ -136,7 +147,7 @@ impl Native {
                 .map(|(name, (_, kind, _))| (name.clone(), *kind))
                 .collect(),
         };
-        identity.write_unsynced(&files)?;
+        identity.write_unsynced(&files, provenance)?;
         self.target.give(&files)
     }
 

@@ -1,9 +1,6 @@
 //! Replays fetched ops journals into files.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -12,17 +9,16 @@ use crate::{
     client::{
         ClientError, identity,
         journaled_dir::{Beginning, COMPARED_BYTES, replay_error},
-        local_journal::{RecordsError, read_records},
+        local_journal::{RecordsError, Segments, read_records_in},
         replay::{Applied, PathMap, ReplayError, Replayer},
         restore::{
             options::tell,
             report::{REFUSED_MAX, RefusalReason, RefusedPath, Replayed, TornTail},
-            staging::Staging,
+            staging::{Staging, around},
         },
     },
-    codec::ops::{OpRecord, Record, Tail},
-    domain::{JournalId, JournalKind, JournalName, Offset},
-    env::fs,
+    codec::ops::{OpRecord, OpenGroup, Record, Tail},
+    domain::{JournalId, JournalKind, JournalName, Offset, OffsetRange},
 };
 
 /// Most file names that are counted exactly.
@@ -32,20 +28,28 @@ const KNOWN_MAX: usize = 1 << 10;
 
 type Journals = BTreeMap<JournalName, (JournalId, JournalKind, Offset)>;
 
+/// What a replay has found.
+pub(super) struct Outcome {
+    pub(super) replayed: Replayed,
+    /// Where the local copy of the folded journal begins.
+    pub(super) begin: Option<(JournalName, Beginning)>,
+    /// The groups in which journals end.
+    pub(super) open_groups: Vec<(JournalName, OffsetRange)>,
+}
+
 /// Replays every ops journal, in the order of their names; raw journals need no replay. Sends the number of bytes replayed to
-/// `done`. Syncs nothing. Of the journal that was `folded`, whose own records go on at an offset, also returns where the local copy may
-/// begin, if it is long.
+/// `done`. Syncs nothing. Skips the padding of the journal that was `folded`.
 pub(super) fn replay(
     map: PathMap,
     journals: &Journals,
-    folded: Option<(JournalName, Offset)>,
+    folded: Option<(JournalName, OffsetRange)>,
     staging: &Staging,
     done: &watch::Sender<u64>,
-) -> Result<(Replayed, Option<(JournalName, Beginning)>), ClientError> {
+) -> Result<Outcome, ClientError> {
     let mut replayed = Replayed::default();
     let mut files = BTreeSet::new();
     let mut replayer = Replayer::into_new_files(map.clone());
-    let mut begin = None;
+    let (mut begin, mut open_groups) = (None, Vec::new());
     let mut behind = 0;
     for (name, (_, kind, tail)) in journals {
         let before = behind;
@@ -63,17 +67,21 @@ pub(super) fn replay(
             known: HashSet::new(),
             begin: Beginning::default(),
             begins_by: Offset(tail.0.saturating_sub(COMPARED_BYTES)),
+            group: OpenGroup::default(),
             counts: (0, 0),
             done,
             before,
         };
-        let ending = one.replay(&staging.journal(name), *tail)?;
-        let (counts, its_begin) = (one.counts, one.begin);
-        // IMPORTANT: before its own records there is padding, which may be longer than any disk.
-        let is_own = |(folded, own_from): &(JournalName, Offset)| {
-            folded == name && its_begin.at >= *own_from
-        };
-        if folded.as_ref().is_some_and(is_own) && its_begin.is_long() {
+        let padding = folded.as_ref().filter(|(folded, _)| folded == name);
+        let padding = padding.map(|(_, padding)| *padding);
+        let ending = one.replay(staging, padding, *tail)?;
+        let (counts, mut its_begin) = (one.counts, one.begin);
+        if let Some(from) = one.group.0 {
+            open_groups.push((name.clone(), OffsetRange { from, to: *tail }));
+        }
+        if let Some(padding) = padding {
+            // IMPORTANT: the padding may be longer than any disk.
+            its_begin.at = its_begin.at.max(padding.to);
             begin = Some((name.clone(), its_begin));
         }
         replayed.records.insert(name.clone(), counts);
@@ -89,7 +97,11 @@ pub(super) fn replay(
     replayed.files = files.len() as u64;
     let finished = replayer.finish_unsynced();
     finished.map_err(|error| replay_error(&staging.files(), error))?;
-    Ok((replayed, begin))
+    Ok(Outcome {
+        replayed,
+        begin,
+        open_groups,
+    })
 }
 
 /// The replay of one journal.
@@ -105,6 +117,7 @@ struct OneJournal<'a> {
     /// The last record that begins before the bytes that are compared when the directory is opened, and all files.
     begin: Beginning,
     begins_by: Offset,
+    group: OpenGroup,
     /// Records replayed, and records of an unknown kind.
     counts: (u64, u64),
     done: &'a watch::Sender<u64>,
@@ -113,8 +126,15 @@ struct OneJournal<'a> {
 }
 
 impl OneJournal<'_> {
-    fn replay(&mut self, path: &Path, tail: Offset) -> Result<Tail, ClientError> {
-        let file = fs::open(path).map_err(|e| ClientError::local("open", path, e))?;
+    fn replay(
+        &mut self,
+        staging: &Staging,
+        padding: Option<OffsetRange>,
+        tail: Offset,
+    ) -> Result<Tail, ClientError> {
+        let path = &staging.journal(self.name);
+        let file = Segments::open(&staging.journals(), self.name);
+        let file = file.map_err(|e| ClientError::local("open", path, e))?;
         let journal = self.name.clone();
         let failed = |error| match error {
             RecordsError::Read(e) => ClientError::local("read", path, e),
@@ -123,10 +143,16 @@ impl OneJournal<'_> {
                 source,
             },
         };
-        read_records(&file, tail.0, |record| self.record(record), failed)
+        let (from, to) = (Offset::ZERO, Offset::ZERO);
+        let mut ending = Tail::Clean;
+        for part in around(padding.unwrap_or(OffsetRange { from, to }), tail) {
+            (ending, _) = read_records_in(&file, part, |record| self.record(record), failed)?;
+        }
+        Ok(ending)
     }
 
     fn record(&mut self, record: Record) -> Result<(), ClientError> {
+        self.group.note(&record);
         if matches!(&record, Record::Unknown(raw) if raw.is_padding()) {
             return Ok(());
         }
@@ -228,8 +254,8 @@ mod tests {
     use super::*;
     use crate::{
         client::restore::staging::Numbered,
-        codec::ops::{self, Op, padding_heads},
-        domain::{Epoch, OffsetRange},
+        codec::ops::{self, Op},
+        domain::Epoch,
     };
 
     /// Where the local copy may begin of a journal with one record, a gap, and `more` records of 64 KiB behind it.
@@ -237,7 +263,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (staging, _) = Staging::make(&Numbered::new(dir.path(), "w"), Epoch(1)).unwrap();
         let name: JournalName = "w.journal".parse().unwrap();
-        let file = fs::open_or_create(&staging.journal(&name)).unwrap();
+        let file = Segments::open(&staging.journals(), &name).unwrap();
         let record = |bytes: usize| {
             let op = Op::WriteV {
                 offset: 0,
@@ -249,34 +275,32 @@ mod tests {
             record
         };
         let first = record(usize::try_from(gap.from.0).unwrap() - record(0).len());
-        fs::write_all_at(&file, &first, 0).unwrap();
-        for (at, head) in padding_heads(gap) {
-            fs::write_all_at(&file, &head, at.0).unwrap();
-        }
-        file.set_len(gap.to.0).unwrap();
+        file.write_all_at(&first, Offset::ZERO).unwrap();
         let mut tail = gap.to;
         for _ in 0..more {
             let next = record(64 << 10);
-            fs::write_all_at(&file, &next, tail.0).unwrap();
+            file.write_all_at(&next, tail).unwrap();
             tail = tail.advance(next.len()).unwrap();
         }
         let journals = [(name.clone(), (JournalId(1), JournalKind::Ops, tail))].into();
         let (done, _) = watch::channel(0);
         let map = PathMap::new(staging.files());
-        let folded = Some((name, gap.to));
-        let (replayed, begin) = replay(map, &journals, folded, &staging, &done).unwrap();
+        let folded = Some((name, gap));
+        let Outcome {
+            replayed, begin, ..
+        } = replay(map, &journals, folded, &staging, &done).unwrap();
         assert_eq!(replayed.files, 1);
         begin.map(|(_, begin)| begin.at)
     }
 
     #[test]
-    fn a_local_copy_begins_behind_the_padding_of_a_folded_journal_or_has_all_of_it() {
+    fn a_local_copy_begins_behind_the_padding_of_a_folded_journal() {
         let gap = OffsetRange {
             from: Offset(1000),
-            to: Offset(1 << 40),
+            to: Offset(1 << 50),
         };
-        assert_eq!(begin(gap, 0), None);
-        assert_eq!(begin(gap, 3), None);
-        assert!(begin(gap, 20).unwrap() >= gap.to);
+        assert_eq!(begin(gap, 0), Some(gap.to));
+        assert_eq!(begin(gap, 3), Some(gap.to));
+        assert!(begin(gap, 20).unwrap() > gap.to);
     }
 }

@@ -14,7 +14,6 @@
 //! stays, and its content is replaced ([`in_place`]). Then the staging directory is inside it.
 
 use std::{
-    collections::BTreeSet,
     ffi::OsString,
     io,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
@@ -27,6 +26,7 @@ use crate::{
         ClientError, WorkerIdentity,
         files::sync_dir,
         identity::{DirectoryLock, LOCK_FILE, is_marked},
+        local_journal::Segments,
         replay::PathMap,
         restore::{
             listed::Listed,
@@ -51,8 +51,8 @@ pub(super) struct TargetDir {
     force: bool,
     rules: Vec<(String, String)>,
     worker: WorkerRef,
-    /// The names of the worker's journals.
-    journals: BTreeSet<String>,
+    /// The worker's journals in the cluster.
+    journals: Listed,
     /// Whether the directory itself stays, and only its content is replaced.
     stays: bool,
     /// Lock on the present directory, if a worker has used it.
@@ -83,7 +83,7 @@ impl TargetDir {
             force: options.force,
             rules: options.map.clone(),
             worker: options.worker.clone(),
-            journals: listed.keys().map(ToString::to_string).collect(),
+            journals: listed.clone(),
             stays: false,
             lock: None,
             named,
@@ -253,7 +253,10 @@ impl TargetDir {
         }
         let parent = fs::metadata(&self.parent);
         let parent = parent.map_err(|e| ClientError::local("look at", &self.parent, e))?;
-        self.stays = !mounted.is_empty() || parent.dev() != found.dev() || !self.may_have_twin()?;
+        let is_volume = !mounted.is_empty()
+            || parent.dev() != found.dev()
+            || fs::exists(&real.join(in_place::LOST_AND_FOUND)).unwrap_or_default();
+        self.stays = is_volume || !self.may_have_twin()?;
         Ok(())
     }
 
@@ -325,7 +328,7 @@ impl TargetDir {
     /// Refuses a directory that legacy workers share. They leave no identity in it, but their journals show it.
     fn check_foreign_journals(&self, content: &[OsString]) -> Result<(), ClientError> {
         let is_foreign = |name: &&OsString| {
-            let is_listed = |name: &str| self.journals.contains(name);
+            let is_listed = |name: &str| self.journals.keys().any(|known| known.as_str() == name);
             name.as_bytes().ends_with(b".journal") && !name.to_str().is_some_and(is_listed)
         };
         let Some(foreign) = content.iter().find(is_foreign) else {
@@ -343,8 +346,24 @@ impl TargetDir {
         if self.force || content.is_empty() {
             return Ok(());
         }
-        let next = "choose another directory, or replace its content with --force";
+        let next = match self.is_ahead() {
+            true => {
+                "it holds changes that the cluster lacks, which --force would destroy: start the worker there, or choose another directory"
+            }
+            false => "choose another directory, or replace its content with --force",
+        };
         Err(self.refuse(why, next))
+    }
+
+    /// Whether the directory has more of a journal than the cluster.
+    fn is_ahead(&self) -> bool {
+        let Ok(Some(identity)) = WorkerIdentity::read(&self.directory) else {
+            return false;
+        };
+        identity.journals.keys().any(|name| {
+            let there = self.journals.get(name).map_or(0, |listed| listed.bytes);
+            matches!(Segments::length_of(&self.directory, name), Ok(Some(here)) if here.0 > there)
+        })
     }
 
     /// Locks the present directory, so that no worker uses it; fails if one does.

@@ -1,21 +1,22 @@
-//! The worker's own copy of an `ops` journal: a file to which records are appended.
+//! The worker's own copy of an `ops` journal, to which records are appended.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+mod segments;
+
+use std::{io, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
 use super::{
     ClientError,
-    journaled_dir::{Beginning, MadeFiles},
+    journaled_dir::{Beginning, MadeFiles, RESTORE},
 };
 use crate::{
     codec::ops::{self, OpReader, OpRecord, Record, Tail},
-    domain::{Offset, OffsetRange},
+    domain::{JournalName, Offset, OffsetRange, limits::PADDING_BYTES_MIN},
     env::fs::{self, File},
 };
+
+pub(super) use segments::{SEGMENT_BYTES, Segments};
 
 /// How much of a journal file is read at a time.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -23,9 +24,29 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// How much is read behind padding, where more of it may follow.
 const HEAD_BYTES: usize = 64;
 
+/// Bytes that can be read at any offset: a file, or the segments of a journal.
+pub(super) trait ReadAt: Send + Sync + 'static {
+    /// Fills `buffer` with the bytes from `at` on, or fails.
+    fn fill(&self, buffer: &mut [u8], at: u64) -> io::Result<()>;
+}
+
+impl ReadAt for File {
+    fn fill(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
+        fs::read_exact_at(self, buffer, at)
+    }
+}
+
+impl<T: ReadAt> ReadAt for Arc<T> {
+    fn fill(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
+        T::fill(self, buffer, at)
+    }
+}
+
 /// The content of a journal file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Scan {
+    /// From here on the bytes are those that the worker appended. Before it they are gone, or are what a fold put in their place.
+    pub(super) own_from: Offset,
     /// End of the last whole record.
     pub(super) whole: Offset,
     /// The length of the file.
@@ -48,17 +69,18 @@ pub(super) fn read_records(
         from: Offset::ZERO,
         to: Offset(length),
     };
-    read_records_in(file, range, each, failed)
+    read_records_in(file, range, each, failed).map(|(tail, _)| tail)
 }
 
 /// The same for a part of a file, which begins with a record. Of padding only the beginnings are read: the file may be far longer than
-/// what is in it.
-fn read_records_in(
-    file: &File,
+/// what is in it. Also returns where the last padding ends, or else where the part begins.
+pub(super) fn read_records_in(
+    file: &impl ReadAt,
     range: OffsetRange,
     mut each: impl FnMut(Record) -> Result<(), ClientError>,
     failed: impl Fn(RecordsError) -> ClientError,
-) -> Result<Tail, ClientError> {
+) -> Result<(Tail, Offset), ClientError> {
+    let mut padded_to = range.from;
     let mut reader = OpReader::new(range.from.0);
     let (mut at, mut bytes_max) = (range.from, BLOCK_BYTES);
     while at < range.to {
@@ -70,41 +92,63 @@ fn read_records_in(
         reader.push(block);
         loop {
             match reader.next_record() {
-                Ok(Some(record)) => each(record)?,
+                Ok(Some(record)) => {
+                    if matches!(&record, Record::Unknown(raw) if raw.is_padding()) {
+                        padded_to = Offset(reader.offset());
+                    }
+                    each(record)?;
+                }
                 Ok(None) => break,
                 Err(error) => return Err(failed(RecordsError::Malformed(error))),
             }
         }
-        if let Some(end) = reader.padding_end().filter(|end| *end <= range.to.0) {
+        // The shortest padding is read whole, for it may mark a group.
+        let skipped = at.0 + PADDING_BYTES_MIN..=range.to.0;
+        if let Some(end) = reader.padding_end().filter(|end| skipped.contains(end)) {
+            padded_to = Offset(end);
             reader = OpReader::new(end);
             (at, bytes_max) = (Offset(end), HEAD_BYTES);
         }
     }
-    Ok(reader.finish())
+    Ok((reader.finish(), padded_to))
 }
 
 /// Why the records of a file could not be read.
 #[derive(Debug)]
 pub(super) enum RecordsError {
-    Read(std::io::Error),
+    Read(io::Error),
     Malformed(ops::OpError),
 }
 
 /// The worker's own copy of a journal, open for writing at its end.
 #[derive(Debug)]
 pub(super) struct LocalJournal {
-    path: PathBuf,
-    file: Arc<File>,
+    file: Arc<Segments>,
     length: Offset,
     buffer: BytesMut,
 }
 
 impl LocalJournal {
     /// Opens the file, and creates it if it does not exist; also returns its content from `begin` on.
-    pub(super) fn open(path: &Path, begin: Beginning) -> Result<(Self, Scan), ClientError> {
+    pub(super) fn open(
+        directory: &Path,
+        name: &JournalName,
+        begin: Beginning,
+    ) -> Result<(Self, Scan), ClientError> {
+        let path = &directory.join(name.as_str());
         let local = |what: &'static str| move |e| ClientError::local(what, path, e);
-        let file = fs::open_or_create(path).map_err(local("open"))?;
-        let length = file.metadata().map_err(local("read the length of"))?.len();
+        let file = Segments::open(directory, name).map_err(local("open"))?;
+        let length = file.length().map_err(local("read the length of"))?.0;
+        let damaged = |why| ClientError::LocalState {
+            path: path.clone(),
+            why,
+            next: format!("it is damaged: {RESTORE}"),
+        };
+        if length < begin.at.0 {
+            return Err(damaged(format!(
+                "it ends at {length}, before its first record"
+            )));
+        }
         let (mut last, mut made) = (None, begin.made);
         let remember = |record| {
             last = match record {
@@ -118,27 +162,24 @@ impl LocalJournal {
         };
         let failed = |error| match error {
             RecordsError::Read(e) => ClientError::local("read", path, e),
-            RecordsError::Malformed(e) => ClientError::LocalState {
-                path: path.to_owned(),
-                why: e.to_string(),
-                next: "it is damaged: restore the worker (`dos-cluster restore --force`)".into(),
-            },
+            RecordsError::Malformed(e) => damaged(e.to_string()),
         };
         let range = OffsetRange {
-            from: begin.at.min(Offset(length)),
+            from: begin.at,
             to: Offset(length),
         };
-        let whole = match read_records_in(&file, range, remember, failed)? {
+        let (tail, own_from) = read_records_in(&file, range, remember, failed)?;
+        let whole = match tail {
             Tail::Clean => length,
             Tail::Torn { offset, .. } => offset,
         };
         let journal = Self {
-            path: path.to_owned(),
             file: Arc::new(file),
             length: Offset(length),
             buffer: BytesMut::new(),
         };
         let scan = Scan {
+            own_from,
             whole: Offset(whole),
             length: Offset(length),
             last,
@@ -148,7 +189,7 @@ impl LocalJournal {
     }
 
     /// The file, for reading.
-    pub(super) fn file(&self) -> Arc<File> {
+    pub(super) fn file(&self) -> Arc<Segments> {
         self.file.clone()
     }
 
@@ -159,8 +200,8 @@ impl LocalJournal {
 
     /// Removes the last record, because it is torn or was refused.
     pub(super) fn cut(&mut self, at: Offset) -> Result<(), ClientError> {
-        let cut = self.file.set_len(at.0);
-        cut.map_err(|e| ClientError::local("cut", &self.path, e))?;
+        let cut = self.file.set_end(at);
+        cut.map_err(|e| ClientError::local("cut", self.file.path(), e))?;
         self.length = at;
         Ok(())
     }
@@ -169,27 +210,27 @@ impl LocalJournal {
     pub(super) fn append(&mut self, record: &OpRecord) -> Result<Offset, ClientError> {
         self.buffer.clear();
         ops::encode(record, &mut self.buffer).map_err(|fault| ClientError::BadRequest {
-            what: format!("write a record to {}", self.path.display()),
+            what: format!("write a record to {}", self.file.path().display()),
             why: fault.to_string(),
         })?;
         let at = self.length;
-        let written = fs::write_all_at(&self.file, &self.buffer, at.0);
-        written.map_err(|e| ClientError::local("write", &self.path, e))?;
+        let written = self.file.write_all_at(&self.buffer, at);
+        written.map_err(|e| ClientError::local("write", self.file.path(), e))?;
         self.length = Offset(at.0.saturating_add(self.buffer.len() as u64));
         Ok(at)
     }
 
     /// Syncs the file to this disk.
     pub(super) fn sync(&self) -> Result<(), ClientError> {
-        let synced = self.file.sync_all();
-        synced.map_err(|e| ClientError::local("sync", &self.path, e))
+        let synced = self.file.sync();
+        synced.map_err(|e| ClientError::local("sync", self.file.path(), e))
     }
 }
 
 /// Reads `bytes` of a file from `at` on.
-pub(super) fn read_block(file: &File, at: Offset, bytes: usize) -> std::io::Result<Bytes> {
+pub(super) fn read_block(file: &impl ReadAt, at: Offset, bytes: usize) -> io::Result<Bytes> {
     let mut block = BytesMut::zeroed(bytes);
-    fs::read_exact_at(file, &mut block, at.0)?;
+    file.fill(&mut block, at.0)?;
     Ok(block.freeze())
 }
 
@@ -197,7 +238,7 @@ pub(super) fn read_block(file: &File, at: Offset, bytes: usize) -> std::io::Resu
 pub(super) fn blocks(
     file: &File,
     length: u64,
-) -> impl Iterator<Item = std::io::Result<(Offset, Bytes)>> {
+) -> impl Iterator<Item = io::Result<(Offset, Bytes)>> {
     let mut at = Offset::ZERO;
     std::iter::from_fn(move || {
         let rest = Offset(length).since(at);
@@ -216,6 +257,10 @@ mod tests {
     use super::*;
     use crate::codec::ops::Op;
 
+    fn open(directory: &Path) -> Result<(LocalJournal, Scan), ClientError> {
+        LocalJournal::open(directory, &"j".parse().unwrap(), Beginning::default())
+    }
+
     fn write(offset: u64, data: &'static [u8]) -> OpRecord {
         OpRecord {
             tag: 1,
@@ -230,8 +275,7 @@ mod tests {
     #[test]
     fn a_torn_last_record_is_told_from_the_whole_ones_before_it() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("j");
-        let (mut journal, empty) = LocalJournal::open(&path, Beginning::default()).unwrap();
+        let (mut journal, empty) = open(dir.path()).unwrap();
         assert_eq!(
             (empty.whole, empty.length, empty.last),
             (Offset(0), Offset(0), None)
@@ -240,11 +284,11 @@ mod tests {
         let second = journal.append(&write(3, b"two")).unwrap();
         let end = journal.length();
         drop(journal);
-        let (mut journal, scan) = LocalJournal::open(&path, Beginning::default()).unwrap();
+        let (mut journal, scan) = open(dir.path()).unwrap();
         assert_eq!((scan.whole, scan.length), (end, end));
         assert_eq!(scan.last, Some((second.0, write(3, b"two"))));
         journal.cut(Offset(end.0 - 1)).unwrap();
-        let (_, scan) = LocalJournal::open(&path, Beginning::default()).unwrap();
+        let (_, scan) = open(dir.path()).unwrap();
         assert_eq!(scan.whole, second);
         assert_eq!(scan.length, Offset(end.0 - 1));
         assert_eq!(scan.last, Some((0, write(0, b"one"))));
@@ -253,11 +297,13 @@ mod tests {
     #[test]
     fn zeros_behind_a_record_are_damage() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("j");
-        let (mut journal, _) = LocalJournal::open(&path, Beginning::default()).unwrap();
+        let (mut journal, _) = open(dir.path()).unwrap();
         journal.append(&write(0, b"one")).unwrap();
-        journal.file().set_len(journal.length().0 + 64).unwrap();
-        let error = LocalJournal::open(&path, Beginning::default()).unwrap_err();
+        journal
+            .file()
+            .set_end(Offset(journal.length().0 + 64))
+            .unwrap();
+        let error = open(dir.path()).unwrap_err();
         assert!(matches!(error, ClientError::LocalState { .. }), "{error}");
     }
 }

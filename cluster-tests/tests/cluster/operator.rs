@@ -1,1 +1,0 @@
-//! The operator's actions, mixed at random.

@@ -1,0 +1,209 @@
+//! Decides whether a cluster that lacks a directory's worker, epoch or bytes has gone back, so that the directory is the only current
+//! copy. The other explanations are a worker that was removed or replaced, and a wrong cluster.
+
+use std::path::Path;
+
+use super::provenance::{Provenance, cluster_id};
+use crate::{
+    client::{Client, ClientError, Effect, Floor, Tried, identity::ADOPT_FILE},
+    codec::wire,
+    domain::{CheckpointId, Epoch, Rejected, WorkerRef, token::EPOCHS_SKIPPED},
+};
+
+/// What a cluster knows of a worker.
+#[derive(Debug, Clone, Default)]
+pub(super) struct InCluster {
+    cluster: String,
+    /// The epoch of a new worker: above those of all removed ones, and far above after a recovery. 0 from an earlier release.
+    first_epoch: u64,
+    /// `None`: the worker is unknown.
+    pub(super) epoch: Option<Epoch>,
+    pub(super) bytes: u64,
+    pub(super) checkpoints: Vec<CheckpointId>,
+    /// Whether the worker was only registered, and has written nothing.
+    is_blank: bool,
+    /// Whether the last takeover was this directory's.
+    is_ours: bool,
+    /// The newest checkpoint, or takeover by somebody else.
+    active_at_unix_ms: u64,
+}
+
+/// Why a directory is not taken for the worker's current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    OtherCluster,
+    Removed,
+    Fenced,
+    UsedSince,
+}
+
+/// What the cluster reports as the takeover of a worker that has had none.
+pub(super) const FIRST_OPEN: &str = "first open";
+
+impl InCluster {
+    /// Asks the cluster. `by` is how the directory signs its takeovers.
+    pub(super) async fn ask(
+        client: &Client,
+        worker: &WorkerRef,
+        by: &str,
+    ) -> Result<Self, ClientError> {
+        let floor = Floor::Linearizable;
+        let listed = match client.list_workers(Some(&worker.job), floor).await {
+            Err(error) if error.rejected().is_some() => client.list_workers(None, floor).await?,
+            listed => listed?,
+        };
+        let cluster = cluster_id(client)
+            .await
+            .ok_or_else(|| ClientError::NotReady {
+                what: "read the id of the cluster".into(),
+                reason: "no member answers".into(),
+                tried: Tried::default(),
+                effect: Effect::None,
+            })?;
+        let mut found = Self {
+            cluster,
+            first_epoch: listed.first_epoch,
+            ..Self::default()
+        };
+        let wanted = Some(wire::worker_to_pb(worker));
+        let Some(stat) = listed
+            .workers
+            .into_iter()
+            .find(|stat| stat.worker == wanted)
+        else {
+            return Ok(found);
+        };
+        let takeover = stat.succession.unwrap_or_default();
+        (found.epoch, found.bytes) = (Some(Epoch(stat.epoch)), stat.bytes);
+        found.is_blank = takeover.by == FIRST_OPEN && stat.bytes == 0;
+        found.is_ours = takeover.by == by;
+        if !found.is_ours && !found.is_blank {
+            found.active_at_unix_ms = takeover.at_unix_ms;
+        }
+        let listed = client.list_checkpoints(&worker.job, Some(worker), floor);
+        for stat in listed.await?.checkpoints {
+            found.active_at_unix_ms = found.active_at_unix_ms.max(stat.at_unix_ms);
+            found
+                .checkpoints
+                .extend(wire::checkpoint_id_from_pb(stat.id));
+        }
+        Ok(found)
+    }
+
+    /// Refuses a directory with the epoch `held`, unless the cluster went back.
+    pub(super) async fn check(
+        &self,
+        client: &Client,
+        worker: &WorkerRef,
+        directory: &Path,
+        held: Epoch,
+        provenance: &Provenance,
+    ) -> Result<(), ClientError> {
+        let Some(doubt) = self.doubt(held, provenance) else {
+            return Ok(());
+        };
+        if self.epoch > Some(held) {
+            // The cluster's own refusal says who took over.
+            client.open_worker(worker, Some(held)).await?;
+        }
+        let why = match doubt {
+            Doubt::OtherCluster => format!(
+                "the directory was used with cluster {}, but the endpoints lead to cluster {}",
+                provenance.cluster.as_deref().unwrap_or_default(),
+                self.cluster
+            ),
+            Doubt::Removed => "it was removed, or the endpoints lead to another cluster".into(),
+            Doubt::Fenced | Doubt::UsedSince => format!(
+                "it has changes that the cluster lacks, but worker {worker} was restored or has made a checkpoint since the directory was last used (or a clock is wrong)"
+            ),
+        };
+        let next = how_to_adopt(directory);
+        Err(match self.epoch {
+            None => ClientError::NoSuchWorker {
+                worker: worker.clone(),
+                there: format!("{why}; {next}"),
+                rejected: Box::new(Rejected::UnknownWorker {
+                    worker: worker.clone(),
+                }),
+            },
+            Some(_) => ClientError::LocalState {
+                path: directory.to_owned(),
+                why,
+                next,
+            },
+        })
+    }
+
+    fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
+        let is_same = provenance.cluster.as_ref().map(|id| *id == self.cluster);
+        // Only `recover` and `backup restore` give a cluster a new id, and both skip epochs.
+        if is_same == Some(false) && (1..EPOCHS_SKIPPED).contains(&self.first_epoch) {
+            return Some(Doubt::OtherCluster);
+        }
+        let is_newer = self.epoch > Some(held) && !self.is_ours;
+        if self.epoch.is_none() || (is_newer && self.is_blank) {
+            let is_lost = match is_same {
+                Some(true) => (1..=held.0).contains(&self.first_epoch),
+                _ => self.first_epoch >= EPOCHS_SKIPPED,
+            };
+            return (!is_lost).then_some(Doubt::Removed);
+        }
+        if is_newer {
+            return Some(Doubt::Fenced);
+        }
+        // Clocks only ever add a refusal to what epochs and offsets say.
+        let current_at = provenance.current_at_unix_ms;
+        let is_used = current_at.is_some_and(|at| self.active_at_unix_ms > at);
+        is_used.then_some(Doubt::UsedSince)
+    }
+}
+
+/// The advice for a directory that may be the better copy.
+pub(super) fn how_to_adopt(directory: &Path) -> String {
+    format!(
+        "if the directory has the files that count, create the empty file {} and start the worker again: they then replace the cluster's",
+        directory.join(ADOPT_FILE).display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_cluster_that_went_back_gets_the_files() {
+        const RECOVERED: u64 = EPOCHS_SKIPPED + 1;
+        let provenance = Provenance {
+            cluster: Some("own".into()),
+            current_at_unix_ms: Some(100),
+            rolled_back: None,
+        };
+        for (cluster, first_epoch, epoch, active_at_unix_ms, doubt) in [
+            ("own", 1, Some(3), 99, None),
+            ("own", 1, Some(2), 99, None),
+            ("own", 3, None, 0, None),
+            ("new", RECOVERED, Some(2), 99, None),
+            ("new", RECOVERED, None, 0, None),
+            ("new", 0, Some(3), 99, None),
+            ("own", 4, None, 0, Some(Doubt::Removed)),
+            ("own", RECOVERED, None, 0, Some(Doubt::Removed)),
+            ("own", 0, None, 0, Some(Doubt::Removed)),
+            ("new", 1, None, 0, Some(Doubt::OtherCluster)),
+            ("new", 1, Some(3), 99, Some(Doubt::OtherCluster)),
+            ("new", RECOVERED, Some(4), 99, Some(Doubt::Fenced)),
+            ("own", 1, Some(2), 101, Some(Doubt::UsedSince)),
+        ] {
+            let mut found = InCluster {
+                cluster: cluster.into(),
+                first_epoch,
+                epoch: epoch.map(Epoch),
+                active_at_unix_ms,
+                ..InCluster::default()
+            };
+            assert_eq!(found.doubt(Epoch(3), &provenance), doubt, "{found:?}");
+            // A crash may come between the directory's takeover and the write of its new epoch.
+            found.is_ours = true;
+            assert_ne!(found.doubt(Epoch(3), &provenance), Some(Doubt::Fenced));
+        }
+    }
+}
