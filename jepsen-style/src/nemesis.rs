@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use dos_jepsen::dice::Dice;
+use dos_jepsen::{Event, dice::Dice};
 
 use crate::{
     faults::{Fault, Kind, Needs, On, Plan, Site, names},
@@ -57,9 +57,17 @@ impl Nemesis {
         }
     }
 
-    /// Makes storms until the time has come, or somebody says so.
-    pub fn rage(&mut self, until: Duration, stopped: &AtomicBool) -> Result<()> {
-        while self.recorder.elapsed() < until && !stopped.load(Ordering::Relaxed) {
+    /// Makes storms until the time has come, or somebody says so. With `every_kind`, goes on until each kind has had its turn: how
+    /// long that takes depends on the machine.
+    pub fn rage(&mut self, until: Duration, every_kind: bool, stopped: &AtomicBool) -> Result<()> {
+        let mut faults_min = 0;
+        if every_kind {
+            self.deck.clear();
+            faults_min = self.faults + self.kinds.len() as u64;
+        }
+        while (self.recorder.elapsed() < until || self.faults < faults_min)
+            && !stopped.load(Ordering::Relaxed)
+        {
             self.storm()?;
         }
         Ok(())
@@ -140,6 +148,10 @@ impl Nemesis {
             Ok(how) => {
                 self.recorder
                     .push(FaultEvent::Proved { fault: number, how });
+                if let Err(error) = fault.check(&mut self.site) {
+                    let what = format!("during fault {number}, {}: {error:#}", kind.name);
+                    self.recorder.push(Event::Broken { what });
+                }
                 Ok(Some(Active {
                     number,
                     kind,
@@ -177,6 +189,9 @@ impl Nemesis {
         let any = free[dice.place(free.len())];
         Ok(match kind.on {
             On::One => vec![any],
+            On::Majority => (0..=free.len() / 2)
+                .map(|next| (any + next) % free.len())
+                .collect(),
             On::All => free,
             On::Leader => vec![self.leader()?],
         })

@@ -47,7 +47,7 @@ Examples:
 Needs root: each node has a network namespace and a disk of its own. Nothing else of the machine is touched, and all of it is
 removed in the end, whatever ends the run.")]
 pub struct Options {
-    /// How long faults are made
+    /// How long faults are made; longer, if a kind has not had its turn by then
     #[arg(long, value_name = "DURATION", default_value = "10m")]
     time: humantime::Duration,
     /// Which faults: all, or names and their beginnings (kill,partition-star); `dos-jepsen faults` lists them
@@ -259,10 +259,11 @@ impl Run {
         let load = tokio::spawn(load.run());
         let lasts = self.planted_bug.as_ref().map_or(ROUND, |_| PLANTED_ROUND);
         let until = self.time.min(recorder.elapsed() + lasts);
+        let every_kind = self.planted_bug.is_none();
         let stopped = stopped.clone();
         // Faults are made with programs and signals, which block.
         nemesis = blocking(move || {
-            nemesis.rage(until, &stopped)?;
+            nemesis.rage(until, every_kind, &stopped)?;
             nemesis.heal()?;
             Ok(nemesis)
         })

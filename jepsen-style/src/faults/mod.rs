@@ -7,6 +7,7 @@ mod disk_fails;
 mod disk_full;
 mod disk_hangs;
 mod kill;
+mod long_round_trips;
 mod lossy_link;
 mod member_removed;
 mod members;
@@ -15,9 +16,12 @@ mod old_copy;
 mod partition;
 mod pause;
 mod power_loss;
+mod progress;
 mod restart;
 mod slow_link;
+mod slow_syncs;
 mod wiped_disk;
+mod wrong_clock;
 
 use anyhow::{Result, bail};
 
@@ -33,6 +37,10 @@ pub trait Fault {
     fn start(&mut self, site: &mut Site) -> Result<()>;
     /// Says how it can be seen that it is broken; fails when it cannot.
     fn prove(&mut self, site: &mut Site) -> Result<String>;
+    /// Checks what the cluster promises during this fault; fails when a promise is broken.
+    fn check(&mut self, _site: &mut Site) -> Result<()> {
+        Ok(())
+    }
     /// Repairs it, also when it was broken by half.
     fn stop(&mut self, site: &mut Site) -> Result<()>;
 }
@@ -49,6 +57,7 @@ pub struct Site {
 pub enum On {
     One,
     Leader,
+    Majority,
     All,
 }
 
@@ -135,6 +144,14 @@ pub const KINDS: &[Kind] = &[
     kind("wiped-disk", On::One, Everything, wiped_disk::make),
     kind("member-removed", On::One, Everything, member_removed::make),
     kind("new-address", On::One, Everything, new_address::make),
+    kind("slow-syncs", On::Majority, Everything, slow_syncs::make),
+    kind(
+        "long-round-trips",
+        On::All,
+        Everything,
+        long_round_trips::make,
+    ),
+    kind("wrong-clock", On::Leader, Everything, wrong_clock::make),
 ];
 
 /// The kinds that a choice names: `all`, or names and their beginnings, separated by commas.

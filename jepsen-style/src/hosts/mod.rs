@@ -1,10 +1,12 @@
 //! The machines of a run. Each host has a network namespace, a disk and a node's process of its own.
 
+pub mod delay;
 pub mod disk;
 pub mod leftovers;
 pub mod namespace;
 pub mod network;
 pub mod node;
+pub mod preload;
 pub mod torn_writes;
 
 use std::{net::Ipv4Addr, path::Path};
@@ -14,6 +16,7 @@ use anyhow::{Context, Result, bail};
 use disk::Disk;
 use namespace::Namespace;
 use node::Node;
+use preload::Preload;
 
 /// One machine.
 #[derive(Debug)]
@@ -23,10 +26,13 @@ pub struct Host {
     pub namespace: Namespace,
     pub disk: Disk,
     pub node: Node,
+    pub preload: Preload,
 }
 
 /// What makes hosts needs these programs, and root.
-const PROGRAMS: [(&str, &str); 8] = [
+const PROGRAMS: [(&str, &str); 10] = [
+    ("cc", "gcc"),
+    ("iptables", "iptables"),
     ("ip", "iproute2"),
     ("tc", "iproute2"),
     ("nft", "nftables"),
@@ -87,6 +93,7 @@ pub fn make(count: u8, program: &Path, dir: &Path) -> Result<(Vec<Host>, Namespa
                 namespace,
                 disk,
                 node,
+                preload: Preload::make(&dir.join(format!("{name}.preload")))?,
             })
         };
         hosts.push(host().with_context(|| format!("cannot make host {name}"))?);

@@ -15,7 +15,7 @@ use crate::shell::{run_with_input, sh};
 
 /// The hosts are 10.83.0.1 and so on: addresses that exist in the run's namespaces only.
 const SUBNET: [u8; 3] = [10, 83, 0];
-const CLIENTS: u8 = 254;
+pub const CLIENTS: u8 = 254;
 const CONNECTS_WITHIN: Duration = Duration::from_secs(3);
 /// How long a packet may take to a host that it reaches.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(250);
@@ -113,10 +113,7 @@ pub fn passes(from: &Host, to: &Host) -> Result<bool> {
 
 /// Whether a connection from one host to a listener of the other is refused.
 pub fn refuses(from: &Host, to: &Host) -> Result<bool> {
-    let address = SocketAddr::new(IpAddr::V4(to.ip), 0);
-    let listener = to
-        .namespace
-        .inside(|| TcpListener::bind(address).context("cannot listen"))?;
+    let listener = listener(to)?;
     let address = listener.local_addr()?;
     let connected = from
         .namespace
@@ -124,12 +121,25 @@ pub fn refuses(from: &Host, to: &Host) -> Result<bool> {
     Ok(connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused))
 }
 
+/// How long a connection from one host to the other takes to open: one round trip.
+pub fn round_trip(from: &Host, to: &Host) -> Result<Duration> {
+    let listener = listener(to)?;
+    let address = listener.local_addr()?;
+    from.namespace.inside(|| {
+        let began = Instant::now();
+        TcpStream::connect_timeout(&address, CONNECTS_WITHIN)?;
+        Ok(began.elapsed())
+    })
+}
+
+fn listener(host: &Host) -> Result<TcpListener> {
+    host.namespace
+        .inside(|| TcpListener::bind((host.ip, 0)).context("cannot listen"))
+}
+
 /// Bytes a second that a connection from one host to the other carries.
 pub fn rate(from: &Host, to: &Host, bytes: usize) -> Result<f64> {
-    let address = SocketAddr::new(IpAddr::V4(to.ip), 0);
-    let listener = to
-        .namespace
-        .inside(|| TcpListener::bind(address).context("cannot listen"))?;
+    let listener = listener(to)?;
     let address = listener.local_addr()?;
     let mut sender = from
         .namespace

@@ -189,6 +189,7 @@ impl Host {
         let log = OpenOptions::new().create(true).append(true).open(&node.log);
         let log = log.with_context(|| format!("cannot open {}", node.log.display()))?;
         let mut command = self.namespace.command(&node.program);
+        self.preload.apply(&mut command);
         command
             .arg("serve")
             .arg("--data-dir")

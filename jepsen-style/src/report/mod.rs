@@ -206,8 +206,9 @@ fn reasons(findings: &Findings) -> String {
 /// What a kind breaks; decides its colour.
 fn group(kind: &str) -> &'static str {
     match kind.split('-').next().unwrap_or_default() {
-        "kill" | "pause" | "restart" => "process",
-        "partition" | "slow" | "lossy" => "network",
+        _ if kind == "slow-syncs" => "disk",
+        "kill" | "pause" | "restart" | "wrong" => "process",
+        "partition" | "slow" | "lossy" | "long" => "network",
         "disk" | "power" | "old" | "wiped" => "disk",
         _ => "members",
     }

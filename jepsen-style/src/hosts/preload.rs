@@ -1,0 +1,52 @@
+//! A host's slow syncs and wrong clock: the library that its node is started with, and the files that control it.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::Result;
+
+use crate::shell::run_with_input;
+
+const SOURCE: &str = include_str!("../../../cluster-tests/src/preload.c");
+const LIBRARY: &str = "preload.so";
+
+/// The directory of one host's library and settings.
+#[derive(Debug)]
+pub struct Preload(PathBuf);
+
+impl Preload {
+    pub fn make(dir: &Path) -> Result<Self> {
+        fs::create_dir(dir)?;
+        let mut compile = Command::new("cc");
+        compile
+            .args(["-shared", "-fPIC", "-x", "c", "-", "-ldl", "-o"])
+            .arg(dir.join(LIBRARY));
+        run_with_input(&mut compile, SOURCE)?;
+        Ok(Self(dir.to_owned()))
+    }
+
+    /// Loads the library into a program.
+    pub fn apply(&self, command: &mut Command) {
+        // By a relative path: LD_PRELOAD takes none with blanks or colons.
+        command
+            .current_dir(&self.0)
+            .env("LD_PRELOAD", format!("./{LIBRARY}"))
+            .env("DOS_TEST_FAULTS", &self.0);
+    }
+
+    pub fn is_loaded_in(&self, pid: u32) -> Result<bool> {
+        let mapped = fs::read_to_string(format!("/proc/{pid}/maps"))?;
+        Ok(mapped.contains(&*self.0.join(LIBRARY).to_string_lossy()))
+    }
+
+    pub fn delay_syncs(&self, millis: u64) -> Result<()> {
+        Ok(fs::write(self.0.join("sync_ms"), millis.to_string())?)
+    }
+
+    pub fn shift_clock(&self, seconds: i64) -> Result<()> {
+        Ok(fs::write(self.0.join("clock_s"), seconds.to_string())?)
+    }
+}
