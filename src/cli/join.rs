@@ -46,9 +46,14 @@ impl Join {
             let step = match step {
                 Ok(step) => step,
                 Err(error) if error.effect() == Effect::None => {
-                    return Err(or_recover(error.into()));
+                    return Err(or_recover(&client, error.into()).await);
                 }
-                Err(error) => return Err(undecided(&self.address, or_recover(error.into()))),
+                Err(error) => {
+                    return Err(undecided(
+                        &self.address,
+                        or_recover(&client, error.into()).await,
+                    ));
+                }
             };
             let phase = step.phase();
             if last.as_ref().is_none_or(|last| last.phase() != phase) {

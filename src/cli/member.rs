@@ -135,8 +135,10 @@ impl Member {
                 let progress = Progress::spinner(format!("removing {node}"));
                 let removed = client.remove_member(node).await;
                 drop(progress);
-                let removed = removed.map_err(Failure::from).map_err(recover::or_recover);
-                let members = removed?.members;
+                let members = match removed {
+                    Ok(removed) => removed.members,
+                    Err(error) => return Err(recover::or_recover(&client, error.into()).await),
+                };
                 context.output.talk(&format!(
                     "removed {node}; its data directory can be deleted"
                 ));

@@ -15,8 +15,10 @@ use super::{
     exit::{Exit, Failure, cannot},
     output::{fields, moment, table},
     progress::Progress,
+    status::{Report, ask_all},
 };
 use crate::{
+    client::Client,
     env::fs,
     node::recover::{RecoverError, StoppedNode},
     storage::StorageError,
@@ -26,12 +28,12 @@ use crate::{
 pub(super) const WAY_BACK: &str = "if those machines are lost for good: dos-cluster recover --dry-run --data-dir DIR, on a machine \
      that is left; it makes a new cluster of what that one has, and says what may be lost";
 
-/// Adds the way back to the failure of a command that found no majority.
-pub(super) fn or_recover(failure: Failure) -> Failure {
-    match failure.exit {
-        Exit::Unhealthy => failure.try_next(WAY_BACK),
-        _ => failure,
+/// Adds the way back to the failure of a command that found no majority, unless one answers: that is slow, not lost.
+pub(super) async fn or_recover(client: &Client, failure: Failure) -> Failure {
+    if failure.exit == Exit::Unhealthy && Report::of(&ask_all(client).await).lacks_majority() {
+        return failure.try_next(WAY_BACK);
     }
+    failure
 }
 
 /// Make a new cluster of a surviving node's data, after a majority of the machines was lost for good

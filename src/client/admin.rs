@@ -1,5 +1,7 @@
 //! Calls about the cluster itself: forming it, joining it, its members and their health.
 
+use std::time::Duration;
+
 use futures::{Stream, StreamExt};
 
 use super::{
@@ -13,6 +15,8 @@ use crate::{
     domain::NodeId,
     pb::{self, cluster_client::ClusterClient},
 };
+
+const FORMED_WITHIN: Duration = Duration::from_mins(10);
 
 impl Client {
     /// Asks one node for its status; it answers also while it waits or starts.
@@ -54,6 +58,15 @@ impl Client {
         let plan = Plan {
             only: addresses.iter().take(1).cloned().collect(),
             ..self.plan("form a cluster", false)
+        };
+        // The timeout is for reaching the node. Forming takes dozens of syncs on each disk, and the node bounds each step itself.
+        let reach = plan.clone();
+        unary!(self, reach, ClusterClient.status(pb::StatusRequest {}))?;
+        let timeout = plan.timeout.max(FORMED_WITHIN);
+        let plan = Plan {
+            timeout,
+            attempt_timeout: timeout,
+            ..plan
         };
         let request = pb::InitRequest { addresses };
         Ok(unary!(self, plan, ClusterClient.init(request))?.0)

@@ -191,6 +191,7 @@ impl Client {
             let is_heard = silence.is_none_or(|silence| silence < QUORUM_SILENCE);
             if is_heard || is_followed(leader, &nodes) {
                 if !leader.slow.is_empty() {
+                    *tried = Tried::default(); // the others said the same
                     tried.record(
                         address,
                         &format!("it leads and a majority follows it, but {}", leader.slow),

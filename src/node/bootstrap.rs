@@ -26,6 +26,8 @@ use crate::{
 
 /// How long to wait for another node in each step.
 const STEP_WITHIN: Duration = Duration::from_secs(10);
+/// The same for its adoption, which takes dozens of syncs. If it is gone, the connection notices sooner.
+const ADOPTED_WITHIN: Duration = Duration::from_mins(3);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the caller of a join may take to read one progress message.
@@ -140,7 +142,7 @@ async fn try_adopt(
         node_id: node.0,
         incarnation: candidate.incarnation,
     };
-    match time::timeout(STEP_WITHIN, client.adopt(request)).await {
+    match time::timeout(ADOPTED_WITHIN, client.adopt(request)).await {
         Ok(Ok(response)) => {
             let member = response
                 .into_inner()
@@ -164,7 +166,7 @@ async fn try_adopt(
                 _ => peer(net::reason(&status)),
             },
         ),
-        Err(_) => Err(peer(format!("no answer within {STEP_WITHIN:?}"))),
+        Err(_) => Err(peer(format!("no answer within {ADOPTED_WITHIN:?}"))),
     }
 }
 

@@ -158,8 +158,7 @@ pub(super) fn verdict(report: &Report) -> Option<Failure> {
                 .try_next("dos-cluster status, in a moment: an election takes about a second"),
             missing => {
                 let failure = failure.try_next(format!("start {}", missing.join(" and ")));
-                let voters = report.nodes.iter().filter(|node| node.voter).count();
-                if missing.len() * 2 >= voters {
+                if report.lacks_majority() {
                     failure.try_next(WAY_BACK)
                 } else {
                     failure

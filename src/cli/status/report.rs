@@ -300,6 +300,11 @@ impl Report {
         }
     }
 
+    /// Whether half of the voters or more are missing.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.missing.len() * 2 >= self.nodes.iter().filter(|node| node.voter).count()
+    }
+
     /// The nodes to show: the members; with `all`, or while there are none, every node.
     pub(crate) fn shown(&self, all: bool) -> Vec<NodeRow> {
         let any_member = self.nodes.iter().any(|node| node.member);

@@ -12,7 +12,7 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-const RAISE_WITHIN: Duration = Duration::from_secs(5);
+const RAISE_WITHIN: Duration = Duration::from_secs(15);
 
 /// Looks for the newest version that all members know, while `active` runs and leads, until the cluster has this program's.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {

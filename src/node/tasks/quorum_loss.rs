@@ -12,13 +12,15 @@ use crate::{
 const LONG: Duration = Duration::from_secs(30);
 /// The same for a node that others say has no place any more: they have told it at its start.
 const OUTCAST: Duration = Duration::from_secs(3);
+/// How long a majority may take to acknowledge its leader, with slow disks.
+const SYNCED_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often it is said again: logs are rotated.
 const REMIND_EVERY: Duration = Duration::from_mins(10);
 
 fn has_quorum(status: &GroupStatus) -> bool {
     let silence = Duration::from_millis(status.quorum_acknowledged_ms.unwrap_or(0));
-    status.leader.is_some() && silence < LONG
+    status.leader.is_some() && silence < SYNCED_WITHIN
 }
 
 /// Watches the group of `active` as long as it runs.
