@@ -21,6 +21,7 @@ pub mod size;
 pub mod state;
 pub mod token;
 pub mod version;
+pub(crate) mod wire;
 pub mod worker;
 
 pub use checkpoint::{Checkpoint, CheckpointId};

@@ -97,15 +97,9 @@ impl StoppedGroup {
         let EntryPayload::Normal(proposal) = &entry.payload else {
             return;
         };
-        let at = match decode_command(proposal.0.clone().into_bytes()) {
-            Ok(Command::Append(batch)) => batch.at_unix_ms,
-            Ok(Command::OpenWorker(open)) => open.at_unix_ms,
-            Ok(Command::CommitCheckpoint(commit)) => commit.at_unix_ms,
-            Ok(Command::Takeover(takeover)) => takeover.at_unix_ms,
-            Ok(Command::SetEndpoint(set)) => set.at_unix_ms,
-            _ => return,
-        };
-        self.written_at_unix_ms = self.written_at_unix_ms.max(at);
+        let command = decode_command(proposal.0.clone().into_bytes()).ok();
+        let at = command.and_then(|mut command| command.date_mut().copied());
+        self.written_at_unix_ms = self.written_at_unix_ms.max(at.unwrap_or(0));
     }
 }
 

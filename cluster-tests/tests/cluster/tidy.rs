@@ -88,6 +88,10 @@ fn upward(module: &str, source: &str) -> Vec<String> {
         _ if module == "client" => {
             floor(used).is_some() && !CLIENT_MAY_USE.contains(&used.as_str())
         }
+        _ if module == "domain" && used == "codec" => {
+            let (code, _) = source.split_once("mod tests {").unwrap_or((source, ""));
+            modules_used(code).contains(used)
+        }
         Some(floor) => floor > own,
         None => false,
     });
@@ -171,5 +175,6 @@ fn an_upward_import_is_found_however_it_is_written() {
         upward("client", "use crate::{env::fs, storage::wal, raft};").len(),
         2
     );
+    assert_eq!(upward("domain", "use crate::codec::wire;").len(), 1);
     assert_eq!(upward("domain", "use crate::env::time;").len(), 1);
 }

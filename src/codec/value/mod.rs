@@ -20,9 +20,10 @@ use super::{
     CodecError,
     wire::{
         checkpoint_id_from_pb, checkpoint_id_to_pb, endpoint_from_pb, endpoint_to_pb, kind_from_pb,
-        kind_to_pb, required, succession_from_pb, succession_to_pb,
+        kind_to_pb, succession_from_pb, succession_to_pb,
     },
 };
+use crate::domain::wire::required;
 use crate::{
     domain::{
         Checkpoint, ClusterVersion, Epoch, FencingToken, JobId, JobRecord, Journal, JournalId,

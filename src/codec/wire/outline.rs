@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::Wire;
+use crate::domain::wire::Wire;
 use crate::{
     codec::{CodecError, ops::LongWrite},
     domain::{Offset, OffsetRange},

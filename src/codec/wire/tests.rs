@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::{testing, *};
 use crate::{
+    codec::CodecError,
     domain::{
         Append, AppendBatch, Command, Member, Outcome, Rejected, SetEndpoint, rejected::what,
     },

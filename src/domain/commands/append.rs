@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
-    codec::{CodecError, wire::required},
     domain::{
         Change, Epoch, FencingToken, JournalId, Offset, OffsetRange, Rejected, State, Writer,
         journal::AppendDecision,
+        wire::{CodecError, required},
     },
     pb,
 };

@@ -2,11 +2,10 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{writer_from_pb, writer_to_pb},
+    domain::{
+        Change, FencingToken, JournalId, State,
+        wire::{CodecError, writer_from_pb, writer_to_pb},
     },
-    domain::{Change, FencingToken, JournalId, State},
     pb,
 };
 

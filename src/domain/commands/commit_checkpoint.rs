@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{
-            checkpoint_id_from_pb, checkpoint_id_to_pb, journal_name_from_pb, worker_from_pb,
-            worker_to_pb,
-        },
-    },
     domain::{
         Change, Checkpoint, CheckpointId, Epoch, JournalName, Offset, Rejected, State, WorkerRef,
+        wire::{
+            CodecError, checkpoint_id_from_pb, checkpoint_id_to_pb, journal_name_from_pb,
+            worker_from_pb, worker_to_pb,
+        },
     },
     pb,
 };

@@ -2,11 +2,10 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{journal_from_pb, journal_to_pb},
+    domain::{
+        Change, Checkpoint, JournalId, JournalRef, Offset, Rejected, State, WorkerId,
+        wire::{CodecError, journal_from_pb, journal_to_pb},
     },
-    domain::{Change, Checkpoint, JournalId, JournalRef, Offset, Rejected, State, WorkerId},
     pb,
 };
 

@@ -10,13 +10,9 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{journal_from_pb, journal_name_from_pb, journal_to_pb},
-    },
     domain::{
         Change, Checkpoint, Epoch, Journal, JournalKind, JournalName, JournalRef, Offset, Rejected,
-        State, journal::Fold, limits::PADDING_BYTES_MIN,
+        State, journal::Fold, limits::PADDING_BYTES_MIN, wire::message,
     },
     pb,
 };
@@ -127,32 +123,7 @@ fn check(fold: &FoldJournal, journal: &Journal, base: &Journal) -> Result<(), Re
     Ok(())
 }
 
-impl From<FoldJournal> for pb::FoldJournal {
-    fn from(fold: FoldJournal) -> Self {
-        Self {
-            journal: Some(journal_to_pb(&fold.journal)),
-            epoch: fold.epoch.0,
-            base: fold.base.to_string(),
-            base_end: fold.base_end.0,
-            own_from: fold.own_from.0,
-            cut_min: fold.cut_min.0,
-        }
-    }
-}
-
-impl TryFrom<pb::FoldJournal> for FoldJournal {
-    type Error = CodecError;
-    fn try_from(fold: pb::FoldJournal) -> Result<Self, CodecError> {
-        Ok(Self {
-            journal: journal_from_pb(fold.journal)?,
-            epoch: Epoch(fold.epoch),
-            base: journal_name_from_pb(&fold.base)?,
-            base_end: Offset(fold.base_end),
-            own_from: Offset(fold.own_from),
-            cut_min: Offset(fold.cut_min),
-        })
-    }
-}
+message! { FoldJournal = pb::FoldJournal { journal, epoch, base, base_end, own_from, cut_min } }
 
 #[cfg(test)]
 pub(in crate::domain) mod tests {

@@ -1,7 +1,7 @@
 //! The replicated commands, one a file: what it asks and answers, when it is refused, what it changes, and its wire form.
 //!
-//! A new command is a file here, a line in each of the tables below, and a [`ClusterVersion`]: members of the last release do not
-//! know it. The smallest one to copy is `truncate.rs`.
+//! A new command is a file here, its message in `log.proto`, a row of the table below, and a [`ClusterVersion`]: members of
+//! the last release do not know it. The smallest one to copy is `truncate.rs`.
 
 mod allocate_node;
 mod announce_member;
@@ -45,85 +45,111 @@ use super::{
     Change, ClusterVersion, FencingToken, JobName, JournalId, JournalRef, Member, Rejected, State,
 };
 use crate::{
-    codec::{CodecError, wire::required},
+    domain::wire::{CodecError, required},
     pb,
 };
 
-/// One entry of the replicated log. Every member decides it alike.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
-    /// Appends from any number of streams, each decided by itself.
-    Append(AppendBatch),
-    /// Registers a worker, or attaches to it.
-    OpenWorker(OpenWorker),
-    /// Registers a journal, or opens it for a new writer.
-    OpenJournal(OpenJournal),
-    /// Marks writers as ended; ignores those that are not the newest of their journal.
-    CloseWriters(Vec<(JournalId, FencingToken)>),
-    /// Makes a checkpoint durable.
-    CommitCheckpoint(CommitCheckpoint),
-    /// Raises a worker's epoch and fixes its restore point.
-    Takeover(Takeover),
-    /// Cuts off the end of a journal.
-    Truncate(Truncate),
-    /// Removes a journal.
-    DeleteJournal(JournalRef),
-    /// Allocates the number of a node that will join.
-    AllocateNode,
-    /// Updates the addresses of a member.
-    AnnounceMember(Member),
-    /// Updates the addresses of a worker.
-    SetEndpoint(SetEndpoint),
-    /// Brings newer commands and rules into force.
-    RaiseVersion(RaiseVersion),
-    /// Takes a worker out of its job.
-    RemoveWorker(RemoveWorker),
-    /// Sets how long a job keeps what is not needed any more.
-    SetRetention(SetRetention),
-    /// Drops what jobs keep no longer.
-    Expire(Expire),
-    /// Replaces the beginning of a journal by a shorter one that makes the same files.
-    FoldJournal(FoldJournal),
-    /// Removes a journal that nobody needs any more.
-    PruneJournal(PruneJournal),
-    /// Returns a job to the default retention.
-    ResetRetention(JobName),
+/// From a row follow the variant, its version, its effect and both conversions. The variant has the name of its field in `log.proto`.
+macro_rules! commands {
+    (|$state:ident, $log_index:ident, $it:ident, $changes:ident|
+        $($(#[$doc:meta])* $variant:ident($type:ty) since $version:ident => $apply:expr;)*
+    ) => {
+        /// One entry of the replicated log. Every member decides it alike.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum Command {
+            $($(#[$doc])* $variant($type),)*
+            /// Allocates the number of a node that will join.
+            AllocateNode,
+        }
+
+        impl Command {
+            /// The version that brought the command. It is refused until the cluster has that version.
+            #[must_use]
+            pub fn since(&self) -> ClusterVersion {
+                match self {
+                    $(Self::$variant(_) => ClusterVersion::$version,)*
+                    Self::AllocateNode => ClusterVersion::FIRST,
+                }
+            }
+
+            fn apply(&self, $state: &mut State, $log_index: u64, $changes: &mut Vec<Change>) -> Result<Outcome, Rejected> {
+                match self {
+                    $(Self::$variant($it) => $apply,)*
+                    Self::AllocateNode => Ok($state.allocate_node()),
+                }
+            }
+        }
+
+        impl From<Command> for pb::Command {
+            fn from(command: Command) -> Self {
+                let command = match command {
+                    $(Command::$variant(it) => pb::command::Command::$variant(it.into()),)*
+                    Command::AllocateNode => pb::command::Command::AllocateNode(pb::AllocateNode {}),
+                };
+                Self { command: Some(command) }
+            }
+        }
+
+        impl TryFrom<pb::Command> for Command {
+            type Error = CodecError;
+            fn try_from(command: pb::Command) -> Result<Self, CodecError> {
+                Ok(match required("command", command.command)? {
+                    $(pb::command::Command::$variant(it) => Self::$variant(it.try_into()?),)*
+                    pb::command::Command::AllocateNode(_) => Self::AllocateNode,
+                })
+            }
+        }
+    };
 }
 
-impl Command {
-    /// The version that brought the command. It is refused until the cluster has that version.
-    #[must_use]
-    pub fn since(&self) -> ClusterVersion {
-        match self {
-            Self::Append(_)
-            | Self::OpenWorker(_)
-            | Self::OpenJournal(_)
-            | Self::CloseWriters(_)
-            | Self::CommitCheckpoint(_)
-            | Self::Takeover(_)
-            | Self::Truncate(_)
-            | Self::DeleteJournal(_)
-            | Self::AllocateNode
-            | Self::AnnounceMember(_)
-            | Self::SetEndpoint(_)
-            // Its proposer has asked every member.
-            | Self::RaiseVersion(_) => ClusterVersion::FIRST,
-            Self::RemoveWorker(_) | Self::SetRetention(_) | Self::Expire(_) => {
-                ClusterVersion::RETENTION
-            }
-            Self::FoldJournal(_) => ClusterVersion::FOLDING,
-            Self::PruneJournal(_) => ClusterVersion::PRUNING,
-            Self::ResetRetention(_) => ClusterVersion::AGREED_TIME,
-        }
-    }
+commands! { |state, log_index, it, changes|
+    /// Appends from any number of streams, each decided by itself.
+    Append(AppendBatch) since FIRST => Ok(Outcome::Appended(state.append_all(log_index, it, changes)));
+    /// Registers a worker, or attaches to it.
+    OpenWorker(OpenWorker) since FIRST => state.open_worker(log_index, it, changes);
+    /// Registers a journal, or opens it for a new writer.
+    OpenJournal(OpenJournal) since FIRST => state.open_journal(it, changes);
+    /// Marks writers as ended; ignores those that are not the newest of their journal.
+    CloseWriters(Vec<(JournalId, FencingToken)>) since FIRST => Ok(state.close_writers(it, changes));
+    /// Makes a checkpoint durable.
+    CommitCheckpoint(CommitCheckpoint) since FIRST => state.commit_checkpoint(log_index, it, changes);
+    /// Raises a worker's epoch and fixes its restore point.
+    Takeover(Takeover) since FIRST => state.take_over(log_index, it, changes);
+    /// Cuts off the end of a journal.
+    Truncate(Truncate) since FIRST => state.truncate(it, changes);
+    /// Removes a journal.
+    DeleteJournal(JournalRef) since FIRST => state.delete_journal(it, changes);
+    /// Updates the addresses of a member.
+    AnnounceMember(Member) since FIRST => state.announce_member(it, changes);
+    /// Updates the addresses of a worker.
+    SetEndpoint(SetEndpoint) since FIRST => state.set_endpoint(it, changes);
+    /// Brings newer commands and rules into force. Its proposer has asked every member whether it knows them.
+    RaiseVersion(RaiseVersion) since FIRST => Ok(state.raise_version(it, changes));
+    /// Takes a worker out of its job.
+    RemoveWorker(RemoveWorker) since RETENTION => state.remove_worker(log_index, it, changes);
+    /// Sets how long a job keeps what is not needed any more.
+    SetRetention(SetRetention) since RETENTION => state.set_retention(it, changes);
+    /// Drops what jobs keep no longer.
+    Expire(Expire) since RETENTION => Ok(state.expire(it, changes));
+    /// Replaces the beginning of a journal by a shorter one that makes the same files.
+    FoldJournal(FoldJournal) since FOLDING => state.fold_journal(it, changes);
+    /// Removes a journal that nobody needs any more.
+    PruneJournal(PruneJournal) since PRUNING => state.prune_journal(it, changes);
+    /// Returns a job to the default retention.
+    ResetRetention(JobName) since AGREED_TIME => state.reset_retention(it, changes);
+}
 
-    /// The date from which what the command makes is kept for a time: checkpoints, also those in appended event logs, and retired workers.
-    #[cfg(feature = "server")]
+#[cfg(feature = "server")]
+impl Command {
+    /// When the command was given. Servers set it, because checkpoints and retired workers are kept for a time from then on.
     pub(crate) fn date_mut(&mut self) -> Option<&mut u64> {
         match self {
-            Self::Append(batch) => Some(&mut batch.at_unix_ms),
-            Self::CommitCheckpoint(commit) => Some(&mut commit.at_unix_ms),
-            Self::RemoveWorker(remove) => Some(&mut remove.at_unix_ms),
+            Self::Append(AppendBatch { at_unix_ms, .. })
+            | Self::OpenWorker(OpenWorker { at_unix_ms, .. })
+            | Self::CommitCheckpoint(CommitCheckpoint { at_unix_ms, .. })
+            | Self::Takeover(Takeover { at_unix_ms, .. })
+            | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
+            | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),
             _ => None,
         }
     }
@@ -143,84 +169,7 @@ impl State {
         changes: &mut Vec<Change>,
     ) -> Result<Outcome, Rejected> {
         self.counters.chain(log_index, digest);
-        match command {
-            Command::Append(batch) => Ok(Outcome::Appended(
-                self.append_all(log_index, batch, changes),
-            )),
-            Command::OpenWorker(open) => self.open_worker(log_index, open, changes),
-            Command::OpenJournal(open) => self.open_journal(open, changes),
-            Command::CommitCheckpoint(commit) => self.commit_checkpoint(log_index, commit, changes),
-            Command::Takeover(takeover) => self.take_over(log_index, takeover, changes),
-            Command::CloseWriters(writers) => Ok(self.close_writers(writers, changes)),
-            Command::Truncate(truncate) => self.truncate(truncate, changes),
-            Command::DeleteJournal(journal) => self.delete_journal(journal, changes),
-            Command::AllocateNode => Ok(self.allocate_node()),
-            Command::AnnounceMember(member) => self.announce_member(member, changes),
-            Command::SetEndpoint(set) => self.set_endpoint(set, changes),
-            Command::RaiseVersion(raise) => Ok(self.raise_version(raise, changes)),
-            Command::RemoveWorker(remove) => self.remove_worker(log_index, remove, changes),
-            Command::SetRetention(set) => self.set_retention(set, changes),
-            Command::Expire(expire) => Ok(self.expire(expire, changes)),
-            Command::FoldJournal(fold) => self.fold_journal(fold, changes),
-            Command::PruneJournal(prune) => self.prune_journal(prune, changes),
-            Command::ResetRetention(job) => self.reset_retention(job, changes),
-        }
-    }
-}
-
-impl From<Command> for pb::Command {
-    fn from(command: Command) -> Self {
-        use pb::command::Command as Wire;
-        let command = match command {
-            Command::Append(batch) => Wire::Append(batch.into()),
-            Command::OpenWorker(open) => Wire::OpenWorker(open.into()),
-            Command::OpenJournal(open) => Wire::OpenJournal(open.into()),
-            Command::CloseWriters(writers) => Wire::CloseWriters(writers.into()),
-            Command::CommitCheckpoint(commit) => Wire::CommitCheckpoint(commit.into()),
-            Command::Takeover(takeover) => Wire::Takeover(takeover.into()),
-            Command::Truncate(truncate) => Wire::Truncate(truncate.into()),
-            Command::DeleteJournal(journal) => Wire::DeleteJournal(journal.into()),
-            Command::AllocateNode => Wire::AllocateNode(pb::AllocateNode {}),
-            Command::AnnounceMember(member) => Wire::AnnounceMember((&member).into()),
-            Command::SetEndpoint(set) => Wire::SetEndpoint(set.into()),
-            Command::RaiseVersion(raise) => Wire::RaiseVersion(raise.into()),
-            Command::RemoveWorker(remove) => Wire::RemoveWorker(remove.into()),
-            Command::SetRetention(set) => Wire::SetRetention(set.into()),
-            Command::Expire(expire) => Wire::Expire(expire.into()),
-            Command::FoldJournal(fold) => Wire::FoldJournal(fold.into()),
-            Command::PruneJournal(prune) => Wire::PruneJournal(prune.into()),
-            Command::ResetRetention(job) => Wire::ResetRetention(job.into()),
-        };
-        Self {
-            command: Some(command),
-        }
-    }
-}
-
-impl TryFrom<pb::Command> for Command {
-    type Error = CodecError;
-    fn try_from(command: pb::Command) -> Result<Self, CodecError> {
-        use pb::command::Command as Wire;
-        Ok(match required("command", command.command)? {
-            Wire::Append(batch) => Self::Append(batch.into()),
-            Wire::OpenWorker(open) => Self::OpenWorker(open.try_into()?),
-            Wire::OpenJournal(open) => Self::OpenJournal(open.try_into()?),
-            Wire::CloseWriters(close) => Self::CloseWriters(close.try_into()?),
-            Wire::CommitCheckpoint(commit) => Self::CommitCheckpoint(commit.try_into()?),
-            Wire::Takeover(takeover) => Self::Takeover(takeover.try_into()?),
-            Wire::Truncate(truncate) => Self::Truncate(truncate.try_into()?),
-            Wire::DeleteJournal(delete) => Self::DeleteJournal(delete.try_into()?),
-            Wire::AllocateNode(_) => Self::AllocateNode,
-            Wire::AnnounceMember(member) => Self::AnnounceMember(member.into()),
-            Wire::SetEndpoint(set) => Self::SetEndpoint(set.try_into()?),
-            Wire::RaiseVersion(raise) => Self::RaiseVersion(raise.try_into()?),
-            Wire::RemoveWorker(remove) => Self::RemoveWorker(remove.try_into()?),
-            Wire::SetRetention(set) => Self::SetRetention(set.try_into()?),
-            Wire::Expire(expire) => Self::Expire(expire.into()),
-            Wire::FoldJournal(fold) => Self::FoldJournal(fold.try_into()?),
-            Wire::PruneJournal(prune) => Self::PruneJournal(prune.try_into()?),
-            Wire::ResetRetention(reset) => Self::ResetRetention(reset.try_into()?),
-        })
+        command.apply(self, log_index, changes)
     }
 }
 

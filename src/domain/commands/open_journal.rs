@@ -2,15 +2,10 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{
-            journal_from_pb, journal_to_pb, kind_from_pb, kind_to_pb, token_from_pb, token_to_pb,
-        },
-    },
     domain::{
         Change, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset, Rejected,
         State, Writer, legacy::scan::JournalScan, limits::JOURNALS_PER_WORKER_MAX, rejected::what,
+        wire::message,
     },
     pb,
 };
@@ -123,53 +118,9 @@ impl State {
     }
 }
 
-impl From<OpenJournal> for pb::OpenJournal {
-    fn from(open: OpenJournal) -> Self {
-        Self {
-            journal: Some(journal_to_pb(&open.journal)),
-            kind: kind_to_pb(open.kind).into(),
-            epoch: open.epoch.0,
-            expected: open.expected.map(|offset| offset.0),
-            over: open.expected_writer.map(|writer| writer.0),
-            opener: open.open_id,
-        }
-    }
-}
+message! { OpenJournal = pb::OpenJournal { journal, kind, epoch, expected; expected_writer as over, open_id as opener } }
 
-impl TryFrom<pb::OpenJournal> for OpenJournal {
-    type Error = CodecError;
-    fn try_from(open: pb::OpenJournal) -> Result<Self, CodecError> {
-        Ok(Self {
-            journal: journal_from_pb(open.journal)?,
-            kind: kind_from_pb(open.kind)?,
-            epoch: Epoch(open.epoch),
-            expected: open.expected.map(Offset),
-            expected_writer: open.over.map(Writer),
-            open_id: open.opener,
-        })
-    }
-}
-
-impl From<OpenedJournal> for pb::JournalOpened {
-    fn from(opened: OpenedJournal) -> Self {
-        Self {
-            journal: opened.journal.0,
-            token: Some(token_to_pb(opened.token)),
-            tail: opened.tail.0,
-        }
-    }
-}
-
-impl TryFrom<pb::JournalOpened> for OpenedJournal {
-    type Error = CodecError;
-    fn try_from(opened: pb::JournalOpened) -> Result<Self, CodecError> {
-        Ok(Self {
-            journal: JournalId(opened.journal),
-            token: token_from_pb(opened.token)?,
-            tail: Offset(opened.tail),
-        })
-    }
-}
+message! { OpenedJournal = pb::JournalOpened { journal, token, tail } }
 
 #[cfg(test)]
 mod tests {

@@ -4,13 +4,9 @@ use std::collections::BTreeMap;
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{worker_from_pb, worker_to_pb},
-    },
     domain::{
         Change, Epoch, Rejected, State, TakeoverInfo, Worker, WorkerId, WorkerRef,
-        limits::WORKERS_MAX, rejected::what,
+        limits::WORKERS_MAX, rejected::what, wire::message,
     },
     pb,
 };
@@ -82,26 +78,7 @@ impl State {
     }
 }
 
-impl From<OpenWorker> for pb::OpenWorker {
-    fn from(open: OpenWorker) -> Self {
-        Self {
-            worker: Some(worker_to_pb(&open.worker)),
-            epoch: open.epoch.map(|epoch| epoch.0),
-            at_unix_ms: open.at_unix_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::OpenWorker> for OpenWorker {
-    type Error = CodecError;
-    fn try_from(open: pb::OpenWorker) -> Result<Self, CodecError> {
-        Ok(Self {
-            worker: worker_from_pb(open.worker)?,
-            epoch: open.epoch.map(Epoch),
-            at_unix_ms: open.at_unix_ms,
-        })
-    }
-}
+message! { OpenWorker = pb::OpenWorker { worker, epoch, at_unix_ms } }
 
 #[cfg(test)]
 mod tests {

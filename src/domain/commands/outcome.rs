@@ -6,11 +6,10 @@ use super::{
     takeover::TakenOver,
 };
 use crate::{
-    codec::{
-        CodecError,
-        wire::{checkpoint_id_from_pb, checkpoint_id_to_pb, required},
+    domain::{
+        CheckpointId, ClusterVersion, Epoch, NodeId, Offset, Rejected, Retention,
+        wire::{CodecError, checkpoint_id_from_pb, checkpoint_id_to_pb, required},
     },
-    domain::{CheckpointId, ClusterVersion, Epoch, NodeId, Offset, Rejected, Retention},
     pb,
 };
 

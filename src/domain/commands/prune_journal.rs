@@ -2,11 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{journal_from_pb, journal_to_pb},
-    },
-    domain::{Change, Checkpoint, Epoch, JournalRef, Offset, Rejected, State},
+    domain::{Change, Checkpoint, Epoch, JournalRef, Offset, Rejected, State, wire::message},
     pb,
 };
 
@@ -43,24 +39,7 @@ impl State {
     }
 }
 
-impl From<PruneJournal> for pb::PruneJournal {
-    fn from(prune: PruneJournal) -> Self {
-        Self {
-            journal: Some(journal_to_pb(&prune.journal)),
-            epoch: prune.epoch.0,
-        }
-    }
-}
-
-impl TryFrom<pb::PruneJournal> for PruneJournal {
-    type Error = CodecError;
-    fn try_from(prune: pb::PruneJournal) -> Result<Self, CodecError> {
-        Ok(Self {
-            journal: journal_from_pb(prune.journal)?,
-            epoch: Epoch(prune.epoch),
-        })
-    }
-}
+message! { PruneJournal = pb::PruneJournal { journal, epoch } }
 
 #[cfg(test)]
 mod tests {

@@ -2,8 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    codec::CodecError,
-    domain::{Change, ClusterVersion, Epoch, NodeId, State},
+    domain::{Change, ClusterVersion, Epoch, NodeId, State, wire::CodecError},
     pb,
 };
 

@@ -2,11 +2,7 @@
 
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
-    codec::{
-        CodecError,
-        wire::{worker_from_pb, worker_to_pb},
-    },
-    domain::{Change, Epoch, Rejected, State, TakeoverInfo, WorkerId, WorkerRef},
+    domain::{Change, Epoch, Rejected, State, TakeoverInfo, WorkerId, WorkerRef, wire::message},
     pb,
 };
 
@@ -107,30 +103,7 @@ impl State {
     }
 }
 
-impl From<RemoveWorker> for pb::RemoveWorker {
-    fn from(remove: RemoveWorker) -> Self {
-        Self {
-            worker: Some(worker_to_pb(&remove.worker)),
-            expected_epoch: remove.expected_epoch.map(|epoch| epoch.0),
-            at_once: remove.at_once,
-            by: remove.by,
-            at_unix_ms: remove.at_unix_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::RemoveWorker> for RemoveWorker {
-    type Error = CodecError;
-    fn try_from(remove: pb::RemoveWorker) -> Result<Self, CodecError> {
-        Ok(Self {
-            worker: worker_from_pb(remove.worker)?,
-            expected_epoch: remove.expected_epoch.map(Epoch),
-            at_once: remove.at_once,
-            by: remove.by,
-            at_unix_ms: remove.at_unix_ms,
-        })
-    }
-}
+message! { RemoveWorker = pb::RemoveWorker { worker, expected_epoch, at_once, by, at_unix_ms } }
 
 #[cfg(test)]
 pub(super) mod tests {

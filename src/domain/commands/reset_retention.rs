@@ -2,8 +2,10 @@
 
 use super::Outcome;
 use crate::{
-    codec::{CodecError, wire::job_from_pb},
-    domain::{Change, JobName, Rejected, State},
+    domain::{
+        Change, JobName, Rejected, State,
+        wire::{CodecError, job_from_pb},
+    },
     pb,
 };
 

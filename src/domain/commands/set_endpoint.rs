@@ -2,12 +2,9 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{addresses_from_pb, addresses_to_pb, worker_from_pb, worker_to_pb},
-    },
     domain::{
         Addresses, Change, Endpoint, Rejected, State, WorkerId, WorkerRef, limits::NAME_BYTES_MAX,
+        wire::message,
     },
     pb,
 };
@@ -87,30 +84,7 @@ pub(super) fn bounded(by: &str) -> String {
     by[..by.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }
 
-impl From<SetEndpoint> for pb::SetEndpoint {
-    fn from(set: SetEndpoint) -> Self {
-        Self {
-            worker: Some(worker_to_pb(&set.worker)),
-            expected_generation: set.expected_generation,
-            addresses: Some(addresses_to_pb(&set.addresses)),
-            by: set.by,
-            at_unix_ms: set.at_unix_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::SetEndpoint> for SetEndpoint {
-    type Error = CodecError;
-    fn try_from(set: pb::SetEndpoint) -> Result<Self, CodecError> {
-        Ok(Self {
-            worker: worker_from_pb(set.worker)?,
-            expected_generation: set.expected_generation,
-            addresses: addresses_from_pb(set.addresses)?,
-            by: set.by,
-            at_unix_ms: set.at_unix_ms,
-        })
-    }
-}
+message! { SetEndpoint = pb::SetEndpoint { worker, expected_generation, addresses, by, at_unix_ms } }
 
 #[cfg(test)]
 mod tests {

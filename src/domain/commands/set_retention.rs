@@ -2,8 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    codec::{CodecError, wire::job_from_pb},
-    domain::{Change, JobId, JobName, JobRecord, Rejected, Retention, State},
+    domain::{Change, JobId, JobName, JobRecord, Rejected, Retention, State, wire::message},
     pb,
 };
 
@@ -66,26 +65,7 @@ impl State {
     }
 }
 
-impl From<SetRetention> for pb::SetRetention {
-    fn from(set: SetRetention) -> Self {
-        Self {
-            job: set.job.map(|job| job.to_string()),
-            checkpoints: set.checkpoints,
-            time_ms: set.time_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::SetRetention> for SetRetention {
-    type Error = CodecError;
-    fn try_from(set: pb::SetRetention) -> Result<Self, CodecError> {
-        Ok(Self {
-            job: set.job.as_deref().map(job_from_pb).transpose()?,
-            checkpoints: set.checkpoints,
-            time_ms: set.time_ms,
-        })
-    }
-}
+message! { SetRetention = pb::SetRetention { job, checkpoints, time_ms } }
 
 impl From<Retention> for pb::Retention {
     fn from(retention: Retention) -> Self {

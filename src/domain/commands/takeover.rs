@@ -4,17 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
-    codec::{
-        CodecError,
-        wire::{
-            addresses_from_pb, addresses_to_pb, checkpoint_id_from_pb, checkpoint_id_to_pb,
-            endpoint_from_pb, endpoint_to_pb, journal_name_from_pb, kind_from_pb, kind_to_pb,
-            required, worker_from_pb, worker_to_pb,
-        },
-    },
     domain::{
         Addresses, Change, Checkpoint, CheckpointId, Endpoint, Epoch, JournalId, JournalKind,
         JournalName, Offset, Rejected, State, TakeoverInfo, Worker, WorkerId, WorkerRef,
+        wire::{
+            CodecError, addresses_from_pb, addresses_to_pb, checkpoint_id_from_pb,
+            checkpoint_id_to_pb, endpoint_from_pb, endpoint_to_pb, journal_name_from_pb,
+            kind_from_pb, kind_to_pb, required, worker_from_pb, worker_to_pb,
+        },
     },
     pb,
     planted::{self, Bug},

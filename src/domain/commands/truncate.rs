@@ -2,11 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    codec::{
-        CodecError,
-        wire::{journal_from_pb, journal_to_pb},
-    },
-    domain::{Change, Epoch, JournalId, JournalRef, Offset, Rejected, State},
+    domain::{Change, Epoch, JournalId, JournalRef, Offset, Rejected, State, wire::message},
     pb,
 };
 
@@ -79,26 +75,7 @@ impl State {
     }
 }
 
-impl From<Truncate> for pb::Truncate {
-    fn from(truncate: Truncate) -> Self {
-        Self {
-            journal: Some(journal_to_pb(&truncate.journal)),
-            epoch: truncate.epoch.0,
-            at: truncate.at.0,
-        }
-    }
-}
-
-impl TryFrom<pb::Truncate> for Truncate {
-    type Error = CodecError;
-    fn try_from(truncate: pb::Truncate) -> Result<Self, CodecError> {
-        Ok(Self {
-            journal: journal_from_pb(truncate.journal)?,
-            epoch: Epoch(truncate.epoch),
-            at: Offset(truncate.at),
-        })
-    }
-}
+message! { Truncate = pb::Truncate { journal, epoch, at } }
 
 #[cfg(test)]
 mod tests {

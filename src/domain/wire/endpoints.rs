@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Wire, required, worker_from_pb, worker_to_pb};
+use super::{CodecError, Wire, required, worker_from_pb, worker_to_pb};
 use crate::{
-    codec::CodecError,
     domain::{Addresses, Endpoint, WorkerRef},
     pb,
 };

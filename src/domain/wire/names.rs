@@ -1,8 +1,7 @@
 //! Converts names, numbers, and other small parts of messages.
 
-use super::{Wire, required};
+use super::{CodecError, Wire, required};
 use crate::{
-    codec::CodecError,
     domain::{
         CheckpointId, Epoch, FencingToken, JobName, JournalId, JournalKind, JournalName,
         JournalRef, Member, NodeId, TakeoverInfo, WorkerName, WorkerRef, Writer,
@@ -193,6 +192,12 @@ impl From<&Member> for pb::Member {
             peer_address: member.peer_address.clone(),
             http_address: member.http_address.clone(),
         }
+    }
+}
+
+impl From<Member> for pb::Member {
+    fn from(member: Member) -> Self {
+        (&member).into()
     }
 }
 
