@@ -13,12 +13,12 @@ use super::{
     deadline,
     job_watch::{Followed, JobWatch},
     lists::{List, Parts, Scope},
-    propose::{propose, unexpected},
+    propose::propose,
     reads::{self, ServedFrom},
 };
 use crate::{
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb, job_from_pb},
-    domain::{CheckpointId, Command, CommitCheckpoint, JobName, Outcome, State, Worker},
+    domain::{CheckpointId, JobName, State, Worker},
     env::time::{self, Instant},
     node::{
         context::{ActiveNode, NodeContext},
@@ -53,15 +53,12 @@ impl Checkpoints {
         &self,
         request: Request<pb::ListCheckpointsRequest>,
     ) -> Result<(List<pb::CheckpointStat>, ServedFrom), Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
+        let (call, _, request) = request.into_parts();
         // Unlike the other lists, this one needs a job.
         job_from_pb(&request.job).map_err(NodeError::from)?;
-        let active = self.context.active()?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::new(&view.read(), &request.job, &request.worker)?;
-        Ok((List::new(view, scope, stats()), served))
+        Ok((List::new(&view, scope, stats()), served))
     }
 }
 
@@ -148,16 +145,7 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         &self,
         request: Request<pb::CommitCheckpoint>,
     ) -> Result<Response<pb::CheckpointCommitted>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let mut commit: CommitCheckpoint =
-            request.into_inner().try_into().map_err(NodeError::from)?;
-        commit.at_unix_ms = time::unix_millis();
-        match propose(&self.context, Command::CommitCheckpoint(commit), until).await? {
-            Outcome::CheckpointCommitted { log_index } => {
-                Ok(Response::new(pb::CheckpointCommitted { log_index }))
-            }
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, CommitCheckpoint => CheckpointCommitted)
     }
 
     async fn list(
@@ -180,17 +168,14 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         &self,
         request: Request<pb::LineRequest>,
     ) -> Result<Response<pb::LineResponse>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
+        let (call, _, request) = request.into_parts();
         let job = job_from_pb(&request.job).map_err(NodeError::from)?;
-        let active = self.context.active()?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let made = view.read().job_checkpoints(&job).map(|made| made.line());
         let line = made.map_err(NodeError::from)?;
         Ok(Response::new(pb::LineResponse {
             line: line.map(|line| checkpoint_id_to_pb(line.id)),
-            workers: workers_that(view, &job, |_| true)?.whole().await?,
+            workers: workers_that(&view, &job, |_| true)?.whole().await?,
             applied_index: served.applied_index,
             stale: served.stale,
         }))

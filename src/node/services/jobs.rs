@@ -5,15 +5,14 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::{
-    deadline,
     lists::{List, Parts, Scope},
-    propose::{propose, unexpected},
+    propose::propose,
     reads::{self, ServedFrom},
 };
 use crate::{
     codec::wire::checkpoint_id_to_pb,
-    domain::{Command, Journal, Outcome, SetRetention, State, Worker},
-    node::{context::NodeContext, status::NodeError},
+    domain::{Journal, State, Worker},
+    node::context::NodeContext,
     pb,
 };
 
@@ -33,13 +32,10 @@ impl Jobs {
         &self,
         request: Request<pb::ListJobsRequest>,
     ) -> Result<(List<pb::JobStat>, ServedFrom), Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
-        let active = self.context.active()?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (call, _, request) = request.into_parts();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::new(&view.read(), &request.job, "")?;
-        Ok((List::new(view, scope, sums()), served))
+        Ok((List::new(&view, scope, sums()), served))
     }
 }
 
@@ -123,23 +119,13 @@ impl pb::jobs_server::Jobs for Jobs {
         &self,
         request: Request<pb::ResetRetention>,
     ) -> Result<Response<pb::Retention>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let job = request.into_inner().try_into().map_err(NodeError::from)?;
-        match propose(&self.context, Command::ResetRetention(job), until).await? {
-            Outcome::RetentionSet(retention) => Ok(Response::new(retention.into())),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, ResetRetention => RetentionSet)
     }
 
     async fn set_retention(
         &self,
         request: Request<pb::SetRetention>,
     ) -> Result<Response<pb::Retention>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let set: SetRetention = request.into_inner().try_into().map_err(NodeError::from)?;
-        match propose(&self.context, Command::SetRetention(set), until).await? {
-            Outcome::RetentionSet(retention) => Ok(Response::new(retention.into())),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, SetRetention => RetentionSet)
     }
 }

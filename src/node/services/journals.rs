@@ -12,14 +12,14 @@ use super::{
     convert::journal_stat,
     deadline,
     lists::{List, Parts, Scope},
-    propose::{propose, unexpected},
+    propose::propose,
     reads::{self, ServedFrom},
 };
 use crate::{
     codec::{
         CodecError,
         ops::padding,
-        wire::{checkpoint_id_to_pb, journal_from_pb, kind_from_pb, outline_to_pb, token_to_pb},
+        wire::{journal_from_pb, kind_from_pb, outline_to_pb, token_to_pb},
     },
     domain::{
         Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OffsetRange, OpenJournal,
@@ -157,12 +157,10 @@ impl pb::journals_server::Journals for Journals {
         &self,
         request: Request<pb::StatRequest>,
     ) -> Result<Response<pb::StatResponse>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
-        let active = self.context.active()?;
+        let (call, _, request) = request.into_parts();
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let state = active.router.group().view().read();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
+        let state = view.read();
         let stat = journal_stat(&state, state.journal(&journal).map_err(NodeError::from)?);
         let (applied_index, stale) = (served.applied_index, served.stale);
         Ok(Response::new(pb::StatResponse {
@@ -176,12 +174,9 @@ impl pb::journals_server::Journals for Journals {
         &self,
         request: Request<pb::OutlineRequest>,
     ) -> Result<Response<pb::OutlineResponse>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
-        let active = self.context.active()?;
+        let (call, _, request) = request.into_parts();
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
-        reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (view, _) = reads::view(&self.context, &call, request.floor).await?;
         let (id, fold) = {
             let state = view.read();
             let record = state.journal(&journal).map_err(NodeError::from)?;
@@ -212,52 +207,28 @@ impl pb::journals_server::Journals for Journals {
         &self,
         request: Request<pb::DeleteJournal>,
     ) -> Result<Response<pb::JournalDeleted>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let journal = request.into_inner().try_into().map_err(NodeError::from)?;
-        match propose(&self.context, Command::DeleteJournal(journal), until).await? {
-            Outcome::JournalDeleted => Ok(Response::new(pb::JournalDeleted {})),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, DeleteJournal => JournalDeleted)
     }
 
     async fn fold(
         &self,
         request: Request<pb::FoldJournal>,
     ) -> Result<Response<pb::JournalFolded>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let fold = request.into_inner().try_into().map_err(NodeError::from)?;
-        match propose(&self.context, Command::FoldJournal(fold), until).await? {
-            Outcome::JournalFolded { needed_by } => Ok(Response::new(pb::JournalFolded {
-                needed_by: needed_by.map(checkpoint_id_to_pb),
-            })),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, FoldJournal => JournalFolded)
     }
 
     async fn prune(
         &self,
         request: Request<pb::PruneJournal>,
     ) -> Result<Response<pb::JournalPruned>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let prune = request.into_inner().try_into().map_err(NodeError::from)?;
-        match propose(&self.context, Command::PruneJournal(prune), until).await? {
-            Outcome::JournalPruned { needed_by } => Ok(Response::new(pb::JournalPruned {
-                needed_by: needed_by.map(checkpoint_id_to_pb),
-            })),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, PruneJournal => JournalPruned)
     }
 
     async fn truncate(
         &self,
         request: Request<pb::Truncate>,
     ) -> Result<Response<pb::Truncated>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let truncate = request.into_inner().try_into().map_err(NodeError::from)?;
-        match propose(&self.context, Command::Truncate(truncate), until).await? {
-            Outcome::Truncated { tail } => Ok(Response::new(pb::Truncated { tail: tail.0 })),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, Truncate => Truncated)
     }
 }
 
@@ -275,14 +246,11 @@ impl Journals {
         &self,
         request: Request<pb::ListJournalsRequest>,
     ) -> Result<(List<pb::JournalStat>, ServedFrom), Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
-        let active = self.context.active()?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (call, _, request) = request.into_parts();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::new(&view.read(), &request.job, &request.worker)?;
         let with_cuts = scope.is_one_worker();
-        let list = List::new(view, scope, move |state, worker, stats| {
+        let list = List::new(&view, scope, move |state, worker, stats| {
             let cuts = with_cuts.then(|| state.restart_cuts(worker));
             let cuts = cuts.unwrap_or_default();
             let journals = worker.journals.values();

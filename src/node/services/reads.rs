@@ -1,9 +1,15 @@
 //! Makes reads as fresh as they ask to be: waits until this node has applied enough, and reports from which log index it served.
 
+use tonic::metadata::MetadataMap;
+
 use crate::{
     env::time::{self, Instant},
-    node::{context::ActiveNode, status::NodeError},
+    node::{
+        context::{ActiveNode, NodeContext},
+        status::NodeError,
+    },
     pb::{self, read_floor::Floor},
+    raft::StateView,
 };
 
 /// The log index a read was served from, and whether it may be stale.
@@ -11,6 +17,18 @@ use crate::{
 pub(super) struct ServedFrom {
     pub(super) applied_index: u64,
     pub(super) stale: bool,
+}
+
+/// The state for a call that reads, once it is as fresh as the call asks.
+pub(super) async fn view(
+    context: &NodeContext,
+    call: &MetadataMap,
+    floor: Option<pb::ReadFloor>,
+) -> Result<(StateView, ServedFrom), NodeError> {
+    let until = super::deadline(call, context.config.request_timeout);
+    let active = context.active()?;
+    let served = reach(&active, floor, until).await?;
+    Ok((active.router.group().view().clone(), served))
 }
 
 /// Waits until this node may serve a read with that floor.

@@ -9,13 +9,11 @@ use super::{
     deadline,
     endpoints::{self, Watchers},
     lists::{List, Parts, Scope},
-    propose::{propose, unexpected},
+    propose::propose,
     reads::{self, ServedFrom},
 };
 use crate::{
     codec::wire::job_from_pb,
-    domain::{Command, OpenWorker, Outcome, RemoveWorker, SetEndpoint, Takeover},
-    env::time,
     node::{context::NodeContext, status::NodeError},
     pb,
 };
@@ -40,13 +38,10 @@ impl Workers {
         &self,
         request: Request<pb::ListWorkersRequest>,
     ) -> Result<(List<pb::WorkerStat>, pb::ListWorkersResponse), Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
-        let active = self.context.active()?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (call, _, request) = request.into_parts();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::new(&view.read(), &request.job, "")?;
-        let list = List::new(view, scope, |state, worker, stats| {
+        let list = List::new(&view, scope, |state, worker, stats| {
             stats.push(worker_stat(state, worker));
             true
         });
@@ -64,13 +59,10 @@ impl Workers {
         &self,
         request: Request<pb::ListEndpointsRequest>,
     ) -> Result<(List<pb::WorkerEndpoint>, ServedFrom), Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
-        let active = self.context.active()?;
-        let served = reads::reach(&active, request.floor, until).await?;
-        let view = active.router.group().view();
+        let (call, _, request) = request.into_parts();
+        let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::new(&view.read(), &request.job, &request.worker)?;
-        let list = List::new(view, scope, |_, worker, endpoints| {
+        let list = List::new(&view, scope, |_, worker, endpoints| {
             endpoints.extend(endpoints::of(worker));
             true
         });
@@ -99,44 +91,21 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::OpenWorker>,
     ) -> Result<Response<pb::WorkerOpened>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let mut open: OpenWorker = request.into_inner().try_into().map_err(NodeError::from)?;
-        open.at_unix_ms = time::unix_millis();
-        match propose(&self.context, Command::OpenWorker(open), until).await? {
-            Outcome::WorkerOpened { epoch, created } => Ok(Response::new(pb::WorkerOpened {
-                epoch: epoch.0,
-                created,
-            })),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, OpenWorker => WorkerOpened)
     }
 
     async fn takeover(
         &self,
         request: Request<pb::Takeover>,
     ) -> Result<Response<pb::TakenOver>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let mut takeover: Takeover = request.into_inner().try_into().map_err(NodeError::from)?;
-        takeover.at_unix_ms = time::unix_millis();
-        match propose(&self.context, Command::Takeover(takeover), until).await? {
-            Outcome::TakenOver(taken) => Ok(Response::new(taken.into())),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, Takeover => TakenOver)
     }
 
     async fn remove(
         &self,
         request: Request<pb::RemoveWorker>,
     ) -> Result<Response<pb::WorkerRemoved>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let mut remove: RemoveWorker = request.into_inner().try_into().map_err(NodeError::from)?;
-        remove.at_unix_ms = time::unix_millis();
-        match propose(&self.context, Command::RemoveWorker(remove), until).await? {
-            Outcome::WorkerRemoved { kept_until } => Ok(Response::new(pb::WorkerRemoved {
-                kept_until_unix_ms: kept_until,
-            })),
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, RemoveWorker => WorkerRemoved)
     }
 
     async fn list(
@@ -161,15 +130,7 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::SetEndpoint>,
     ) -> Result<Response<pb::EndpointSet>, Status> {
-        let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let mut set: SetEndpoint = request.into_inner().try_into().map_err(NodeError::from)?;
-        set.at_unix_ms = time::unix_millis();
-        match propose(&self.context, Command::SetEndpoint(set), until).await? {
-            Outcome::EndpointSet { generation } => {
-                Ok(Response::new(pb::EndpointSet { generation }))
-            }
-            other => Err(unexpected(&other)),
-        }
+        propose!(&self.context, request, SetEndpoint => EndpointSet)
     }
 
     async fn list_endpoints(
