@@ -40,6 +40,7 @@ mod rehearsal;
 mod restore;
 mod serve;
 mod service_manager;
+mod setting_flags;
 mod signals;
 mod status;
 mod usage;

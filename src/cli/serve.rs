@@ -13,6 +13,7 @@ use super::{
     log::{self, LogFormatArgument},
     rehearsal::{self, Rehearse},
     service_manager,
+    setting_flags::SettingFlags,
     signals::Signals,
 };
 use crate::{
@@ -45,69 +46,8 @@ pub(super) struct Serve {
         hide_env_values = true
     )]
     config: Option<PathBuf>,
-    /// Directory of this node's log, state and identity [default: ./dos-data]
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
-    /// Address for clients [default: 127.0.0.1:7420]
-    #[arg(long, value_name = "HOST:PORT")]
-    listen: Option<String>,
-    /// Address for the other members [default: 127.0.0.1:7421]
-    #[arg(long, value_name = "HOST:PORT")]
-    peer_listen: Option<String>,
-    /// Address for health and metrics [default: 127.0.0.1:7422]
-    #[arg(long, value_name = "HOST:PORT")]
-    http_listen: Option<String>,
-    /// Address to give to clients, if it differs from --listen
-    #[arg(long, value_name = "HOST:PORT")]
-    advertise: Option<String>,
-    /// Address to give to the other members, if it differs from --peer-listen
-    #[arg(long, value_name = "HOST:PORT")]
-    advertise_peer: Option<String>,
-    /// Address of health and metrics to give to others, if it differs from --http-listen
-    #[arg(long, value_name = "HOST:PORT")]
-    advertise_http: Option<String>,
-    /// How often a leader sends a heartbeat to its followers [default: 150ms]
-    #[arg(long, value_name = "DURATION")]
-    heartbeat: Option<String>,
-    /// How long a follower hears nothing from the leader, and up to a fifth longer, before it stands for election [default: 900ms]
-    #[arg(long, value_name = "DURATION")]
-    election_timeout: Option<String>,
-    /// How much log is written between two snapshots, at most [default: 256MiB]
-    #[arg(long, value_name = "BYTES")]
-    snapshot_log_bytes: Option<String>,
-    /// How many log entries are written between two snapshots, at most [default: 100000]
-    #[arg(long, value_name = "COUNT")]
-    snapshot_log_entries: Option<String>,
-    /// Size of one file of the log [default: 64MiB]
-    #[arg(long, value_name = "BYTES")]
-    segment_bytes: Option<String>,
-    /// Memory that the node may use; by default what the machine has, or the container's limit
-    #[arg(long, value_name = "BYTES")]
-    memory_bytes: Option<String>,
-    /// Most memory for the state store: at most a quarter of the node's [default: 128MiB]
-    #[arg(long, value_name = "BYTES")]
-    state_memory_bytes: Option<String>,
-    /// Free disk space below which the node warns; by default three times --disk-full-bytes
-    #[arg(long, value_name = "BYTES")]
-    disk_warn_bytes: Option<String>,
-    /// Free disk space below which the node takes no new data; by default a twentieth of the disk, 256MiB to 1GiB
-    #[arg(long, value_name = "BYTES")]
-    disk_full_bytes: Option<String>,
-    /// Disk space set aside, and given back when nothing else is left; by default at most 64MiB
-    #[arg(long, value_name = "BYTES")]
-    disk_reserve_bytes: Option<String>,
-    /// How often each worker is restored for a trial; `off`: never [default: 24h]
-    #[arg(long, value_name = "DURATION")]
-    rehearse_every: Option<String>,
-    /// How long a request may take before it fails, with the reason [default: 10s]
-    #[arg(long, value_name = "DURATION")]
-    request_timeout: Option<String>,
-    /// Address for legacy workers, whose protocol has no authentication; `off`: none [default: 127.0.0.1:9999 where that is free]
-    #[arg(long, value_name = "HOST:PORT")]
-    legacy_listen: Option<String>,
-    /// Job that the legacy workers belong to [default: wallaroo]
-    #[arg(long, value_name = "JOB")]
-    legacy_job: Option<String>,
+    #[command(flatten)]
+    flags: SettingFlags,
     /// Log filter: a level, or directives such as info,dos_cluster::raft=debug
     #[arg(
         long,
@@ -204,35 +144,8 @@ impl Serve {
             }
             None => ConfigLayer::default(),
         };
-        let flags = ConfigLayer::from_flags(self.flags());
-        NodeConfig::from_layers([file, environment, flags])
+        NodeConfig::from_layers([file, environment, self.flags.0.clone()])
             .map_err(|faults| config_failure(&faults))
-    }
-
-    fn flags(&self) -> [(&'static str, Option<String>); 21] {
-        [
-            ("data_dir", self.data_dir.clone()),
-            ("listen", self.listen.clone()),
-            ("peer_listen", self.peer_listen.clone()),
-            ("http_listen", self.http_listen.clone()),
-            ("advertise", self.advertise.clone()),
-            ("advertise_peer", self.advertise_peer.clone()),
-            ("advertise_http", self.advertise_http.clone()),
-            ("heartbeat", self.heartbeat.clone()),
-            ("election_timeout", self.election_timeout.clone()),
-            ("snapshot_log_bytes", self.snapshot_log_bytes.clone()),
-            ("snapshot_log_entries", self.snapshot_log_entries.clone()),
-            ("segment_bytes", self.segment_bytes.clone()),
-            ("memory_bytes", self.memory_bytes.clone()),
-            ("state_memory_bytes", self.state_memory_bytes.clone()),
-            ("disk_warn_bytes", self.disk_warn_bytes.clone()),
-            ("disk_full_bytes", self.disk_full_bytes.clone()),
-            ("disk_reserve_bytes", self.disk_reserve_bytes.clone()),
-            ("rehearse_every", self.rehearse_every.clone()),
-            ("request_timeout", self.request_timeout.clone()),
-            ("legacy_listen", self.legacy_listen.clone()),
-            ("legacy_job", self.legacy_job.clone()),
-        ]
     }
 }
 
@@ -344,60 +257,12 @@ impl Stop {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::SETTINGS;
-    use clap::{CommandFactory, Parser};
+    use clap::Parser;
 
     #[derive(Debug, Parser)]
     struct Only {
         #[command(flatten)]
         serve: Serve,
-    }
-
-    #[test]
-    fn every_setting_has_its_flag_and_the_help_shows_its_default() {
-        let command = Only::command();
-        for setting in SETTINGS {
-            let flag = setting.flag();
-            let found = command.get_arguments().find(|argument| {
-                argument
-                    .get_long()
-                    .is_some_and(|long| flag == format!("--{long}"))
-            });
-            assert!(found.is_some(), "{flag}");
-        }
-        let parsed = Only::try_parse_from(["x"]).unwrap().serve;
-        let keys: Vec<_> = parsed.flags().iter().map(|(key, _)| *key).collect();
-        let settings: Vec<_> = SETTINGS.iter().map(|setting| setting.key).collect();
-        assert_eq!(keys, settings);
-    }
-
-    #[test]
-    fn the_defaults_in_the_help_are_those_in_force() {
-        let mut command = Only::command();
-        let help = command.render_long_help().to_string();
-        let defaults: Vec<String> = help
-            .lines()
-            .filter_map(|line| line.trim().strip_suffix(']')?.split_once("[default: "))
-            .map(|(_, value)| value.to_owned())
-            .collect();
-        let keys = [
-            "data_dir",
-            "listen",
-            "peer_listen",
-            "http_listen",
-            "heartbeat",
-            "election_timeout",
-            "snapshot_log_bytes",
-            "snapshot_log_entries",
-            "segment_bytes",
-            "state_memory_bytes",
-            "rehearse_every",
-            "request_timeout",
-        ];
-        assert!(defaults.len() >= keys.len(), "{help}");
-        let flags = keys.iter().copied().zip(defaults.into_iter().map(Some));
-        let config = NodeConfig::from_layers([ConfigLayer::from_flags(flags)]).unwrap();
-        assert_eq!(config, NodeConfig::default());
     }
 
     const SAMPLE: &str = include_str!("../../deploy/dos-cluster.toml");
@@ -454,47 +319,12 @@ mod tests {
             let layers = [
                 file,
                 ConfigLayer::from_environment(variables),
-                ConfigLayer::from_flags(serve.flags()),
+                serve.flags.0,
             ];
             let config = NodeConfig::from_layers(layers).unwrap();
             assert_eq!(config.client_listen, "0.0.0.0:7420");
             assert_eq!(config.data_dir.to_str(), Some("/var/lib/dos-cluster"));
         }
-    }
-
-    #[test]
-    fn the_sample_of_a_configuration_names_every_setting_with_its_default() {
-        let lines = SAMPLE.lines().filter(|line| line.contains(" = "));
-        let named: Vec<_> = lines
-            .clone()
-            .map(|line| line.trim_start_matches("# ").split(" = ").next().unwrap())
-            .collect();
-        for setting in SETTINGS {
-            assert!(named.contains(&setting.key), "{setting}");
-        }
-        let path = std::path::Path::new("dos-cluster.toml");
-        let uncommented: String = lines
-            .map(|line| format!("{}\n", line.trim_start_matches("# ")))
-            .collect();
-        let all = ConfigLayer::from_toml(path, &uncommented);
-        NodeConfig::from_layers([all]).unwrap();
-        // Those with a default are commented out, with it.
-        let defaults = lines_with_default();
-        let defaults = NodeConfig::from_layers([ConfigLayer::from_toml(path, &defaults)]).unwrap();
-        assert_eq!(defaults, NodeConfig::default());
-    }
-
-    fn lines_with_default() -> String {
-        let (_, with_default) = SAMPLE.split_once("is the default.\n").unwrap();
-        let lines = with_default.lines();
-        let lines = lines.filter_map(|line| line.strip_prefix("# "));
-        let lines = lines.filter(|line| line.contains(" = ") && !line.starts_with("advertise"));
-        // Given, it must be free; as the default it need not.
-        let lines = lines.filter(|line| !line.starts_with("legacy_listen"));
-        // By default they hang on the machine.
-        let lines =
-            lines.filter(|line| !line.starts_with("memory_bytes") && !line.starts_with("disk_"));
-        lines.map(|line| format!("{line}\n")).collect()
     }
 
     fn listen(kind: ErrorKind) -> Failure {

@@ -1,12 +1,9 @@
-//! Settings for legacy workers: where a node serves them, and their job.
+//! Where a node serves legacy workers.
 
 use super::value;
-use crate::domain::JobName;
 
 /// The default address: the port that legacy workers know, on loopback because their protocol has no authentication.
 pub const LEGACY_LISTEN_DEFAULT: &str = "127.0.0.1:9999";
-/// The default job: legacy workers do not name one.
-const LEGACY_JOB_DEFAULT: &str = "wallaroo";
 
 /// Where a node serves legacy workers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -47,9 +44,4 @@ pub(super) fn listen(text: &str) -> Result<LegacyListen, String> {
         "" | "off" => Ok(LegacyListen::Off),
         address => value::address(address).map(LegacyListen::At),
     }
-}
-
-/// The default of `legacy_job`.
-pub(super) fn default_job() -> JobName {
-    JobName::new(LEGACY_JOB_DEFAULT).expect("the default is a name")
 }

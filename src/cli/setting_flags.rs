@@ -1,0 +1,70 @@
+//! The flags of `serve` that follow from the [settings](crate::node::config).
+
+use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
+
+use crate::node::config::{ConfigLayer, FLAGS, SETTINGS};
+
+/// The settings that were given as flags.
+#[derive(Debug)]
+pub(super) struct SettingFlags(pub(super) ConfigLayer);
+
+impl Args for SettingFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(FLAGS.iter().map(|(setting, value_name, default)| {
+            // Only shown: as clap's own default it would beat the file and the environment.
+            let default = default.map(|default| format!(" [default: {default}]"));
+            Arg::new(setting.key)
+                .long(&*setting.key.replace('_', "-").leak())
+                .value_name(*value_name)
+                .help(format!(
+                    "{}{}",
+                    setting.meaning,
+                    default.unwrap_or_default()
+                ))
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for SettingFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
+        let keys = SETTINGS.iter().map(|setting| setting.key);
+        let given = keys.map(|key| (key, matches.get_one::<String>(key).cloned()));
+        Ok(Self(ConfigLayer::from_flags(given)))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "a file of the checkout")]
+    fn the_sample_configuration_has_every_setting() {
+        const PATH: &str = "deploy/dos-cluster.toml";
+        const REST: &str =
+            "# The other settings, each with its default, or with an example where it has none.\n";
+        let sample = std::fs::read_to_string(PATH).unwrap();
+        let (head, _) = sample.split_once(REST).unwrap();
+        let mut expected = format!("{head}{REST}");
+        for (setting, _, default) in FLAGS {
+            let (_, example) = setting.allowed.rsplit_once("such as ").unwrap();
+            let (meaning, value) = (setting.meaning, default.unwrap_or(example));
+            if !head.contains(&format!("# {setting} = ")) {
+                expected += &format!("\n# {meaning}\n# {setting} = {value:?}\n");
+            }
+        }
+        if std::env::var_os("DOS_TEST_REWRITE").is_some() {
+            return std::fs::write(PATH, expected).unwrap();
+        }
+        assert_eq!(sample, expected, "`make fix` rewrites {PATH}");
+    }
+}
