@@ -7,6 +7,7 @@
 mod bench;
 pub mod checkpoint;
 pub mod commands;
+mod deprecated;
 pub mod endpoint;
 pub mod ids;
 pub mod journal;
@@ -28,6 +29,8 @@ pub use checkpoint::{Checkpoint, CheckpointId};
 #[doc(hidden)]
 pub use commands as command;
 pub use commands::*;
+#[allow(deprecated, reason = "offered by the first release")]
+pub use deprecated::{LineHeld, recovery_line, scan};
 pub use endpoint::{AddressError, Addresses, Endpoint};
 pub use ids::{
     ClusterId, GroupId, JobId, JobName, JournalId, JournalName, JournalRef, NameError, NodeId,

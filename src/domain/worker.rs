@@ -81,3 +81,7 @@ impl Worker {
             .map(|(_, checkpoint)| checkpoint)
     }
 }
+
+/// Who took over.
+#[deprecated = "use `TakeoverInfo`"]
+pub type Succession = TakeoverInfo;

@@ -191,6 +191,10 @@ async fn connect_within(authority: &str, within: Duration) -> io::Result<Connect
     })
 }
 
+/// A connection that joins small writes.
+#[deprecated = "use `CoalescedIo`"]
+pub type Gathered = CoalescedIo;
+
 /// The connections made to a listener, for `Server::serve_with_incoming`. It never ends and yields no errors.
 pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<CoalescedIo>> {
     futures::stream::unfold(listener, |listener| async move {
@@ -221,6 +225,13 @@ impl Connection {
     #[must_use]
     pub fn coalesced(self) -> CoalescedIo {
         CoalescedIo::new(self)
+    }
+
+    /// Joins small writes.
+    #[deprecated = "use `coalesced`"]
+    #[must_use]
+    pub fn gathered(self) -> CoalescedIo {
+        self.coalesced()
     }
 
     /// Looks at the first byte that the other side sends, without taking it; `None` when it sends none.

@@ -5,6 +5,7 @@
 
 mod answers;
 mod client;
+mod deprecated;
 mod journals;
 mod names;
 mod restore;
