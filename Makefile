@@ -1,4 +1,4 @@
-# Three commands: `make demo`, `make test` and `make bench`. They install what they need from Debian's packages if it is missing
+# `make demo`, `make test`, `make test-long` and `make bench`. They install what they need from Debian's packages if it is missing
 # (as root; else they print the line to run), and build into one folder outside the checkout.
 
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/dos-cluster/target
@@ -9,14 +9,26 @@ export ROCKSDB_LIB_DIR = $(shell .ci/rocksdb --where $(ROCKSDB_OPT))
 SIM_TARGET_DIR = $(CARGO_TARGET_DIR)-sim
 IN_SIM = cd cluster-tests/sim && CARGO_TARGET_DIR=$(SIM_TARGET_DIR)
 FUZZ_TARGET_DIR = $(CARGO_TARGET_DIR)-fuzz
-IN_FUZZ = cd cluster-tests/fuzz && CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR)
 FUZZ_TARGETS = legacy ops event_log scan
 FUZZ_SECONDS ?= 60
 TOOLS = $(HOME)/.cache/dos-cluster/tools
+# Unoptimised: a tool runs for seconds, and is compiled for minutes.
+INSTALL_TOOL = env -u CARGO_TARGET_DIR cargo install --locked --debug --config profile.dev.debug=false --root $@
 CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.1
 RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --fuzz-dir cluster-tests/fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 PYTHON = $(TOOLS)/python
+SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
+RELEASES = 55a07e0 bd01f1e
+RELEASED = $(HOME)/.cache/dos-cluster/released
+RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
+RELEASED_API := $(RELEASED)-$(lastword $(RELEASES))/api-$(word 2,$(shell rustc --version 2>/dev/null)).json
+# Tests are always run for the whole workspace: another selection has other features, and is compiled anew.
+TEST = cargo test --locked --workspace
+# What that selection adds to the dependencies. Other builds name it too, to use what is compiled.
+export TEST_FEATURES = --features tokio/test-util,serde/alloc
+export PROPTEST_RNG_SEED ?= 1
+STORIES = $(shell grep '^[a-z]' cluster-tests/stories.txt)
 WITH_CARGO_DEB = PATH="$(CARGO_DEB)/bin:$$PATH"
 BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
@@ -25,7 +37,8 @@ DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
-.PHONY: demo demo-legacy bench test build release deb fix fmt clippy client doc unit cluster python-test upgrade-test install-test sim jepsen jepsen-short jepsen-planted jepsen-program fuzz corpus deny packages
+.PHONY: demo demo-legacy bench build release deb test test-long tools fmt clippy unit stories compat features doc cluster python-test \
+	api-check upgrade-test install-test sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
@@ -61,7 +74,14 @@ deb: release $(CARGO_DEB)
 	@.ci/packages dpkg-shlibdeps=dpkg-dev
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
-test: packages fmt clippy client doc unit cluster python-test upgrade-test jepsen-short install-test sim fuzz
+test: packages
+	@.ci/parts fmt clippy unit stories compat
+
+test-long: packages
+	@.ci/parts tools features doc api-check cluster python-test upgrade-test jepsen-short install-test sim fuzz-replay
+
+# What is built once for a machine.
+tools: build $(CARGO_DEB) $(SEMVER_CHECKS) $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API)
 
 fmt:
 	cargo fmt --all --check
@@ -70,33 +90,50 @@ fmt:
 
 clippy: packages
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
-	$(IN_FUZZ) cargo clippy --locked --lib -- -D warnings
-
-# What a worker links, without the server and without RocksDB, in a program of an earlier release.
-client: packages
-	cargo check --locked -p dos-cluster-compat --lib
-
-doc: packages
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace
 
 unit: build
-	cargo test --locked --lib --bins -p dos-cluster -p dos-jepsen
-	cargo test --locked --lib --no-default-features --features server storage::state # as the simulation has it
+	$(TEST) --quiet --lib --bins --test cost
 
+# A story on real processes for each feature.
+stories: build
+	@listed=$$($(TEST) --test cluster -- --list) && for story in $(STORIES); do \
+		echo "$$listed" | grep -qx "$$story: test" || { echo "cluster-tests/stories.txt: there is no test $$story" >&2; exit 1; }; \
+	done
+	@$(TEST) --test cluster -- --exact $(STORIES)
+
+# The data, flags and interfaces of the releases.
+compat: build
+	$(TEST) --test compat
+
+# No warning with any set of features. First what a worker links, without the server and RocksDB, in a program of the first release.
+features: build
+	cargo clippy --locked -p dos-cluster-compat --lib -- -D warnings
+	set -e; for features in server rocksdb cli,planted-bugs; do \
+		cargo clippy --locked --lib --no-default-features --features $$features $(TEST_FEATURES) -- -D warnings; \
+	done
+	cargo test --locked --quiet --lib --no-default-features --features server $(TEST_FEATURES) storage::state # as the simulation has it
+
+doc: packages
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace $(TEST_FEATURES)
+
+api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
+	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
+
+# All other tests on real processes.
 cluster: build
 	@.ci/packages jq=jq
-	cargo test --locked -p dos-cluster-tests -p dos-cluster-compat
+	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
 
 # The contract as other languages get it: compiled by protoc itself, and spoken by the worker in Python that the pages show.
 python-test: build $(PYTHON)/installed
 	cluster-tests/python/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster
 
-# Nodes of the first release and of this build in one cluster.
-upgrade-test: build
-	@program=$$(env -u CARGO_TARGET_DIR cluster-tests/compat/released.sh) && if [ -n "$$program" ]; then \
-		RELEASED_PROGRAM=$$program cargo test --locked -p dos-cluster-compat upgrade -- --ignored; \
-	else echo 'skipped: this checkout has no history to build the first release from' >&2; fi
+# Nodes of each release and of this build in one cluster.
+upgrade-test: build $(RELEASED_PROGRAMS)
+	@set -e; for program in $(RELEASED_PROGRAMS); do \
+		if [ -x $$program ]; then RELEASED_PROGRAM=$$program $(TEST) --test compat upgrade -- --ignored; \
+		else echo 'skipped: upgrade-test, for this checkout has no history' >&2; fi; \
+	done
 
 # As strangers install it: by cargo, from a package and from a repository, and by apt on a clean Debian.
 install-test: build $(CARGO_DEB)
@@ -104,6 +141,7 @@ install-test: build $(CARGO_DEB)
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
 sim: packages
+	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
 	$(IN_SIM) cargo test --locked
 	$(IN_SIM) cargo build --locked
 	$(DOS_SIM) --seeds 0..100 --seconds 20
@@ -123,23 +161,35 @@ jepsen-short: build
 
 # Builds that break a promise on purpose, one after the other: each must be found.
 jepsen-planted: jepsen-program
-	cargo build --locked --features planted-bugs
+	cargo build --locked --features planted-bugs $(TEST_FEATURES)
 	cp $(CARGO_TARGET_DIR)/debug/dos-cluster $(CARGO_TARGET_DIR)/debug/dos-cluster-planted
-	cargo build --locked
+	$(MAKE) build
 	@set -e; for bug in $(PLANTED_BUGS); do \
 		$(DOS_JEPSEN) run --time 5m --planted-bug $$bug --program $(CARGO_TARGET_DIR)/debug/dos-cluster-planted; \
 	done
 
 jepsen-program: build
-	@.ci/packages nft=nftables ip=iproute2 mkfs.ext4=e2fsprogs
-	cargo build --locked -p dos-jepsen
+	@.ci/packages nft=nftables iptables=iptables ip=iproute2 mkfs.ext4=e2fsprogs
+	cargo build --locked --workspace --examples --bin dos-jepsen
 
-# Coverage counters without a sanitizer, which stable Rust has not. Begins with the corpus of the checkout; what is found is added
-# to the copy outside, from which `make corpus` packs a new one.
-fuzz: packages $(CARGO_FUZZ)
+corpora:
 	@set -e; for target in $(FUZZ_TARGETS); do \
 		mkdir -p $(FUZZ_TARGET_DIR)/corpus/$$target; \
 		tar -xzf cluster-tests/fuzz/corpus/$$target.tar.gz -C $(FUZZ_TARGET_DIR)/corpus/$$target; \
+	done
+
+# Each input that fuzzing has kept, once.
+fuzz-replay: packages corpora
+	cd cluster-tests/fuzz && cargo clippy --locked --lib -- -D warnings && cargo build --locked
+	@set -e; for target in $(FUZZ_TARGETS); do \
+		said=$$($(CARGO_TARGET_DIR)/debug/$$target $(FUZZ_TARGET_DIR)/corpus/$$target/* 2>&1) || { echo "$$said" | tail -n 30; exit 1; }; \
+		echo "$$target: $$(echo "$$said" | grep -c ^Executed) inputs replayed"; \
+	done
+
+# Coverage counters without a sanitizer, which stable Rust has not. Begins with the corpus of the checkout; what is found is added
+# to the copy outside, from which `make corpus` packs a new one.
+fuzz: packages corpora $(CARGO_FUZZ)
+	@set -e; for target in $(FUZZ_TARGETS); do \
 		$(RUN_FUZZ) $$target $(FUZZ_TARGET_DIR)/corpus/$$target -- -max_total_time=$(FUZZ_SECONDS) -timeout=10 \
 			-max_len=4096 -rss_limit_mb=1024 -print_final_stats=1 -verbosity=0 -artifact_prefix=$(FUZZ_TARGET_DIR)/$$target-; \
 	done
@@ -155,10 +205,16 @@ corpus: packages $(CARGO_FUZZ)
 	done
 
 $(CARGO_FUZZ):
-	cargo install --locked cargo-fuzz --version 0.13.1 --root $@
+	$(INSTALL_TOOL) cargo-fuzz --version 0.13.1
 
 $(CARGO_DEB):
-	cargo install --locked cargo-deb --version 3.8.0 --root $@
+	$(INSTALL_TOOL) cargo-deb --version 3.8.0
+
+$(SEMVER_CHECKS):
+	$(INSTALL_TOOL) cargo-semver-checks --version 0.51.0
+
+$(RELEASED_PROGRAMS) $(RELEASED_API): | build
+	cluster-tests/compat/released.sh $(@D:$(RELEASED)-%=%) $@
 
 $(PYTHON)/installed: cluster-tests/python/requirements.txt
 	@python3 -c 'import ensurepip' 2>/dev/null || .ci/packages ensurepip=python3-venv
@@ -166,7 +222,8 @@ $(PYTHON)/installed: cluster-tests/python/requirements.txt
 	$(PYTHON)/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	touch $@
 
-fix:
+fix: build
+	DOS_TEST_REWRITE=1 $(TEST) --quiet --lib the_sample_configuration
 	cargo fmt --all
 	cd cluster-tests/sim && cargo fmt
 	cd cluster-tests/fuzz && cargo fmt

@@ -1,21 +1,25 @@
 #!/bin/sh
-# released.sh: builds the program of the first release, once for this machine, from this repository's history, and prints its path;
-# prints nothing where the history is missing.
+# released.sh COMMIT FILE: builds a release's program (FILE is dos-cluster) or the description of its library (FILE is *.json) from this
+# repository's history. Builds nothing where the history is missing.
 set -eu
-commit=55a07e0
+commit=$1 file=$2
 cd "$(dirname "$0")/../.."
-dir=$HOME/.cache/dos-cluster/released-$commit
-if [ ! -x "$dir/dos-cluster" ]; then
-	git cat-file -e "$commit^{commit}" 2>/dev/null || exit 0
-	echo "building the program of $commit, once for this machine: about 4 min" >&2
-	source=$(mktemp -d)
-	trap 'rm -rf "$source"' EXIT
-	trap 'exit 130' INT TERM
-	git archive "$commit" | tar -x -C "$source"
-	mkdir -p "$dir"
-	# As the tests are built today: that release optimised all of its dependencies.
-	(cd "$source" && CARGO_TARGET_DIR=$source/target cargo build --locked \
-		--config 'profile.dev.package."*".opt-level=0' --config profile.dev.package.crc32c.opt-level=3 >&2)
-	cp "$source/target/debug/dos-cluster" "$dir/"
-fi
-echo "$dir/dos-cluster"
+git cat-file -e "$commit^{commit}" 2>/dev/null || exit 0
+echo "building $file, once for this machine" >&2
+here=$PWD
+source=$(mktemp -d)
+trap 'rm -rf "$source"' EXIT
+trap 'exit 130' INT TERM
+git archive "$commit" | tar -x -C "$source"
+.ci/copy-deps "$source/target"
+cd "$source"
+export CARGO_TARGET_DIR="$source/target" CARGO_INCREMENTAL=0
+# With today's profiles, so that the dependencies fit: the first release optimised all of them.
+profiles() { awk -v wanted="$1" '/^\[/ { is = /^\[profile/ } is == wanted' "$2"; }
+{ profiles 0 Cargo.toml && profiles 1 "$here/Cargo.toml"; } >manifest
+mv manifest Cargo.toml
+case $file in
+*.json) RUSTDOC=$here/cluster-tests/compat/rustdoc-json cargo doc --locked --no-deps --lib $TEST_FEATURES && made=doc/dos_cluster.json ;;
+*) cargo build --locked $TEST_FEATURES && made=debug/dos-cluster ;;
+esac
+install -D "target/$made" "$file"

@@ -29,13 +29,9 @@ if [ "${1:-}" = --plain ]; then
 	unset CARGO_TARGET_DIR ROCKSDB_LIB_DIR
 	profile=''
 else
-	profile=--debug
-	mkdir "$work/target"
-	if [ -d "$CARGO_TARGET_DIR/debug/deps" ]; then
-		tar -C "$CARGO_TARGET_DIR" --format=posix --exclude='*dos[-_]*' -c debug/.fingerprint debug/build debug/deps |
-			tar -C "$work/target" -x
-	fi
-	export CARGO_TARGET_DIR="$work/target"
+	profile="--debug ${TEST_FEATURES:-}"
+	.ci/copy-deps "$work/target"
+	export CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0
 fi
 
 mkdir "$work/empty"

@@ -42,6 +42,7 @@ mod suggest;
 mod takeover;
 
 pub use job::JobRestoreOptions;
+#[cfg(feature = "cli")]
 pub(crate) use job::of_job;
 pub use listed::PlannedJournal;
 pub use options::{OnProgress, RestoreOptions, RestorePhase, RestoreProgress};

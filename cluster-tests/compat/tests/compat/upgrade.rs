@@ -1,4 +1,4 @@
-//! Nodes, commands and workers of the release beside those of this build. `make upgrade-test` builds the release's program, and runs this.
+//! Nodes, commands and workers of a release beside those of this build. `make upgrade-test` runs this with each release's program.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,7 +7,7 @@ use std::{
 
 use dos_cluster::{
     client::{Client, Floor, FoldOptions, JournaledDir, JournaledDirOptions},
-    domain::{CheckpointId, WorkerRef},
+    domain::{CheckpointId, ClusterVersion, WorkerRef},
 };
 use dos_cluster_tests::{
     CliOutput, ClusterOptions, Load, LoadOptions, TestCluster, assert_pattern, cli,
@@ -39,6 +39,8 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
     };
     let mut cluster = TestCluster::start_with(options).await;
     let new = cli::binary().to_owned();
+    // The release may have raised it to its own version.
+    let newest = format!("version={}", ClusterVersion::NEWEST);
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
 
     phase("a new node leads two old ones");
@@ -64,13 +66,15 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
             cluster
                 .nodes
                 .iter()
-                .all(|node| node.line_since(0, &[RAISED]).is_none())
+                .all(|node| node.line_since(0, &[RAISED, &newest]).is_none())
         );
         replace(&mut cluster, place, &new).await;
         load.advance(1 << 20).await;
     }
     let leader = cluster.leader().await;
-    cluster.nodes[leader].logs(&[RAISED], SETTLE_WITHIN).await;
+    cluster.nodes[leader]
+        .logs(&[RAISED, &newest], SETTLE_WITHIN)
+        .await;
     load.advance(8 << 20).await;
 
     phase("an old program does not start on this data any more");
@@ -78,7 +82,12 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
     cluster.nodes[back].terminate().await;
     cluster.nodes[back].program.clone_from(&old);
     let refused = cluster.nodes[back].fails_to_start().await;
-    assert!(refused.stderr.contains("format 2"), "{refused:?}");
+    assert!(
+        ["format 2", &format!("format {}", ClusterVersion::NEWEST)]
+            .iter()
+            .any(|words| refused.stderr.contains(words)),
+        "{refused:?}"
+    );
     cluster.nodes[back].program.clone_from(&new);
     cluster.nodes[back].start();
     cluster.ready().await;

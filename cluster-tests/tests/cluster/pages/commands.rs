@@ -29,7 +29,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "it builds what is tested here; `demo.rs` and `demo_legacy.rs` run the same program",
     ),
     ("make test", "it runs this test"),
-    ("make jepsen", "`make test` runs a short one"),
+    ("make jepsen", "`make test-long` runs a short one"),
     (
         "make bench",
         "it takes minutes; `bench.rs` runs each workload for a moment",

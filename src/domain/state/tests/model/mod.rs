@@ -231,6 +231,8 @@ impl World {
                 self.members.retain(|known| known.node != member.node);
                 self.members.push(member.clone());
             }
+            #[allow(unreachable_patterns, reason = "a new command may come without a step")]
+            other => unreachable!("no step makes {other:?}"),
         }
     }
 
@@ -749,6 +751,8 @@ impl Model {
             Command::SetEndpoint(set) => Outcome::EndpointSet {
                 generation: world.worker(&set.worker).unwrap().generation(),
             },
+            #[allow(unreachable_patterns, reason = "a new command may come without a step")]
+            other => unreachable!("no step makes {other:?}"),
         }
     }
 }

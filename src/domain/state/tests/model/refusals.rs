@@ -69,6 +69,8 @@ impl World {
                     Some(true) => Ok(()),
                 }
             }
+            #[allow(unreachable_patterns, reason = "a new command may come without a step")]
+            other => unreachable!("no step makes {other:?}"),
         }
     }
 
