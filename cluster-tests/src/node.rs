@@ -116,14 +116,6 @@ impl TestNode {
         self.spawn(command);
     }
 
-    /// The same, in a process where a write beyond [`TestNode::limit_file_size`] fails, rather than kill it.
-    ///
-    /// # Panics
-    /// If it runs already.
-    pub fn start_with_failing_writes(&mut self) {
-        self.start_after("trap '' XFSZ");
-    }
-
     /// The same, after a shell has set the process up with a command, such as `ulimit`.
     ///
     /// # Panics

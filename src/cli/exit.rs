@@ -117,6 +117,8 @@ impl Failure {
 
 /// The failure of an action on a file: "cannot read x: ...".
 pub(super) fn cannot(what: &str, path: &std::path::Path, error: &io::Error) -> Failure {
+    let error =
+        crate::env::fs::name_shortage(path, io::Error::new(error.kind(), error.to_string()));
     Failure::error(format!("cannot {what} {}: {error}", path.display()))
 }
 

@@ -59,7 +59,7 @@ pub(super) struct Recover {
     /// Data directory of another survivor, or a copy of it, to compare with; may be repeated
     #[arg(long, value_name = "DIR")]
     compare: Vec<PathBuf>,
-    /// Show what would be done, and change nothing
+    /// Show what would be done, and change nothing; needs only the right to read
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Do not ask; with -o json nothing is changed without this
@@ -131,18 +131,24 @@ impl Plan {
 
 impl Recover {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        check_user(&self.data_dir)?;
+        let changes_nothing = self.dry_run || (context.output.is_json() && !self.yes);
         let reading = Progress::spinner(format!("reading {}", self.data_dir.display()));
-        let node = open(&self.data_dir).await?;
+        let node = if changes_nothing {
+            look_at(&self.data_dir).await?
+        } else {
+            check_user(&self.data_dir)?;
+            StoppedNode::open(&self.data_dir)
+                .await
+                .map_err(|error| failure(&error))?
+        };
         let mut compared = Vec::new();
         for path in &self.compare {
-            let other = open(path).await?;
+            let other = look_at(path).await?;
             check_behind(&node, &other)?;
             compared.push(Survivor::of(&other));
         }
         drop(reading);
         let mut plan = Plan::of(&node, compared);
-        let changes_nothing = self.dry_run || (context.output.is_json() && !self.yes);
         if changes_nothing || !context.output.is_json() {
             context.output.show(&plan, text)?;
         }
@@ -182,8 +188,8 @@ fn check_user(dir: &Path) -> Result<(), Failure> {
     Err(Failure::refused(message).try_next(step))
 }
 
-async fn open(path: &Path) -> Result<StoppedNode, Failure> {
-    StoppedNode::open(path)
+async fn look_at(path: &Path) -> Result<StoppedNode, Failure> {
+    StoppedNode::look_at(path)
         .await
         .map_err(|error| failure(&error))
 }
@@ -269,10 +275,10 @@ fn text(plan: &Plan) -> String {
     format!(
         "{header}\n{compared}
 This becomes a new cluster, with a new id and {} as its only member.
-- Whatever the lost machines acknowledged after the newest entry is missing. Workers whose own files are
-  intact send it again when they are restarted.
-- Workers keep their epochs. One that was restored after the newest entry is refused, and its predecessor
-  would be served again: restore it once more, which fences both.
+- Whatever the lost machines acknowledged after the newest entry is missing.
+- Restart workers in their own directories, do not restore them: a JournaledDir sends what was lost, also if
+  it was created or restored since. Restore only workers whose directory is gone. Other kinds of workers that
+  were restored after the newest entry are refused, and need a takeover.
 {damage}- The other members must not come back with their data, or there are two clusters.\n",
         survivor.node
     )

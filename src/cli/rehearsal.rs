@@ -10,7 +10,7 @@ use super::{
 use crate::{
     client::{Client, ClientError, ClientOptions, ErrorKind, Floor, restore::RestoreOptions},
     codec::wire,
-    domain::{NodeId, WorkerRef},
+    domain::{ByteSize, NodeId, WorkerRef},
     env::{fs, task, time},
     node::Rehearsals,
     pb::{self, DiskBand, NodeState},
@@ -22,6 +22,8 @@ const BEGIN_AFTER: Duration = Duration::from_mins(5);
 const LOOK_EVERY: Duration = Duration::from_mins(1);
 /// The server rests this many times as long as a rehearsal took.
 const REST: u32 = 9;
+/// How often the free space is checked during a rehearsal.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Where and how often.
 #[derive(Debug)]
@@ -38,9 +40,8 @@ pub(super) struct Rehearse {
 pub(super) fn start(rehearse: Rehearse, results: Rehearsals) -> Result<(), ClientError> {
     let client = Client::new(ClientOptions::new([rehearse.endpoint.clone()]))?;
     task::spawn(async move {
-        let dir = rehearse.dir.clone();
         // What a process has left that was killed.
-        task::blocking(move || fs::remove_dir_all(&dir).ok()).await;
+        clean_up(&rehearse).await;
         time::sleep(BEGIN_AFTER.min(rehearse.every)).await;
         loop {
             if let Err(error) = round(&client, &rehearse, &results).await {
@@ -62,8 +63,10 @@ async fn round(
     let answers = status::ask_all(client).await;
     let nodes = answers
         .iter()
-        .filter_map(|(_, answer)| answer.as_ref().ok());
-    if chosen(nodes) != Some(NodeId(own.node_id)) || !has_room(&own) {
+        .filter_map(|(_, answer)| answer.as_ref().ok())
+        .filter(|node| node.cluster_id == own.cluster_id);
+    if chosen(nodes) != Some(NodeId(own.node_id)) {
+        results.hand_over();
         return Ok(());
     }
     let listed = client.list_workers(None, Floor::Linearizable).await?;
@@ -73,48 +76,110 @@ async fn round(
     let workers: Vec<WorkerRef> = workers.collect();
     for worker in results.due(&workers, rehearse.every) {
         let began = time::Instant::now();
-        fs::create_private_dir_all(&rehearse.dir)
-            .map_err(|error| ClientError::local("create", &rehearse.dir, error))?;
-        let options = RestoreOptions {
-            ranges_at_once: 2,
-            ..RestoreOptions::new(worker.clone(), rehearse.dir.join("worker"), "a rehearsal")
-        };
-        match client.rehearse_restore(options).await {
-            Ok(rehearsal) => {
-                let refused = rehearsal.refused.iter();
-                let mut refused = refused.filter(|refused| !is_unmapped(&refused.why));
-                let result = match refused.next() {
-                    None => Ok(rehearsal.elapsed),
-                    Some(first) => Err(refusal(1 + refused.count(), &first.path, &first.why)),
-                };
-                results.note(&worker, result);
-            }
-            Err(error) if error.kind() == ErrorKind::Verification => {
-                tracing::error!(%worker, %error, "a rehearsal shows that this worker cannot be restored");
-                results.note(&worker, Err(error.to_string()));
-            }
-            // That says nothing about the worker.
-            Err(error) => tracing::debug!(%worker, %error, "a restore could not be rehearsed"),
+        let bytes = bytes_at_most(client, &worker).await?;
+        if let Err(why) = results.check_room(bytes).await {
+            results.skip(
+                &worker,
+                format!("it needs up to {}, but {why}", ByteSize(bytes)),
+                false,
+            );
+            continue;
         }
+        // Appends go on meanwhile, and many small files take more than their bytes.
+        tokio::select! {
+            () = try_worker(client, rehearse, results, &worker) => {}
+            why = out_of_room(results) => results.skip(&worker, format!("it was stopped, because {why}"), true),
+        }
+        clean_up(rehearse).await;
         time::sleep(began.elapsed() * REST).await;
-        if !has_room(&client.status_of(&rehearse.endpoint).await?) {
-            break;
-        }
     }
-    let dir = rehearse.dir.clone();
-    task::blocking(move || fs::remove_dir_all(&dir).ok()).await;
+    // A replay that was stopped may have written its last files since.
+    clean_up(rehearse).await;
     Ok(())
 }
 
-/// The node that rehearses: the first that follows, or else the leader.
-fn chosen<'a>(nodes: impl Iterator<Item = &'a pb::StatusResponse> + Clone) -> Option<NodeId> {
-    let with = |state: NodeState| {
-        let nodes = nodes
-            .clone()
-            .filter(move |node| node.state() == state && node.problem.is_empty());
-        nodes.map(|node| NodeId(node.node_id)).min()
+async fn clean_up(rehearse: &Rehearse) {
+    let dir = rehearse.dir.clone();
+    task::blocking(move || fs::remove_dir_all(&dir).ok()).await;
+}
+
+/// What a restore of the worker writes at most: its journals, and as much again in files.
+async fn bytes_at_most(client: &Client, worker: &WorkerRef) -> Result<u64, ClientError> {
+    let listed = client
+        .list_journals(None, Some(worker), Floor::Linearizable)
+        .await?;
+    let stored = listed.journals.iter().map(|journal| {
+        let folded = journal.folded.unwrap_or_default();
+        journal
+            .tail
+            .saturating_sub(folded.own_from.saturating_sub(folded.base_end))
+    });
+    Ok(stored.sum::<u64>().saturating_mul(2))
+}
+
+/// Resolves, with the reason, when appends need all the room that is left.
+async fn out_of_room(results: &Rehearsals) -> String {
+    loop {
+        time::sleep(CHECK_EVERY).await;
+        if let Err(why) = results.check_room(0).await {
+            return why;
+        }
+    }
+}
+
+/// Restores one worker, and notes the result.
+async fn try_worker(
+    client: &Client,
+    rehearse: &Rehearse,
+    results: &Rehearsals,
+    worker: &WorkerRef,
+) {
+    let options = RestoreOptions {
+        ranges_at_once: 2,
+        ..RestoreOptions::new(worker.clone(), rehearse.dir.join("worker"), "a rehearsal")
     };
-    with(NodeState::Follower).or_else(|| with(NodeState::Leader))
+    let tried = match fs::create_private_dir_all(&rehearse.dir) {
+        Ok(()) => client.rehearse_restore(options).await,
+        Err(error) => Err(ClientError::local("create", &rehearse.dir, error)),
+    };
+    match tried {
+        Ok(rehearsal) => {
+            let refused = rehearsal.refused.iter();
+            let mut refused = refused.filter(|refused| !is_unmapped(&refused.why));
+            let result = match refused.next() {
+                None => Ok(rehearsal.elapsed),
+                Some(first) => Err(refusal(1 + refused.count(), &first.path, &first.why)),
+            };
+            results.note(worker, result);
+        }
+        Err(error) if error.kind() == ErrorKind::Verification => {
+            tracing::error!(%worker, %error, "a rehearsal shows that this worker cannot be restored");
+            results.note(worker, Err(error.to_string()));
+        }
+        Err(error @ (ClientError::Local { .. } | ClientError::LocalState { .. })) => {
+            results.skip(worker, error.to_string(), true);
+        }
+        // That says nothing about the worker, which stays due.
+        Err(error) => tracing::debug!(%worker, %error, "a restore could not be rehearsed"),
+    }
+}
+
+/// The node that rehearses: the first that follows, or else the leader; one whose disk is nearly full only if all are.
+fn chosen<'a>(nodes: impl Iterator<Item = &'a pb::StatusResponse>) -> Option<NodeId> {
+    let serves = |node: &&pb::StatusResponse| {
+        matches!(node.state(), NodeState::Follower | NodeState::Leader) && node.problem.is_empty()
+    };
+    let rank = |node: &&pb::StatusResponse| {
+        (
+            !has_room(node),
+            node.state() == NodeState::Leader,
+            node.node_id,
+        )
+    };
+    nodes
+        .filter(serves)
+        .min_by_key(rank)
+        .map(|node| NodeId(node.node_id))
 }
 
 fn has_room(node: &pb::StatusResponse) -> bool {

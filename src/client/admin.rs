@@ -26,12 +26,13 @@ impl Client {
     pub async fn status_of(&self, endpoint: &str) -> Result<pb::StatusResponse, ClientError> {
         let address = leader::authority(endpoint)?;
         let plan = Plan {
+            is_for_any_node: true,
             only: vec![address.clone()],
             timeout: self.options().attempt_timeout.min(self.options().timeout),
             ..self.plan(format!("read the status of {address}"), true)
         };
         let (status, _) = unary!(self, plan, ClusterClient.status(pb::StatusRequest {}))?;
-        self.directory().learn(&status);
+        self.learn(&status);
         Ok(status)
     }
 
@@ -42,7 +43,7 @@ impl Client {
     pub async fn status(&self) -> Result<pb::StatusResponse, ClientError> {
         let plan = self.plan("read the status of the cluster", true);
         let (status, _) = unary!(self, plan, ClusterClient.status(pb::StatusRequest {}))?;
-        self.directory().learn(&status);
+        self.learn(&status);
         Ok(status)
     }
 
@@ -56,6 +57,7 @@ impl Client {
             .map(|address| leader::authority(address))
             .collect::<Result<_, _>>()?;
         let plan = Plan {
+            is_for_any_node: true,
             only: addresses.iter().take(1).cloned().collect(),
             ..self.plan("form a cluster", false)
         };

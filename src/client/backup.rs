@@ -26,7 +26,7 @@ const OLDER: &str = "it runs a version that makes no backups: upgrade that serve
 /// An image, and the member that has it.
 #[derive(Debug, Clone)]
 pub struct BackupSource {
-    /// The member's client address.
+    /// The address at which the member was reached.
     pub address: String,
     /// The image.
     pub image: pb::BackupImage,
@@ -67,14 +67,28 @@ impl Client {
         &self,
         earlier: Option<(String, u64)>,
     ) -> Result<BackupSource, ClientError> {
-        let mut members = self.status().await?.members;
-        // A leader has enough to do.
-        members.sort_by_key(|member| member.leader);
-        let members = members.into_iter().filter_map(|member| member.member);
-        let others = members.map(|member| (member.client_address, 0));
+        self.status().await?;
+        // By the addresses that answer here: through a forwarded port those that the members advertise do not.
+        let mut nodes = self.ask_all().await;
+        let (earlier_at, continue_id) = earlier.unwrap_or_default();
+        nodes.sort_by_cached_key(|(address, answer)| {
+            // A leader has enough to do.
+            let rank = answer.as_ref().ok().map(|node| {
+                (
+                    !node.problem.is_empty(),
+                    node.state() == pb::NodeState::Leader,
+                )
+            });
+            (
+                answer.is_err(),
+                *address != earlier_at,
+                rank,
+                address.clone(),
+            )
+        });
         let began = Instant::now();
         let (mut tried, mut worst) = (Tried::default(), None::<Failure>);
-        for (address, continue_id) in earlier.into_iter().chain(others) {
+        for (address, _) in nodes {
             let failure = match self.begin_at(&address, continue_id).await {
                 Ok(image) => return Ok(BackupSource { address, image }),
                 Err(failure) => failure,

@@ -2,30 +2,21 @@
 
 use std::{future::Future, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
-use tonic::{Request, Status, transport::Channel};
+use tonic::{Request, Status};
 
 use super::{
     Client, ClientError, Effect, Floor, Tried,
-    connections::{BulkChannel, Place},
+    connections::{BulkChannel, Guarded, Place},
     failure::{Failure, FailureKind},
     patience::Wait,
     retry::Backoff,
 };
 use crate::{
-    env::{
-        task,
-        time::{self, Instant},
-    },
-    pb::{self, cluster_client::ClusterClient},
+    env::time::{self, Instant},
+    pb,
 };
 
-/// How long a node may take to answer a status request.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to go on listening for a newer leader, once a node has named one.
-const STATUS_GRACE: Duration = Duration::from_millis(150);
-
-/// How often a client with open streams asks who the members are, because between two failures all of them may be replaced.
+/// How often a client at work asks who the members are: between two failures all of them may be replaced, or a second cluster appear.
 pub(super) const KEEP_UP_EVERY: Duration = Duration::from_secs(5);
 
 /// A node's address, and its status.
@@ -48,12 +39,14 @@ pub(super) struct Plan {
     pub(super) is_served_anywhere: bool,
     /// Whether the answer is a stream that carries much.
     pub(super) is_bulk: bool,
+    /// Whether the node may be of any cluster, or of none.
+    pub(super) is_for_any_node: bool,
 }
 
 /// One attempt at one node.
 #[derive(Debug)]
 pub(super) struct NodeCall {
-    pub(super) channel: Channel,
+    pub(super) channel: Guarded,
     /// For an answer in bulk: to be kept as long as that is read.
     pub(super) place: Option<Place>,
     /// How long the attempt may take.
@@ -106,6 +99,7 @@ impl Client {
             only: Vec::new(),
             is_served_anywhere: false,
             is_bulk: false,
+            is_for_any_node: false,
         }
     }
 
@@ -145,9 +139,8 @@ impl Client {
                 attempts.remaining(),
                 plan.is_served_anywhere,
             );
-            let is_bulk = plan.is_bulk;
             let answer = async {
-                let call = self.node_call(&address, wait.limit, is_bulk)?;
+                let call = self.node_call(&address, wait.limit, plan)?;
                 let answer = self.answer_of(&address, wait, attempt(call)).await?;
                 answer.map_err(|status| Failure::of(&status))
             };
@@ -161,7 +154,8 @@ impl Client {
             self.note_failure(&address, &failure);
             // No effect, and no time lost: ask the next node at once.
             let at_once = failure.kind == FailureKind::Connect && !queue.is_empty();
-            if !attempts.note(&address, failure) {
+            let is_final = self.is_misdirected(&failure);
+            if !attempts.note(&address, failure) || is_final {
                 return Err(self.give_up(attempts).await);
             }
             if !at_once {
@@ -173,15 +167,13 @@ impl Client {
         }
     }
 
-    fn node_call(
-        &self,
-        address: &str,
-        limit: Duration,
-        is_bulk: bool,
-    ) -> Result<NodeCall, Failure> {
-        let connected = if is_bulk {
+    fn node_call(&self, address: &str, limit: Duration, plan: &Plan) -> Result<NodeCall, Failure> {
+        let connected = if plan.is_bulk {
             let bulk = self.connections().for_bulk(address);
             bulk.map(|BulkChannel { channel, place }| (channel, Some(place)))
+        } else if plan.is_for_any_node {
+            let channel = self.connections().for_any_node(address);
+            channel.map(|channel| (channel, None))
         } else {
             let channel = self.connections().for_calls(address);
             channel.map(|channel| (channel, None))
@@ -201,6 +193,7 @@ impl Client {
                 self.directory().succeeded(address);
                 return;
             }
+            FailureKind::OtherCluster => self.choice().doubt(),
             // The connection may hang, so the next attempt opens a new one.
             FailureKind::Timeout => self.connections().forget(address),
             _ => {}
@@ -208,95 +201,29 @@ impl Client {
         self.directory().failed(address, Instant::now());
     }
 
-    /// The nodes to ask, in order. If no leader is known, first asks all of them for one.
+    /// Whether the endpoints have led to two clusters from the beginning. Waiting does not help then; a client that was at work waits
+    /// for the operator, as in any outage.
+    pub(super) fn is_misdirected(&self, failure: &Failure) -> bool {
+        failure.kind == FailureKind::TwoClusters && self.choice().cluster().is_none()
+    }
+
+    /// The nodes to ask, in order. If the cluster or its leader is not known, first asks all of them.
     pub(super) async fn candidates(&self, plan: &Plan) -> Vec<String> {
-        if !plan.only.is_empty() {
+        if plan.is_for_any_node {
             return plan.only.clone();
         }
-        if self.directory().leader().is_none() {
+        let lacks_leader = plan.only.is_empty() && self.directory().leader().is_none();
+        if lacks_leader || !self.choice().is_settled() {
             self.refresh().await;
+        } else {
+            self.keep_up();
         }
-        self.directory().candidates()
-    }
-
-    /// Asks all known nodes for their status, and learns the leader and the members from the answers. Takes about a second at
-    /// most; returns earlier once a leader is known and the other nodes have had a moment to name a newer one.
-    pub(super) async fn refresh(&self) -> Vec<StatusAnswer> {
-        self.ask_until(STATUS_TIMEOUT, STATUS_GRACE).await
-    }
-
-    /// Asks all known nodes for their status, and waits for all answers, up to about a second.
-    pub(super) async fn ask_all(&self) -> Vec<StatusAnswer> {
-        self.ask_until(STATUS_TIMEOUT, STATUS_TIMEOUT).await
-    }
-
-    /// Asks all known nodes for their status, for at most `limit`, but no longer than `grace` after a leader is known.
-    pub(super) async fn ask_until(&self, limit: Duration, grace: Duration) -> Vec<StatusAnswer> {
-        let ask = |address: String| async move {
-            let answer = self.ask_status(&address, limit).await;
-            (address, answer)
+        let mut nodes = match plan.only.is_empty() {
+            true => self.directory().candidates(),
+            false => plan.only.clone(),
         };
-        let mut asked: FuturesUnordered<_> =
-            self.directory().addresses().into_iter().map(ask).collect();
-        let mut answers = Vec::new();
-        let mut until = Instant::now() + STATUS_TIMEOUT * 2;
-        while let Ok(Some((address, answer))) = time::timeout_at(until, asked.next()).await {
-            if answer
-                .as_ref()
-                .is_ok_and(|status| !status.leader_address.is_empty())
-            {
-                until = until.min(Instant::now() + grace);
-            }
-            answers.push((address, answer));
-        }
-        answers
-    }
-
-    /// Learns the current members from `address` in the background, unless this client has done so recently.
-    pub(super) fn keep_up(&self, address: &str) {
-        if !self.directory().is_due(Instant::now(), KEEP_UP_EVERY) {
-            return;
-        }
-        let (client, address) = (self.clone(), address.to_owned());
-        task::spawn(async move {
-            // Ignore a node that does not answer: calls will notice it themselves.
-            if let Ok(status) = client.status_from(&address, STATUS_TIMEOUT).await {
-                client.directory().learn(&status);
-            }
-        });
-    }
-
-    async fn status_from(
-        &self,
-        address: &str,
-        limit: Duration,
-    ) -> Result<pb::StatusResponse, Failure> {
-        let call = self.node_call(address, limit, false)?;
-        let request = call.request(pb::StatusRequest {});
-        let mut stub = stub!(ClusterClient, call.channel);
-        match time::timeout(limit, stub.status(request)).await {
-            Ok(Ok(status)) => Ok(status.into_inner()),
-            Ok(Err(status)) => Err(Failure::of(&status)),
-            Err(_) => Err(Failure::timeout(limit)),
-        }
-    }
-
-    /// Asks one node for its status, which the directory learns from.
-    pub(super) async fn ask_status(
-        &self,
-        address: &str,
-        limit: Duration,
-    ) -> Result<pb::StatusResponse, Failure> {
-        let answer = self.status_from(address, limit).await;
-        match &answer {
-            Ok(status) => {
-                let mut directory = self.directory();
-                directory.succeeded(address);
-                directory.learn(status);
-            }
-            Err(failure) => self.note_failure(address, failure),
-        }
-        answer
+        nodes.sort_by_cached_key(|address| self.choice().foreign(address).is_some());
+        nodes
     }
 
     /// The error of a call that has failed for good.

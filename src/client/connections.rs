@@ -8,9 +8,12 @@ use std::{
     time::Duration,
 };
 
-use tonic::transport::Channel;
+use tonic::{service::interceptor::InterceptedService, transport::Channel};
 
-use super::ClientError;
+use super::{
+    ClientError,
+    choice::{Choice, Guard},
+};
 use crate::env::{
     net::{self, CONNECTION_WINDOW_BYTES, ChannelOptions, STREAM_WINDOW_BYTES},
     task, time,
@@ -25,9 +28,13 @@ const BULK_MAX: usize = 16;
 /// How often unused bulk connections are closed.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
+/// A channel whose calls reach no other cluster than the chosen one.
+pub(super) type Guarded = InterceptedService<Channel, Guard>;
+
 /// The open connections, by address.
 #[derive(Debug)]
 pub(super) struct Connections {
+    pub(super) choice: Choice,
     options: ChannelOptions,
     calls: Mutex<BTreeMap<String, Channel>>,
     bulk: Arc<Mutex<Bulk>>,
@@ -57,7 +64,7 @@ impl BulkConnection {
 /// A channel for one bulk stream, whose place is taken until this is dropped.
 #[derive(Debug)]
 pub(super) struct BulkChannel {
-    pub(super) channel: Channel,
+    pub(super) channel: Guarded,
     pub(super) place: Place,
 }
 
@@ -75,13 +82,26 @@ impl Connections {
     pub(super) fn new(options: ChannelOptions) -> Self {
         Self {
             options,
+            choice: Choice::default(),
             calls: Mutex::default(),
             bulk: Arc::default(),
         }
     }
 
     /// The channel to `address` for calls and appends. A new one connects at its first call.
-    pub(super) fn for_calls(&self, address: &str) -> Result<Channel, ClientError> {
+    pub(super) fn for_calls(&self, address: &str) -> Result<Guarded, ClientError> {
+        Ok(Guarded::new(
+            self.shared(address)?,
+            self.choice.guard(address),
+        ))
+    }
+
+    /// The same for a call to whichever node is there.
+    pub(super) fn for_any_node(&self, address: &str) -> Result<Guarded, ClientError> {
+        Ok(Guarded::new(self.shared(address)?, Guard::default()))
+    }
+
+    fn shared(&self, address: &str) -> Result<Channel, ClientError> {
         if let Some(channel) = lock(&self.calls).get(address) {
             return Ok(channel.clone());
         }
@@ -114,7 +134,7 @@ impl Connections {
         let chosen = chosen.expect("one was opened if there was none");
         chosen.is_used = true;
         let taken = BulkChannel {
-            channel: chosen.channel.clone(),
+            channel: Guarded::new(chosen.channel.clone(), self.choice.guard(address)),
             place: Place {
                 _taken: chosen.place.clone(),
             },

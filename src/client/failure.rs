@@ -4,8 +4,16 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use super::error::{ClientError, Effect, Tried};
-use crate::{codec::wire::detail_of, domain::Rejected, env::net, pb};
+use super::{
+    choice::{CONFLICT, TWO_CLUSTERS},
+    error::{ClientError, Effect, Tried},
+};
+use crate::{
+    codec::wire::{OTHER_CLUSTER, detail_of},
+    domain::Rejected,
+    env::net,
+    pb,
+};
 
 /// A server on another port than the clients', or of another version, gives no helpful reason itself.
 const NO_SUCH_CALL: &str = "what answers there does not know this call: is it the client port of a node (7420 by default; 7421 is \
@@ -23,6 +31,10 @@ pub(super) enum FailureKind {
     Connect,
     /// The node does not serve: it is starting or stopping, waits for `init`, or has no leader.
     NotReady,
+    /// The node belongs to another cluster than the one that the client uses.
+    OtherCluster,
+    /// The client sees two clusters; the call was never sent.
+    TwoClusters,
     /// The leader did not reach a majority.
     NoQuorum,
     /// The node has too much to do.
@@ -104,6 +116,8 @@ impl Failure {
             // Read on at another node; there the reader sees that the journal was cut.
             "cut_meanwhile" => FailureKind::Lost,
             "membership" | "peer" | "refused" | "already_formed" => FailureKind::Failed,
+            OTHER_CLUSTER => FailureKind::OtherCluster,
+            TWO_CLUSTERS => FailureKind::TwoClusters,
             "no_quorum" => FailureKind::NoQuorum,
             "leader_lost" => FailureKind::Lost,
             "damaged" => FailureKind::Damaged,
@@ -180,7 +194,19 @@ impl Failure {
             FailureKind::Connect if effect == Effect::None => {
                 ClientError::CannotConnect { what, tried }
             }
-            FailureKind::NotReady => ClientError::NotReady {
+            FailureKind::TwoClusters => ClientError::NotReady {
+                what,
+                tried: Tried(
+                    tried
+                        .0
+                        .into_iter()
+                        .filter(|(_, why)| !why.starts_with(CONFLICT))
+                        .collect(),
+                ),
+                reason,
+                effect,
+            },
+            FailureKind::NotReady | FailureKind::OtherCluster => ClientError::NotReady {
                 what,
                 reason,
                 tried,
@@ -224,13 +250,13 @@ impl Failure {
     pub(super) fn weight(&self) -> u8 {
         match self.kind {
             FailureKind::Connect => 0,
-            FailureKind::Lost => 1,
+            FailureKind::Lost | FailureKind::OtherCluster => 1,
             FailureKind::Timeout => 2,
             FailureKind::BadAnswer | FailureKind::Failed => 3,
             FailureKind::Overloaded => 4,
             FailureKind::NotReady => 5,
             FailureKind::Damaged => 6,
-            FailureKind::NoQuorum | FailureKind::DiskFull => 7,
+            FailureKind::NoQuorum | FailureKind::DiskFull | FailureKind::TwoClusters => 7,
             FailureKind::Rejected(_) | FailureKind::BadRequest => 8,
         }
     }

@@ -70,6 +70,16 @@ impl Directory {
         self.leader.as_ref().map(|(_, address)| address.as_str())
     }
 
+    /// Forgets the leader: its term means nothing in another cluster.
+    pub(super) fn forget_leader(&mut self) {
+        self.leader = None;
+    }
+
+    /// The endpoints given.
+    pub(super) fn endpoints(&self) -> Vec<String> {
+        self.endpoints.clone()
+    }
+
     /// All known addresses; the endpoints given come first.
     pub(super) fn addresses(&self) -> Vec<String> {
         self.endpoints

@@ -22,6 +22,7 @@ mod append;
 mod backup;
 mod call;
 mod calls;
+mod choice;
 mod connections;
 pub mod dump;
 mod endpoints;
@@ -40,6 +41,7 @@ pub mod replay;
 pub mod restore;
 mod retry;
 mod small_file;
+mod survey;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod testing;
@@ -177,6 +179,10 @@ impl Client {
     fn directory(&self) -> MutexGuard<'_, Directory> {
         let directory = &self.inner.directory;
         directory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn choice(&self) -> &choice::Choice {
+        &self.inner.connections.choice
     }
 
     fn connections(&self) -> &Connections {

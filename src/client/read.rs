@@ -171,6 +171,8 @@ fn check_piece(data: &pb::ReadData, at: Offset, to: Offset) -> Result<(), Failur
 /// Reads a range of a journal, piece by piece. When a node fails, or its bytes do not verify, continues at another one.
 #[derive(Debug)]
 pub struct JournalReader {
+    /// The cluster in which the read began. Its successor may have other bytes at the same offsets.
+    cluster: Option<String>,
     client: Client,
     range: ReadRange,
     open: Option<(String, NodeRead)>,
@@ -195,6 +197,7 @@ impl Client {
         floor: Floor,
     ) -> Result<JournalReader, ClientError> {
         let mut reader = JournalReader {
+            cluster: None,
             client: self.clone(),
             range: ReadRange {
                 journal: journal.clone(),
@@ -292,8 +295,10 @@ impl JournalReader {
             (Some(begun), Some(now)) => begun.goes_on(now, self.range.from.0),
             _ => false,
         };
+        let cluster = self.client.choice().cluster();
+        let has_moved = self.cluster.is_some() && self.cluster != cluster;
         match &self.header {
-            Some(begun) if !is_the_same(begun) => {
+            Some(begun) if has_moved || !is_the_same(begun) => {
                 return Err(ClientError::JournalCut {
                     journal: self.range.journal.clone(),
                 });
@@ -301,6 +306,7 @@ impl JournalReader {
             Some(_) => {}
             None => {
                 // From now on the read has a fixed range, so that any node that has applied enough can continue it.
+                self.cluster = cluster;
                 self.range.to = Some(read.to);
                 self.range.floor = Floor::LogIndex(read.header.applied_index);
                 self.header = Some(read.header.clone());
@@ -315,7 +321,7 @@ impl JournalReader {
     async fn note(&mut self, address: &str, failure: Failure) -> Result<(), ClientError> {
         self.client.note_failure(address, &failure);
         self.tried.record(address, &failure.reason);
-        let may_retry = failure.may_retry(true);
+        let may_retry = failure.may_retry(true) && !self.client.is_misdirected(&failure);
         let connect = failure.kind == FailureKind::Connect;
         if self
             .worst

@@ -23,6 +23,11 @@ pub use disk::{hard_link, remove_dir_all, remove_file};
 #[cfg(sim)]
 pub use super::linked::{hard_link, remove_dir_all, remove_file};
 
+#[cfg(feature = "server")]
+pub(crate) use super::room::{inodes, name_shortage, take_quota_hit, taken_only_by};
+#[cfg(feature = "server")]
+pub use super::room::{is_full, set_aside, taken_by_all, with_room};
+
 /// Resolves all links in a path; a simulated disk has none.
 pub fn canonicalize(path: &Path) -> io::Result<std::path::PathBuf> {
     #[cfg(not(sim))]
@@ -102,7 +107,21 @@ pub fn create_private_dir_all(path: &Path) -> io::Result<()> {
         settle_removals(parent)?;
     }
     disk::create_dir_all(path)?;
-    make_private(path)
+    match make_private(path) {
+        // On many shares the options of the mount decide the mode.
+        Err(error) if is_unsupported(&error) || error.kind() == io::ErrorKind::PermissionDenied => {
+            Ok(())
+        }
+        set => set,
+    }
+}
+
+/// Whether the file system does not offer an operation at all.
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+    )
 }
 
 /// Creates a directory and its missing parents with the usual mode.
@@ -177,12 +196,7 @@ pub fn takes_direct_io(dir: &Path) -> bool {
     let block = room.get(start..start + BLOCK_BYTES).unwrap_or_default();
     let written = opened.and_then(|file| file.write_all_at(block, 0));
     let _ = remove_file(&probe); // at worst it is found again the next time
-    !written.is_err_and(|error| {
-        matches!(
-            error.kind(),
-            io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
-        )
-    })
+    !written.is_err_and(|error| is_unsupported(&error))
 }
 
 /// Alignment of everything that is written past the page cache, in the file and in memory.
@@ -221,13 +235,14 @@ pub fn link_growing(file: &Path, name: &Path) -> io::Result<()> {
     super::linked::link_growing(file, name)
 }
 
-/// Whether a file has more than one name (hard link), so that writes to it show elsewhere too.
+/// Whether a file has more than one name (hard or symbolic link), so that writes to it show elsewhere too.
 #[cfg(feature = "server")]
 pub fn has_other_names(path: &Path) -> io::Result<bool> {
     #[cfg(not(sim))]
     {
         use std::os::unix::fs::MetadataExt;
-        Ok(metadata(path)?.nlink() > 1)
+        let found = symlink_metadata(path)?;
+        Ok(found.nlink() > 1 || found.is_symlink())
     }
     #[cfg(sim)]
     {
@@ -336,12 +351,50 @@ pub fn list_dir(path: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Makes creations, renames and removals in a directory durable.
+/// Lists a directory without `lost+found`, which a new file system has, and which only root may read.
+#[cfg(feature = "server")]
+pub(crate) fn list_content(path: &Path) -> io::Result<Vec<OsString>> {
+    let mut names = list_dir(path)?;
+    names.retain(|name| name != "lost+found");
+    Ok(names)
+}
+
+/// Whether two directories are on different mounts, between which nothing can be renamed or linked. False if one is missing.
+#[cfg(feature = "server")]
+pub(crate) fn crosses_mounts(one: &Path, other: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, stat, statx};
+    // A bind mount has the same device, and a subvolume the same mount.
+    let place = |path: &Path| {
+        let mount = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID);
+        Some((stat(path).ok()?.st_dev, mount.map_or(0, |it| it.stx_mnt_id)))
+    };
+    !cfg!(sim) && matches!((place(one), place(other)), (Some(one), Some(other)) if one != other)
+}
+
+/// Whether a directory is a mount point or a symbolic link: somebody has chosen its disk, so it is never moved or removed.
+#[cfg(feature = "server")]
+pub(crate) fn is_attached(dir: &Path) -> bool {
+    read_link(dir).is_ok() || crosses_mounts(dir, &dir.join(".."))
+}
+
+/// Makes a symbolic link; a simulated disk has hard links only.
+#[cfg(feature = "server")]
+pub(crate) fn symlink(file: &Path, name: &Path) -> io::Result<()> {
+    #[cfg(not(sim))]
+    return std::os::unix::fs::symlink(canonicalize(file)?, name);
+    #[cfg(sim)]
+    hard_link(file, name)
+}
+
+/// Makes creations, renames and removals in a directory durable. Shares that cannot sync a directory leave that to their server.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     #[cfg(not(sim))]
     {
         super::task::waits::begin(path);
-        open(path)?.sync_all()
+        match open(path)?.sync_all() {
+            Err(error) if is_unsupported(&error) => Ok(()),
+            synced => synced,
+        }
     }
     #[cfg(sim)]
     {
@@ -397,6 +450,19 @@ pub fn lock_exclusive(file: &File) -> io::Result<bool> {
         let _ = file;
         Ok(true)
     }
+}
+
+/// Like [`lock_exclusive`], but other readers may lock the file too, and it need not be open for writing.
+#[cfg(feature = "server")]
+pub(crate) fn lock_shared(file: &File) -> io::Result<bool> {
+    #[cfg(not(sim))]
+    return match file.try_lock_shared() {
+        Ok(()) => Ok(true),
+        Err(disk::TryLockError::WouldBlock) => Ok(false),
+        Err(disk::TryLockError::Error(error)) => Err(error),
+    };
+    #[cfg(sim)]
+    lock_exclusive(file)
 }
 
 /// Gives a file this length, and takes the room for it where the file system can do that beforehand. So a quota shows, too.
@@ -502,96 +568,6 @@ pub fn space(path: &Path) -> io::Result<Space> {
     {
         let _ = path;
         Ok(UNLIMITED)
-    }
-}
-
-/// Whether a write found no room on the disk.
-#[cfg(feature = "server")]
-#[must_use]
-pub fn is_full(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull
-}
-
-/// How long a write waits for room. RocksDB needs several seconds to notice that there is some.
-#[cfg(feature = "server")]
-const ROOM_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
-
-/// Repeats a write that finds no room on the disk, as `is_full` tells, for a while: somebody may make some. Such a write can be repeated,
-/// other than a sync that has failed. Blocks meanwhile; not on a simulated disk.
-///
-/// # Errors
-/// As `write`.
-#[cfg(feature = "server")]
-pub fn with_room<T, E>(
-    mut write: impl FnMut() -> Result<T, E>,
-    is_full: impl Fn(&E) -> bool,
-) -> Result<T, E> {
-    const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
-    let mut waited = std::time::Duration::ZERO;
-    loop {
-        match write() {
-            Err(error) if !cfg!(sim) && is_full(&error) && waited < ROOM_WITHIN => {
-                waited += PAUSE;
-                #[expect(
-                    clippy::disallowed_methods,
-                    reason = "nothing tells when there is room"
-                )]
-                std::thread::sleep(PAUSE);
-            }
-            written => return written,
-        }
-    }
-}
-
-/// Sets room aside on the disk: makes a file of so many bytes, or makes one longer. Does nothing on a simulated disk.
-///
-/// # Errors
-/// `StorageFull` when there is no room, `Unsupported` where the file system cannot do that.
-#[cfg(feature = "server")]
-pub fn set_aside(path: &Path, bytes: u64) -> io::Result<()> {
-    #[cfg(not(sim))]
-    {
-        let file = open_or_create(path)?;
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
-    }
-    #[cfg(sim)]
-    let _ = (path, bytes);
-    Ok(())
-}
-
-/// How much room a directory takes with everything in it. A file with several names counts once. What is removed meanwhile does not
-/// count, and neither does a simulated disk.
-#[cfg(feature = "server")]
-pub fn taken_by_all(path: &Path) -> io::Result<u64> {
-    #[cfg(not(sim))]
-    {
-        use std::os::unix::fs::MetadataExt;
-        let (mut bytes, mut seen) = (0, std::collections::HashSet::new());
-        let mut dirs = vec![path.to_owned()];
-        while let Some(dir) = dirs.pop() {
-            let entries = match disk::read_dir(&dir) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                entries => entries?,
-            };
-            for entry in entries {
-                let entry = entry?;
-                let found = match entry.metadata() {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                    found => found?,
-                };
-                if found.is_dir() {
-                    dirs.push(entry.path());
-                } else if found.nlink() < 2 || seen.insert(found.ino()) {
-                    bytes += found.blocks() * 512;
-                }
-            }
-        }
-        Ok(bytes)
-    }
-    #[cfg(sim)]
-    {
-        let _ = path;
-        Ok(0)
     }
 }
 

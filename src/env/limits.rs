@@ -34,6 +34,12 @@ pub fn open_files() -> usize {
     })
 }
 
+/// The longest file that this process may write, in bytes (`ulimit -f`).
+#[cfg(feature = "server")]
+pub(crate) fn file_bytes() -> u64 {
+    getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX)
+}
+
 /// How much memory this process may use, in bytes: what the machine has, or less in a container or service with a limit.
 #[must_use]
 pub fn memory_bytes() -> u64 {

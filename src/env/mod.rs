@@ -20,6 +20,8 @@ pub mod limits;
 mod linked;
 pub mod net;
 pub mod rng;
+#[cfg(feature = "server")]
+mod room;
 pub mod task;
 pub mod time;
 #[cfg(feature = "cli")]

@@ -1,5 +1,5 @@
 //! The images that backups are read from. A node keeps few of them, and none for long after the last read: an image holds on to
-//! the disk space of everything that is removed meanwhile.
+//! the disk space of everything that is removed meanwhile. When appends need that space, the images are removed.
 
 use std::{
     io,
@@ -10,6 +10,7 @@ use std::{
 
 use super::status::NodeError;
 use crate::{
+    domain::ByteSize,
     env::{
         fs, rng, task,
         time::{self, Instant},
@@ -93,6 +94,26 @@ impl BackupImages {
     /// Removes an image as soon as nobody reads from it.
     pub(super) fn end(&self, id: u64) {
         self.held().retain(|image| image.id != id);
+    }
+
+    /// Ends the backups if the disk is about to be full, and their images alone hold space that matters. An image of data that is
+    /// still in use takes none, so a full cluster can be backed up. Blocks while the disk does.
+    pub(super) fn make_room(&self, room: &pb::DiskRoom) {
+        let images = self.held().clone();
+        if room.free_bytes / 2 >= room.full_below_bytes {
+            return;
+        }
+        let files = images
+            .iter()
+            .flat_map(|image| image.files.iter().map(|file| image.dir.join(&file.name)));
+        let bytes = fs::taken_only_by(files);
+        if bytes > room.full_below_bytes / 8 {
+            tracing::warn!(held = %ByteSize(bytes), "a backup is interrupted: its image holds removed data, and appends need the space");
+            for image in images {
+                self.end(image.id);
+                remove(&image.dir); // now: a reader that hangs would keep it
+            }
+        }
     }
 
     /// Makes an image of what the group has applied, below `snapshots`.

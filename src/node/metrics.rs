@@ -55,6 +55,7 @@ struct RehearsalGauges {
     took: Gauge<f64, AtomicU64>,
     verified: Gauge<u64, AtomicU64>,
     failed: Gauge<u64, AtomicU64>,
+    skipped: Gauge<u64, AtomicU64>,
 }
 
 impl RehearsalGauges {
@@ -81,6 +82,11 @@ impl RehearsalGauges {
             "Workers that could not be restored when that was last tried",
             self.failed.clone(),
         );
+        r.register(
+            "restore_skipped_workers",
+            "Workers whose last rehearsal was skipped, for instance for lack of free space",
+            self.skipped.clone(),
+        );
     }
 
     #[expect(
@@ -92,6 +98,7 @@ impl RehearsalGauges {
         self.took.set(found.longest_ms as f64 / 1000.0);
         self.verified.set(found.verified_workers);
         self.failed.set(found.failed_workers);
+        self.skipped.set(found.skipped_workers);
     }
 }
 

@@ -22,6 +22,7 @@ mod router;
 mod servers;
 mod services;
 mod status;
+mod succession;
 mod tasks;
 
 use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
@@ -138,7 +139,7 @@ impl Node {
     /// Where to note which workers could be restored: this node tells it in its status and metrics.
     #[must_use]
     pub fn rehearsals(&self) -> Rehearsals {
-        self.context.rehearsals.clone()
+        self.context.rehearsals.on(self.context.disk.clone())
     }
 
     /// Adds the metrics of another part of this process to `/metrics`; only the first call has an effect.

@@ -19,8 +19,8 @@ use crate::{
     raft::{StoppedGroup, begin_alone, end_of_image},
     storage::{
         DataDir, Identity, StorageError, WriteGate, crashsafe,
-        identity::{self, OldData},
-        state::{self, StateStore},
+        identity::{self, OldData, parts},
+        state::{self, RocksStore, StateStore},
         wal::{self, LogId, Wal, WalOptions},
     },
 };
@@ -112,14 +112,15 @@ impl fmt::Display for Position {
     }
 }
 
-/// The directory for what can be read of a damaged log, while that is looked at; and where the damaged one is kept afterwards.
+/// Scratch space in a data directory, while its log is read; and where a damaged log is kept afterwards.
 const READABLE_DIR: &str = "log.readable";
 const DAMAGED_DIR: &str = "log.damaged";
 
-/// What can be read of a damaged log. Its directory goes with it.
+/// What can be read of a log, in a scratch directory that is removed with it.
 #[derive(Debug)]
 struct Readable {
     dir: PathBuf,
+    is_damaged: bool,
     /// Where the log ends that should go on; `None` if the state has what is damaged.
     damage: Option<String>,
 }
@@ -138,34 +139,37 @@ fn open_log(dir: &Path, applied: Option<u64>) -> Result<Wal, StorageError> {
     Ok(Wal::open(dir, options, WriteGate::new())?.0)
 }
 
-/// Opens a node's log, or what can be read of it.
+/// Opens a node's log, or what can be read of it, in `scratch`: opening a log writes to it.
 fn open_readable(
     dir: &DataDir,
+    scratch: PathBuf,
     applied: Option<u64>,
-) -> Result<(Wal, Option<Readable>), StorageError> {
-    let log = dir.before_refill(dir.wal_dir())?;
-    // Without `applied`: nothing may be purged here.
-    match open_log(&log, None) {
-        Ok(wal) => Ok((wal, None)),
+) -> Result<(Wal, Readable), StorageError> {
+    let mut readable = Readable {
+        dir: scratch,
+        is_damaged: false,
+        damage: None,
+    };
+    crashsafe::remove_dir(&readable.dir)?;
+    wal::shadow_log(&dir.before_refill(dir.wal_dir())?, &readable.dir)?;
+    // Without `applied`: entries that are gone count as damage.
+    let wal = match open_log(&readable.dir, None) {
         Err(StorageError::Damaged { .. }) => {
-            let readable = dir.path().join(READABLE_DIR);
-            wal::link_log(&log, &readable)?;
-            let damage = wal::cut_at_damage(&readable, applied)?;
-            let wal = open_log(&readable, applied)?;
-            let dir = readable;
-            Ok((wal, Some(Readable { dir, damage })))
+            readable.is_damaged = true;
+            readable.damage = wal::cut_at_damage(&readable.dir, applied)?;
+            open_log(&readable.dir, applied)?
         }
-        Err(error) => Err(error),
-    }
+        opened => opened?,
+    };
+    Ok((wal, readable))
 }
 
 /// The data directory of a node that does not run; locked until dropped.
 #[derive(Debug)]
 pub struct StoppedNode {
     dir: DataDir,
-    readable: Option<Readable>,
+    readable: Readable,
     identity: Identity,
-    wal: Wal,
     /// Up to here the state store has the log.
     applied: Option<u64>,
     last: LogId,
@@ -179,24 +183,54 @@ impl StoppedNode {
     /// # Errors
     /// `NoNode`, `NotAMember`; `Storage`, for instance while the node runs; `Read`.
     pub async fn open(path: &Path) -> Result<Self, RecoverError> {
+        Self::read(path, DataDir::open_to_recover).await
+    }
+
+    /// The same for a directory that is only looked at, and not recovered. Needs only the right to read it.
+    ///
+    /// # Errors
+    /// As for [`StoppedNode::open`].
+    pub async fn look_at(path: &Path) -> Result<Self, RecoverError> {
+        Self::read(path, DataDir::open_to_read).await
+    }
+
+    async fn read(
+        path: &Path,
+        open: fn(&Path) -> Result<DataDir, StorageError>,
+    ) -> Result<Self, RecoverError> {
         let at = path.to_owned();
         let opened = task::blocking(move || {
             if !identity::is_there(&at)? {
                 return Err(RecoverError::NoNode(at));
             }
-            let dir = DataDir::open_to_recover(&at)?;
+            let dir = open(&at)?;
             if let Some((OldData::Removed, _)) = dir.ordered_refill()? {
                 return Err(RecoverError::Untrusted(at));
             }
             let identity = dir.identity().ok_or(RecoverError::NoNode(at))?;
-            let store = state::open(&dir.before_refill(dir.state_dir())?, STATE_BYTES)?;
-            let applied = end_of_image(store.applied()?).ok().map(|last| last.index);
-            let log = open_readable(&dir, applied)?;
+            let store = RocksStore::open_to_read(&dir.before_refill(dir.state_dir())?)?;
+            let mark = store
+                .as_ref()
+                .map(RocksStore::applied)
+                .transpose()?
+                .flatten();
+            let applied = end_of_image(mark).ok().map(|last| last.index);
+            let temporary =
+                std::env::temp_dir().join(format!("dos-cluster-log-{:016x}", rng::u64()));
+            // A container may have no temporary directory that can be written to.
+            let log = open_readable(&dir, temporary, applied).or_else(|error| {
+                open_readable(&dir, dir.path().join(READABLE_DIR), applied).map_err(|_| error)
+            })?;
+            let store: Arc<dyn StateStore> = match store {
+                Some(store) => Arc::new(store),
+                None => state::open(&log.1.dir.join("state"), STATE_BYTES)?,
+            };
             Ok((dir, identity, log, applied, store))
         });
         let (dir, identity, (wal, readable), applied, store): (_, _, _, _, Arc<dyn StateStore>) =
             opened.await?;
         let read = StoppedGroup::read(&wal, &store).await;
+        wal.close().await?;
         // Closing it may wait for the disk.
         task::blocking(move || drop(store)).await;
         let group = read.map_err(|source| RecoverError::Read {
@@ -214,7 +248,6 @@ impl StoppedNode {
             dir,
             readable,
             identity,
-            wal,
             applied,
             last,
             state: group.state,
@@ -247,9 +280,7 @@ impl StoppedNode {
     /// What is damaged of the log, if anything: it ends there, whatever follows.
     #[must_use]
     pub fn damage(&self) -> Option<&str> {
-        self.readable
-            .as_ref()
-            .and_then(|readable| readable.damage.as_deref())
+        self.readable.damage.as_deref()
     }
 
     /// How far the log goes.
@@ -282,7 +313,7 @@ impl StoppedNode {
             node: self.node(),
         })?;
         let kept = self.dir.path().join(DAMAGED_DIR);
-        if self.readable.is_some() && !self.identity.is_being_recovered() {
+        if self.readable.is_damaged && !self.identity.is_being_recovered() {
             crashsafe::remove_dir(&kept)?; // an earlier recovery's
         }
         // IMPORTANT: before the log, as the module says.
@@ -295,12 +326,11 @@ impl StoppedNode {
             }
             _ => {}
         }
-        self.wal.close().await?;
         let (dir, readable, applied) = (self.dir, self.readable, self.applied);
         let prepared = task::blocking(move || {
             dir.take_back()?;
             let log = dir.wal_dir();
-            if readable.is_some() {
+            if readable.is_damaged {
                 // The log may lose what the state has.
                 state::open(&dir.state_dir(), STATE_BYTES)?.flush()?;
                 // An attempt that was interrupted may have cut the log since it was kept.
@@ -309,7 +339,7 @@ impl StoppedNode {
                 }
                 wal::cut_at_damage(&log, applied)?;
                 // The log may not go back to them any more. The first start makes a new one.
-                crashsafe::remove_dir(&dir.snapshots_dir())?;
+                parts::clear(&dir.snapshots_dir())?;
             }
             let wal = open_log(&log, applied)?;
             Ok::<_, StorageError>((dir, wal))

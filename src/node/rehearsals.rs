@@ -6,9 +6,14 @@ use std::{
     time::Duration,
 };
 
-use crate::{domain::WorkerRef, env::time, pb};
+use super::disk::Disk;
+use crate::{
+    domain::WorkerRef,
+    env::{task, time},
+    pb,
+};
 
-/// Most workers that are named because they could not be restored.
+/// Most workers that are named because they could not be restored, or were skipped.
 const FAILED_NAMED_MAX: usize = 16;
 
 /// The last rehearsal of a worker.
@@ -20,6 +25,8 @@ struct Last {
     verified: Option<(u64, Duration)>,
     /// Why it did not work this time.
     failed: Option<String>,
+    /// Why it was skipped when it was last due.
+    skipped: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -31,11 +38,14 @@ struct Results {
 
 /// The results of this node. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Rehearsals(Arc<Mutex<Results>>);
+pub struct Rehearsals {
+    results: Arc<Mutex<Results>>,
+    disk: Option<Arc<Disk>>,
+}
 
 impl Rehearsals {
     fn results(&self) -> MutexGuard<'_, Results> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes that a worker could be restored within this time, or why it could not.
@@ -43,11 +53,48 @@ impl Rehearsals {
         let now = time::unix_millis();
         let mut results = self.results();
         let last = results.last.entry(worker.clone()).or_default();
-        last.tried_unix_ms = now;
+        (last.tried_unix_ms, last.skipped) = (now, None);
         match result {
             Ok(took) => (last.verified, last.failed) = (Some((now, took)), None),
             Err(why) => last.failed = Some(why),
         }
+    }
+
+    /// The same results, for rehearsals on this disk.
+    pub(super) fn on(&self, disk: Arc<Disk>) -> Self {
+        Self {
+            results: self.results.clone(),
+            disk: Some(disk),
+        }
+    }
+
+    /// Checks that a rehearsal may write so many more bytes.
+    ///
+    /// # Errors
+    /// The reason, when appends need that room.
+    pub async fn check_room(&self, bytes: u64) -> Result<(), String> {
+        match self.disk.clone() {
+            Some(disk) => task::blocking(move || disk.check_spare(bytes)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Notes that a worker was skipped, and logs it the first time. It stays due, unless the attempt has `used_room`.
+    pub fn skip(&self, worker: &WorkerRef, why: String, used_room: bool) {
+        let mut results = self.results();
+        let last = results.last.entry(worker.clone()).or_default();
+        if last.skipped.is_none() {
+            tracing::warn!(%worker, "the rehearsal of a restore is skipped: {why}");
+        }
+        last.skipped = Some(why);
+        if used_room {
+            last.tried_unix_ms = time::unix_millis();
+        }
+    }
+
+    /// Forgets what was skipped, because another node rehearses now.
+    pub fn hand_over(&self) {
+        self.results().last.retain(|_, last| last.skipped.is_none());
     }
 
     /// Forgets workers that are there no more, and returns those that are due, the one tried longest ago first.
@@ -80,6 +127,10 @@ impl Rehearsals {
             let why = last.failed.as_ref()?;
             Some(format!("{worker}: {why}"))
         });
+        let skipped = results.last.iter().filter_map(|(worker, last)| {
+            let why = last.skipped.as_ref()?;
+            Some(format!("{worker}: {why}"))
+        });
         let longest = verified.clone().map(|(_, took)| took).max();
         Some(pb::Rehearsals {
             workers: results.workers as u64,
@@ -89,6 +140,8 @@ impl Rehearsals {
             longest_ms: longest.map_or(0, |took| {
                 u64::try_from(took.as_millis()).unwrap_or(u64::MAX)
             }),
+            skipped_workers: skipped.clone().count() as u64,
+            skipped: skipped.take(FAILED_NAMED_MAX).collect(),
             failed_workers: failed.clone().count() as u64,
             failed: failed.take(FAILED_NAMED_MAX).collect(),
         })

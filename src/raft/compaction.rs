@@ -111,6 +111,7 @@ impl Compaction {
             let is_short = self.disks.are_short();
             let is_due = is_due
                 || is_short
+                    && self.disks.fit_a_snapshot()
                     && built_at.elapsed() >= SHORT_PERIOD
                     && self.entries_since_snapshot() > 0;
             if is_due && self.build().await? {
@@ -159,7 +160,7 @@ impl Compaction {
             let sizes = Sizes {
                 image: purge.image_bytes,
                 stretch: log_bytes,
-                available: self.snapshots.available_bytes().unwrap_or(u64::MAX),
+                available: self.disks.spare_bytes(),
             };
             purge
                 .retention

@@ -152,6 +152,22 @@ impl Disks {
                 .any(|room| room.lacks_room_for_snapshot)
     }
 
+    /// The free space of this node that appends do not need.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        let spare = |room: pb::DiskRoom| room.free_bytes.saturating_sub(room.full_below_bytes);
+        self.own().map_or(u64::MAX, spare)
+    }
+
+    /// Whether a snapshot is worth trying in order to free space. The state store does not get over a flush that exceeds a quota or
+    /// the file size limit.
+    pub(super) fn fit_a_snapshot(&self) -> bool {
+        self.own().is_none_or(|room| match room.shortage() {
+            pb::DiskShortage::FileSize => false,
+            pb::DiskShortage::Quota => room.free_bytes > 0,
+            pb::DiskShortage::Unspecified | pb::DiskShortage::Inodes => true,
+        })
+    }
+
     /// Whether this node takes log entries of so many bytes from its leader.
     pub(super) fn take(&self, bytes: usize) -> bool {
         // Then hardly any are left that are large, and the small ones behind them make room.

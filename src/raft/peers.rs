@@ -107,8 +107,13 @@ impl PeerBook {
     }
 
     /// Notes that a node of the cluster that has replaced this one answers in a member's place.
-    pub(super) fn hear_replaced(&self, why: String) {
+    pub(crate) fn hear_replaced(&self, why: String) {
         self.said_of_me().replaced = Some(why);
+    }
+
+    /// Which cluster has replaced this one, and what to do; `None` as far as is known.
+    pub(crate) fn replacement(&self) -> Option<String> {
+        self.said_of_me().replaced.clone()
     }
 
     /// Whether this node's cluster was given up. It must not elect a leader then, or there are two clusters.
@@ -330,6 +335,9 @@ impl PeerBook {
     /// A status that says what does not fit, and the cure where there is one.
     pub fn check(&self, header: Option<&pb::PeerHeader>) -> Result<NodeId, Status> {
         let from = self.check_sender(header)?;
+        if self.is_replaced() {
+            return Err(Status::unavailable("another cluster has replaced this one"));
+        }
         match header.map(|header| NodeId(header.to)) {
             Some(to) if to != self.identity.node => {
                 let me = self.identity.node;

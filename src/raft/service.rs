@@ -117,9 +117,6 @@ impl RaftService {
         request: pb::RaftVoteRequest,
     ) -> Result<VoteRequest<TypeConfig>, Status> {
         self.peers.check(request.header.as_ref())?;
-        if self.peers.is_replaced() {
-            return Err(Status::unavailable("another cluster has replaced this one"));
-        }
         self.promises.hear(request.promises);
         Ok(VoteRequest {
             vote: vote_from_pb(request.vote).map_err(|e| bad(&e))?,

@@ -243,7 +243,7 @@ impl SnapshotDir {
         fs::create_private_dir_all(dir)?;
         let mut newest: Option<((u64, u64, u64), PathBuf)> = None;
         let mut received = Vec::new();
-        for name in fs::list_dir(dir)? {
+        for name in fs::list_content(dir)? {
             let path = dir.join(&name);
             let name = name.to_string_lossy();
             let Some(id) = parse_name(&name) else {

@@ -17,14 +17,12 @@ use super::{
 };
 use crate::{
     codec::wire::{decode_command, encode_command},
-    domain::{ClusterVersion, Command, Member, NodeId, RaiseVersion, State},
+    domain::{ClusterVersion, Command, Member, NodeId, RaiseVersion, State, token::EPOCHS_SKIPPED},
     storage::{StorageError, state::StateStore, wal},
 };
 
 /// How many of the last entries are looked at for the time of the newest.
 const RECENT_ENTRIES: u64 = 64;
-/// More takeovers of one worker than the lost members can have decided after the newest entry here, or since a backup.
-const EPOCHS_SKIPPED: u64 = 1_000_000;
 /// Bytes of entries that are read at a time.
 const READ_BYTES: usize = 4 << 20;
 

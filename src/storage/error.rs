@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use crate::domain::{JournalId, Offset};
+use crate::env::fs;
 
 /// A failure of a node's storage.
 #[derive(Debug, thiserror::Error)]
@@ -204,15 +205,15 @@ impl StorageError {
         let path = path.to_owned();
         move |source| Self::Io {
             operation,
+            source: fs::name_shortage(&path, source),
             path,
-            source,
         }
     }
 
     /// Whether there was no room on the disk.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+        matches!(self, Self::Io { source, .. } if fs::is_full(source))
     }
 
     /// Reports damage at a position in a file.

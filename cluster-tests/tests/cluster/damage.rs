@@ -162,14 +162,15 @@ async fn a_node_whose_write_fails_stops_itself_and_the_others_go_on() {
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     load.advance(MIB).await;
     let victim = cluster.follower().await;
-    cluster.nodes[victim].terminate().await;
-    cluster.nodes[victim].start_with_failing_writes();
-    cluster.ready().await;
     allow_a_node_to_stop(&mut cluster);
 
-    phase("its disk takes no more");
+    phase("the directory of its log vanishes");
     let before = cluster.nodes[victim].log_end();
-    cluster.nodes[victim].limit_file_size(MIB);
+    let (log, away) = (
+        cluster.nodes[victim].data_dir.join("log"),
+        cluster.dir().join("away"),
+    );
+    std::fs::rename(&log, &away).unwrap();
     let durable = load.durable();
     let node = &mut cluster.nodes[victim];
     node.logs_since(before, &["ERROR", "this node stops itself"], SETTLE_WITHIN)
@@ -181,6 +182,7 @@ async fn a_node_whose_write_fails_stops_itself_and_the_others_go_on() {
     assert!(load.durable() > durable);
 
     phase("started again with a disk that takes writes, it has it all");
+    std::fs::rename(&away, &log).unwrap();
     cluster.nodes[victim].start();
     cluster.ready().await;
     stop_and_verify(&cluster, load).await;

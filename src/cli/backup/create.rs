@@ -116,15 +116,18 @@ pub(super) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
 fn prepare(dir: &Path) -> Result<fs::File, Failure> {
     fs::create_private_dir_all(dir).map_err(|error| cannot("create", dir, &error))?;
     let lock = fs::open(dir).map_err(|error| cannot("open", dir, &error))?;
-    if !fs::lock_exclusive(&lock).map_err(|error| cannot("lock", dir, &error))? {
+    // Some shares cannot lock a directory. The check at the end still finds files that two commands have mixed.
+    if !fs::lock_exclusive(&lock).unwrap_or(true) {
         let message = format!("another command makes a backup in {}", dir.display());
         return Err(Failure::refused(message));
     }
-    let names = fs::list_dir(dir).map_err(|error| cannot("list", dir, &error))?;
+    let names = fs::list_content(dir).map_err(|error| cannot("list", dir, &error))?;
     let is_there = |wanted: &str| names.iter().any(|name| name == wanted);
     let is_begun = is_there(UNFINISHED) && !is_there(backup::MANIFEST);
-    // A new disk has this directory.
-    let is_empty = names.iter().all(|name| name == "lost+found");
+    // A command that was killed at once leaves the temporary file of its mark.
+    let is_empty = names
+        .iter()
+        .all(|name| name.to_string_lossy().starts_with(UNFINISHED));
     if is_begun || is_empty {
         return Ok(lock);
     }

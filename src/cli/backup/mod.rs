@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     env::task,
-    node::backup::{self, BackupError, Manifest},
+    node::backup::{self, BackupError, Manifest, OldCluster},
     storage::StorageError,
 };
 
@@ -68,14 +68,21 @@ Example:
   dos-cluster join n2:7420
 
 The node that starts from the directory is the only member of a new cluster; the others join it with empty directories. Workers keep
-the epochs that they had at the time of the backup. One whose own files are intact sends what the backup lacks when it is restarted.")]
+the epochs that they had at the time of the backup. One whose own files are intact sends what the backup lacks when it is restarted.
+
+Without --retire-old-cluster the cluster of the backup is left alone, so that a backup can be opened beside it. If its members come
+back there are two clusters, and clients that have endpoints of both refuse to work.")]
     Restore {
         /// Directory of the backup
         #[arg(value_name = "DIR")]
         dir: PathBuf,
-        /// Data directory to make; it must be new or empty
+        /// Data directory to make: new, empty, or that of a stopped server that was never admitted
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
+        /// Give the cluster of the backup up, as `recover` does: its members stop serving when they find this node at the peer
+        /// address of one of them
+        #[arg(long)]
+        retire_old_cluster: bool,
     },
 }
 
@@ -100,6 +107,7 @@ struct Restored {
     data_dir: String,
     new_cluster_id: String,
     node: String,
+    old_cluster_retired: bool,
 }
 
 impl Summary {
@@ -145,12 +153,26 @@ impl Backup {
                 let manifest = verify(dir.clone()).await.map_err(|error| failure(&error))?;
                 Summary::of(&dir, &manifest)
             }
-            Verb::Restore { dir, data_dir } => restore(dir, data_dir).await?,
+            Verb::Restore {
+                dir,
+                data_dir,
+                retire_old_cluster,
+            } => restore(dir, data_dir, retire_old_cluster).await?,
         };
         context.output.show(&summary, Summary::text)?;
-        if summary.restored.is_some() {
+        if let Some(restored) = &summary.restored {
+            let old = &summary.cluster_id;
+            context.output.talk(&if restored.old_cluster_retired {
+                format!("note: cluster {old} is retired: its members stop serving when they find this node at the peer address of one of them")
+            } else {
+                format!(
+                    "note: cluster {old} is left alone: if its members come back, there are two clusters. To give it up, empty \
+                     the data directory and restore again with --retire-old-cluster"
+                )
+            });
             context.output.talk(
-                "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT",
+                "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
+                 then restart the workers in their own directories, and restore only those whose directory is gone",
             );
         }
         Ok(Exit::Done)
@@ -170,7 +192,7 @@ async fn verify(dir: PathBuf) -> Result<Manifest, BackupError> {
     checked.await
 }
 
-async fn restore(dir: PathBuf, data_dir: PathBuf) -> Result<Summary, Failure> {
+async fn restore(dir: PathBuf, data_dir: PathBuf, retires: bool) -> Result<Summary, Failure> {
     let failed = |error: BackupError| failure(&error);
     let manifest = backup::read_manifest(&dir).map_err(failed)?;
     let progress = Progress::bytes(manifest.bytes(), format!("restoring {}", dir.display()));
@@ -179,13 +201,19 @@ async fn restore(dir: PathBuf, data_dir: PathBuf) -> Result<Summary, Failure> {
         done += bytes;
         progress.set(done);
     };
-    let restored = backup::restore(dir.clone(), data_dir.clone(), count).await;
+    let old = if retires {
+        OldCluster::Retired
+    } else {
+        OldCluster::LeftAlone
+    };
+    let restored = backup::restore_with(dir.clone(), data_dir.clone(), old, count).await;
     let (cluster, node) = restored.map_err(failed)?;
     let mut summary = Summary::of(&dir, &manifest);
     summary.restored = Some(Restored {
         data_dir: data_dir.display().to_string(),
         new_cluster_id: cluster.to_string(),
         node: node.to_string(),
+        old_cluster_retired: retires,
     });
     Ok(summary)
 }
@@ -212,6 +240,9 @@ fn failure(error: &BackupError) -> Failure {
             path,
             source,
         }) => cannot(operation, path, source),
+        BackupError::Storage(StorageError::InUse { .. }) => {
+            Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
+        }
         BackupError::Storage(_) => Failure::error(message),
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     },
     client::Client,
     env::{fs, rng},
+    storage::identity::parts,
 };
 
 /// A cluster, and how to control its servers.
@@ -54,7 +55,7 @@ impl Cluster {
     ) -> Result<Self, Failure> {
         let dir = dir.map_or_else(temporary, Path::to_owned);
         // The directory is removed with the servers, so it must be empty.
-        if fs::list_dir(&dir).is_ok_and(|names| !names.is_empty()) {
+        if fs::list_content(&dir).is_ok_and(|names| !names.is_empty()) {
             let message = format!("cannot start servers in {}: it is not empty", dir.display());
             return Err(Failure::usage(message).try_next("a --dir that is not there yet"));
         }
@@ -91,7 +92,7 @@ impl Cluster {
         };
         dev::stop_all(&mut servers.nodes, &self.context).await;
         let dir = &servers.dir;
-        fs::remove_dir_all(dir).map_err(|error| exit::cannot("remove", dir, &error))
+        parts::clear(dir).map_err(|error| Failure::error(error.to_string()))
     }
 
     /// Whether this command has started the servers, and so may kill and wipe them.

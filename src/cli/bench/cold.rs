@@ -13,7 +13,7 @@ pub(super) fn drop_cached(dir: &Path) -> io::Result<()> {
 }
 
 fn drop_below(dir: &Path) -> io::Result<()> {
-    for name in fs::list_dir(dir)? {
+    for name in fs::list_content(dir)? {
         let path = dir.join(name);
         let dropped = fs::symlink_metadata(&path).and_then(|found| {
             if found.is_dir() {

@@ -285,7 +285,7 @@ impl Dump {
         let root = to
             .canonicalize()
             .map_err(|error| exit::cannot("use", to, &error))?;
-        let names = fs::list_dir(&root).map_err(|error| exit::cannot("list", to, &error))?;
+        let names = fs::list_content(&root).map_err(|error| exit::cannot("list", to, &error))?;
         if !names.is_empty() && !self.force {
             let message = format!("cannot replay into {}: it is not empty", to.display());
             return Err(Failure::refused(message)

@@ -197,9 +197,14 @@ fn text(report: &Report) -> String {
             _ => counted(verified, "worker"),
         };
         let (oldest, longest) = (moment(restores.oldest_unix_ms), restores.longest_ms);
-        problems.push_str(&format!(
-            "restores verified: {workers}, each since {oldest}; the longest took {longest} ms\n"
-        ));
+        if verified > 0 {
+            problems.push_str(&format!(
+                "restores verified: {workers}, each since {oldest}; the longest took {longest} ms\n"
+            ));
+        }
+        for skipped in &restores.skipped {
+            problems.push_str(&format!("rehearsal skipped: {skipped}\n"));
+        }
         for failed in &restores.failed {
             problems.push_str(&format!("cannot be restored: {failed}\n"));
         }

@@ -59,6 +59,8 @@ pub(crate) struct Restores {
     pub(crate) longest_ms: u64,
     /// Workers that could not be restored, and why: the first of them.
     pub(crate) failed: Vec<String>,
+    /// Workers whose rehearsal was skipped, and why: the first of them.
+    pub(crate) skipped: Vec<String>,
 }
 
 impl Restores {
@@ -66,6 +68,7 @@ impl Restores {
     fn of<E>(asked: &[(String, Result<pb::StatusResponse, E>)]) -> Option<Self> {
         let answers = asked.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let found = answers.filter_map(|status| status.rehearsals.as_ref());
+        let skipped = found.clone().flat_map(|found| found.skipped.clone());
         let found = found.max_by_key(|found| found.newest_unix_ms)?;
         Some(Self {
             verified_workers: found.verified_workers,
@@ -73,6 +76,7 @@ impl Restores {
             oldest_unix_ms: found.oldest_unix_ms,
             longest_ms: found.longest_ms,
             failed: found.failed.clone(),
+            skipped: skipped.collect(),
         })
     }
 }
@@ -130,6 +134,8 @@ pub(crate) struct DiskRow {
     /// The job with the most bytes; `null` while there is plenty of room.
     pub(crate) largest_job: Option<String>,
     pub(crate) largest_job_percent: Option<u32>,
+    /// What the disk is short of; `null`: free space in the data directory, or nothing.
+    pub(crate) shortage: Option<String>,
 }
 
 impl DiskRow {
@@ -149,6 +155,7 @@ impl DiskRow {
             used_bytes: disk.used_bytes,
             growth_per_day_bytes: disk.growth_per_day_bytes,
             full_in_s: disk.full_in_s,
+            shortage: text(&status.disk_shortage),
             largest_job_percent: largest_job.as_ref().map(|_| status.largest_job_percent),
             largest_job,
         })
@@ -161,6 +168,7 @@ impl DiskRow {
             ByteSize(self.free_bytes),
             ByteSize(self.size_bytes)
         );
+        let room = self.shortage.clone().unwrap_or(room);
         let mut warning = match self.state {
             "low" => format!("its disk is nearly full: {room}"),
             "full" => format!("its disk is full, and it takes no new data: {room}"),

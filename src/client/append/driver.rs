@@ -226,7 +226,7 @@ impl Driver {
             self.client.note_failure(&address, &failure);
             tried.record(&address, &failure.reason);
             let effect = self.effect(stream.as_ref());
-            if !failure.may_retry(true) {
+            if !failure.may_retry(true) || self.client.is_misdirected(&failure) {
                 if let (Some(stream), FailureKind::Rejected(rejected)) = (&*stream, &failure.kind)
                     && let Rejected::OpenedMeanwhile { newest, .. } = **rejected
                 {
@@ -317,10 +317,13 @@ impl Driver {
     async fn exchange(&mut self, stream: &mut Stream, mut session: Session) -> End {
         let mut heard = Instant::now();
         let mut seen_at_work = heard;
-        self.client.keep_up(&session.address);
+        self.client.keep_up();
         let mut keep_up = pin!(time::sleep(KEEP_UP_EVERY));
         let stall = (STALL * 2u32.saturating_pow(stream.stalls.min(6))).min(STALL_MAX);
         loop {
+            if let Err(refusal) = self.client.choice().check(&session.address) {
+                return End::Lost(session.address, Failure::of(&refusal));
+            }
             if stream.closing && !stream.window.has_unsent() {
                 session.sender = None; // half-close: the node commits what it has and ends the stream
             }
@@ -374,7 +377,7 @@ impl Driver {
                 },
                 () = time::sleep_until(end_by.unwrap_or(heard)), if end_by.is_some() => return End::Closed,
                 () = &mut keep_up => {
-                    self.client.keep_up(&session.address);
+                    self.client.keep_up();
                     keep_up.as_mut().reset(Instant::now() + KEEP_UP_EVERY);
                 }
                 () = time::sleep_until(heard.max(seen_at_work) + stall), if waits => {

@@ -19,3 +19,20 @@ pub fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
     let raw = status.metadata().get_bin(KEY)?.to_bytes().ok()?;
     pb::ErrorDetail::decode(raw).ok()
 }
+
+/// The metadata in which a call may name the cluster that it is meant for.
+pub(crate) const CLUSTER_HEADER: &str = "dos-cluster-id";
+/// The code with which a node of another cluster refuses such a call.
+pub(crate) const OTHER_CLUSTER: &str = "other_cluster";
+
+/// The refusal of a call that had no effect, and may succeed later or elsewhere.
+pub(crate) fn unavailable(code: &str, why: String) -> Status {
+    let mut status = Status::unavailable(why);
+    let detail = pb::ErrorDetail {
+        code: code.to_owned(),
+        effect: pb::Effect::None.into(),
+        ..pb::ErrorDetail::default()
+    };
+    attach_detail(&mut status, &detail);
+    status
+}

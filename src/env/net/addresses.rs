@@ -15,8 +15,11 @@ const ADDRESSES_MAX: usize = 64;
 /// Connects to the first address of `authority` that answers. The caller waits for as long as `within`, so that all addresses are
 /// tried before that.
 pub(super) async fn connect(authority: &str, within: Duration) -> io::Result<TcpStream> {
-    let addresses: Vec<_> = lookup_host(authority).await?.take(ADDRESSES_MAX).collect();
-    first(addresses, within, dial).await
+    first(resolve(authority).await?, within, dial).await
+}
+
+pub(super) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(lookup_host(authority).await?.take(ADDRESSES_MAX).collect())
 }
 
 async fn dial(address: SocketAddr) -> io::Result<TcpStream> {

@@ -195,6 +195,21 @@ async fn connect_within(authority: &str, within: Duration) -> io::Result<Connect
 #[deprecated = "use `CoalescedIo`"]
 pub type Gathered = CoalescedIo;
 
+/// The addresses of a name that stands for several machines; none for any other `authority`.
+pub(crate) async fn machines_of(authority: &str) -> Vec<SocketAddr> {
+    #[cfg(not(sim))]
+    if let Ok(found) = addresses::resolve(authority).await {
+        // One machine may have an address of each family.
+        let v4 = found.iter().filter(|address| address.is_ipv4()).count();
+        if v4.max(found.len() - v4) > 1 {
+            return found;
+        }
+    }
+    #[cfg(sim)]
+    let _ = authority;
+    Vec::new()
+}
+
 /// The connections made to a listener, for `Server::serve_with_incoming`. It never ends and yields no errors.
 pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<CoalescedIo>> {
     futures::stream::unfold(listener, |listener| async move {

@@ -12,13 +12,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::recover::Position;
+use super::{recover::Position, succession};
 use crate::{
     domain::{ClusterId, Member, NodeId},
     env::{fs, rng, task},
     raft::{begin_alone, checksum, end_of_image},
     storage::{
-        Identity, StorageError, WriteGate, crashsafe, identity, state,
+        Identity, StorageError, WriteGate, crashsafe,
+        identity::{self, Recovery, parts},
+        state,
         wal::{LogId, Wal, WalOptions},
     },
 };
@@ -188,13 +190,36 @@ fn verify_image(backup: &Path) -> Result<LogId, BackupError> {
 pub async fn restore(
     backup: PathBuf,
     data_dir: PathBuf,
+    progress: impl FnMut(u64) + Send + 'static,
+) -> Result<(ClusterId, NodeId), BackupError> {
+    restore_with(backup, data_dir, OldCluster::LeftAlone, progress).await
+}
+
+/// What becomes of the cluster that a backup was made of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OldCluster {
+    /// It may go on beside the new one.
+    LeftAlone,
+    /// Its members stop serving when they reach the new node, as after a recovery.
+    Retired,
+}
+
+/// Like [`restore`], with a choice for the old cluster.
+///
+/// # Errors
+/// As for [`restore`].
+pub async fn restore_with(
+    backup: PathBuf,
+    data_dir: PathBuf,
+    old: OldCluster,
     mut progress: impl FnMut(u64) + Send + 'static,
 ) -> Result<(ClusterId, NodeId), BackupError> {
     let (from, to) = (backup.clone(), data_dir.clone());
     let copied = task::blocking(move || {
         let manifest = read_manifest(&from)?;
         let lock = prepare(&to, &manifest)?;
-        let copy = to.join("snapshots").join("restoring");
+        let copy = parts::snapshots_dir(&to).join("restoring");
         fs::create_private_dir_all(&copy).map_err(StorageError::io("create", &copy))?;
         for file in &manifest.files {
             copy_file(&from, &copy, file, &mut progress)?;
@@ -228,9 +253,13 @@ pub async fn restore(
         cluster_id: cluster.0,
         node_id: node.0,
         incarnation,
-        recovery: None, // the cluster of the backup may live
+        recovery: (old == OldCluster::Retired).then_some(Recovery {
+            from_cluster: manifest.cluster.0,
+            finished: true,
+        }),
     };
     task::blocking(move || {
+        succession::note_restored(&data_dir, cluster, manifest.cluster)?;
         give_to_owner(&data_dir)?;
         // IMPORTANT: the identity comes last. A directory without one starts no node.
         identity::write_new(&data_dir, identity)?;
@@ -244,28 +273,39 @@ pub async fn restore(
 
 /// Checks that a data directory can be made, makes it empty, and locks it.
 fn prepare(data_dir: &Path, manifest: &Manifest) -> Result<fs::File, BackupError> {
-    let is_there = fs::exists(data_dir).map_err(StorageError::io("look at", data_dir))?;
-    let names = if is_there {
-        let names = fs::list_dir(data_dir);
-        names.map_err(StorageError::io("list", data_dir))?
-    } else {
+    if !fs::exists(data_dir).map_err(StorageError::io("look at", data_dir))? {
         fs::create_private_dir_all(data_dir).map_err(StorageError::io("create", data_dir))?;
         crashsafe::sync_parent(data_dir)?;
-        Vec::new()
-    };
-    // A server that waited there has left its lock.
-    let content = names.iter().filter(|name| *name != identity::LOCK_FILE);
-    let content: Vec<_> = content.collect();
-    let was_begun = content.iter().any(|name| *name == RESTORING);
-    if identity::is_there(data_dir)? || !(content.is_empty() || was_begun) {
-        return Err(BackupError::NotEmpty(data_dir.to_owned()));
+    }
+    let (names, all) = (parts::content(data_dir)?, parts::of(data_dir));
+    let was_begun = names.iter().any(|name| name == RESTORING);
+    // What a server leaves that waited there, or a restore that was killed at once.
+    let is_unused = names.iter().all(|name| {
+        name == identity::LOCK_FILE
+            || name.to_string_lossy().starts_with(RESTORING)
+            || all.contains(&data_dir.join(name))
+    });
+    let not_empty = || BackupError::NotEmpty(data_dir.to_owned());
+    if identity::is_there(data_dir)? || !(is_unused || was_begun) {
+        return Err(not_empty());
     }
     let lock = identity::lock(data_dir)?;
-    for name in content.into_iter().filter(|name| *name != RESTORING) {
-        let path = data_dir.join(name);
-        fs::remove_dir_all(&path).map_err(StorageError::io("remove", &path))?;
+    for part in &all {
+        if was_begun {
+            parts::clear(part)?;
+        } else if !parts::content(part)?.is_empty() {
+            return Err(not_empty());
+        }
     }
-    check_space(data_dir, manifest.bytes())?;
+    let [_, state, _] = &all;
+    check_space(
+        if fs::is_attached(state) {
+            state
+        } else {
+            data_dir
+        },
+        manifest.bytes(),
+    )?;
     crashsafe::replace(&data_dir.join(RESTORING), b"")?;
     Ok(lock)
 }
@@ -273,7 +313,15 @@ fn prepare(data_dir: &Path, manifest: &Manifest) -> Result<fs::File, BackupError
 /// Gives what root has made in a directory to the directory's owner, as whom the server will run.
 fn give_to_owner(dir: &Path) -> Result<(), StorageError> {
     let owner = fs::metadata(dir).map_err(StorageError::io("look at", dir))?;
-    let mut left = vec![dir.to_owned()];
+    if owner.uid() == 0 || !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    // The directory and its parts may be links. One to what the owner does not own is not followed: root would give that away.
+    let tops = parts::of(dir).into_iter().chain([dir.to_owned()]);
+    let tops = tops.filter_map(|top| fs::canonicalize(&top).ok());
+    let mut left: Vec<_> = tops
+        .filter(|top| fs::metadata(top).is_ok_and(|found| found.uid() == owner.uid()))
+        .collect();
     while let Some(path) = left.pop() {
         let found = fs::symlink_metadata(&path).map_err(StorageError::io("look at", &path))?;
         if found.uid() != owner.uid() {
@@ -281,7 +329,7 @@ fn give_to_owner(dir: &Path) -> Result<(), StorageError> {
                 .map_err(StorageError::io("change the owner of", &path))?;
         }
         if found.is_dir() {
-            let names = fs::list_dir(&path).map_err(StorageError::io("list", &path))?;
+            let names = fs::list_content(&path).map_err(StorageError::io("list", &path))?;
             left.extend(names.iter().map(|name| path.join(name)));
         }
     }

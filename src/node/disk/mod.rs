@@ -6,28 +6,30 @@
 //! ```
 //! Beside that a file sets room aside, against whatever else writes to the disk. It is removed when hardly anything else is free, so
 //! that a node can still vote, remove, and start.
+//!
+//! Inodes have the same bands and a reserve of their own; an exceeded quota and a low file size limit count as spent. Where `log/` or
+//! `state/` has a disk of its own, the worst disk decides.
 
 mod growth;
 mod reserve;
+mod volume;
 
 use std::{
+    cmp::Reverse,
     io,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
     time::Duration,
 };
 
-use growth::Growth;
-use reserve::Reserve;
+use volume::{Volume, exceeds_quota};
 
 use super::tasks::disk_space::LargestJob;
 use crate::{
     domain::ByteSize,
-    env::{
-        fs::{self, Space},
-        time::Instant,
-    },
-    pb::{DiskBand, DiskRoom},
+    env::{fs, time::Instant},
+    pb::{DiskBand, DiskRoom, DiskShortage},
+    storage::identity::parts,
 };
 
 /// How often the data directory is measured: while there is plenty of room, and else.
@@ -69,6 +71,13 @@ impl DiskLimits {
 }
 
 impl Limits {
+    /// What background work leaves free.
+    fn kept_for_appends(self) -> u64 {
+        // The warning may be set to come as late as the refusal.
+        let margin = (self.full_below / 2).min(256 << 20);
+        self.warn_below.max(self.full_below.saturating_add(margin))
+    }
+
     /// The band of a disk that was in `before`. It leaves a band for a better one only with an eighth more room than it takes to stay
     /// there.
     fn band(self, free: u64, before: DiskBand) -> DiskBand {
@@ -98,14 +107,15 @@ pub(super) struct Disk {
     dir: PathBuf,
     limits: DiskLimits,
     known: Mutex<Known>,
+    /// Apart from `known`, which stays locked while the disk hangs.
+    shortage: Mutex<String>,
     largest_job: Mutex<Option<LargestJob>>,
 }
 
 #[derive(Debug)]
 struct Known {
-    band: DiskBand,
-    growth: Growth,
-    reserve: Reserve,
+    reported: (DiskBand, DiskShortage),
+    volumes: Vec<Volume>,
     used_bytes: u64,
     measured_at: Option<Instant>,
 }
@@ -113,16 +123,26 @@ struct Known {
 impl Disk {
     /// Looks at the disk for the first time, and gives the reserve back if nothing else is free: the node is about to start.
     pub(super) fn open(dir: &Path, limits: DiskLimits) -> Self {
+        let [_, state, log] = parts::of(dir);
+        let mut volumes = vec![Volume::of(dir)];
+        for part in [state, log] {
+            if volumes
+                .iter()
+                .all(|known| fs::crosses_mounts(&known.dir, &part))
+            {
+                volumes.push(Volume::of(&part));
+            }
+        }
         let this = Self {
             dir: dir.to_owned(),
             limits,
             known: Mutex::new(Known {
-                band: DiskBand::Roomy,
-                growth: Growth::default(),
-                reserve: Reserve::of(dir),
+                reported: (DiskBand::Roomy, DiskShortage::Unspecified),
+                volumes,
                 used_bytes: 0,
                 measured_at: None,
             }),
+            shortage: Mutex::default(),
             largest_job: Mutex::default(),
         };
         if let Err(error) = this.look() {
@@ -148,25 +168,73 @@ impl Disk {
 
     /// What the data directory takes just now. Blocks while the disk does.
     pub(super) fn measure(&self) -> io::Result<u64> {
-        fs::taken_by_all(&self.dir)
+        let linked = parts::of(&self.dir)
+            .into_iter()
+            .filter(|part| fs::read_link(part).is_ok());
+        linked
+            .chain([self.dir.clone()])
+            .map(|dir| fs::taken_by_all(&dir))
+            .sum()
+    }
+
+    /// What the disk is short of, and where; empty when that is free space in the data directory, or nothing.
+    pub(super) fn shortage(&self) -> String {
+        self.shortage
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// Refuses background work that would add `bytes` to the data directory, if the disk is low afterwards: that room is for appends.
+    /// Blocks while the disk does.
+    pub(super) fn check_spare(&self, bytes: u64) -> Result<(), String> {
+        let shortage = self.shortage();
+        if !shortage.is_empty() {
+            return Err(shortage);
+        }
+        let space =
+            fs::space(&self.dir).map_err(|error| format!("the free space is unknown: {error}"))?;
+        let kept = self.limits.of(space.size).kept_for_appends();
+        if space.free < kept.saturating_add(bytes) {
+            let (free, kept) = (ByteSize(space.free), ByteSize(kept));
+            return Err(format!(
+                "the free space is {free}, and {kept} are kept for appends"
+            ));
+        }
+        match fs::inodes(&self.dir) {
+            Some(inodes) if inodes.free < Limits::of_inodes(inodes.all).kept_for_appends() => {
+                Err(format!("only {} inodes are free", inodes.free))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Looks how much room there is; sets the reserve aside, or gives it back. Blocks while the disk does.
     pub(super) fn look(&self) -> io::Result<DiskRoom> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut space = fs::space(&self.dir)?;
-        let limits = self.limits.of(space.size);
-        if known
-            .reserve
-            .keep(space.free, limits.reserve, limits.full_below)
-        {
-            space = fs::space(&self.dir)?;
+        let (quota_hit, is_start) = (fs::take_quota_hit(), known.measured_at.is_none());
+        let mut found = Vec::new();
+        for volume in &mut known.volumes {
+            let quota_hit = quota_hit || is_start && exceeds_quota(&volume.dir, 0);
+            let (room, why) = volume.look(self.limits, quota_hit)?;
+            found.push((room, why, volume.dir.clone()));
         }
-        let band = limits.band(space.free, known.band);
-        if band != known.band {
-            report(&self.dir, band, space, limits);
-            known.band = band;
+        let worst = found
+            .into_iter()
+            .min_by_key(|(room, ..)| (Reverse(room.band()), room.free_bytes));
+        let (room, why, dir) = worst.expect("the data directory is on a volume");
+        let band = room.band();
+        if (band, room.shortage()) != known.reported {
+            report(&dir, &room, &why);
+            known.reported = (band, room.shortage());
         }
+        let is_plain = dir == self.dir && room.shortage() == DiskShortage::Unspecified;
+        *self.shortage.lock().unwrap_or_else(PoisonError::into_inner) =
+            if is_plain || band == DiskBand::Roomy {
+                String::new()
+            } else {
+                format!("{why} in {}", dir.display())
+            };
         let measure_every = if band == DiskBand::Roomy {
             MEASURE_EVERY
         } else {
@@ -176,36 +244,32 @@ impl Disk {
             .measured_at
             .is_none_or(|at| at.elapsed() >= measure_every)
         {
-            known.used_bytes = fs::taken_by_all(&self.dir)?;
+            // The bands must not depend on a figure that is only shown.
+            known.used_bytes = self.measure().unwrap_or(known.used_bytes);
             known.measured_at = Some(Instant::now());
         }
-        known.growth.add(Instant::now(), space.free);
-        let left = space.free.saturating_sub(limits.full_below);
         Ok(DiskRoom {
-            band: band.into(),
-            free_bytes: space.free,
-            size_bytes: space.size,
-            full_below_bytes: limits.full_below,
             used_bytes: known.used_bytes,
-            growth_per_day_bytes: known.growth.per_day(),
-            full_in_s: known.growth.until_gone(left),
-            lacks_room_for_snapshot: false,
+            ..room
         })
     }
 }
 
-fn report(dir: &Path, band: DiskBand, space: Space, limits: Limits) {
-    let (dir, free) = (dir.display(), ByteSize(space.free));
-    let full_below = ByteSize(limits.full_below);
-    match band {
+fn report(dir: &Path, room: &DiskRoom, why: &str) {
+    let (dir, free) = (dir.display(), ByteSize(room.free_bytes));
+    let full_below = ByteSize(room.full_below_bytes);
+    match room.band() {
+        DiskBand::Low if room.shortage() == DiskShortage::Inodes => {
+            tracing::warn!(%dir, %free, "the disk is nearly full: {why}");
+        }
         DiskBand::Low => tracing::warn!(
             %dir, %free, "the disk is nearly full: below {full_below} of free space this node takes no new data"
         ),
         DiskBand::Full => tracing::error!(
-            %dir, %free, "the disk is full: this node takes no new data until there is room"
+            %dir, %free, why, "the disk is full: this node takes no new data until there is room"
         ),
         DiskBand::Spent => tracing::error!(
-            %dir, %free, "the disk is full: what is left is for removing, voting and changes of the membership"
+            %dir, %free, why, "the disk is full: what is left is for removing, voting and changes of the membership"
         ),
         DiskBand::Roomy | DiskBand::Unspecified => tracing::info!(%dir, %free, "the disk has room"),
     }

@@ -42,7 +42,10 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
             return checks;
         }
     };
-    checks.push(check("member of a cluster", None));
+    checks.push(check(
+        "member of a cluster",
+        active.router.group().peers().replacement(),
+    ));
     let status = active.router.group().status();
     checks.push(check("Raft runs", status.failed.clone()));
     let lost = status.lost.as_ref().map(ToString::to_string);

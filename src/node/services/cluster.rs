@@ -16,6 +16,7 @@ use crate::{
         context::{ActiveNode, NodeContext, Phase},
         http,
         status::NodeError,
+        succession::Succession,
     },
     pb::{self, change_members_request::Change},
     raft::Role,
@@ -28,11 +29,15 @@ const HEALTH_PERIOD: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Cluster {
     context: Arc<NodeContext>,
+    succession: Succession,
 }
 
 impl Cluster {
     pub(super) fn new(context: Arc<NodeContext>) -> Self {
-        Self { context }
+        Self {
+            succession: Succession::of(&context),
+            context,
+        }
     }
 }
 
@@ -61,6 +66,7 @@ pub(super) fn health(
 fn describe_disk(context: &NodeContext, active: &ActiveNode, response: &mut pb::StatusResponse) {
     let disks = active.router.group().peers().disks();
     response.disk = disks.own();
+    response.disk_shortage = context.disk.shortage();
     response.rehearsals = context.rehearsals.summary();
     let refused = disks.watch().borrow().clone();
     let is_low = response
@@ -216,6 +222,7 @@ impl pb::cluster_server::Cluster for Cluster {
                 response.problem = why;
             }
         }
+        self.succession.describe(context, &mut response);
         Ok(Response::new(response))
     }
 

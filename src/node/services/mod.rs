@@ -21,9 +21,16 @@ pub(super) use raft::replicate;
 
 use std::{sync::Arc, time::Duration};
 
-use tonic::{metadata::MetadataMap, service::Routes};
+use tonic::{
+    metadata::MetadataMap,
+    service::{Routes, interceptor::InterceptedService},
+};
 
-use super::{context::NodeContext, links::PROBE_WITHIN};
+use super::{
+    context::NodeContext,
+    links::PROBE_WITHIN,
+    succession::{check_cluster, check_serving},
+};
 use crate::{
     domain::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX},
     env::time::Instant,
@@ -49,6 +56,13 @@ macro_rules! sized {
 
 /// All services on the client port.
 pub(super) fn for_clients(context: &Arc<NodeContext>) -> Routes {
+    macro_rules! checked {
+        ($server:expr, $check:ident) => {{
+            let context = context.clone();
+            let check = move |request| $check(&context, request);
+            InterceptedService::new(sized!($server, REQUEST_BYTES_MAX), check)
+        }};
+    }
     let journals =
         pb::journals_server::JournalsServer::new(journals::Journals::new(context.clone()));
     let workers = pb::workers_server::WorkersServer::new(workers::Workers::new(context.clone()));
@@ -58,12 +72,12 @@ pub(super) fn for_clients(context: &Arc<NodeContext>) -> Routes {
     let jobs = pb::jobs_server::JobsServer::new(jobs::Jobs::new(context.clone()));
     let cluster = pb::cluster_server::ClusterServer::new(cluster::Cluster::new(context.clone()));
     let backups = pb::backups_server::BackupsServer::new(backups::Backups::new(context.clone()));
-    Routes::new(sized!(journals, REQUEST_BYTES_MAX))
-        .add_service(sized!(workers, REQUEST_BYTES_MAX))
-        .add_service(sized!(checkpoints, REQUEST_BYTES_MAX))
-        .add_service(sized!(jobs, REQUEST_BYTES_MAX))
-        .add_service(sized!(cluster, REQUEST_BYTES_MAX))
-        .add_service(sized!(backups, REQUEST_BYTES_MAX))
+    Routes::new(checked!(journals, check_serving))
+        .add_service(checked!(workers, check_serving))
+        .add_service(checked!(checkpoints, check_serving))
+        .add_service(checked!(jobs, check_serving))
+        .add_service(checked!(cluster, check_cluster))
+        .add_service(checked!(backups, check_serving))
         .add_service(cluster::health(context))
         .add_service(reflection().build_v1().expect(OWN_DESCRIPTORS))
         // The only version that the clients of some languages speak, Python's among them.

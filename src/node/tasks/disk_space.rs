@@ -15,7 +15,7 @@ use crate::{
         context::{ActiveNode, NodeContext},
         members,
     },
-    pb::{DiskBand, DiskRoom},
+    pb::{DiskBand, DiskRoom, DiskShortage},
     raft::{Disks, GroupStatus, MemberProgress, NoNewData, Role, StateView},
 };
 
@@ -47,6 +47,10 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                     continue;
                 }
             };
+            if room.band() >= DiskBand::Low {
+                let backups = context.backups.clone();
+                task::blocking(move || backups.make_room(&room)).await;
+            }
             if watch.round(&context, &active, room).await {
                 return;
             }
@@ -199,6 +203,7 @@ struct Voter {
     node: NodeId,
     is_silent: bool,
     band: DiskBand,
+    shortage: DiskShortage,
 }
 
 impl Voter {
@@ -226,6 +231,7 @@ fn voters(status: &GroupStatus, disks: &Disks, me: NodeId, is_new: bool) -> Vec<
                         false => !members::answers(member),
                     },
                 band: room.map_or(DiskBand::Unspecified, |room| room.band()),
+                shortage: room.unwrap_or_default().shortage(),
             }
         })
         .collect()
@@ -252,8 +258,19 @@ fn no_new_data(
     let is_full = if several.is_empty() { "is" } else { "are" };
     let mut why = format!(
         "the cluster takes no new data, for the disk{several} of {} {is_full} full",
-        names(full.map(|voter| voter.node))
+        names(full.clone().map(|voter| voter.node))
     );
+    for (shortage, name) in [
+        (DiskShortage::Inodes, "out of inodes"),
+        (DiskShortage::Quota, "disk quota exceeded"),
+        (DiskShortage::FileSize, "file size limit too low"),
+    ] {
+        let short = full.clone().filter(|voter| voter.shortage == shortage);
+        let short = names(short.map(|voter| voter.node));
+        if !short.is_empty() {
+            let _ = write!(why, " ({short}: {name})");
+        }
+    }
     let silent = voters
         .iter()
         .filter(|voter| voter.is_silent && !voter.is_full());
@@ -303,6 +320,7 @@ mod tests {
             node: NodeId(node),
             is_silent: *is_silent,
             band: *band,
+            shortage: DiskShortage::Unspecified,
         };
         voters.map(voter).collect()
     }

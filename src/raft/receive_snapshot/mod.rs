@@ -337,7 +337,7 @@ impl SnapshotReceiver {
             match written.1 {
                 Ok(()) => self.arrived(bytes),
                 // The disk was filled meanwhile, by whatever.
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                Err(error) if crate::env::fs::is_full(&error) => {
                     let (receiver, manifest) = (self.clone(), manifest.clone());
                     return Err(task::blocking(move || {
                         let refused = receiver.check_room(&mut current, &manifest, bytes);

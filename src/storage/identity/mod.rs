@@ -26,6 +26,7 @@ use super::{
 };
 use crate::env::fs;
 
+pub(crate) mod parts;
 mod refill;
 
 pub use refill::{OldData, begins_anew};
@@ -149,7 +150,9 @@ pub struct DataDir {
     path: PathBuf,
     /// Never locked while the disk is at work.
     identity: Mutex<Option<Identity>>,
-    _lock: fs::File,
+    snapshots: PathBuf,
+    /// `None` for a reader of a copy that has no lock file.
+    _lock: Option<fs::File>,
 }
 
 impl DataDir {
@@ -183,13 +186,40 @@ impl DataDir {
             }
             set => set.map_err(StorageError::io("set the mode of", path))?,
         }
+        let this = Self::read(path, Some(lock))?;
+        let unused = path.join(parts::SNAPSHOTS);
+        // Snapshots from before `state/` got a disk of its own, once there is one in the new place.
+        if this.snapshots != unused && !parts::content(&this.snapshots)?.is_empty() {
+            parts::clear(&unused)?;
+        }
+        Ok(this)
+    }
+
+    /// Opens the directory of a node that does not run, with no more than the right to read it.
+    pub(crate) fn open_to_read(path: &Path) -> Result<Self, StorageError> {
+        let lock = path.join(LOCK_FILE);
+        if !parts::exists(&lock)? {
+            return Self::read(path, None);
+        }
+        let file = fs::open(&lock).map_err(StorageError::io("open", &lock))?;
+        if !fs::lock_shared(&file).map_err(StorageError::io("lock", &lock))? {
+            return Err(in_use(path));
+        }
+        Self::read(path, Some(file))
+    }
+
+    fn read(path: &Path, lock: Option<fs::File>) -> Result<Self, StorageError> {
         let identity_path = path.join(IDENTITY_FILE);
         let identity = crashsafe::read(&identity_path)?
             .map(|bytes| Identity::decode(&identity_path, &bytes))
             .transpose()?;
+        for part in parts::of(path) {
+            parts::move_back(&part)?;
+        }
         let this = Self {
             path: path.to_owned(),
             identity: Mutex::new(identity),
+            snapshots: parts::snapshots_dir(path),
             _lock: lock,
         };
         if !this.is_to_be_refilled()? {
@@ -282,19 +312,19 @@ impl DataDir {
     /// Path of the Raft log.
     #[must_use]
     pub fn wal_dir(&self) -> PathBuf {
-        self.path.join("log")
+        self.path.join(parts::LOG)
     }
 
     /// Path of the state store.
     #[must_use]
     pub fn state_dir(&self) -> PathBuf {
-        self.path.join("state")
+        self.path.join(parts::STATE)
     }
 
     /// Path of the snapshots, received and kept.
     #[must_use]
     pub fn snapshots_dir(&self) -> PathBuf {
-        self.path.join("snapshots")
+        self.snapshots.clone()
     }
 
     /// Path of the file with what other members have acknowledged.
@@ -315,28 +345,29 @@ impl DataDir {
                 }),
             };
         }
-        for dir in [self.wal_dir(), self.snapshots_dir(), self.state_dir()] {
-            if !fs::exists(&dir).map_err(StorageError::io("look at", &dir))? {
-                continue;
-            }
-            let names = fs::list_dir(&dir).map_err(StorageError::io("list", &dir))?;
-            let Some(name) = names.first() else {
-                continue;
-            };
-            // A first start that was killed before it wrote the identity leaves an empty log and an empty state.
-            let is_empty = (dir == self.wal_dir() && wal::is_pristine_in(&dir)?)
-                || (dir == self.state_dir()
-                    && state::open(&dir, STATE_BYTES)?.applied()?.is_none());
-            if is_empty {
-                continue;
-            }
+        check_unused(&self.path)
+    }
+}
+
+/// Refuses a locked directory without an identity that holds log entries, a state or snapshots.
+fn check_unused(path: &Path) -> Result<(), StorageError> {
+    let (log, state) = (path.join(parts::LOG), path.join(parts::STATE));
+    for dir in [&log, &parts::snapshots_dir(path), &state] {
+        let names = parts::content(dir)?;
+        let Some(name) = names.first() else {
+            continue;
+        };
+        // A first start that was killed before it wrote the identity leaves an empty log and an empty state.
+        let is_empty = (*dir == log && wal::is_pristine_in(dir)?)
+            || (*dir == state && state::open(dir, STATE_BYTES)?.applied()?.is_none());
+        if !is_empty {
             return Err(StorageError::NoIdentity {
-                path: self.path.clone(),
+                path: path.to_owned(),
                 found: dir.join(name).display().to_string(),
             });
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Whether a directory belongs to a node. Unlike [`DataDir::open`] this creates nothing.
@@ -358,21 +389,26 @@ pub fn lock(dir: &Path) -> Result<fs::File, StorageError> {
     let path = dir.join(LOCK_FILE);
     let file = fs::open_or_create(&path).map_err(StorageError::io("open", &path))?;
     if !fs::lock_exclusive(&file).map_err(StorageError::io("lock", &path))? {
-        let owner = fs::read(&path)
-            .ok()
-            .and_then(|bytes| String::from_utf8(bytes).ok());
-        let owner = owner
-            .map(|owner| owner.trim().to_owned())
-            .filter(|owner| owner.parse::<u32>().is_ok());
-        return Err(StorageError::InUse {
-            path: dir.to_owned(),
-            owner: owner.unwrap_or_else(|| "unknown".into()),
-        });
+        return Err(in_use(dir));
     }
     let owner = format!("{}\n", std::process::id());
-    file.set_len(0).map_err(StorageError::io("empty", &path))?;
-    fs::write_all_at(&file, owner.as_bytes(), 0).map_err(StorageError::io("write", &path))?;
-    Ok(file)
+    let written = file
+        .set_len(0)
+        .and_then(|()| fs::write_all_at(&file, owner.as_bytes(), 0));
+    match written {
+        // The id is only for a message, and a node must start on a full disk.
+        Err(error) if !fs::is_full(&error) => Err(StorageError::io("write", &path)(error)),
+        _ => Ok(file),
+    }
+}
+
+fn in_use(dir: &Path) -> StorageError {
+    let owner = fs::read(dir.join(LOCK_FILE)).unwrap_or_default();
+    let owner = String::from_utf8_lossy(&owner).trim().parse::<u32>();
+    StorageError::InUse {
+        path: dir.to_owned(),
+        owner: owner.map_or_else(|_| "unknown".into(), |owner| owner.to_string()),
+    }
 }
 
 #[cfg(test)]

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{DataDir, IDENTITY_FILE, StorageError, VERSION_OF_REFILL, crashsafe};
+use super::{
+    DataDir, IDENTITY_FILE, StorageError, VERSION_OF_REFILL, crashsafe,
+    parts::{self, SET_ASIDE, exists},
+};
 use crate::{env::fs, storage::wal::Vote};
 
 const REFILL_FILE: &str = "REFILL";
-const SET_ASIDE: &str = "damaged";
 
 /// What becomes of the log and the state when a node is to get both anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,51 +80,47 @@ impl DataDir {
         };
         match old {
             OldData::SetAside => self.set_aside()?,
-            OldData::Removed => crashsafe::remove_dir(&self.set_aside_dir())?,
+            OldData::Removed => self.remove_set_aside()?,
         }
-        for dir in [self.snapshots_dir(), self.state_dir(), self.wal_dir()] {
-            crashsafe::remove_dir(&dir)?;
+        for dir in parts::of(&self.path) {
+            parts::clear(&dir)?;
         }
         Ok(Some(vote))
     }
 
-    /// Moves the log, the state and the snapshots into a directory of their own. What an earlier attempt has moved stays: what came
-    /// after it is worth less.
     fn set_aside(&self) -> Result<(), StorageError> {
         let aside = self.set_aside_dir();
         fs::create_private_dir_all(&aside).map_err(StorageError::io("create directory", &aside))?;
-        for dir in [self.snapshots_dir(), self.state_dir(), self.wal_dir()] {
-            let to = self.aside(&dir);
-            if exists(&dir)? && !exists(&to)? {
-                fs::rename(&dir, &to).map_err(StorageError::io("rename", &dir))?;
-            }
+        for dir in parts::of(&self.path) {
+            parts::set_aside(&dir)?;
         }
         fs::sync_dir(&aside).map_err(StorageError::io("sync directory", &aside))?;
         fs::sync_dir(&self.path).map_err(StorageError::io("sync directory", &self.path))
     }
 
-    fn aside(&self, dir: &Path) -> PathBuf {
-        let name = dir.file_name().unwrap_or_default();
-        self.set_aside_dir().join(name)
+    fn remove_set_aside(&self) -> Result<(), StorageError> {
+        for dir in parts::of(&self.path) {
+            let inside = dir.join(SET_ASIDE);
+            if exists(&inside)? {
+                crashsafe::remove_dir(&inside)?;
+                crashsafe::sync_parent(&inside)?;
+            }
+        }
+        crashsafe::remove_dir(&self.set_aside_dir())
     }
 
     /// Where the log, the state or the snapshots are that the node had before it was emptied for a refill, or has.
     pub fn before_refill(&self, dir: PathBuf) -> Result<PathBuf, StorageError> {
-        let aside = self.aside(&dir);
-        Ok(if exists(&aside)? { aside } else { dir })
+        Ok(parts::find_aside(&dir)?.unwrap_or(dir))
     }
 
     /// Calls a refill off: what was set aside takes the place of what came since. Durable on return; may be repeated after a crash.
     pub fn take_back(&self) -> Result<(), StorageError> {
-        for dir in [self.snapshots_dir(), self.state_dir(), self.wal_dir()] {
-            let aside = self.aside(&dir);
-            if exists(&aside)? {
-                crashsafe::remove_dir(&dir)?;
-                fs::rename(&aside, &dir).map_err(StorageError::io("rename", &aside))?;
-            }
+        for dir in parts::of(&self.path) {
+            parts::take_back(&dir)?;
         }
         fs::sync_dir(&self.path).map_err(StorageError::io("sync directory", &self.path))?;
-        crashsafe::remove_dir(&self.set_aside_dir())?;
+        self.remove_set_aside()?;
         if self.is_to_be_refilled()? {
             self.refill_begun()?;
         }
@@ -155,16 +153,12 @@ impl DataDir {
     /// To be called once the node has everything again that it had acknowledged: removes what was set aside, and lets programs start
     /// from the directory that know nothing of refills.
     pub fn end_refill(&self) -> Result<(), StorageError> {
-        crashsafe::remove_dir(&self.set_aside_dir())?;
+        self.remove_set_aside()?;
         match self.identity() {
             Some(identity) => self.write_identity(identity).map(|_| ()),
             None => Ok(()),
         }
     }
-}
-
-fn exists(path: &Path) -> Result<bool, StorageError> {
-    fs::exists(path).map_err(StorageError::io("look at", path))
 }
 
 /// Whether the next start from a directory throws its log and state away, and gets both from the other members.

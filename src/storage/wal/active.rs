@@ -101,12 +101,14 @@ pub(super) fn resume_segment(
 
 /// Opens a segment for writing, or makes it.
 fn open_segment(path: &Path, direct: bool) -> Result<fs::File, StorageError> {
-    let opened = if direct {
-        fs::open_or_create_direct(path)
-    } else {
-        fs::open_or_create(path)
+    let open = || {
+        if direct {
+            fs::open_or_create_direct(path)
+        } else {
+            fs::open_or_create(path)
+        }
     };
-    opened.map_err(StorageError::io("open", path))
+    fs::with_room(open, fs::is_full).map_err(StorageError::io("open", path))
 }
 
 /// The checksum over the checksums of a segment's records, one record on.

@@ -55,12 +55,14 @@ use tokio::sync::oneshot;
 use self::index::MaxByIndex;
 use self::memory::SharedLog;
 pub use self::recovery::{Cut, RecoveryReport};
+pub(crate) use self::salvage::shadow_log;
 pub use self::salvage::{cut_at_damage, link_log};
 use self::segment::Segment;
 pub use self::segment::give_back;
 use self::writer::{Request, Writer};
 use super::{StorageError, WriteGate};
 use crate::codec::CheckedBytes;
+use crate::env::limits;
 use crate::env::task::{self, BatchLimits, QueueError, WorkerQueue, spawn_worker};
 
 /// The longest payload of one entry, in bytes.
@@ -275,10 +277,13 @@ impl Wal {
     /// inside a runtime. On return the whole log is durable, including anything that earlier runs wrote and never synced.
     pub fn open(
         dir: &Path,
-        options: WalOptions,
+        mut options: WalOptions,
         gate: WriteGate,
     ) -> Result<(Self, Recovered), StorageError> {
         options.check()?;
+        // Under a file size limit shorter segments still take votes and removals.
+        let allowed = usize::try_from(limits::file_bytes() / 2).unwrap_or(usize::MAX);
+        options.segment_bytes = options.segment_bytes.min(allowed);
         let log = recovery::recover(dir, options.applied)?;
         let (last, absent_through) = (log.index.last, log.absent_through);
         let recovered = Recovered {

@@ -1,7 +1,10 @@
 //! Keeps of a damaged log what can still be read. That loses what had been acknowledged, so only a node does it that begins a new
 //! cluster: whoever votes in an old one must not.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use super::marker::{self, MarkerFile};
 use super::recovery::{last_before, recover};
@@ -20,8 +23,7 @@ pub fn link_log(from: &Path, to: &Path) -> Result<(), StorageError> {
     crashsafe::remove_dir(to)?;
     fs::create_private_dir_all(&unfinished)
         .map_err(StorageError::io("create directory", &unfinished))?;
-    for name in fs::list_dir(from).map_err(StorageError::io("list", from))? {
-        let (path, link) = (from.join(&name), unfinished.join(&name));
+    for (path, link) in files(from, &unfinished)? {
         match fs::hard_link(&path, &link) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                 let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;
@@ -33,6 +35,27 @@ pub fn link_log(from: &Path, to: &Path) -> Result<(), StorageError> {
     fs::sync_dir(&unfinished).map_err(StorageError::io("sync directory", &unfinished))?;
     fs::rename(&unfinished, to).map_err(StorageError::io("rename", &unfinished))?;
     crashsafe::sync_parent(to)
+}
+
+/// Makes a log in the new directory `to` that may be opened and cut while the one in `from` is only read: it consists of symbolic
+/// links, and of copies of what is written to.
+pub(crate) fn shadow_log(from: &Path, to: &Path) -> Result<(), StorageError> {
+    fs::create_private_dir_all(to).map_err(StorageError::io("create directory", to))?;
+    for (path, link) in files(from, to)? {
+        fs::symlink(&path, &link).map_err(StorageError::io("link", &link))?;
+    }
+    own_what_is_written(to)
+}
+
+/// The segments and the marker of the log in `from`, each with its path in `to`.
+fn files(from: &Path, to: &Path) -> Result<Vec<(PathBuf, PathBuf)>, StorageError> {
+    let listing = list(from)?;
+    let segments = listing.segments.iter();
+    let segments = segments.map(|number| (segment_path(from, *number), segment_path(to, *number)));
+    let marker = (from.join(marker::FILE_NAME), to.join(marker::FILE_NAME));
+    Ok(segments
+        .chain(listing.has_marker.then_some(marker))
+        .collect())
 }
 
 /// Ends the log in `dir` before its first damage. Returns what was damaged, as a clause. What is damaged of the entries up to index
@@ -66,9 +89,10 @@ pub fn cut_at_damage(dir: &Path, applied: Option<u64>) -> Result<Option<String>,
 
 /// Gives the log its own copy of the files that it goes on writing to, for they may have other names.
 fn own_what_is_written(dir: &Path) -> Result<(), StorageError> {
-    let newest = list(dir)?.segments.pop();
+    // Recovery drops a newest segment that was never begun, and writes to the one before.
+    let newest = list(dir)?.segments.into_iter().rev().take(2);
     let newest = newest.map(|sequence| segment_path(dir, sequence));
-    for path in newest.into_iter().chain([dir.join(marker::FILE_NAME)]) {
+    for path in newest.chain([dir.join(marker::FILE_NAME)]) {
         let is_shared = match fs::has_other_names(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => false, // there may be no marker
             is_shared => is_shared.map_err(StorageError::io("look at", &path))?,

@@ -580,20 +580,17 @@ pub(super) fn rocks(
             path,
             what: error.into_string(),
         },
-        _ => StorageError::Io {
-            operation,
-            path,
-            source: if is_full(&error) {
-                io::Error::new(io::ErrorKind::StorageFull, error)
-            } else {
-                io::Error::other(error)
-            },
-        },
+        _ => StorageError::io(operation, &path)(io::Error::new(kind_of(&error), error)),
     }
 }
 
-/// Whether RocksDB found no room on the disk. Only the text of its error says so.
-pub(super) fn is_full(error: &engine::Error) -> bool {
+/// In which way RocksDB found no room, or `Other`. Only the text of its error says so.
+pub(super) fn kind_of(error: &engine::Error) -> io::ErrorKind {
     let text: &str = error.as_ref();
-    text.contains("No space left on device")
+    match text.to_lowercase() {
+        text if text.contains("no space left on device") => io::ErrorKind::StorageFull,
+        text if text.contains("quota exceeded") => io::ErrorKind::QuotaExceeded,
+        text if text.contains("file too large") => io::ErrorKind::FileTooLarge,
+        _ => io::ErrorKind::Other,
+    }
 }

@@ -11,7 +11,7 @@ pub(super) use rocksdb::{
 };
 
 use super::RocksOptions;
-use super::database::is_full;
+use super::database::kind_of;
 use super::garbage::GARBAGE_PART_MAX;
 use crate::env::{fs, limits};
 
@@ -61,7 +61,10 @@ fn write_unlogged(db: &DB, batch: WriteBatch) -> Result<(), Error> {
 /// Repeats what finds no room on the disk, for a while. Once something has found none, every write fails until RocksDB has seen that there
 /// is room again. So `work` begins with an empty write: repeating anything else would keep RocksDB from recovering.
 fn with_room<T>(work: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
-    fs::with_room(work, is_full)
+    // RocksDB resumes after ENOSPC only: after any other error it must be opened again.
+    fs::with_room(work, |error| {
+        kind_of(error) == std::io::ErrorKind::StorageFull
+    })
 }
 
 /// Makes everything durable that was written, in all column families at once.

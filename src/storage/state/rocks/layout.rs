@@ -86,8 +86,9 @@ pub(super) fn read_pointer(dir: &Path) -> Result<Option<u64>, StorageError> {
     }
 }
 
-/// Removes the databases that the pointer does not name.
-pub(super) fn remove_left_overs(dir: &Path, pointer: Option<u64>) -> Result<(), StorageError> {
+/// The databases that the pointer does not name.
+pub(super) fn left_overs(dir: &Path, pointer: Option<u64>) -> Result<Vec<PathBuf>, StorageError> {
+    let mut found = Vec::new();
     for name in fs::list_dir(dir).map_err(StorageError::io("list", dir))? {
         let number = name.to_str().and_then(database_number);
         let Some(number) = number.filter(|number| Some(*number) != pointer) else {
@@ -101,9 +102,9 @@ pub(super) fn remove_left_overs(dir: &Path, pointer: Option<u64>) -> Result<(), 
                 what: format!("it is gone, but {} holds data", path.display()),
             });
         }
-        crashsafe::remove_dir(&path)?;
+        found.push(path);
     }
-    Ok(())
+    Ok(found)
 }
 
 fn holds_tables(path: &Path) -> Result<bool, StorageError> {

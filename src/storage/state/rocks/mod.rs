@@ -47,7 +47,7 @@ use self::engine_memory as engine;
 use self::engine_rocksdb as engine;
 pub(super) use self::layout::noted_damage;
 use self::layout::{
-    database_path, forget_damage, note_damage, read_pointer, remove_left_overs, write_pointer,
+    database_path, forget_damage, left_overs, note_damage, read_pointer, write_pointer,
 };
 use self::usage::{Counts, Usage};
 use super::batch::{chunk_key, seal_chunks};
@@ -103,7 +103,9 @@ impl RocksStore {
         fs::create_private_dir_all(dir).map_err(StorageError::io("create", dir))?;
         crashsafe::sync_parent(dir)?;
         let pointer = read_pointer(dir)?;
-        remove_left_overs(dir, pointer)?;
+        for path in left_overs(dir, pointer)? {
+            crashsafe::remove_dir(&path)?;
+        }
         let number = pointer.unwrap_or(1);
         let database = Database::open(dir, number, options, pointer.is_none())?;
         if pointer.is_none() {
@@ -111,14 +113,30 @@ impl RocksStore {
             fs::sync_dir(dir).map_err(StorageError::io("sync directory", dir))?;
             write_pointer(dir, number)?;
         }
-        Ok(Self {
+        Ok(Self::over(dir, options, database))
+    }
+
+    /// Opens the store in `dir` for reading only; `None` if none was made there.
+    pub(crate) fn open_to_read(dir: &Path) -> Result<Option<Self>, StorageError> {
+        let Some(number) = read_pointer(dir)? else {
+            if fs::exists(dir).map_err(StorageError::io("look at", dir))? {
+                left_overs(dir, None)?;
+            }
+            return Ok(None);
+        };
+        let database = Database::open_image(&database_path(dir, number))?;
+        Ok(Some(Self::over(dir, RocksOptions::default(), database)))
+    }
+
+    fn over(dir: &Path, options: RocksOptions, database: Database) -> Self {
+        Self {
             dir: dir.to_owned(),
             options,
             current: RwLock::new(Arc::new(database)),
             writer: Mutex::new(()),
             flusher: Mutex::new(()),
             quarantine: Quarantine::default(),
-        })
+        }
     }
 
     /// The live database. Whoever holds it can read on, even when another one is installed.

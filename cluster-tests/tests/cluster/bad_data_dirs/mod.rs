@@ -1,5 +1,7 @@
 //! Data directories that are not what they should be. One node has such a one; the other two go on.
 
+pub(crate) mod mounted;
+
 use std::{
     os::unix::fs::{FileExt, PermissionsExt},
     path::{Path, PathBuf},

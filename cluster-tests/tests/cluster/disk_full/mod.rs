@@ -1,5 +1,7 @@
 //! Full disks: no new data while a majority has no room, and everything else goes on; what one member has no room for, the others take.
 
+mod shortages;
+
 use std::{fs::File, time::Duration};
 
 use dos_cluster::{

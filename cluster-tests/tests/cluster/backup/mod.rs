@@ -1,5 +1,7 @@
 //! Backups of a running cluster, and a new cluster made of one.
 
+mod two_clusters;
+
 use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -8,7 +10,7 @@ use std::{
 use dos_cluster::client::ClientError;
 use dos_cluster_tests::{
     CliOutput, ClusterOptions, Load, LoadOptions, TestCluster, cli, cluster::SETTLE_WITHIN,
-    eventually, phase,
+    eventually, mounts, phase, ports,
 };
 
 use crate::{verify_everywhere, worker};
@@ -235,4 +237,36 @@ fn longest_file_length(dir: &Path) -> Option<u64> {
     files
         .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
         .max()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_made_through_a_forwarded_port_and_onto_a_share() {
+    let mut cluster = TestCluster::start(1).await;
+    let unreachable = ports::free_address();
+    cluster.nodes[0].terminate().await;
+    cluster.nodes[0].add_flags(&["--advertise", &unreachable]);
+    cluster.nodes[0].start();
+    eventually(
+        "it advertises what cannot be reached",
+        SETTLE_WITHIN,
+        async || {
+            let leader = cluster.status(0).await?.leader_address;
+            (leader == unreachable).then_some(()).ok_or(leader)
+        },
+    )
+    .await;
+    let dir = cluster.dir().join("backup");
+    let mut create = cli::command();
+    create.env("LD_PRELOAD", mounts::share_library(cluster.dir()).await);
+    create
+        .env("SHARE", &dir)
+        .env("SHARE_LACKS_DIRECTORY_CALLS", "1");
+    create
+        .args(["--endpoints", &cluster.endpoints(), "backup", "create"])
+        .arg(&dir);
+    let _ = cli::run(create, &[]).await.done();
+    let _ = backup(&cluster, &["verify", dir.to_str().unwrap()])
+        .await
+        .done();
+    cluster.finish().await;
 }

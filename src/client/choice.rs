@@ -1,0 +1,207 @@
+//! Which cluster a client uses. After `recover` or `backup restore`, its addresses may lead to two.
+//!
+//! | the nodes that answer | the client |
+//! | --- | --- |
+//! | are of two clusters, each at one of its endpoints or in use | sends nothing until one of them is gone |
+//! | include one of another cluster at an address that it has only learned | leaves that node out: a backup is opened there |
+//! | are of the cluster in use and of an unrelated one | stays where it is: an address has passed to another machine |
+//! | include some of a retired cluster | leaves those out |
+//! | are all of one other cluster | moves to it, unless that is the one that its own has replaced |
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tonic::{Request, Status, service::Interceptor};
+
+use crate::{
+    codec::wire::{CLUSTER_HEADER, OTHER_CLUSTER, unavailable},
+    pb,
+};
+
+/// The code with which a client refuses its own calls while it sees two clusters.
+pub(super) const TWO_CLUSTERS: &str = "two_clusters";
+/// How the reason begins.
+pub(super) const CONFLICT: &str = "the endpoints lead to";
+
+/// A node that has answered.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Seen<'a> {
+    pub(super) address: &'a str,
+    /// Whether the user has named the address.
+    pub(super) is_endpoint: bool,
+    pub(super) status: &'a pb::StatusResponse,
+}
+
+/// The choice of a client. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Choice(Arc<Mutex<Known>>);
+
+#[derive(Debug, Default)]
+struct Known {
+    cluster: Option<String>,
+    /// The cluster whose data that one began with.
+    previous: Option<String>,
+    /// The cluster of each address that answered the last survey.
+    clusters: BTreeMap<String, String>,
+    /// Why no cluster is used.
+    conflict: Option<String>,
+    /// Whether a node of another cluster was met since the last survey.
+    is_in_doubt: bool,
+}
+
+impl Choice {
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The id of the cluster, once there is one.
+    pub(super) fn cluster(&self) -> Option<String> {
+        self.known().cluster.clone()
+    }
+
+    /// Whether calls may be sent without asking all nodes first.
+    pub(super) fn is_settled(&self) -> bool {
+        let known = self.known();
+        known.cluster.is_some() && known.conflict.is_none() && !known.is_in_doubt
+    }
+
+    pub(super) fn has_conflict(&self) -> bool {
+        self.known().conflict.is_some()
+    }
+
+    pub(super) fn doubt(&self) {
+        self.known().is_in_doubt = true;
+    }
+
+    /// Whether a node is of the chosen cluster, or none is chosen yet.
+    pub(super) fn admits(&self, status: &pb::StatusResponse) -> bool {
+        self.known()
+            .cluster
+            .as_ref()
+            .is_none_or(|id| *id == status.cluster_id)
+    }
+
+    /// Why the node at `address` is left out, if it is.
+    pub(super) fn foreign(&self, address: &str) -> Option<String> {
+        let known = self.known();
+        let (own, other) = (known.cluster.as_ref()?, known.clusters.get(address)?);
+        (own != other)
+            .then(|| format!("it belongs to another cluster, {other}, and this client uses {own}"))
+    }
+
+    /// Refuses a call to the node at `address` that must not be sent.
+    pub(super) fn check(&self, address: &str) -> Result<(), Status> {
+        if let Some(why) = self.known().conflict.clone() {
+            return Err(unavailable(TWO_CLUSTERS, why));
+        }
+        self.foreign(address)
+            .map_or(Ok(()), |why| Err(unavailable(OTHER_CLUSTER, why)))
+    }
+
+    /// Decides by the answers to a survey. Returns whether the cluster is another one now.
+    pub(super) fn decide(&self, mut nodes: Vec<Seen<'_>>) -> bool {
+        // A waiting node may have the id of an init that failed.
+        nodes.retain(|node| {
+            !node.status.cluster_id.is_empty() && node.status.state() != pb::NodeState::Waiting
+        });
+        let mut known = self.known();
+        let clusters = nodes
+            .iter()
+            .map(|node| (node.address.to_owned(), node.status.cluster_id.clone()));
+        (known.clusters, known.is_in_doubt) = (clusters.collect(), false);
+        let rivals = known.rivals(&nodes);
+        let conflict = (rivals.len() > 1).then(|| conflict(&rivals));
+        if let (Some(why), None, Some(_)) = (&conflict, &known.conflict, &known.cluster) {
+            tracing::warn!("{why}");
+        }
+        known.conflict = conflict;
+        let only = rivals
+            .keys()
+            .next()
+            .filter(|_| rivals.len() == 1)
+            .map(|id| (*id).to_owned());
+        let moves = only.is_some() && only != known.cluster && only != known.previous;
+        if moves {
+            (known.cluster, known.previous) = (only, None);
+        }
+        for Seen { status, .. } in nodes {
+            if known.cluster.as_ref() == Some(&status.cluster_id)
+                && !status.previous_cluster_id.is_empty()
+            {
+                known.previous = Some(status.previous_cluster_id.clone());
+            }
+        }
+        moves
+    }
+
+    /// The check of every call to `address`.
+    pub(super) fn guard(&self, address: &str) -> Guard {
+        Guard(Some((self.clone(), address.into())))
+    }
+}
+
+impl Known {
+    /// The clusters that the user may mean, each with its addresses.
+    fn rivals<'a>(&self, nodes: &[Seen<'a>]) -> BTreeMap<&'a str, Vec<&'a str>> {
+        let is_retired = |id: &str| {
+            nodes
+                .iter()
+                .any(|node| node.status.retired_cluster_id == id)
+        };
+        let living = nodes
+            .iter()
+            .filter(|node| !is_retired(&node.status.cluster_id));
+        let is_meant = |node: &Seen<'_>| {
+            node.is_endpoint || self.cluster.as_ref() == Some(&node.status.cluster_id)
+        };
+        let any_is_meant = living.clone().any(is_meant);
+        let mut rivals = BTreeMap::<_, Vec<_>>::new();
+        for node in living.filter(|node| is_meant(node) || !any_is_meant) {
+            rivals
+                .entry(node.status.cluster_id.as_str())
+                .or_default()
+                .push(node.address);
+        }
+        if let Some(own) = self
+            .cluster
+            .as_deref()
+            .filter(|own| rivals.contains_key(own))
+        {
+            let follows = |later: &str, earlier: &str| {
+                let mut nodes = nodes.iter().map(|node| node.status);
+                nodes.any(|node| node.cluster_id == later && node.previous_cluster_id == earlier)
+            };
+            rivals.retain(|id, _| *id == own || follows(id, own) || follows(own, id));
+        }
+        rivals
+    }
+}
+
+fn conflict(rivals: &BTreeMap<&str, Vec<&str>>) -> String {
+    let each = rivals
+        .iter()
+        .map(|(id, addresses)| format!("{id} at {}", addresses.join(", ")));
+    format!(
+        "{CONFLICT} {} clusters, {}: stop the servers of the wrong one, or name only endpoints of the right one",
+        if rivals.len() == 2 { "two" } else { "several" },
+        each.collect::<Vec<_>>().join(" and ")
+    )
+}
+
+/// Holds back calls that must not be sent, and names the cluster in the others. The default lets any call through as it is.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Guard(Option<(Choice, Arc<str>)>);
+
+impl Interceptor for Guard {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some((choice, address)) = &self.0 {
+            choice.check(address)?;
+            if let Some(id) = choice.cluster().and_then(|id| id.parse().ok()) {
+                request.metadata_mut().insert(CLUSTER_HEADER, id);
+            }
+        }
+        Ok(request)
+    }
+}
