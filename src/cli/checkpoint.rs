@@ -12,13 +12,12 @@ use super::{
     Context,
     arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
     exit::{Exit, Failure, cannot},
-    output::{fields, moment, or_dash, table},
+    output::{Column, fields, moment, or_dash, table},
     progress::Progress,
-    worker::say_if_stale,
 };
 use crate::{
-    client::{Client, ClientError, Floor},
-    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, Rejected, WorkerRef},
+    client::Floor,
+    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
     env::fs,
     pb,
 };
@@ -132,13 +131,6 @@ struct Committed {
 }
 
 #[derive(Debug, Serialize)]
-struct Checkpoints {
-    applied_index: u64,
-    stale: bool,
-    checkpoints: Vec<CheckpointRow>,
-}
-
-#[derive(Debug, Serialize)]
 struct CheckpointRow {
     worker: String,
     checkpoint: String,
@@ -160,6 +152,14 @@ impl Covered {
         words.collect::<Vec<_>>().join(" ")
     }
 }
+
+const COLUMNS: &[Column<CheckpointRow>] = &[
+    ("worker", |row| row.worker.clone()),
+    ("checkpoint", |row| row.checkpoint.clone()),
+    ("made", |row| moment(row.at_unix_ms)),
+    ("log index", |row| row.log_index.to_string()),
+    ("covers", |row| Covered::in_words(&row.offsets)),
+];
 
 impl CheckpointRow {
     fn of(stat: pb::CheckpointStat) -> Self {
@@ -207,18 +207,17 @@ impl Newest {
     }
 
     fn table(rows: &[Self]) -> String {
-        let cells = rows.iter().map(|row| {
-            vec![
-                row.worker.clone(),
-                or_dash(row.newest_checkpoint.as_ref()),
-                or_dash(row.at_unix_ms.map(moment)),
-                or_dash(row.behind_since_unix_ms.map(moment)),
-            ]
-        });
-        table(
-            &["worker", "newest checkpoint", "made", "behind since"],
-            &cells.collect::<Vec<_>>(),
-        )
+        let columns: &[Column<Self>] = &[
+            ("worker", |row| row.worker.clone()),
+            ("newest checkpoint", |row| {
+                or_dash(row.newest_checkpoint.as_ref())
+            }),
+            ("made", |row| or_dash(row.at_unix_ms.map(moment))),
+            ("behind since", |row| {
+                or_dash(row.behind_since_unix_ms.map(moment))
+            }),
+        ];
+        table(rows, columns)
     }
 }
 
@@ -334,63 +333,19 @@ async fn commit(
     Ok(Exit::Done)
 }
 
-/// Adds to a refusal which checkpoints the worker has, if it lacks the one asked for.
-pub(super) async fn or_what_is_there(client: &Client, error: ClientError) -> Failure {
-    let lacks = match &error {
-        ClientError::Rejected { rejected, .. } => match &**rejected {
-            Rejected::UnknownCheckpoint { worker, .. } => Some(worker.clone()),
-            _ => None,
-        },
-        _ => None,
-    };
-    let failure = Failure::from(error);
-    let Some(worker) = lacks else {
-        return failure;
-    };
-    let listed = client
-        .list_checkpoints(&worker.job, Some(&worker), Floor::Linearizable)
-        .await;
-    let Ok(listed) = listed else {
-        return failure;
-    };
-    let ids = listed.checkpoints.iter().filter_map(|stat| stat.id);
-    let ids: Vec<_> = ids.map(checkpoint_name).collect();
-    failure.after(&match ids.as_slice() {
-        [] => "it has none".to_owned(),
-        [only] => format!("it has {only} only"),
-        [first, .., last] => format!("it has {}, from {first} to {last}", ids.len()),
-    })
-}
-
 async fn list(context: &Context, scope: &Scope, floor: FloorArguments) -> Result<Exit, Failure> {
     let client = context.client()?;
     let listed = client
         .list_checkpoints(scope.job(), scope.worker(), floor.floor())
         .await?;
-    let (applied_index, stale) = (listed.applied_index, listed.stale);
-    let checkpoints = Checkpoints {
-        applied_index,
-        stale,
-        checkpoints: listed
-            .checkpoints
-            .into_iter()
-            .map(CheckpointRow::of)
-            .collect(),
-    };
-    context.output.show(&checkpoints, |checkpoints| {
-        let cells = checkpoints.checkpoints.iter().map(|row| {
-            vec![
-                row.worker.clone(),
-                row.checkpoint.clone(),
-                moment(row.at_unix_ms),
-                row.log_index.to_string(),
-                Covered::in_words(&row.offsets),
-            ]
-        });
-        let headers = ["worker", "checkpoint", "made", "log index", "covers"];
-        table(&headers, &cells.collect::<Vec<_>>())
-    })?;
-    say_if_stale(context, stale, applied_index);
+    let rows = listed.checkpoints.into_iter().map(CheckpointRow::of);
+    context.output.list(
+        "checkpoints",
+        rows,
+        COLUMNS,
+        listed.stale,
+        listed.applied_index,
+    )?;
     Ok(Exit::Done)
 }
 
@@ -414,7 +369,9 @@ async fn line(context: &Context, job: &JobName, floor: FloorArguments) -> Result
         ]);
         format!("{header}\n{}", Newest::table(&line.workers))
     })?;
-    say_if_stale(context, answer.stale, answer.applied_index);
+    context
+        .output
+        .say_if_stale(answer.stale, answer.applied_index);
     Ok(Exit::Done)
 }
 

@@ -7,13 +7,13 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use anyhow::Context as _;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, wait};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::oneshot,
 };
 
-use super::exit::Failure;
 use crate::env::{
     task,
     time::{self, Duration},
@@ -31,9 +31,8 @@ fn awaited() -> MutexGuard<'static, Awaited> {
 }
 
 /// Reaps every child that exits. From now on only a [`Child`] can be waited for.
-pub(super) fn reap() -> Result<(), Failure> {
-    let mut exits = signal(SignalKind::child())
-        .map_err(|error| Failure::error(format!("cannot listen for SIGCHLD: {error}")))?;
+pub(super) fn reap() -> anyhow::Result<()> {
+    let mut exits = signal(SignalKind::child()).context("cannot listen for SIGCHLD")?;
     task::spawn(async move {
         reap_exited();
         while exits.recv().await.is_some() {

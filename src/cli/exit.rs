@@ -2,7 +2,11 @@
 
 use std::{io, process::ExitCode};
 
-use crate::client::{ClientError, Effect, ErrorKind};
+use crate::{
+    client::{Client, ClientError, Effect, ErrorKind, Floor},
+    codec::wire::checkpoint_id_from_pb,
+    domain::Rejected,
+};
 
 /// Exit codes; scripts rely on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +126,14 @@ pub(super) fn cannot(what: &str, path: &std::path::Path, error: &io::Error) -> F
     Failure::error(format!("cannot {what} {}: {error}", path.display()))
 }
 
+/// An error that is only shown: exit code 1, and no next step. A [`ClientError`] must not pass through `anyhow`, because it would
+/// lose its exit code and its effect.
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self::error(format!("{error:#}"))
+    }
+}
+
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let exit = match error.kind() {
@@ -147,13 +159,38 @@ impl From<ClientError> for Failure {
     }
 }
 
+/// Adds to a refusal which checkpoints the worker has, if it lacks the one asked for.
+pub(super) async fn or_what_is_there(client: &Client, error: ClientError) -> Failure {
+    let lacks = match &error {
+        ClientError::Rejected { rejected, .. } => match &**rejected {
+            Rejected::UnknownCheckpoint { worker, .. } => Some(worker.clone()),
+            _ => None,
+        },
+        _ => None,
+    };
+    let failure = Failure::from(error);
+    let Some(worker) = lacks else {
+        return failure;
+    };
+    let listed = client
+        .list_checkpoints(&worker.job, Some(&worker), Floor::Linearizable)
+        .await;
+    let Ok(listed) = listed else {
+        return failure;
+    };
+    let ids = listed.checkpoints.iter().map(|stat| stat.id);
+    let ids: Vec<_> = ids.flat_map(checkpoint_id_from_pb).collect();
+    failure.after(&match ids.as_slice() {
+        [] => "it has none".to_owned(),
+        [only] => format!("it has {only} only"),
+        [first, .., last] => format!("it has {}, from {first} to {last}", ids.len()),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        client::Tried,
-        domain::{JobName, Rejected},
-    };
+    use crate::{client::Tried, domain::JobName};
 
     #[test]
     fn each_kind_of_error_of_the_client_has_its_exit_code() {

@@ -9,15 +9,14 @@ use serde::Serialize;
 use super::{
     Context,
     arguments::{FloorArguments, checkpoint_name},
-    confirm::confirm,
     exit::{Exit, Failure},
-    output::{counted, fields, moment, or_dash, table},
+    output::{Column, counted, fields, or_dash},
     progress::Progress,
-    worker::{say_if_stale, whoami},
+    removal::{RemovalArguments, ask, kept_in_words, remove},
 };
 use crate::{
-    client::{Client, Floor, RemoveOptions},
-    domain::{Epoch, JobName, Retention, WorkerRef},
+    client::Floor,
+    domain::{JobName, Retention},
     pb,
 };
 
@@ -91,17 +90,6 @@ Examples:
     },
 }
 
-/// How something is removed.
-#[derive(Debug, Args)]
-pub(super) struct RemovalArguments {
-    /// Remove the bytes at once, and not when the job's --keep-for is over
-    #[arg(long)]
-    pub(super) now: bool,
-    /// Do not ask
-    #[arg(long, short)]
-    pub(super) yes: bool,
-}
-
 /// Parses how long something is kept, to milliseconds.
 fn keep_for(text: &str) -> Result<u64, String> {
     if text == "forever" {
@@ -120,13 +108,6 @@ fn kept_for(retention: Retention) -> String {
 }
 
 #[derive(Debug, Serialize)]
-struct Jobs {
-    applied_index: u64,
-    stale: bool,
-    jobs: Vec<JobRow>,
-}
-
-#[derive(Debug, Serialize)]
 struct JobRow {
     job: String,
     workers: u32,
@@ -141,6 +122,16 @@ struct JobRow {
     /// Whether these are the cluster's defaults.
     keeps_defaults: bool,
 }
+
+const COLUMNS: &[Column<JobRow>] = &[
+    ("job", |row| row.job.clone()),
+    ("workers", |row| row.workers.to_string()),
+    ("journals", |row| row.journals.to_string()),
+    ("bytes", |row| row.bytes.to_string()),
+    ("line", |row| or_dash(row.line.as_ref())),
+    ("keeps", |row| row.keep_checkpoints.to_string()),
+    ("for", |row| kept_for(row.retention())),
+];
 
 impl JobRow {
     fn of(stat: pb::JobStat) -> Self {
@@ -212,30 +203,10 @@ impl Job {
 
 async fn list(context: &Context, floor: FloorArguments) -> Result<Exit, Failure> {
     let listed = context.client()?.list_jobs(None, floor.floor()).await?;
-    let (applied_index, stale) = (listed.applied_index, listed.stale);
-    let jobs = Jobs {
-        applied_index,
-        stale,
-        jobs: listed.jobs.into_iter().map(JobRow::of).collect(),
-    };
-    context.output.show(&jobs, |jobs| {
-        let cells = jobs.jobs.iter().map(|row| {
-            vec![
-                row.job.clone(),
-                row.workers.to_string(),
-                row.journals.to_string(),
-                row.bytes.to_string(),
-                or_dash(row.line.as_ref()),
-                row.keep_checkpoints.to_string(),
-                kept_for(row.retention()),
-            ]
-        });
-        let headers = [
-            "job", "workers", "journals", "bytes", "line", "keeps", "for",
-        ];
-        table(&headers, &cells.collect::<Vec<_>>())
-    })?;
-    say_if_stale(context, stale, applied_index);
+    let rows = listed.jobs.into_iter().map(JobRow::of);
+    context
+        .output
+        .list("jobs", rows, COLUMNS, listed.stale, listed.applied_index)?;
     Ok(Exit::Done)
 }
 
@@ -271,7 +242,9 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             ),
         ])
     })?;
-    say_if_stale(context, listed.stale, listed.applied_index);
+    context
+        .output
+        .say_if_stale(listed.stale, listed.applied_index);
     Ok(Exit::Done)
 }
 
@@ -297,27 +270,6 @@ fn show_set(
         )
     })?;
     Ok(Exit::Done)
-}
-
-/// Says what a removal takes, and asks for it.
-pub(super) async fn ask(
-    context: &Context,
-    what: &str,
-    name: &str,
-    lost: &str,
-    removal: &RemovalArguments,
-) -> Result<(), Failure> {
-    if removal.yes {
-        return Ok(());
-    }
-    let then = if removal.now {
-        "It is gone for good at once."
-    } else {
-        "It can be restored until the job's --keep-for is over."
-    };
-    let told = format!("This removes {what}, which has {lost}. {then}");
-    context.output.talk(&told);
-    confirm(context, &format!("Remove {what}"), &[name]).await
 }
 
 async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Result<Exit, Failure> {
@@ -347,31 +299,4 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
         format!("removed job {} with {workers}: {bytes}", removed.job)
     })?;
     Ok(Exit::Done)
-}
-
-/// How long the bytes of something that was removed stay, as [`remove`] tells.
-pub(super) fn kept_in_words(kept_until: Option<u64>) -> String {
-    match kept_until {
-        None => "its bytes are gone".to_owned(),
-        Some(u64::MAX) => "its bytes stay until it is removed with --now".to_owned(),
-        Some(until) => format!("its bytes stay until {}", moment(until)),
-    }
-}
-
-/// Removes a worker, if it is still in the epoch in which it was listed. Also returns until when its bytes stay; `None`: they are gone.
-pub(super) async fn remove(
-    client: &Client,
-    stat: &pb::WorkerStat,
-    removal: &RemovalArguments,
-) -> Result<(WorkerRef, Option<u64>), Failure> {
-    let worker = stat.worker.clone();
-    let worker = crate::codec::wire::worker_from_pb(worker)
-        .map_err(|error| Failure::error(format!("the answer names no worker: {error}")))?;
-    let options = RemoveOptions {
-        expected_epoch: Some(Epoch(stat.epoch)),
-        at_once: removal.now,
-        by: whoami("dos-cluster worker rm"),
-    };
-    let kept_until = client.remove_worker(&worker, options).await?;
-    Ok((worker, kept_until))
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{
     Context,
     exit::{Exit, Failure},
-    output::table,
+    output::{Column, table},
     progress::Progress,
     recover,
 };
@@ -75,26 +75,15 @@ impl MemberRow {
     }
 
     pub(super) fn table(rows: &[Self]) -> String {
-        let cells = rows.iter().map(|row| {
-            let leader = if row.leader { "yes" } else { "" };
-            vec![
-                row.node.clone(),
-                row.role.to_owned(),
-                leader.to_owned(),
-                row.client_address.clone(),
-                row.peer_address.clone(),
-                row.http_address.clone(),
-            ]
-        });
-        let headers = [
-            "node",
-            "role",
-            "leader",
-            "client address",
-            "peer address",
-            "http address",
+        let columns: &[Column<Self>] = &[
+            ("node", |row| row.node.clone()),
+            ("role", |row| row.role.to_owned()),
+            ("leader", |row| if row.leader { "yes" } else { "" }.into()),
+            ("client address", |row| row.client_address.clone()),
+            ("peer address", |row| row.peer_address.clone()),
+            ("http address", |row| row.http_address.clone()),
         ];
-        table(&headers, &cells.collect::<Vec<_>>())
+        table(rows, columns)
     }
 }
 

@@ -7,6 +7,7 @@
 
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
+use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 mod arguments;
@@ -37,6 +38,7 @@ mod output;
 mod progress;
 mod recover;
 mod rehearsal;
+mod removal;
 mod restore;
 mod serve;
 mod service_manager;
@@ -231,7 +233,7 @@ fn run(context: Context, command: Command) -> Result<Exit, Failure> {
     let runtime = runtime
         .enable_all()
         .build()
-        .map_err(|error| Failure::error(format!("cannot start the runtime: {error}")))?;
+        .context("cannot start the runtime")?;
     let ended = runtime.block_on(async {
         tokio::select! {
             ended = Box::pin(run_online(&context, command)) => ended,

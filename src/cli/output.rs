@@ -2,10 +2,12 @@
 
 use std::{
     borrow::Cow,
+    collections::BTreeMap,
     io::{self, IsTerminal, Write},
     os::fd::AsFd,
 };
 
+use anyhow::Context as _;
 use clap::ValueEnum;
 use rustix::{
     event::{PollFd, PollFlags, poll},
@@ -17,7 +19,10 @@ use tracing::Level;
 use unicode_width::UnicodeWidthStr;
 
 use super::{exit::Failure, log};
-use crate::{client::Effect, env::task};
+use crate::{
+    client::Effect,
+    env::{fs, task},
+};
 
 /// The format of stdout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -53,13 +58,41 @@ impl Output {
     ) -> Result<(), Failure> {
         let mut shown = match self.format {
             Format::Table => text(document),
-            Format::Json => serde_json::to_string_pretty(document)
-                .map_err(|error| Failure::error(format!("cannot write JSON: {error}")))?,
+            Format::Json => serde_json::to_string_pretty(document).context("cannot write JSON")?,
         };
         if !shown.is_empty() && !shown.ends_with('\n') {
             shown.push('\n');
         }
         self.raw(shown.as_bytes())
+    }
+
+    /// Prints the rows that a node had at `applied_index`: as a table, or as JSON with the rows under `key`.
+    pub(super) fn list<R: Serialize>(
+        &self,
+        key: &str,
+        rows: impl Iterator<Item = R>,
+        columns: &[Column<R>],
+        stale: bool,
+        applied_index: u64,
+    ) -> Result<(), Failure> {
+        let rows: Vec<_> = rows.collect();
+        let list = List {
+            applied_index,
+            stale,
+            rows: BTreeMap::from([(key, &rows[..])]),
+        };
+        self.show(&list, |_| table(&rows, columns))?;
+        self.say_if_stale(stale, applied_index);
+        Ok(())
+    }
+
+    /// Says so if an answer may be stale.
+    pub(super) fn say_if_stale(&self, stale: bool, applied_index: u64) {
+        if stale {
+            self.talk(&format!(
+                "note: this may be stale: it is what a node had at log index {applied_index}"
+            ));
+        }
     }
 
     /// Writes bytes to stdout, unchanged and at once.
@@ -118,6 +151,15 @@ impl Output {
         let object = self.is_json().then(|| failure_json(failure));
         log::say(Level::ERROR, &failure_text(failure), object);
     }
+}
+
+/// The JSON of [`Output::list`].
+#[derive(Serialize)]
+struct List<'a, R> {
+    applied_index: u64,
+    stale: bool,
+    #[serde(flatten)]
+    rows: BTreeMap<&'a str, &'a [R]>,
 }
 
 fn note(line: &str) -> serde_json::Value {
@@ -227,19 +269,29 @@ fn failure_json(failure: &Failure) -> serde_json::Value {
     })
 }
 
+/// A column of a table: its header, and how a row's cell is made.
+pub(super) type Column<R> = (&'static str, fn(&R) -> String);
+
+/// Formats a table with a line for each row.
+pub(super) fn table<R>(rows: &[R], columns: &[Column<R>]) -> String {
+    let headers: Vec<_> = columns.iter().map(|(header, _)| *header).collect();
+    let cells = |row| columns.iter().map(|(_, cell)| cell(row)).collect();
+    aligned(&headers, &rows.iter().map(cells).collect::<Vec<_>>())
+}
+
 /// How a column of a table is written.
-struct Column {
+struct Alignment {
     width: usize,
     is_right: bool,
 }
 
-/// Formats a table without lines; numbers are aligned to the right.
-pub(super) fn table(headers: &[&str], rows: &[Vec<String>]) -> String {
+/// Aligns cells below their headers: numbers to the right, text to the left.
+pub(super) fn aligned(headers: &[&str], rows: &[Vec<String>]) -> String {
     let headers: Vec<_> = headers.iter().map(|header| header.to_uppercase()).collect();
     let column = |(index, header): (usize, &String)| {
         let cells = || rows.iter().filter_map(|row| row.get(index));
         let widest = cells().map(|cell| plain(cell).width()).max();
-        Column {
+        Alignment {
             width: widest.unwrap_or(0).max(header.width()),
             is_right: cells().any(|cell| cell != "-") && cells().all(|cell| is_number(cell)),
         }
@@ -306,6 +358,18 @@ pub(super) fn moment(unix_ms: u64) -> String {
     }
 }
 
+/// Who runs this command, and where, for a fenced incarnation to read.
+pub(super) fn whoami(command: &str) -> String {
+    let user = std::env::var("USER")
+        .unwrap_or_else(|_| format!("user {}", rustix::process::getuid().as_raw()));
+    let host = fs::read("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = String::from_utf8_lossy(&host);
+    match host.trim() {
+        "" => format!("{command} by {user}"),
+        host => format!("{command} by {user} on {host}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{os::fd::OwnedFd, time::Duration};
@@ -319,18 +383,18 @@ mod tests {
             ["a", "5", "x", "-"].map(str::to_owned).to_vec(),
             ["bcd", "1234", "", "-"].map(str::to_owned).to_vec(),
         ];
-        let shown = table(&["name", "tail", "by", "taken over"], &rows);
+        let shown = aligned(&["name", "tail", "by", "taken over"], &rows);
         let wanted = "NAME  TAIL  BY  TAKEN OVER\na        5  x   -\nbcd   1234      -";
         assert_eq!(shown, wanted);
-        let rows = ["日本", "x"].map(|name| vec![name.to_owned(), "y".to_owned()]);
-        assert_eq!(table(&["a", "b"], &rows), "A     B\n日本  y\nx     y");
-        assert_eq!(table(&["a", "b"], &[]), "A  B");
+        let columns: &[Column<&str>] = &[("a", |row| (*row).to_owned()), ("b", |_| "y".to_owned())];
+        assert_eq!(table(&["日本", "x"], columns), "A     B\n日本  y\nx     y");
+        assert_eq!(table(&[], columns), "A  B");
     }
 
     #[test]
     fn text_from_elsewhere_cannot_steer_the_terminal() {
         let rows = [vec!["\u{1b}[2Jx\ny".to_owned()]];
-        assert_eq!(table(&["by"], &rows), "BY\n\\u{1b}[2Jx\\ny");
+        assert_eq!(aligned(&["by"], &rows), "BY\n\\u{1b}[2Jx\\ny");
         assert_eq!(fields(&[("by", "\r".to_owned())]), "BY  \\r\n");
     }
 

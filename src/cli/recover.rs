@@ -13,7 +13,7 @@ use super::{
     Context,
     confirm::confirm,
     exit::{Exit, Failure, cannot},
-    output::{fields, moment, table},
+    output::{Column, fields, moment, table},
     progress::Progress,
     status::{Report, ask_all},
 };
@@ -253,16 +253,13 @@ fn text(plan: &Plan) -> String {
                with the greatest.\n"
             .to_owned(),
         others => {
-            let rows = others.iter().map(|other| {
-                vec![
-                    other.data_dir.clone(),
-                    other.node.clone(),
-                    other.newest_entry.clone(),
-                    moment(other.written_at_unix_ms),
-                ]
-            });
-            let rows: Vec<_> = rows.collect();
-            let others = table(&["compared with", "node", "newest entry", "written"], &rows);
+            let columns: &[Column<Survivor>] = &[
+                ("compared with", |other| other.data_dir.clone()),
+                ("node", |other| other.node.clone()),
+                ("newest entry", |other| other.newest_entry.clone()),
+                ("written", |other| moment(other.written_at_unix_ms)),
+            ];
+            let others = table(others, columns);
             format!("{others}\n\nNone of these has more.\n")
         }
     };

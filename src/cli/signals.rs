@@ -6,6 +6,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::exit::{Exit, Failure};
@@ -86,7 +87,7 @@ pub(super) fn ends_first_process() -> impl Future<Output = Exit> {
 }
 
 /// Makes a write beyond `ulimit -f` fail with an error, where SIGXFSZ would kill the process.
-pub(super) fn survive_file_size_limit() -> Result<(), Failure> {
+pub(super) fn survive_file_size_limit() -> anyhow::Result<()> {
     // The handler stays when its listener is dropped.
     listen(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw())).map(drop)
 }
@@ -100,8 +101,8 @@ async fn next(signal: &mut Option<Signal>) {
     }
 }
 
-fn listen(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::error(format!("cannot listen for signals: {error}")))
+fn listen(kind: SignalKind) -> anyhow::Result<Signal> {
+    signal(kind).context("cannot listen for signals")
 }
 
 /// Whether the process that started this one had it ignore SIGHUP, which must outlive the terminal then.

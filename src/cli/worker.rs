@@ -7,16 +7,14 @@ use serde::Serialize;
 use super::{
     Context,
     arguments::{self, FloorArguments, checkpoint_name, worker_name},
-    checkpoint::or_what_is_there,
-    exit::{Exit, Failure},
-    job::{self, RemovalArguments},
-    output::{counted, fields, moment, or_dash, table},
+    exit::{Exit, Failure, or_what_is_there},
+    output::{Column, counted, fields, moment, or_dash, table, whoami},
     progress::Progress,
+    removal::{RemovalArguments, ask, kept_in_words, remove},
 };
 use crate::{
     client::{Effect, Floor, TakeoverOptions},
     domain::{Epoch, JobName, RestorePoint, WorkerRef},
-    env::fs,
     pb,
 };
 
@@ -106,13 +104,6 @@ struct Opened {
 }
 
 #[derive(Debug, Serialize)]
-struct Workers {
-    applied_index: u64,
-    stale: bool,
-    workers: Vec<WorkerRow>,
-}
-
-#[derive(Debug, Serialize)]
 struct WorkerRow {
     worker: String,
     epoch: u64,
@@ -123,6 +114,19 @@ struct WorkerRow {
     taken_over_at_unix_ms: Option<u64>,
     retired_at_unix_ms: Option<u64>,
 }
+
+const COLUMNS: &[Column<WorkerRow>] = &[
+    ("worker", |row| row.worker.clone()),
+    ("epoch", |row| row.epoch.to_string()),
+    ("journals", |row| row.journals.to_string()),
+    ("bytes", |row| row.bytes.to_string()),
+    ("checkpoint", |row| or_dash(row.newest_checkpoint.as_ref())),
+    ("taken over", |row| {
+        or_dash(row.taken_over_at_unix_ms.map(moment))
+    }),
+    ("by", |row| or_dash(row.taken_over_by.as_ref())),
+    ("retired", |row| or_dash(row.retired_at_unix_ms.map(moment))),
+];
 
 impl WorkerRow {
     fn of(stat: &pb::WorkerStat) -> Self {
@@ -219,37 +223,10 @@ async fn list(
     floor: FloorArguments,
 ) -> Result<Exit, Failure> {
     let listed = context.client()?.list_workers(job, floor.floor()).await?;
-    let workers = Workers {
-        applied_index: listed.applied_index,
-        stale: listed.stale,
-        workers: listed.workers.iter().map(WorkerRow::of).collect(),
-    };
-    context.output.show(&workers, |workers| {
-        let cells = workers.workers.iter().map(|row| {
-            vec![
-                row.worker.clone(),
-                row.epoch.to_string(),
-                row.journals.to_string(),
-                row.bytes.to_string(),
-                or_dash(row.newest_checkpoint.as_ref()),
-                or_dash(row.taken_over_at_unix_ms.map(moment)),
-                or_dash(row.taken_over_by.as_ref()),
-                or_dash(row.retired_at_unix_ms.map(moment)),
-            ]
-        });
-        let headers = [
-            "worker",
-            "epoch",
-            "journals",
-            "bytes",
-            "checkpoint",
-            "taken over",
-            "by",
-            "retired",
-        ];
-        table(&headers, &cells.collect::<Vec<_>>())
-    })?;
-    say_if_stale(context, listed.stale, listed.applied_index);
+    let rows = listed.workers.iter().map(WorkerRow::of);
+    context
+        .output
+        .list("workers", rows, COLUMNS, listed.stale, listed.applied_index)?;
     Ok(Exit::Done)
 }
 
@@ -301,15 +278,12 @@ async fn takeover(
             ("log index", taken.log_index.to_string()),
             ("endpoint", or_dash(taken.endpoint_generation)),
         ]);
-        let rows = taken.journals.iter().map(|journal| {
-            vec![
-                journal.journal.clone(),
-                journal.kind.to_owned(),
-                journal.tail.to_string(),
-            ]
-        });
-        let rows: Vec<_> = rows.collect();
-        format!("{header}\n{}", table(&["journal", "kind", "tail"], &rows))
+        let columns: &[Column<TakenJournal>] = &[
+            ("journal", |row| row.journal.clone()),
+            ("kind", |row| row.kind.to_owned()),
+            ("tail", |row| row.tail.to_string()),
+        ];
+        format!("{header}\n{}", table(&taken.journals, columns))
     })?;
     Ok(Exit::Done)
 }
@@ -348,37 +322,16 @@ async fn rm(
         counted(u64::from(stat.journals), "journal"),
         HumanBytes(stat.bytes)
     );
-    job::ask(context, &format!("worker {worker}"), &name, &lost, removal).await?;
-    let (_, kept_until) = job::remove(&client, stat, removal).await?;
+    ask(context, &format!("worker {worker}"), &name, &lost, removal).await?;
+    let (_, kept_until) = remove(&client, stat, removal).await?;
     let removed = Removed {
         worker: name,
         kept_until_unix_ms: kept_until.filter(|until| *until != u64::MAX),
         kept: kept_until.is_some(),
     };
     context.output.show(&removed, |removed| {
-        let bytes = job::kept_in_words(kept_until);
+        let bytes = kept_in_words(kept_until);
         format!("removed worker {}: {bytes}", removed.worker)
     })?;
     Ok(Exit::Done)
-}
-
-/// Who runs this command, and where, for a fenced incarnation to read.
-pub(super) fn whoami(command: &str) -> String {
-    let user = std::env::var("USER")
-        .unwrap_or_else(|_| format!("user {}", rustix::process::getuid().as_raw()));
-    let host = fs::read("/proc/sys/kernel/hostname").unwrap_or_default();
-    let host = String::from_utf8_lossy(&host);
-    match host.trim() {
-        "" => format!("{command} by {user}"),
-        host => format!("{command} by {user} on {host}"),
-    }
-}
-
-/// Says so if an answer may be stale.
-pub(super) fn say_if_stale(context: &Context, stale: bool, applied_index: u64) {
-    if stale {
-        let note =
-            format!("note: this may be stale: it is what a node had at log index {applied_index}");
-        context.output.talk(&note);
-    }
 }

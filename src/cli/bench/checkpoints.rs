@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::{
     cluster::{Cluster, Meter, Used},
     latency::{Latencies, Spread},
-    line::{Head, Printed, float, millis, round},
+    line::{Head, Printed, figure, float, millis, round},
     load::{Load, Outcome, Part, Phase, Times},
     native,
     payload::Pool,
@@ -273,36 +273,21 @@ impl Checkpoints {
 }
 
 impl Printed for Checkpoints {
-    const COLUMNS: &'static [&'static str] = &[
-        "workload",
-        "workers",
-        "checkpoints/s",
-        "p50 ms",
-        "p95 ms",
-        "p99 ms",
-        "max ms",
-        "commit p50 ms",
-        "commit p99 ms",
-        "CPU s/GB",
-        "errors",
-    ];
-
-    fn row(&self) -> Vec<String> {
+    fn row(&self) -> Vec<(&'static str, String)> {
         let servers = self.servers.as_ref();
+        let cpu_per_gb = servers.map(|servers| servers.server_cpu_s_per_gb);
         vec![
-            self.head.name(),
-            self.writers.to_string(),
-            format!("{:.0}", self.ops_s),
-            millis(self.latency.p50_us),
-            millis(self.latency.p95_us),
-            millis(self.latency.p99_us),
-            millis(self.latency.max_us),
-            millis(self.commit_p50_us),
-            millis(self.commit_p99_us),
-            servers.map_or("-".to_owned(), |servers| {
-                format!("{:.1}", servers.server_cpu_s_per_gb)
-            }),
-            self.errors.to_string(),
+            ("workload", self.head.name()),
+            ("workers", self.writers.to_string()),
+            ("checkpoints/s", format!("{:.0}", self.ops_s)),
+            ("p50 ms", millis(self.latency.p50_us)),
+            ("p95 ms", millis(self.latency.p95_us)),
+            ("p99 ms", millis(self.latency.p99_us)),
+            ("max ms", millis(self.latency.max_us)),
+            ("commit p50 ms", millis(self.commit_p50_us)),
+            ("commit p99 ms", millis(self.commit_p99_us)),
+            ("CPU s/GB", figure(cpu_per_gb, 1)),
+            ("errors", self.errors.to_string()),
         ]
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     acks::{Acks, Seen},
     cluster::Cluster,
-    line::{Head, Line, Printed, float, round},
+    line::{Head, Line, Printed, figure, float, round},
     load::{Load, Outcome},
     native,
     payload::Pool,
@@ -193,31 +193,18 @@ fn median(figures: &[Option<f64>]) -> Option<f64> {
 }
 
 impl Printed for Failovers {
-    const COLUMNS: &'static [&'static str] = &[
-        "workload",
-        "rounds",
-        "next ack ms",
-        "failover ms",
-        "all writers ms",
-        "longest ms",
-        "acked MB",
-        "lost bytes",
-        "errors",
-    ];
-
-    fn row(&self) -> Vec<String> {
-        let shown = |figure: Option<f64>| figure.map_or("-".to_owned(), |ms| format!("{ms:.0}"));
+    fn row(&self) -> Vec<(&'static str, String)> {
         let longest = self.next_ack_ms_all.iter().copied().flatten();
         vec![
-            self.head.name(),
-            self.repeat.to_string(),
-            shown(self.next_ack_ms),
-            shown(self.failover_ms),
-            shown(self.all_writers_ms),
-            shown(longest.max_by(f64::total_cmp)),
-            format!("{:.1}", float(self.acked_bytes) / 1e6),
-            self.lost_bytes.to_string(),
-            self.errors.to_string(),
+            ("workload", self.head.name()),
+            ("rounds", self.repeat.to_string()),
+            ("next ack ms", figure(self.next_ack_ms, 0)),
+            ("failover ms", figure(self.failover_ms, 0)),
+            ("all writers ms", figure(self.all_writers_ms, 0)),
+            ("longest ms", figure(longest.max_by(f64::total_cmp), 0)),
+            ("acked MB", format!("{:.1}", float(self.acked_bytes) / 1e6)),
+            ("lost bytes", self.lost_bytes.to_string()),
+            ("errors", self.errors.to_string()),
         ]
     }
 }

@@ -15,7 +15,10 @@ use super::{
     workload::{Name, Shape},
 };
 use crate::{
-    cli::exit::{self, Failure},
+    cli::{
+        exit::{self, Failure},
+        output::or_dash,
+    },
     client::{
         Client, Floor, FoldOptions, JournaledDir, JournaledDirOptions, RemoveOptions,
         restore::RestoreOptions,
@@ -358,37 +361,21 @@ impl<'a> Overwriter<'a> {
 }
 
 impl Printed for History {
-    const COLUMNS: &'static [&'static str] = &[
-        "workload",
-        "history MB",
-        "MB/s",
-        "folds",
-        "server disk MB",
-        "written/byte",
-        "restore ms: new",
-        "folded",
-        "slowest",
-        "W1 p99 ms",
-        "folding",
-        "errors",
-    ];
-
-    fn row(&self) -> Vec<String> {
-        let figure = |figure: Option<f64>| figure.map_or("-".to_owned(), |f| format!("{f}"));
+    fn row(&self) -> Vec<(&'static str, String)> {
         let [unfolded, folding] = self.beside_p99_us.map(millis);
         vec![
-            self.head.name(),
-            format!("{:.0}", self.history_mb),
-            format!("{:.1}", self.mb_s),
-            self.folds.to_string(),
-            figure(self.server_disk_mb),
-            figure(self.server_write_per_byte),
-            format!("{:.0}", self.restore_new_ms),
-            format!("{:.0}", self.restore_folded_ms),
-            format!("{:.0}", self.restore_max_ms),
-            unfolded,
-            folding,
-            self.errors.to_string(),
+            ("workload", self.head.name()),
+            ("history MB", format!("{:.0}", self.history_mb)),
+            ("MB/s", format!("{:.1}", self.mb_s)),
+            ("folds", self.folds.to_string()),
+            ("server disk MB", or_dash(self.server_disk_mb)),
+            ("written/byte", or_dash(self.server_write_per_byte)),
+            ("restore ms: new", format!("{:.0}", self.restore_new_ms)),
+            ("folded", format!("{:.0}", self.restore_folded_ms)),
+            ("slowest", format!("{:.0}", self.restore_max_ms)),
+            ("W1 p99 ms", unfolded),
+            ("folding", folding),
+            ("errors", self.errors.to_string()),
         ]
     }
 }

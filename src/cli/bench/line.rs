@@ -1,13 +1,14 @@
 //! Prints one run: as a line of JSON for programs, with the same field names as the measurements of other systems, and as a row
 //! of a table for people.
 
+use anyhow::Context as _;
 use serde::Serialize;
 
 use super::{cluster::Cluster, workload::Name};
 use crate::{
     cli::{
         exit::Failure,
-        output::{Output, table},
+        output::{Output, aligned, or_dash},
     },
     env::time,
 };
@@ -46,29 +47,23 @@ impl Head {
 
 /// A result that can be printed.
 pub(super) trait Printed: Serialize {
-    /// The columns of its table.
-    const COLUMNS: &'static [&'static str];
-
-    /// Its row in that table.
-    fn row(&self) -> Vec<String>;
+    /// Its row in a table: each cell with its header.
+    fn row(&self) -> Vec<(&'static str, String)>;
 }
 
 /// A result, ready to be printed.
 #[derive(Debug)]
 pub(super) struct Line {
     json: String,
-    columns: &'static [&'static str],
+    headers: Vec<&'static str>,
     row: Vec<String>,
 }
 
 impl Line {
     pub(super) fn of<P: Printed>(printed: &P) -> Result<Self, Failure> {
-        let json = serde_json::to_string(printed);
-        Ok(Self {
-            json: json.map_err(|error| Failure::error(format!("cannot write JSON: {error}")))?,
-            columns: P::COLUMNS,
-            row: printed.row(),
-        })
+        let json = serde_json::to_string(printed).context("cannot write JSON")?;
+        let (headers, row) = printed.row().into_iter().unzip();
+        Ok(Self { json, headers, row })
     }
 
     /// Prints the line to stdout at once.
@@ -78,14 +73,19 @@ impl Line {
 
     /// Prints the rows to stderr, in one table for each kind of result.
     pub(super) fn tables(lines: &[Self], output: &Output) {
-        let same = |a: &Self, b: &Self| a.columns == b.columns;
+        let same = |a: &Self, b: &Self| a.headers == b.headers;
         for kind in lines.chunk_by(same) {
             let rows: Vec<_> = kind.iter().map(|line| line.row.clone()).collect();
             if let Some(first) = kind.first() {
-                output.talk(&table(first.columns, &rows));
+                output.talk(&aligned(&first.headers, &rows));
             }
         }
     }
+}
+
+/// Formats a figure with this many decimals; `-` if there is none.
+pub(super) fn figure(value: Option<f64>, decimals: usize) -> String {
+    or_dash(value.map(|value| format!("{value:.decimals$}")))
 }
 
 /// Formats microseconds as milliseconds with three digits.

@@ -36,12 +36,11 @@ impl Writer for Native {
 }
 
 /// A new worker in a job of its own.
-pub(super) fn fresh_worker() -> Result<WorkerRef, Failure> {
-    let invalid = |error: crate::domain::NameError| Failure::error(error.to_string());
+pub(super) fn fresh_worker() -> anyhow::Result<WorkerRef> {
     let job = format!("bench-{:08x}", rng::u64() >> 32);
     Ok(WorkerRef {
-        job: JobName::new(&job).map_err(invalid)?,
-        worker: WorkerName::new("w").map_err(invalid)?,
+        job: JobName::new(&job)?,
+        worker: WorkerName::new("w")?,
     })
 }
 

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::{
     cluster::Used,
     latency::Spread,
-    line::{Head, Printed, float, millis, round},
+    line::{Head, Printed, figure, float, millis, round},
     load::Outcome,
     workload::Run,
 };
@@ -108,50 +108,30 @@ fn is_nothing(bytes: &u64) -> bool {
 }
 
 impl Printed for Record {
-    const COLUMNS: &'static [&'static str] = &[
-        "workload",
-        "writers",
-        "journal MB",
-        "ops/s",
-        "MB/s",
-        "p50 ms",
-        "p95 ms",
-        "p99 ms",
-        "max ms",
-        "CPU s/GB",
-        "CPU us/op",
-        "peak MB",
-        "written/byte",
-        "errors",
-    ];
-
-    fn row(&self) -> Vec<String> {
+    fn row(&self) -> Vec<(&'static str, String)> {
         let servers = self.servers.as_ref();
-        let of = |figure: fn(&ServerUse) -> String| servers.map_or("-".to_owned(), figure);
+        let cpu_per_gb = servers.map(|servers| servers.server_cpu_s_per_gb);
+        let cpu_per_op = servers.and_then(|servers| servers.server_cpu_us_per_op);
+        let peak = servers.map(|servers| servers.rss_peak_mb.iter().copied().fold(0.0, f64::max));
+        let written = servers.and_then(|servers| servers.device_write_per_byte);
         vec![
-            self.head.name(),
-            self.writers.to_string(),
-            format!("{:.0}", float(self.journal_bytes) / 1e6),
-            format!("{:.0}", self.ops_s),
-            format!("{:.1}", self.mb_s),
-            millis(self.latency.p50_us),
-            millis(self.latency.p95_us),
-            millis(self.latency.p99_us),
-            millis(self.latency.max_us),
-            of(|servers| format!("{:.1}", servers.server_cpu_s_per_gb)),
-            of(|servers| {
-                let cost = servers.server_cpu_us_per_op;
-                cost.map_or("-".to_owned(), |micros| format!("{micros:.0}"))
-            }),
-            of(|servers| {
-                let most = servers.rss_peak_mb.iter().copied().fold(0.0, f64::max);
-                format!("{most:.0}")
-            }),
-            of(|servers| {
-                let written = servers.device_write_per_byte;
-                written.map_or("-".to_owned(), |bytes| format!("{bytes:.2}"))
-            }),
-            self.errors.to_string(),
+            ("workload", self.head.name()),
+            ("writers", self.writers.to_string()),
+            (
+                "journal MB",
+                format!("{:.0}", float(self.journal_bytes) / 1e6),
+            ),
+            ("ops/s", format!("{:.0}", self.ops_s)),
+            ("MB/s", format!("{:.1}", self.mb_s)),
+            ("p50 ms", millis(self.latency.p50_us)),
+            ("p95 ms", millis(self.latency.p95_us)),
+            ("p99 ms", millis(self.latency.p99_us)),
+            ("max ms", millis(self.latency.max_us)),
+            ("CPU s/GB", figure(cpu_per_gb, 1)),
+            ("CPU us/op", figure(cpu_per_op, 0)),
+            ("peak MB", figure(peak, 0)),
+            ("written/byte", figure(written, 2)),
+            ("errors", self.errors.to_string()),
         ]
     }
 }

@@ -150,23 +150,14 @@ async fn is_ready(address: &str) -> bool {
 }
 
 impl Printed for Restarts {
-    const COLUMNS: &'static [&'static str] = &[
-        "workload",
-        "MB",
-        "load MB/s",
-        "ready ms",
-        "caught up ms",
-        "caught up MB/s",
-    ];
-
-    fn row(&self) -> Vec<String> {
+    fn row(&self) -> Vec<(&'static str, String)> {
         vec![
-            self.head.name(),
-            format!("{:.0}", self.loaded_mb),
-            format!("{:.1}", self.load_mb_s),
-            format!("{:.0}", self.ready_ms),
-            format!("{:.0}", self.caught_up_ms),
-            format!("{:.1}", self.caught_up_mb_s),
+            ("workload", self.head.name()),
+            ("MB", format!("{:.0}", self.loaded_mb)),
+            ("load MB/s", format!("{:.1}", self.load_mb_s)),
+            ("ready ms", format!("{:.0}", self.ready_ms)),
+            ("caught up ms", format!("{:.0}", self.caught_up_ms)),
+            ("caught up MB/s", format!("{:.1}", self.caught_up_mb_s)),
         ]
     }
 }

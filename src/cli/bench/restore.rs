@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::{
     cluster::{Cluster, Meter, Used},
     fill,
-    line::{Head, Line, Printed, float, round},
+    line::{Head, Line, Printed, figure, float, round},
     native,
     payload::Pool,
     record::{Done, ServerUse},
@@ -254,34 +254,22 @@ impl Restored {
 }
 
 impl Printed for Restored {
-    const COLUMNS: &'static [&'static str] = &[
-        "workload",
-        "how",
-        "from",
-        "cache",
-        "MB",
-        "load MB/s",
-        "fetch MB/s",
-        "MB/s",
-        "CPU s/GB",
-        "from disk/byte",
-    ];
-
-    fn row(&self) -> Vec<String> {
+    fn row(&self) -> Vec<(&'static str, String)> {
         let word = |word: &dyn std::fmt::Debug| format!("{word:?}").to_lowercase();
-        let figure = |figure: Option<f64>| figure.map_or("-".to_owned(), |f| format!("{f:.1}"));
         let servers = self.servers.as_ref();
+        let cpu_per_gb = servers.map(|servers| servers.server_cpu_s_per_gb);
+        let read = servers.and_then(|servers| servers.proc_read_per_byte);
         vec![
-            self.head.name(),
-            word(&self.how),
-            word(&self.from),
-            word(&self.cache),
-            format!("{:.0}", self.loaded_mb),
-            format!("{:.1}", self.load_mb_s),
-            figure(self.fetch_mb_s),
-            format!("{:.1}", self.mb_s),
-            figure(servers.map(|servers| servers.server_cpu_s_per_gb)),
-            figure(servers.and_then(|servers| servers.proc_read_per_byte)),
+            ("workload", self.head.name()),
+            ("how", word(&self.how)),
+            ("from", word(&self.from)),
+            ("cache", word(&self.cache)),
+            ("MB", format!("{:.0}", self.loaded_mb)),
+            ("load MB/s", format!("{:.1}", self.load_mb_s)),
+            ("fetch MB/s", figure(self.fetch_mb_s, 1)),
+            ("MB/s", format!("{:.1}", self.mb_s)),
+            ("CPU s/GB", figure(cpu_per_gb, 1)),
+            ("from disk/byte", figure(read, 1)),
         ]
     }
 }

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::{Child, Command},
@@ -146,11 +147,10 @@ impl Stage<'_> {
             .raw(format!("{at:7.2} s  {line}\n").as_bytes())
     }
 
-    fn name(share: u64) -> Result<WorkerRef, Failure> {
-        let bad = |error: crate::domain::NameError| Failure::error(error.to_string());
-        let worker: WorkerName = format!("w{}", share + 1).parse().map_err(bad)?;
+    fn name(share: u64) -> anyhow::Result<WorkerRef> {
+        let worker: WorkerName = format!("w{}", share + 1).parse()?;
         Ok(WorkerRef {
-            job: JOB.parse().map_err(bad)?,
+            job: JOB.parse()?,
             worker,
         })
     }
@@ -160,8 +160,7 @@ impl Stage<'_> {
     }
 
     fn start_worker(&self, share: u64, dir: &Path) -> Result<Child, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|error| Failure::error(format!("cannot find this program: {error}")))?;
+        let program = std::env::current_exe().context("cannot find this program")?;
         let log = self.dir.join(format!("w{}.log", share + 1));
         let errors = fs::OpenOptions::new().append(true).create(true).open(&log);
         let errors = errors.map_err(|error| exit::cannot("open", &log, &error))?;
@@ -298,7 +297,7 @@ impl Stage<'_> {
         let at = Instant::now();
         workers[victim]
             .start_kill()
-            .map_err(|error| Failure::error(format!("cannot kill the worker: {error}")))?;
+            .context("cannot kill the worker")?;
         node.kill_9().await;
         workers[victim].wait().await.ok();
         let dir = self.worker_dir(VICTIM);

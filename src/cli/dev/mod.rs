@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::{
     Context,
     exit::{Exit, Failure},
-    output::{or_dash, stderr_is_terminal, table},
+    output::{Column, or_dash, stderr_is_terminal, table},
     progress::Progress,
     signals,
     status::{self, NodeRow, Report},
@@ -145,21 +145,19 @@ async fn run_nodes(
 
 /// A table of the nodes and their addresses.
 fn addresses_table(nodes: &[NodeRow], layout: &Layout) -> String {
-    let row = |node: &NodeRow| {
-        let ports = layout.ports_at(&node.address);
-        vec![
-            or_dash(node.node.as_ref()),
-            node.state.to_owned(),
-            node.address.clone(),
-            or_dash(ports.map(Ports::http)),
-            or_dash(ports.map(Ports::legacy)),
-        ]
-    };
-    let rows: Vec<_> = nodes.iter().map(row).collect();
-    table(
-        &["node", "state", "clients", "http", "legacy workers"],
-        &rows,
-    )
+    let rows = nodes
+        .iter()
+        .map(|node| (node, layout.ports_at(&node.address)));
+    let columns: &[Column<(&NodeRow, Option<Ports>)>] = &[
+        ("node", |(node, _)| or_dash(node.node.as_ref())),
+        ("state", |(node, _)| node.state.to_owned()),
+        ("clients", |(node, _)| node.address.clone()),
+        ("http", |(_, ports)| or_dash(ports.map(Ports::http))),
+        ("legacy workers", |(_, ports)| {
+            or_dash(ports.map(Ports::legacy))
+        }),
+    ];
+    table(&rows.collect::<Vec<_>>(), columns)
 }
 
 /// Waits until every node answers; fails if one ends before that.

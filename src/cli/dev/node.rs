@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 
@@ -39,8 +40,7 @@ pub(in crate::cli) struct DevNode {
 impl DevNode {
     /// Starts node `number` of the cluster.
     pub(in crate::cli) fn start(layout: &Layout, number: usize) -> Result<Self, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|error| Failure::error(format!("cannot find this program: {error}")))?;
+        let program = std::env::current_exe().context("cannot find this program")?;
         let (log, pid_file) = (layout.path(number, ".log"), layout.path(number, ".pid"));
         let ports = layout.ports(number);
         let data_dir = layout.path(number, "");

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 use super::super::exit::{self, Failure};
@@ -205,8 +206,7 @@ fn read(path: &Path) -> Result<Vec<Ports>, Failure> {
 }
 
 fn write(path: &Path, ports: &[Ports]) -> Result<(), Failure> {
-    let text = serde_json::to_vec_pretty(ports)
-        .map_err(|error| Failure::error(format!("cannot write JSON: {error}")))?;
+    let text = serde_json::to_vec_pretty(ports).context("cannot write JSON")?;
     write_file(path, &text)
 }
 

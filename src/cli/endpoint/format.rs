@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, path::PathBuf, str::FromStr};
 
+use anyhow::Context as _;
+
 use super::{super::exit::Failure, Row};
 use crate::domain::{Endpoint, WorkerRef};
 
@@ -116,8 +118,7 @@ pub(super) fn hosts(endpoints: &Endpoints) -> Rendered {
 /// The endpoints as one document.
 pub(super) fn json(endpoints: &Endpoints) -> Result<Rendered, Failure> {
     let rows: Vec<_> = endpoints.iter().map(Row::of).collect();
-    let text = serde_json::to_string_pretty(&rows)
-        .map_err(|error| Failure::error(format!("cannot write JSON: {error}")))?;
+    let text = serde_json::to_string_pretty(&rows).context("cannot write JSON")?;
     Ok(Rendered {
         text: text + "\n",
         skipped: Vec::new(),

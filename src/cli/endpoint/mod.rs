@@ -20,11 +20,10 @@ use super::{
     arguments::{self, FloorArguments},
     exit::{Exit, Failure},
     log::{LogFormat, LogFormatArgument},
-    output::{fields, moment, table},
-    worker::{say_if_stale, whoami},
+    output::{Column, fields, moment, table, whoami},
 };
 use crate::{
-    client::{Floor, ListedEndpoints},
+    client::Floor,
     domain::{Endpoint as EndpointRecord, JobName, WorkerRef},
 };
 use hook::{Hook, HookArguments};
@@ -122,13 +121,6 @@ While no worker has an address, nothing is written, and the exit code is 4.")]
     },
 }
 
-#[derive(Debug, Serialize)]
-struct Listed {
-    applied_index: u64,
-    stale: bool,
-    endpoints: Vec<Row>,
-}
-
 /// A worker's endpoint, as shown. One that is gone has generation 0.
 #[derive(Debug, Default, Serialize)]
 struct Row {
@@ -138,6 +130,14 @@ struct Row {
     set_by: String,
     set_at_unix_ms: u64,
 }
+
+const COLUMNS: &[Column<Row>] = &[
+    ("worker", |row| row.worker.clone()),
+    ("generation", |row| row.generation.to_string()),
+    ("addresses", |row| row.addresses()),
+    ("set", |row| moment(row.set_at_unix_ms)),
+    ("by", |row| row.set_by.clone()),
+];
 
 impl Row {
     fn of((worker, endpoint): (&WorkerRef, &EndpointRecord)) -> Self {
@@ -234,19 +234,22 @@ async fn get(
         return Err(none_of(worker));
     };
     context.output.show(&row, |row| {
-        let mut shown = fields(&[
+        let header = fields(&[
             ("worker", row.worker.clone()),
             ("generation", row.generation.to_string()),
             ("set", moment(row.set_at_unix_ms)),
             ("by", row.set_by.clone()),
         ]);
-        let cells = row.addresses.iter();
-        let cells = cells.map(|(role, address)| vec![role.clone(), address.clone()]);
-        shown.push('\n');
-        shown.push_str(&table(&["role", "address"], &cells.collect::<Vec<_>>()));
-        shown
+        let addresses: Vec<_> = row.addresses.clone().into_iter().collect();
+        let columns: &[Column<(String, String)>] = &[
+            ("role", |(role, _)| role.clone()),
+            ("address", |(_, address)| address.clone()),
+        ];
+        format!("{header}\n{}", table(&addresses, columns))
     })?;
-    say_if_stale(context, listed.stale, listed.applied_index);
+    context
+        .output
+        .say_if_stale(listed.stale, listed.applied_index);
     Ok(Exit::Done)
 }
 
@@ -256,30 +259,15 @@ async fn list(
     floor: FloorArguments,
 ) -> Result<Exit, Failure> {
     let client = context.client()?;
-    let ListedEndpoints {
-        endpoints,
-        applied_index,
-        stale,
-    } = client.endpoints(job, None, floor.floor()).await?;
-    let listed = Listed {
-        applied_index,
-        stale,
-        endpoints: endpoints.iter().map(Row::of).collect(),
-    };
-    context.output.show(&listed, |listed| {
-        let cells = listed.endpoints.iter().map(|row| {
-            vec![
-                row.worker.clone(),
-                row.generation.to_string(),
-                row.addresses(),
-                moment(row.set_at_unix_ms),
-                row.set_by.clone(),
-            ]
-        });
-        let headers = ["worker", "generation", "addresses", "set", "by"];
-        table(&headers, &cells.collect::<Vec<_>>())
-    })?;
-    say_if_stale(context, stale, applied_index);
+    let listed = client.endpoints(job, None, floor.floor()).await?;
+    let rows = listed.endpoints.iter().map(Row::of);
+    context.output.list(
+        "endpoints",
+        rows,
+        COLUMNS,
+        listed.stale,
+        listed.applied_index,
+    )?;
     Ok(Exit::Done)
 }
 

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, pin::pin};
 
+use anyhow::Context as _;
+
 use super::{
     super::{
         Context,
@@ -212,8 +214,7 @@ impl Attempts {
 async fn print(context: &Context, changes: &Changes) -> Result<(), Failure> {
     for row in changes.values() {
         let mut line = if context.output.is_json() {
-            serde_json::to_string(&row)
-                .map_err(|error| Failure::error(format!("cannot write JSON: {error}")))?
+            serde_json::to_string(&row).context("cannot write JSON")?
         } else {
             format!("{} {} {}", row.worker, row.generation, row.addresses())
         };

@@ -10,8 +10,7 @@ use super::{
     arguments::{FloorArguments, Scope, checkpoint_name, journal_name, kind_name},
     confirm::confirm,
     exit::{Exit, Failure},
-    output::{fields, table},
-    worker::say_if_stale,
+    output::{Column, fields},
 };
 use crate::{
     client::{Client, ClientError, Floor},
@@ -86,13 +85,6 @@ struct Removed {
 }
 
 #[derive(Debug, Serialize)]
-struct Journals {
-    applied_index: u64,
-    stale: bool,
-    journals: Vec<JournalRow>,
-}
-
-#[derive(Debug, Serialize)]
 struct Stat {
     #[serde(flatten)]
     row: JournalRow,
@@ -110,6 +102,15 @@ struct JournalRow {
     /// How often its end was cut off.
     cuts: u64,
 }
+
+const COLUMNS: &[Column<JournalRow>] = &[
+    ("journal", |row| row.journal.clone()),
+    ("kind", |row| row.kind.to_owned()),
+    ("tail", |row| row.tail.to_string()),
+    ("epoch", |row| row.epoch.to_string()),
+    ("writer", |row| row.writer.to_string()),
+    ("cuts", |row| row.cuts.to_string()),
+];
 
 impl JournalRow {
     fn of(stat: &pb::JournalStat) -> Self {
@@ -217,26 +218,14 @@ async fn list(
     let (job, worker) = (scope.map(Scope::job), scope.and_then(Scope::worker));
     let client = context.client()?;
     let listed = client.list_journals(job, worker, floor.floor()).await?;
-    let journals = Journals {
-        applied_index: listed.applied_index,
-        stale: listed.stale,
-        journals: listed.journals.iter().map(JournalRow::of).collect(),
-    };
-    context.output.show(&journals, |journals| {
-        let cells = journals.journals.iter().map(|row| {
-            vec![
-                row.journal.clone(),
-                row.kind.to_owned(),
-                row.tail.to_string(),
-                row.epoch.to_string(),
-                row.writer.to_string(),
-                row.cuts.to_string(),
-            ]
-        });
-        let headers = ["journal", "kind", "tail", "epoch", "writer", "cuts"];
-        table(&headers, &cells.collect::<Vec<_>>())
-    })?;
-    say_if_stale(context, listed.stale, listed.applied_index);
+    let rows = listed.journals.iter().map(JournalRow::of);
+    context.output.list(
+        "journals",
+        rows,
+        COLUMNS,
+        listed.stale,
+        listed.applied_index,
+    )?;
     Ok(Exit::Done)
 }
 
@@ -252,16 +241,11 @@ async fn stat(
         stale: answer.stale,
     };
     context.output.show(&stat, |stat| {
-        let row = &stat.row;
-        fields(&[
-            ("journal", row.journal.clone()),
-            ("kind", row.kind.to_owned()),
-            ("tail", row.tail.to_string()),
-            ("epoch", row.epoch.to_string()),
-            ("writer", row.writer.to_string()),
-            ("cuts", row.cuts.to_string()),
-        ])
+        let cells = COLUMNS.iter().map(|(name, cell)| (*name, cell(&stat.row)));
+        fields(&cells.collect::<Vec<_>>())
     })?;
-    say_if_stale(context, answer.stale, answer.applied_index);
+    context
+        .output
+        .say_if_stale(answer.stale, answer.applied_index);
     Ok(Exit::Done)
 }

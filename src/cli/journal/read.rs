@@ -10,7 +10,6 @@ use super::{
         output,
         progress::Progress,
         signals,
-        worker::say_if_stale,
     },
     follow::Follower,
 };
@@ -70,7 +69,9 @@ impl Read {
             Err(error) => return Err(self.not_opened(&client, error).await),
         };
         if let Some(header) = reader.header() {
-            say_if_stale(context, header.stale, header.applied_index);
+            context
+                .output
+                .say_if_stale(header.stale, header.applied_index);
         }
         let progress = self.progress(&reader);
         let mut end = from;

@@ -471,17 +471,14 @@ fn text(summary: &Summary) -> String {
     if summary.journals.is_empty() {
         return String::new();
     }
-    let row = |row: &Row| {
-        vec![
-            row.journal.clone(),
-            row.kind.to_owned(),
-            row.local.to_string(),
-            row.durable.to_string(),
-            row.state.to_owned(),
-        ]
-    };
-    let rows: Vec<_> = summary.journals.iter().map(row).collect();
-    output::table(&["journal", "kind", "local", "durable", "state"], &rows)
+    let columns: &[output::Column<Row>] = &[
+        ("journal", |row| row.journal.clone()),
+        ("kind", |row| row.kind.to_owned()),
+        ("local", |row| row.local.to_string()),
+        ("durable", |row| row.durable.to_string()),
+        ("state", |row| row.state.to_owned()),
+    ];
+    output::table(&summary.journals, columns)
 }
 
 #[cfg(test)]

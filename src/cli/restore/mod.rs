@@ -14,11 +14,9 @@ use legacy::Legacy;
 use super::{
     Context,
     arguments::{self, PathRule, worker_name},
-    checkpoint::or_what_is_there,
-    exit::{Exit, Failure},
-    output::{counted, fields, or_dash, table},
+    exit::{Exit, Failure, or_what_is_there},
+    output::{Column, counted, fields, or_dash, table, whoami},
     progress::Progress,
-    worker::whoami,
 };
 use crate::{
     client::{
@@ -452,38 +450,29 @@ fn text(summary: &Summary) -> String {
         header.push(("starts from", legacy.rolls_back_to.clone()));
     }
     let header = fields(&header);
-    let rows = summary.journals.iter().map(|row| {
-        let members = row.members.iter();
-        let members = members.map(|(address, bytes)| format!("{address}={bytes}"));
-        vec![
-            row.journal.clone(),
-            row.kind.to_owned(),
-            row.bytes.to_string(),
-            if row.kind == JournalKind::Raw.as_str() {
-                "-".to_owned()
-            } else {
-                row.records.to_string()
-            },
-            members.collect::<Vec<_>>().join(" "),
-        ]
-    });
-    let rows: Vec<_> = rows.collect();
-    let mut shown = format!(
-        "{header}\n{}",
-        table(&["journal", "kind", "bytes", "records", "from"], &rows)
-    );
+    let columns: &[Column<JournalRow>] = &[
+        ("journal", |row| row.journal.clone()),
+        ("kind", |row| row.kind.to_owned()),
+        ("bytes", |row| row.bytes.to_string()),
+        ("records", |row| {
+            or_dash((row.kind != JournalKind::Raw.as_str()).then_some(row.records))
+        }),
+        ("from", |row| {
+            let members = row.members.iter();
+            let members = members.map(|(address, bytes)| format!("{address}={bytes}"));
+            members.collect::<Vec<_>>().join(" ")
+        }),
+    ];
+    let mut shown = format!("{header}\n{}", table(&summary.journals, columns));
     if !summary.refused.is_empty() {
-        let rows = summary.refused.iter().map(|refused| {
-            vec![
-                refused.path.clone(),
-                refused.journal.clone(),
-                refused.offset.to_string(),
-                refused.why.clone(),
-            ]
-        });
-        let rows: Vec<_> = rows.collect();
+        let columns: &[Column<Refused>] = &[
+            ("refused path", |refused| refused.path.clone()),
+            ("journal", |refused| refused.journal.clone()),
+            ("offset", |refused| refused.offset.to_string()),
+            ("why", |refused| refused.why.clone()),
+        ];
         shown.push_str("\n\n");
-        shown.push_str(&table(&["refused path", "journal", "offset", "why"], &rows));
+        shown.push_str(&table(&summary.refused, columns));
     }
     shown
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::super::{
     Context,
     exit::{Exit, Failure},
-    output::{fields, or_dash, table},
+    output::{Column, fields, or_dash, table},
 };
 use crate::{
     client::restore::{PlannedJournal, RestorePlan},
@@ -136,35 +136,21 @@ fn text(plan: &Plan) -> String {
             or_dash(Some(&addresses).filter(|all| !all.is_empty())),
         ),
     ]);
-    let rows = plan.journals.iter().map(|row| {
-        let cut = match row.cut_at {
-            Some(at) => at.to_string(),
-            None => "-".to_owned(),
-        };
-        vec![
-            row.journal.clone(),
-            row.kind.to_owned(),
-            row.bytes.to_string(),
-            cut,
-        ]
-    });
-    let rows: Vec<_> = rows.collect();
-    let mut shown = format!(
-        "{header}\n{}",
-        table(&["journal", "kind", "bytes", "cut at"], &rows)
-    );
+    let columns: &[Column<Row>] = &[
+        ("journal", |row| row.journal.clone()),
+        ("kind", |row| row.kind.to_owned()),
+        ("bytes", |row| row.bytes.to_string()),
+        ("cut at", |row| or_dash(row.cut_at)),
+    ];
+    let mut shown = format!("{header}\n{}", table(&plan.journals, columns));
     if !plan.replaces.is_empty() {
         let what = if plan.needs_force {
             "there already (refused without --force)"
         } else {
             "would be replaced or removed"
         };
-        let rows: Vec<_> = plan
-            .replaces
-            .iter()
-            .map(|path| vec![path.clone()])
-            .collect();
-        shown.push_str(&format!("\n\n{}", table(&[what], &rows)));
+        shown.push_str("\n\n");
+        shown.push_str(&table(&plan.replaces, &[(what, String::clone)]));
     }
     shown
 }

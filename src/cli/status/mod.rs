@@ -6,7 +6,7 @@ use futures::future::join_all;
 use super::{
     Context,
     exit::{Exit, Failure},
-    output::{counted, fields, moment, or_dash, table},
+    output::{Column, counted, fields, moment, or_dash, table},
     recover::WAY_BACK,
 };
 use crate::{client::Client, domain::ByteSize, pb};
@@ -218,32 +218,21 @@ fn text(report: &Report) -> String {
 
 /// A table of the nodes, one a line.
 fn nodes_table(nodes: &[NodeRow]) -> String {
-    let rows: Vec<Vec<String>> = nodes
-        .iter()
-        .map(|node| {
-            vec![
-                or_dash(node.node.as_ref()),
-                node.state.to_owned(),
-                node.address.clone(),
-                or_dash(node.term),
-                or_dash(node.applied_index),
-                or_dash(node.lag),
-                or_dash(node.last_answer_ms.map(|ms| format!("{ms} ms ago"))),
-                or_dash(node.disk.as_ref().map(|disk| ByteSize(disk.free_bytes))),
-            ]
-        })
-        .collect();
-    let headers = [
-        "node",
-        "state",
-        "address",
-        "term",
-        "applied",
-        "lag",
-        "last answer",
-        "free disk",
+    let columns: &[Column<NodeRow>] = &[
+        ("node", |node| or_dash(node.node.as_ref())),
+        ("state", |node| node.state.to_owned()),
+        ("address", |node| node.address.clone()),
+        ("term", |node| or_dash(node.term)),
+        ("applied", |node| or_dash(node.applied_index)),
+        ("lag", |node| or_dash(node.lag)),
+        ("last answer", |node| {
+            or_dash(node.last_answer_ms.map(|ms| format!("{ms} ms ago")))
+        }),
+        ("free disk", |node| {
+            or_dash(node.disk.as_ref().map(|disk| ByteSize(disk.free_bytes)))
+        }),
     ];
-    table(&headers, &rows)
+    table(nodes, columns)
 }
 
 #[cfg(test)]

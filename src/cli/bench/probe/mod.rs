@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     cluster,
-    line::{Line, Printed, round},
+    line::{Line, Printed, figure, millis, round},
     stop::Stop,
 };
 use crate::{
@@ -98,29 +98,18 @@ async fn measure(dir: &Path, effort: Effort) -> std::io::Result<Limits> {
 }
 
 impl Printed for Limits {
-    const COLUMNS: &'static [&'static str] = &[
-        "limits",
-        "sync within ms",
-        "sync at end ms",
-        "call ms",
-        "3 logs 4 KiB MB/s",
-        "64 KiB",
-        "256 KiB",
-        "1 MiB",
-        "loopback MB/s",
-    ];
-
-    fn row(&self) -> Vec<String> {
-        let millis = super::line::millis;
-        let mut row = vec![
-            self.workload.to_owned(),
-            millis(self.sync_overwrite_p50_us),
-            millis(self.sync_grow_p50_us),
-            millis(self.grpc_p50_us),
-        ];
-        let logs = self.three_logs.iter();
-        row.extend(logs.map(|log| format!("{:.1}", log.mb_s)));
-        row.push(format!("{:.0}", self.loopback_copy_mb_s));
-        row
+    fn row(&self) -> Vec<(&'static str, String)> {
+        let logs = |index: usize| figure(self.three_logs.get(index).map(|log| log.mb_s), 1);
+        vec![
+            ("limits", self.workload.to_owned()),
+            ("sync within ms", millis(self.sync_overwrite_p50_us)),
+            ("sync at end ms", millis(self.sync_grow_p50_us)),
+            ("call ms", millis(self.grpc_p50_us)),
+            ("3 logs 4 KiB MB/s", logs(0)),
+            ("64 KiB", logs(1)),
+            ("256 KiB", logs(2)),
+            ("1 MiB", logs(3)),
+            ("loopback MB/s", format!("{:.0}", self.loopback_copy_mb_s)),
+        ]
     }
 }

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::Context as _;
 use futures::future::try_join_all;
 use tokio::process::Child;
 
@@ -153,9 +154,7 @@ impl<'a> Crew<'a> {
         }
         self.position = to;
         let rollback = self.rollback;
-        let Some(initializer) = self.members.first_mut() else {
-            return Err(Failure::error("a job without workers"));
-        };
+        let initializer = self.members.first_mut().context("a job without workers")?;
         let id = match initializer.order(&Order::Begin { rollback }).await? {
             Said::Begun { id } => id,
             other => return Err(initializer.unexpected(&other)),
@@ -240,9 +239,7 @@ impl<'a> Crew<'a> {
     /// Rolls every worker, the source and the sink back to the initializer's last complete checkpoint; returns that, and how many
     /// results will come again.
     pub(super) async fn roll_back(&mut self) -> Result<(u64, usize), Failure> {
-        let Some(initializer) = self.members.first_mut() else {
-            return Err(Failure::error("a job without workers"));
-        };
+        let initializer = self.members.first_mut().context("a job without workers")?;
         let id = match initializer.order(&Order::Recover).await? {
             Said::GoesBackTo { id } => id,
             other => return Err(initializer.unexpected(&other)),

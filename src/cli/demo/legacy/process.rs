@@ -5,6 +5,7 @@ use std::{
     process::Stdio,
 };
 
+use anyhow::Context as _;
 use serde::Deserialize;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -87,9 +88,8 @@ pub(super) struct Place<'a> {
     pub(super) logs: &'a Path,
 }
 
-fn program() -> Result<Command, Failure> {
-    let program = std::env::current_exe()
-        .map_err(|error| Failure::error(format!("cannot find this program: {error}")))?;
+fn program() -> anyhow::Result<Command> {
+    let program = std::env::current_exe().context("cannot find this program")?;
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DOS_CLUSTER_") {
@@ -105,10 +105,10 @@ fn log(path: &Path) -> Result<fs::File, Failure> {
     log.map_err(|error| exit::cannot("open", path, &error))
 }
 
-fn start(mut command: Command) -> Result<Child, Failure> {
+fn start(mut command: Command) -> anyhow::Result<Child> {
     command
         .spawn()
-        .map_err(|error| Failure::error(format!("cannot start {command:?}: {error}")))
+        .with_context(|| format!("cannot start {command:?}"))
 }
 
 /// Addresses for other workers. Nobody listens there, because only the store is being demonstrated.
@@ -137,8 +137,8 @@ impl Gateway {
         let mut child = start(command)?;
         let (lifeline, said) = (child.stdin.take(), child.stdout.take());
         children.push(child);
-        let no_pipes = || Failure::error("a gateway was started without its pipes");
-        let mut said = BufReader::new(said.ok_or_else(no_pipes)?).lines();
+        let said = said.context("a gateway was started without its pipes")?;
+        let mut said = BufReader::new(said).lines();
         let line = time::timeout(STEP_WITHIN, said.next_line()).await;
         let line = line.ok().and_then(Result::ok).flatten();
         let address = line.as_deref().and_then(gateway::address_in);
@@ -188,11 +188,9 @@ impl Member {
             .stdout(Stdio::piped())
             .stderr(errors);
         let mut child = start(command)?;
-        let (orders, said) = (child.stdin.take(), child.stdout.take());
+        let pipes = child.stdin.take().zip(child.stdout.take());
         children.push(child);
-        let (Some(orders), Some(said)) = (orders, said) else {
-            return Err(Failure::error("a worker was started without its pipes"));
-        };
+        let (orders, said) = pipes.context("a worker was started without its pipes")?;
         let mut member = Self {
             name: place.name.to_owned(),
             host: host.to_owned(),
@@ -278,7 +276,7 @@ async fn run_restore<T: serde::de::DeserializeOwned>(
     let output = time::timeout(STEP_WITHIN, command.output()).await;
     let output = output
         .map_err(|_| Failure::new(Exit::Timeout, format!("a restore of {job} takes too long")))?
-        .map_err(|error| Failure::error(format!("cannot start {command:?}: {error}")))?;
+        .with_context(|| format!("cannot start {command:?}"))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(Failure::error(format!(
@@ -286,6 +284,6 @@ async fn run_restore<T: serde::de::DeserializeOwned>(
             message.trim()
         )));
     }
-    serde_json::from_slice(&output.stdout)
-        .map_err(|error| Failure::error(format!("a restore of {job} printed no report: {error}")))
+    let report = serde_json::from_slice(&output.stdout);
+    Ok(report.with_context(|| format!("a restore of {job} printed no report"))?)
 }

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use anyhow::Context as _;
 use bytes::{BufMut, BytesMut};
 use clap::Args;
 use tokio::{
@@ -103,7 +104,7 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
             Some(why) = death.recv() => return Err(Failure::error(why)),
             line = orders.next_line() => line,
         };
-        let line = line.map_err(|error| Failure::error(format!("cannot read orders: {error}")))?;
+        let line = line.context("cannot read orders")?;
         let Some(line) = line else {
             return Ok(Exit::Done);
         };
