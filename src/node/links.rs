@@ -36,6 +36,10 @@ pub(super) struct Links {
 
 impl Links {
     fn channel(&self, address: &str) -> Option<Channel> {
+        // The first member of a restored backup has no address until the log entry in which it announces one.
+        if address.is_empty() {
+            return None;
+        }
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(address) {
             return Some(channel.clone());
