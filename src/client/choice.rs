@@ -16,12 +16,10 @@ use std::{
 use tonic::{Request, Status, service::Interceptor};
 
 use crate::{
-    codec::wire::{CLUSTER_HEADER, OTHER_CLUSTER, unavailable},
+    codec::wire::{CLUSTER_HEADER, ErrorCode, unavailable},
     pb,
 };
 
-/// The code with which a client refuses its own calls while it sees two clusters.
-pub(super) const TWO_CLUSTERS: &str = "two_clusters";
 /// How the reason begins.
 pub(super) const CONFLICT: &str = "the endpoints lead to";
 
@@ -94,10 +92,10 @@ impl Choice {
     /// Refuses a call to the node at `address` that must not be sent.
     pub(super) fn check(&self, address: &str) -> Result<(), Status> {
         if let Some(why) = self.known().conflict.clone() {
-            return Err(unavailable(TWO_CLUSTERS, why));
+            return Err(unavailable(ErrorCode::TwoClusters, why));
         }
         self.foreign(address)
-            .map_or(Ok(()), |why| Err(unavailable(OTHER_CLUSTER, why)))
+            .map_or(Ok(()), |why| Err(unavailable(ErrorCode::OtherCluster, why)))
     }
 
     /// Decides by the answers to a survey. Returns whether the cluster is another one now.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 use super::{
-    choice::{CONFLICT, TWO_CLUSTERS},
+    choice::CONFLICT,
     error::{ClientError, Effect, Tried},
 };
 use crate::{
-    codec::wire::{OTHER_CLUSTER, detail_of},
+    codec::wire::{ErrorCode, detail_of},
     domain::Rejected,
     env::net,
     pb,
@@ -103,26 +103,37 @@ impl Failure {
             Ok(pb::Effect::None) => Effect::None,
             _ => Effect::Unknown,
         };
-        let kind = match detail.code.as_str() {
-            "rejected" => match detail.rejected.map(Rejected::try_from) {
+        let kind = match ErrorCode::of(&detail) {
+            Some(ErrorCode::Rejected) => match detail.rejected.map(Rejected::try_from) {
                 Some(Ok(rejected)) => FailureKind::Rejected(Box::new(rejected)),
                 // A reason that only a newer version knows; the node's text is still there.
                 _ => FailureKind::BadRequest,
             },
-            "bad_request" => FailureKind::BadRequest,
-            "starting" | "waiting" | "no_leader" | "stopping" | "behind" | "unfit" | "storage" => {
-                FailureKind::NotReady
-            }
+            Some(ErrorCode::BadRequest) => FailureKind::BadRequest,
+            Some(
+                ErrorCode::Starting
+                | ErrorCode::Waiting
+                | ErrorCode::NoLeader
+                | ErrorCode::Stopping
+                | ErrorCode::Behind
+                | ErrorCode::Unfit
+                | ErrorCode::Storage,
+            ) => FailureKind::NotReady,
             // Read on at another node; there the reader sees that the journal was cut.
-            "cut_meanwhile" => FailureKind::Lost,
-            "membership" | "peer" | "refused" | "already_formed" => FailureKind::Failed,
-            OTHER_CLUSTER => FailureKind::OtherCluster,
-            TWO_CLUSTERS => FailureKind::TwoClusters,
-            "no_quorum" => FailureKind::NoQuorum,
-            "leader_lost" => FailureKind::Lost,
-            "damaged" => FailureKind::Damaged,
-            "overloaded" => FailureKind::Overloaded,
-            "disk_full" => FailureKind::DiskFull,
+            Some(ErrorCode::CutMeanwhile) => FailureKind::Lost,
+            Some(
+                ErrorCode::Membership
+                | ErrorCode::Peer
+                | ErrorCode::Refused
+                | ErrorCode::AlreadyFormed,
+            ) => FailureKind::Failed,
+            Some(ErrorCode::OtherCluster) => FailureKind::OtherCluster,
+            Some(ErrorCode::TwoClusters) => FailureKind::TwoClusters,
+            Some(ErrorCode::NoQuorum) => FailureKind::NoQuorum,
+            Some(ErrorCode::LeaderLost) => FailureKind::Lost,
+            Some(ErrorCode::Damaged) => FailureKind::Damaged,
+            Some(ErrorCode::Overloaded) => FailureKind::Overloaded,
+            Some(ErrorCode::DiskFull) => FailureKind::DiskFull,
             _ if effect == Effect::Unknown => FailureKind::Lost,
             _ if status.code() == Code::Unavailable => FailureKind::NotReady,
             _ => FailureKind::BadRequest,

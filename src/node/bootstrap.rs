@@ -7,11 +7,11 @@ use super::{
     Fault,
     context::{ActiveNode, NodeContext, Phase},
     router::Router,
-    status::{ALREADY_FORMED, INIT_UNDER_WAY, NodeError},
+    status::NodeError,
     tasks::cluster_version::{self, version_of},
 };
 use crate::{
-    codec::wire::detail_of,
+    codec::wire::{ErrorCode, detail_of},
     domain::{ClusterId, ClusterVersion, Command, Member, NodeId, Outcome, limits::MEMBERS_MAX},
     env::{
         net, rng, task,
@@ -152,20 +152,18 @@ async fn try_adopt(
             member.check()?;
             Ok(member)
         }
-        Ok(Err(status)) => Err(
-            match detail_of(&status).map(|detail| detail.code).as_deref() {
-                Some(code @ (INIT_UNDER_WAY | ALREADY_FORMED)) => {
-                    let found = context.links.probe(&candidate.peer_address).await;
-                    let cluster = found.map_or_else(|_| "another one".to_owned(), cluster_of);
-                    if code == ALREADY_FORMED {
-                        NodeError::AlreadyFormed { address, cluster }
-                    } else {
-                        NodeError::InitUnderWay { address, cluster }
-                    }
+        Ok(Err(status)) => Err(match detail_of(&status).as_ref().and_then(ErrorCode::of) {
+            Some(code @ (ErrorCode::InitUnderWay | ErrorCode::AlreadyFormed)) => {
+                let found = context.links.probe(&candidate.peer_address).await;
+                let cluster = found.map_or_else(|_| "another one".to_owned(), cluster_of);
+                if code == ErrorCode::AlreadyFormed {
+                    NodeError::AlreadyFormed { address, cluster }
+                } else {
+                    NodeError::InitUnderWay { address, cluster }
                 }
-                _ => peer(net::reason(&status)),
-            },
-        ),
+            }
+            _ => peer(net::reason(&status)),
+        }),
         Err(_) => Err(peer(format!("no answer within {ADOPTED_WITHIN:?}"))),
     }
 }

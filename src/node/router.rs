@@ -10,10 +10,10 @@ use tonic::{Status, transport::Channel};
 
 use super::{
     links::Links,
-    status::{NodeError, REFUSED, may_try_again},
+    status::{NodeError, may_try_again},
 };
 use crate::{
-    codec::wire::{detail_of, outcome_from_pb, outcome_to_pb},
+    codec::wire::{ErrorCode, detail_of, outcome_from_pb, outcome_to_pb},
     domain::{Command, NodeId},
     env::{
         net,
@@ -289,10 +289,10 @@ fn settle_status<T>(status: &Status) -> Attempt<T> {
             Ok(rejected) => NodeError::Rejected(rejected),
             Err(error) => NodeError::from(error),
         })),
-        Some(detail) if detail.code == "membership" => {
+        Some(detail) if ErrorCode::of(&detail) == Some(ErrorCode::Membership) => {
             Attempt::Done(Err(NodeError::Membership(status.message().to_owned())))
         }
-        Some(detail) if detail.code == REFUSED => {
+        Some(detail) if ErrorCode::of(&detail) == Some(ErrorCode::Refused) => {
             Attempt::Done(Err(NodeError::Refused(status.message().to_owned())))
         }
         _ => Attempt::Done(Err(NodeError::LeaderLost {

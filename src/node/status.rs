@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::{
     codec::{
         CodecError,
-        wire::{attach_detail, detail_of},
+        wire::{ErrorCode, attach_detail, detail_of},
     },
     domain::{
         Rejected,
@@ -176,13 +176,6 @@ pub enum NodeError {
     RaftStopped(String),
 }
 
-/// The code of [`NodeError::AlreadyFormed`].
-pub(super) const ALREADY_FORMED: &str = "already_formed";
-/// The code of [`NodeError::Refused`].
-pub(super) const REFUSED: &str = "refused";
-/// The code of [`NodeError::InitUnderWay`].
-pub(super) const INIT_UNDER_WAY: &str = "init_under_way";
-
 /// Whether the call may have changed something.
 fn effect(error: &NodeError) -> pb::Effect {
     match error {
@@ -213,37 +206,39 @@ fn effect(error: &NodeError) -> pb::Effect {
     }
 }
 
-fn code(error: &NodeError) -> (Code, &'static str) {
+fn code(error: &NodeError) -> (Code, ErrorCode) {
     match error {
-        NodeError::Rejected(_) => (Code::FailedPrecondition, "rejected"),
-        NodeError::BadRequest(_) => (Code::InvalidArgument, "bad_request"),
-        NodeError::Waiting => (Code::Unavailable, "waiting"),
-        NodeError::Unfit(_) => (Code::FailedPrecondition, "unfit"),
-        NodeError::Starting => (Code::Unavailable, "starting"),
-        NodeError::Stopping => (Code::Unavailable, "stopping"),
-        NodeError::NoLeader { .. } => (Code::Unavailable, "no_leader"),
-        NodeError::NoQuorum { .. } => (Code::Unavailable, "no_quorum"),
-        NodeError::LeaderLost { .. } => (Code::Unavailable, "leader_lost"),
-        NodeError::Behind { .. } => (Code::Unavailable, "behind"),
-        NodeError::OutOfRange { .. } => (Code::OutOfRange, "out_of_range"),
-        NodeError::ListTooLong => (Code::OutOfRange, "list_too_long"),
-        NodeError::CutMeanwhile { .. } => (Code::Aborted, "cut_meanwhile"),
+        NodeError::Rejected(_) => (Code::FailedPrecondition, ErrorCode::Rejected),
+        NodeError::BadRequest(_) => (Code::InvalidArgument, ErrorCode::BadRequest),
+        NodeError::Waiting => (Code::Unavailable, ErrorCode::Waiting),
+        NodeError::Unfit(_) => (Code::FailedPrecondition, ErrorCode::Unfit),
+        NodeError::Starting => (Code::Unavailable, ErrorCode::Starting),
+        NodeError::Stopping => (Code::Unavailable, ErrorCode::Stopping),
+        NodeError::NoLeader { .. } => (Code::Unavailable, ErrorCode::NoLeader),
+        NodeError::NoQuorum { .. } => (Code::Unavailable, ErrorCode::NoQuorum),
+        NodeError::LeaderLost { .. } => (Code::Unavailable, ErrorCode::LeaderLost),
+        NodeError::Behind { .. } => (Code::Unavailable, ErrorCode::Behind),
+        NodeError::OutOfRange { .. } => (Code::OutOfRange, ErrorCode::OutOfRange),
+        NodeError::ListTooLong => (Code::OutOfRange, ErrorCode::ListTooLong),
+        NodeError::CutMeanwhile { .. } => (Code::Aborted, ErrorCode::CutMeanwhile),
         NodeError::Storage(
             StorageError::Damaged { .. }
             | StorageError::StateDamaged { .. }
             | StorageError::JournalDamaged { .. },
         )
-        | NodeError::DamagedJournal { .. } => (Code::DataLoss, "damaged"),
-        NodeError::Storage(_) => (Code::Internal, "storage"),
-        NodeError::AlreadyFormed { .. } => (Code::AlreadyExists, ALREADY_FORMED),
-        NodeError::InitUnderWay { .. } => (Code::Unavailable, INIT_UNDER_WAY),
-        NodeError::Peer { .. } | NodeError::NoCandidate { .. } => (Code::Unavailable, "peer"),
-        NodeError::Refused(_) => (Code::FailedPrecondition, REFUSED),
-        NodeError::Membership(_) => (Code::FailedPrecondition, "membership"),
-        NodeError::Overloaded { .. } => (Code::ResourceExhausted, "overloaded"),
+        | NodeError::DamagedJournal { .. } => (Code::DataLoss, ErrorCode::Damaged),
+        NodeError::Storage(_) => (Code::Internal, ErrorCode::Storage),
+        NodeError::AlreadyFormed { .. } => (Code::AlreadyExists, ErrorCode::AlreadyFormed),
+        NodeError::InitUnderWay { .. } => (Code::Unavailable, ErrorCode::InitUnderWay),
+        NodeError::Peer { .. } | NodeError::NoCandidate { .. } => {
+            (Code::Unavailable, ErrorCode::Peer)
+        }
+        NodeError::Refused(_) => (Code::FailedPrecondition, ErrorCode::Refused),
+        NodeError::Membership(_) => (Code::FailedPrecondition, ErrorCode::Membership),
+        NodeError::Overloaded { .. } => (Code::ResourceExhausted, ErrorCode::Overloaded),
         // Unavailable: clients that do not know the code try again.
-        NodeError::NoRoom { .. } => (Code::Unavailable, "disk_full"),
-        NodeError::RaftStopped(_) => (Code::Unavailable, "raft_stopped"),
+        NodeError::NoRoom { .. } => (Code::Unavailable, ErrorCode::DiskFull),
+        NodeError::RaftStopped(_) => (Code::Unavailable, ErrorCode::RaftStopped),
     }
 }
 
@@ -255,10 +250,8 @@ impl From<NodeError> for Status {
             _ => None,
         };
         let detail = pb::ErrorDetail {
-            effect: effect(&error).into(),
-            code: stable.to_owned(),
             rejected,
-            leader_address: String::new(),
+            ..stable.detail(effect(&error))
         };
         let mut status = Self::new(status, error.to_string());
         attach_detail(&mut status, &detail);
@@ -300,7 +293,15 @@ impl From<ProposeError> for NodeError {
 
 /// Whether a failed call to another member had no effect, and another attempt may succeed.
 pub(super) fn may_try_again(status: &Status) -> bool {
-    let retriable = ["starting", "stopping", "waiting", "no_leader", "overloaded"];
-    detail_of(status)
-        .is_some_and(|d| d.effect() == pb::Effect::None && retriable.contains(&d.code.as_str()))
+    let retriable = [
+        ErrorCode::Starting,
+        ErrorCode::Stopping,
+        ErrorCode::Waiting,
+        ErrorCode::NoLeader,
+        ErrorCode::Overloaded,
+    ];
+    detail_of(status).is_some_and(|d| {
+        d.effect() == pb::Effect::None
+            && ErrorCode::of(&d).is_some_and(|code| retriable.contains(&code))
+    })
 }

@@ -17,7 +17,7 @@ use super::{
     status::NodeError,
 };
 use crate::{
-    codec::wire::{CLUSTER_HEADER, OTHER_CLUSTER, unavailable},
+    codec::wire::{CLUSTER_HEADER, ErrorCode, unavailable},
     domain::ClusterId,
     env::task,
     pb,
@@ -101,7 +101,7 @@ pub(super) fn check_cluster(
         && *meant != me.cluster.to_string()
     {
         return Err(unavailable(
-            OTHER_CLUSTER,
+            ErrorCode::OtherCluster,
             format!("it belongs to another cluster, {}", me.cluster),
         ));
     }

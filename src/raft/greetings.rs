@@ -12,14 +12,11 @@ use openraft::EntryPayload::Membership;
 use tokio::sync::Notify;
 
 use super::{
-    leader_contact::LeaderContact,
-    peers::{PeerBook, REPLACED},
-    pings::Pings,
-    promises::Promises,
+    leader_contact::LeaderContact, peers::PeerBook, pings::Pings, promises::Promises,
     types::entry_from_wal,
 };
 use crate::{
-    codec::wire::detail_of,
+    codec::wire::{ErrorCode, detail_of},
     domain::{Member, NodeId, limits::MESSAGE_BYTES_MAX},
     env::{
         net::{self, ChannelOptions},
@@ -34,8 +31,6 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 /// A log begins with the members, or nearly so.
 const FIRST_ENTRIES: u64 = 8;
 const GREET_EVERY: Duration = Duration::from_secs(1);
-/// The code with which a member refuses that is starting.
-const STARTING: &str = "starting";
 
 /// What this node says.
 pub(super) fn greeting(peers: &PeerBook, promises: &Promises) -> pb::Greeting {
@@ -127,9 +122,9 @@ async fn greet(
     let answer = time::timeout(ANSWER_WITHIN, answer).await;
     match answer.ok()? {
         Ok(greeting) => hear(peers, promises, node, greeting.into_inner()),
-        Err(status) => match detail_of(&status)?.code.as_str() {
-            STARTING => promises.await_greeting(node),
-            REPLACED => return Some(status.message().to_owned()),
+        Err(status) => match ErrorCode::of(&detail_of(&status)?)? {
+            ErrorCode::Starting => promises.await_greeting(node),
+            ErrorCode::Replaced => return Some(status.message().to_owned()),
             _ => {}
         },
     }

@@ -12,14 +12,11 @@ use tonic::{Code, Status};
 
 use super::{disks::Disks, state_check::StateCheck, state_machine::StateView};
 use crate::{
-    codec::wire::attach_detail,
+    codec::wire::{ErrorCode, attach_detail},
     domain::{ClusterId, GroupId, Member, NodeId, limits::MEMBERS_MAX},
     env::time,
     pb,
 };
-
-/// The code with which a node refuses one of the lost cluster whose data it has recovered.
-pub(super) const REPLACED: &str = "replaced";
 
 /// This node as it presents itself to the other members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -362,10 +359,7 @@ impl PeerBook {
         let is_of = |cluster: ClusterId| header.cluster_id[..] == cluster.0.to_be_bytes();
         if let Some(lost) = me.recovered_from.filter(|lost| is_of(*lost)) {
             let mut status = self.refuse(replaced(NodeId(header.from), lost, me.cluster));
-            let detail = pb::ErrorDetail {
-                code: REPLACED.to_owned(),
-                ..pb::ErrorDetail::default()
-            };
+            let detail = ErrorCode::Replaced.detail(pb::Effect::default());
             attach_detail(&mut status, &detail);
             return Err(status);
         }

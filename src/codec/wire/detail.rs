@@ -8,6 +8,59 @@ use crate::pb;
 /// The metadata key, as the guarantees and the proto files name it.
 const KEY: &str = "dos-error-bin";
 
+macro_rules! codes {
+    ($($(#[$doc:meta])* $code:ident = $text:literal,)*) => {
+        /// Why a call failed; most are named after a `NodeError`. Programs match the texts, so those never change.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum ErrorCode { $($(#[$doc])* $code,)* }
+
+        impl ErrorCode {
+            /// `None` for a code that only a newer release knows.
+            pub(crate) fn of(detail: &pb::ErrorDetail) -> Option<Self> {
+                match detail.code.as_str() { $($text => Some(Self::$code),)* _ => None }
+            }
+
+            /// The detail of a call that failed with this code.
+            pub(crate) fn detail(self, effect: pb::Effect) -> pb::ErrorDetail {
+                let code = match self { $(Self::$code => $text,)* }.to_owned();
+                pb::ErrorDetail { code, effect: effect.into(), ..pb::ErrorDetail::default() }
+            }
+        }
+    };
+}
+
+codes! {
+    Rejected = "rejected",
+    BadRequest = "bad_request",
+    Waiting = "waiting",
+    Unfit = "unfit",
+    Starting = "starting",
+    Stopping = "stopping",
+    NoLeader = "no_leader",
+    NoQuorum = "no_quorum",
+    LeaderLost = "leader_lost",
+    Behind = "behind",
+    OutOfRange = "out_of_range",
+    ListTooLong = "list_too_long",
+    CutMeanwhile = "cut_meanwhile",
+    Damaged = "damaged",
+    Storage = "storage",
+    AlreadyFormed = "already_formed",
+    InitUnderWay = "init_under_way",
+    Peer = "peer",
+    Refused = "refused",
+    Membership = "membership",
+    Overloaded = "overloaded",
+    DiskFull = "disk_full",
+    RaftStopped = "raft_stopped",
+    /// A member of a cluster that was given up has reached the one that replaced it.
+    Replaced = "replaced",
+    /// The call is meant for another cluster.
+    OtherCluster = "other_cluster",
+    /// The client sees two clusters, and sends nothing.
+    TwoClusters = "two_clusters",
+}
+
 /// Attaches `detail` to `status`, replacing any that is there.
 pub fn attach_detail(status: &mut Status, detail: &pb::ErrorDetail) {
     let value = MetadataValue::from_bytes(&detail.encode_to_vec());
@@ -22,17 +75,10 @@ pub fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
 
 /// The metadata in which a call may name the cluster that it is meant for.
 pub(crate) const CLUSTER_HEADER: &str = "dos-cluster-id";
-/// The code with which a node of another cluster refuses such a call.
-pub(crate) const OTHER_CLUSTER: &str = "other_cluster";
 
 /// The refusal of a call that had no effect, and may succeed later or elsewhere.
-pub(crate) fn unavailable(code: &str, why: String) -> Status {
+pub(crate) fn unavailable(code: ErrorCode, why: String) -> Status {
     let mut status = Status::unavailable(why);
-    let detail = pb::ErrorDetail {
-        code: code.to_owned(),
-        effect: pb::Effect::None.into(),
-        ..pb::ErrorDetail::default()
-    };
-    attach_detail(&mut status, &detail);
+    attach_detail(&mut status, &code.detail(pb::Effect::None));
     status
 }

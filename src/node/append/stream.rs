@@ -16,7 +16,7 @@ use super::{
 use crate::{
     codec::{
         CodecError,
-        wire::{attach_detail, detail_of},
+        wire::{ErrorCode, attach_detail, detail_of},
     },
     domain::{Append, Offset, OpenedJournal, Rejected, limits::APPEND_BYTES_MAX},
     env::time::{self, Instant},
@@ -228,12 +228,9 @@ impl StreamSession {
     /// Corrects the effect in an error that ends the stream: a refused message changes nothing by itself, but the appends before
     /// it are durable, or may become so.
     fn with_stream_effect(&self, mut status: Status) -> Status {
-        let mut detail = detail_of(&status).unwrap_or_else(|| pb::ErrorDetail {
-            effect: pb::Effect::None.into(),
-            code: "bad_request".to_owned(), // from below: what came is no message, or too large a one
-            rejected: None,
-            leader_address: String::new(),
-        });
+        // Without a detail it is from below: what came is no message, or too large a one.
+        let mut detail =
+            detail_of(&status).unwrap_or_else(|| ErrorCode::BadRequest.detail(pb::Effect::None));
         if self.under_way > 0 || self.durable > self.opened.tail {
             detail.effect = pb::Effect::Unknown.into();
         }

@@ -39,7 +39,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             let Some(to) = members::best_voter(&status, is_faster) else {
                 continue;
             };
-            tracing::warn!(?stalled_for, %to, "the disk under the log hangs; handing leadership over");
+            tracing::warn!(?stalled_for, %to, "the disk under the log hangs, or is far slower than another member's; handing leadership over");
             if group.transfer_leader(to).await.is_err() {
                 return;
             }
