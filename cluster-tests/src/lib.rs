@@ -44,3 +44,10 @@ pub use cluster::{ClusterOptions, TestCluster};
 pub use load::{Load, LoadOptions, assert_pattern, pattern};
 pub use node::TestNode;
 pub use wait::{eventually, phase};
+
+/// Reports that this test, or a part of it, cannot run here. Not by `println!`, which is shown for failed tests only.
+pub fn skip(why: &str) {
+    let thread = std::thread::current();
+    let line = format!("skipped: {}: {why}\n", thread.name().unwrap_or_default());
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+}

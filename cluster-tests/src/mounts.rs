@@ -19,7 +19,7 @@ pub fn are_allowed() -> bool {
         .output();
     let is_allowed = tried.as_ref().is_ok_and(|tried| tried.status.success());
     if !is_allowed {
-        println!("skipped, for nothing can be mounted here: {tried:?}");
+        crate::skip(&format!("nothing can be mounted here: {tried:?}"));
     }
     is_allowed
 }

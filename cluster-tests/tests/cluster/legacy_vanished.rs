@@ -89,7 +89,7 @@ impl Drop for OtherHost {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lock_of_a_host_that_vanished_is_free_within_ten_seconds() {
     let Some(host) = OtherHost::new() else {
-        println!("skipped: no network namespaces for this user");
+        dos_cluster_tests::skip("no network namespaces for this user");
         return;
     };
     let cluster = TestCluster::start(3).await;

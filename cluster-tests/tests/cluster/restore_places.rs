@@ -217,7 +217,7 @@ async fn a_service_restores_into_its_own_directory_and_root_leaves_it_to_the_ser
     let (own, link) = (place.path().join("own"), place.path().join("link"));
     with_mode(&own, 0o750);
     if chown(&own, Some(SERVICE), Some(SERVICE)).is_err() {
-        println!("skipped: only root can give a directory to a service");
+        dos_cluster_tests::skip("only root can give a directory to a service");
         return;
     }
     symlink("own", &link).unwrap();

@@ -100,8 +100,8 @@ fn ignores_sighup() -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn sighup_leaves_a_node_and_a_gateway_at_work() {
     if ignores_sighup() {
-        println!(
-            "skipped: these tests run under nohup, and so do their programs, which respect that"
+        dos_cluster_tests::skip(
+            "these tests run under nohup, and so do their programs, which respect that",
         );
         return;
     }
@@ -144,7 +144,9 @@ async fn a_command_that_is_a_containers_first_process_ends_at_ctrl_c() {
         .arg("true")
         .output();
     if !tried.as_ref().is_ok_and(|tried| tried.status.success()) {
-        println!("skipped, for there can be no process namespace here: {tried:?}");
+        dos_cluster_tests::skip(&format!(
+            "there can be no process namespace here: {tried:?}"
+        ));
         return;
     }
     // Takes connections and answers nothing.
