@@ -4,6 +4,7 @@
 use dos_cluster::{
     domain::{
         self, CheckpointId, State, Worker, recovery_line,
+        recovery_line::recovery_line as in_its_module,
         scan::{Found, JournalScan},
         worker::Succession,
     },
@@ -15,7 +16,7 @@ fn state(state: &State, worker: Worker, id: CheckpointId, scan: JournalScan) {
         recovery_line::late_for(state.workers(), id);
     let _: [Option<domain::Line>; 2] = [
         recovery_line(state.workers()),
-        recovery_line::recovery_line(state.workers()),
+        in_its_module(state.workers()),
     ];
     let _: Option<u64> = recovery_line::Pace::of(state.workers()).behind_since(&worker);
     let _: Option<(domain::JournalId, domain::FencingToken)> = state.open_writers().next();

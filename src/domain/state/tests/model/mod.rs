@@ -680,6 +680,7 @@ impl Model {
         })
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     fn answer(&self, before: &World, log_index: u64, command: &Command) -> Outcome {
         let world = self.world();
         match command {
