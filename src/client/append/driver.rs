@@ -369,9 +369,7 @@ impl Driver {
                         }
                         stream.window.push(data);
                         // Everything queued by now is sent together.
-                        while let Ok(more) = self.queue.try_recv() {
-                            stream.window.push(more);
-                        }
+                        std::iter::from_fn(|| self.queue.try_recv().ok()).for_each(|more| stream.window.push(more));
                     }
                     None => stream.closing = true,
                 },
