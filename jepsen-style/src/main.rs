@@ -6,7 +6,7 @@
 //! | `hosts` | network namespaces, disks and processes; what removes them |
 //! | `faults` | one fault a file, and the list of all |
 //! | `nemesis` | which fault comes when |
-//! | `workload` | what clients do meanwhile |
+//! | `clients` | who runs the library's workloads meanwhile, and the workloads that need real processes |
 //! | `record` | `history.jsonl`, in which everything is written down |
 //! | `verdict` | valid, invalid or unknown, from that file alone |
 //! | `report` | the page about a run, from the same file |
@@ -19,6 +19,7 @@
     reason = "a program for real time, files and processes, which prints"
 )]
 
+mod clients;
 mod cluster;
 mod faults;
 mod hosts;
@@ -28,7 +29,6 @@ mod report;
 mod run;
 mod shell;
 mod verdict;
-mod workload;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -58,7 +58,7 @@ enum Command {
     /// List the faults
     Faults,
     #[command(hide = true)]
-    Worker(workload::files::Arguments),
+    Worker(clients::file_process::Arguments),
     /// Waits until stdin closes, then removes what the run has made.
     #[command(hide = true)]
     CleanUp {
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         Command::Run(options) => run::run(options),
         Command::Check { history } => verdict::of_file(&history).map(|findings| findings.print()),
         Command::Faults => Ok(faults::list()),
-        Command::Worker(arguments) => workload::files::work(arguments),
+        Command::Worker(arguments) => clients::file_process::work(arguments),
         Command::CleanUp { run } => hosts::leftovers::clean_up_after(run),
     };
     match ended {

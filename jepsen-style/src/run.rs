@@ -1,9 +1,11 @@
 //! One run: hosts, nodes, clients and faults, from the first process to the verdict.
 
 use std::{
+    cell::Cell,
     fs,
     io::IsTerminal,
     path::{Path, PathBuf},
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -13,10 +15,18 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
-use dos_jepsen::{Event, Name};
-use tokio::{sync::watch, time::sleep};
+use dos_jepsen::{
+    Event, Name,
+    nodes::{agree, held_by},
+    workload::Phase,
+};
+use tokio::{
+    task::{LocalSet, spawn_local},
+    time::sleep,
+};
 
 use crate::{
+    clients::{self, Clients},
     cluster::Cluster,
     faults::{self, Kind, Site},
     hosts::{self, Host, leftovers::CleanUp},
@@ -24,7 +34,6 @@ use crate::{
     record::{Entry, Recorder, Round},
     report,
     verdict::{self, Verdict},
-    workload::{Load, Phase},
 };
 
 /// A longer run has several rounds, each checked by itself: memory stays bounded.
@@ -120,7 +129,7 @@ pub fn run(options: Options) -> Result<Verdict> {
     // From here on every thread of this process is a client's.
     clients.enter()?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the clients' threads")?;
-    let played = runtime.block_on(run.play(hosts));
+    let played = LocalSet::new().block_on(&runtime, run.play(hosts));
     runtime.shutdown_background();
     if let Err(error) = &played {
         eprintln!("the run has ended early: {error:#}");
@@ -240,23 +249,21 @@ impl Run {
         stopped: &Arc<AtomicBool>,
     ) -> Result<Nemesis> {
         let (recorder, job) = (&self.recorder, format!("round{number}"));
-        let nodes: Vec<Name> = cluster.addresses().into_keys().collect();
         recorder.push(Entry::Round(Round {
             job: job.as_str().into(),
             seed: self.seed,
-            nodes: nodes.clone(),
+            nodes: cluster.addresses().into_keys().collect(),
             faults: self.kinds.iter().map(|kind| kind.name.into()).collect(),
             repeat: self.repeat.clone(),
         }));
-        let (phase, phases) = watch::channel(Phase::Faults);
-        let load = Load::new(
-            recorder,
-            cluster,
-            (&job, self.seed),
-            (self.dir.clone(), self.program.clone()),
-            phases,
-        );
-        let load = tokio::spawn(load.run());
+        let clients = Rc::new(Clients {
+            recorder: recorder.clone(),
+            cluster: cluster.clone(),
+            dir: self.dir.clone(),
+            program: self.program.clone(),
+            phase: Cell::new(Phase::Faults),
+        });
+        let load = spawn_local(clients.clone().run(job.clone(), self.seed));
         let lasts = self.planted_bug.as_ref().map_or(ROUND, |_| PLANTED_ROUND);
         let until = self.time.min(recorder.elapsed() + lasts);
         let every_kind = self.planted_bug.is_none();
@@ -268,27 +275,26 @@ impl Run {
             Ok(nemesis)
         })
         .await?;
-        let _ = phase.send(Phase::Healed);
+        clients.phase.set(Phase::Healed);
         nemesis = blocking(move || {
-            nemesis.recovers(&Load::journals())?;
+            nemesis.recovers(&clients::journals())?;
             Ok(nemesis)
         })
         .await?;
-        let _ = phase.send(Phase::Drain);
+        clients.phase.set(Phase::Drain);
         let Ok(ended) = tokio::time::timeout(AGREED_WITHIN, load).await else {
             return self.broken(format!(
                 "clients still wait for an answer {AGREED_WITHIN:?} after the last repair"
             ));
         };
         ended.context("a client panicked")??;
-        if let Err(differences) = agree(cluster, &nodes).await {
-            return self.broken(format!(
-                "{AGREED_WITHIN:?} after the last repair the nodes differ: {differences}"
-            ));
+        let nodes = cluster.addresses();
+        if let Err(differences) = agree(&nodes, AGREED_WITHIN).await {
+            return self.broken(differences.to_string());
         }
-        let jobs = Load::jobs(&job);
-        for node in &nodes {
-            recorder.push(Event::Final(cluster.held_by(node, &jobs).await?));
+        let jobs = clients::jobs(&job);
+        for (node, address) in &nodes {
+            recorder.push(Event::Final(held_by(node, address, &jobs).await?));
         }
         recorder.push(Entry::Done {});
         Ok(nemesis)
@@ -323,34 +329,4 @@ async fn form(cluster: &Cluster) -> Result<()> {
     };
     let formed = tokio::time::timeout(FORMED_WITHIN, forming).await;
     formed.with_context(|| format!("the cluster is not formed within {FORMED_WITHIN:?}"))
-}
-
-/// Waits until all nodes have applied the same, and hold the same; else answers what each says.
-async fn agree(cluster: &Cluster, nodes: &[Name]) -> Result<(), String> {
-    let mut seen = Vec::new();
-    let agreeing = async {
-        loop {
-            seen.clear();
-            for node in nodes {
-                let status = cluster.status(node).await;
-                let status = status.map(|status| {
-                    (
-                        status.applied_index,
-                        status.last_log_index,
-                        status.state_hash,
-                    )
-                });
-                seen.push(status.map_err(|error| format!("{error:#}")));
-            }
-            let is_whole = |of: &Result<(u64, u64, u64), String>| {
-                of.as_ref().is_ok_and(|(applied, last, _)| applied == last)
-            };
-            if seen.iter().all(is_whole) && seen.windows(2).all(|pair| pair[0] == pair[1]) {
-                return;
-            }
-            sleep(POLL).await;
-        }
-    };
-    let agreed = tokio::time::timeout(AGREED_WITHIN, agreeing).await;
-    agreed.map_err(|_| format!("{seen:?}"))
 }

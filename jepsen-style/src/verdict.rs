@@ -12,9 +12,11 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use dos_jepsen::{Event, History, Name, Rule, files::FileEvent};
+use dos_jepsen::{
+    Event, History, Name, Rule, acknowledgements::Acknowledgements, files::FileEvent,
+};
 
-use crate::record::{Acknowledgements, Entry, FaultEvent, Line, Repaired, Round};
+use crate::record::{Entry, FaultEvent, Line, Repaired, Round};
 
 /// What a round must have besides faults to prove anything.
 const ACKNOWLEDGED_MIN: u64 = 100;

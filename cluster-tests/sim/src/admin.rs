@@ -1,18 +1,21 @@
 //! Forms the cluster, watches it, and at the end asks every node what it holds. Its own links are never cut.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use dos_cluster::{
     client::{Client, ClientOptions},
     pb,
 };
-use dos_jepsen::{CheckpointId, Event, FinalCheckpoint, FinalNode, Floor, Name};
+use dos_jepsen::{
+    Event,
+    nodes::{NodeClient, agree, held_by},
+    workload::{Phase, Surroundings, files, worker},
+};
 use tokio::{task::spawn_local, time::sleep};
 
 use crate::{
-    plan::{JOURNALS, NODES, WORKERS, address},
-    recorder::{Phase, Shared},
-    workload::{NodeClient, journal_name},
+    plan::{FILE_WORKER, JOB, NODES, WORKERS, address},
+    recorder::Shared,
 };
 
 /// After the repair, every journal is acknowledged anew within this.
@@ -33,10 +36,16 @@ pub async fn run(recorder: Shared) -> turmoil::Result {
     }
     recovers(&recorder).await;
     recorder.phase.set(Phase::Drain);
-    if !until(&recorder, AGREED_WITHIN, || recorder.writers.get() == 0).await {
-        return Err(format!("writers do not end within {AGREED_WITHIN:?} after the repair").into());
+    if !until(&recorder, AGREED_WITHIN, || recorder.workers.get() == 0).await {
+        return Err(format!("workers do not end within {AGREED_WITHIN:?} after the repair").into());
     }
-    agree(&recorder).await
+    let nodes = recorder.nodes();
+    agree(&nodes, AGREED_WITHIN).await?;
+    let jobs = [JOB.to_owned(), files::job(JOB, FILE_WORKER)];
+    for (node, address) in &nodes {
+        recorder.push(Event::Final(held_by(node, address, &jobs).await?));
+    }
+    Ok(())
 }
 
 async fn form(recorder: &Shared) -> turmoil::Result {
@@ -61,7 +70,7 @@ async fn watch(recorder: Shared, node: &'static str) {
     let mut snapshot = 0;
     loop {
         sleep(Duration::from_millis(150)).await;
-        let Ok(status) = client.status(node).await else {
+        let Ok(status) = client.status(&address(node)).await else {
             continue;
         };
         if status.snapshot_index > snapshot {
@@ -100,10 +109,7 @@ async fn until(recorder: &Shared, within: Duration, mut holds: impl FnMut() -> b
 /// Waits until every journal is acknowledged anew.
 async fn recovers(recorder: &Shared) {
     let began = recorder.elapsed();
-    let names: Vec<Name> = WORKERS
-        .iter()
-        .flat_map(|worker| JOURNALS.map(|name| journal_name(worker, name)))
-        .collect();
+    let names = worker::journals(&WORKERS);
     let waits_for = || {
         let acknowledged = recorder.acknowledged_at.borrow();
         let late = names
@@ -122,71 +128,4 @@ async fn recovers(recorder: &Shared) {
     recorder.report.borrow_mut().recovery_millis =
         u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
     recorder.note(format!("all journals are acknowledged anew after {took:?}"));
-}
-
-/// Waits until all nodes have applied the same, and takes down what each holds.
-async fn agree(recorder: &Shared) -> turmoil::Result {
-    let mut client = NodeClient::default();
-    let deadline = recorder.elapsed() + AGREED_WITHIN;
-    loop {
-        let mut seen = Vec::new();
-        for node in NODES {
-            let status = client.status(node).await;
-            seen.push(status.map(|status| {
-                (
-                    status.applied_index,
-                    status.last_log_index,
-                    status.state_hash,
-                )
-            }));
-        }
-        let same = seen.windows(2).all(|pair| pair[0] == pair[1]);
-        let whole = seen.iter().all(|node| {
-            node.as_ref()
-                .is_ok_and(|(applied, last, _)| applied == last && *applied > 0)
-        });
-        if same && whole {
-            break;
-        }
-        if recorder.elapsed() > deadline {
-            return Err(
-                format!("the nodes do not agree within {AGREED_WITHIN:?}: {seen:?}").into(),
-            );
-        }
-        sleep(POLL).await;
-    }
-    for node in NODES {
-        let held = held_by(&mut client, node)
-            .await
-            .map_err(|why| format!("the final read of {node}: {why}"))?;
-        recorder.push(Event::Final(held));
-    }
-    Ok(())
-}
-
-async fn held_by(client: &mut NodeClient, node: &'static str) -> Result<FinalNode, String> {
-    let mut held = FinalNode {
-        node: node.into(),
-        ..FinalNode::default()
-    };
-    for stat in client.journals(node).await? {
-        let journal = stat.journal.ok_or("BROKEN: a journal without a name")?;
-        let name = journal_name(&journal.worker, &journal.journal);
-        let read = client.read(node, journal, 0, Floor::Stale).await?;
-        held.journals.insert(name, read.bytes);
-    }
-    for stat in client.checkpoints(node).await? {
-        let worker: Name = stat
-            .worker
-            .ok_or("BROKEN: a checkpoint without a worker")?
-            .worker
-            .into();
-        let id = stat.id.ok_or("BROKEN: a checkpoint without an id")?;
-        let id: CheckpointId = (id.rollback_epoch, id.number);
-        let of = |offset: pb::NamedOffset| (journal_name(&worker, &offset.journal), offset.offset);
-        let offsets: FinalCheckpoint = stat.offsets.into_iter().map(of).collect();
-        let of_worker: &mut BTreeMap<_, _> = held.checkpoints.entry(worker.clone()).or_default();
-        of_worker.insert(id, offsets);
-    }
-    Ok(held)
 }

@@ -147,7 +147,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
     for report in ran.iter().filter_map(|(_, result)| result.as_ref().ok()) {
         sum.simulated_millis += report.simulated_millis;
         sum.acknowledged += report.acknowledged;
-        sum.unknown += report.unknown;
+        sum.begun += report.begun;
         sum.reads += report.reads;
         sum.checkpoints += report.checkpoints;
         sum.takeovers += report.takeovers;
@@ -162,12 +162,13 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
     }
     let failed = ran.iter().filter(|(_, result)| is_failure(result)).count();
     println!(
-        "{} seeds, {failed} with violations; {} simulated s, {} acknowledged appends, {} unknown outcomes, {} reads, \
+        "{} seeds, {failed} with violations; {} simulated s, {} acknowledged appends, {} refused or unanswered, {} reads, \
          {} checkpoints, {} takeovers, {} restores, {} folds, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
         ran.len(),
         sum.simulated_millis / 1000,
         sum.acknowledged,
-        sum.unknown,
+        sum.begun
+            .saturating_sub(sum.acknowledged + sum.takeovers + sum.checkpoints),
         sum.reads,
         sum.checkpoints,
         sum.takeovers,
@@ -244,7 +245,6 @@ mod tests {
             "the run ended: n1 does not start: the log is damaged",
             "[\"w1/a\"] are not acknowledged within 60s after the repair",
             "two runs differ: trace 1 and 2",
-            "n1 labelled a read with Stale stale: false",
         ] {
             assert!(!is_caught(&Ok(report(&[other], 0))), "{other}");
         }

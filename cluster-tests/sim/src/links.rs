@@ -7,6 +7,7 @@ use dos_cluster::{
     client::{Client, ClientOptions},
     domain::WorkerRef,
 };
+use dos_jepsen::nodes::NodeClient;
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -17,7 +18,6 @@ use crate::{
     plan::{Plan, address},
     recorder::Shared,
     run::{build, serve},
-    workload::NodeClient,
 };
 
 const FIVE: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
@@ -181,7 +181,8 @@ async fn agreed(recorder: &Shared) -> Result<&'static str, String> {
     loop {
         let mut seen = Vec::new();
         for node in FIVE {
-            let status = client.status(node).await;
+            let status = client.status(&address(node)).await;
+            let status = status.map_err(|error| error.to_string());
             seen.push(status.map(|status| (status.leader_id, status.applied_index)));
         }
         let leader = seen[0].as_ref().ok().and_then(|(leader, _)| {

@@ -1,6 +1,7 @@
 //! `dos-sim`: whole clusters in one thread, on simulated time, network and disks; many seeds, one process each.
 
 mod admin;
+mod clients;
 mod disk;
 mod fleet;
 mod links;
@@ -9,7 +10,6 @@ mod nemesis;
 mod plan;
 mod recorder;
 mod run;
-mod workload;
 
 #[cfg(not(all(sim, tokio_unstable)))]
 compile_error!(

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use dos_jepsen::dice::Dice;
+use dos_jepsen::{dice::Dice, workload::Mix};
 
 use crate::nemesis::Kind;
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub const WORKERS: [&str; 2] = ["w1", "w2"];
-/// A worker that keeps files, and its job.
+/// A worker that keeps files.
 pub const FILE_WORKER: &str = "files";
-pub const JOURNALS: [&str; 2] = ["a", "b"];
 pub const JOB: &str = "job";
 pub const CLIENT_PORT: u16 = 7420;
 
@@ -31,9 +30,7 @@ pub struct Plan {
     pub faults: Vec<Kind>,
     /// Between two faults, at most.
     pub fault_pause_max: Duration,
-    /// Between two records of a writer, at most.
-    pub think_max: Duration,
-    pub record_bytes_max: u64,
+    pub mix: Mix,
     /// Whether hosts run in another order in each step.
     pub shuffled: bool,
 }
@@ -57,9 +54,16 @@ impl Plan {
                 faults
             },
             fault_pause_max: Duration::from_millis(*dice.pick(&[1_000, 3_000])),
-            think_max: Duration::from_millis(*dice.pick(&[20, 60, 200])),
-            // The state store leaves large records in their segment, and an image links each segment: there must not be hundreds.
-            record_bytes_max: (*dice.pick(&[100, 1_000, 12_000])).min(segment_bytes / 16),
+            mix: Mix {
+                think_ms_max: *dice.pick(&[20, 60, 200]),
+                records_max: 120,
+                // The state store leaves large records in their segment, and an image links each segment: there must not be hundreds.
+                record_bytes_max: (*dice.pick(&[100, 1_000, 12_000])).min(segment_bytes / 16),
+                long_record_bytes: 40_000,
+                read_pause_ms_max: 700,
+                whole_read_percent: 70,
+                one_node_percent: 30,
+            },
             shuffled: dice.percent(50),
         }
     }

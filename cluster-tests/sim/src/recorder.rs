@@ -10,24 +10,17 @@ use std::{
 
 use dos_jepsen::{
     Event, History, Name, OpId, Rule,
+    acknowledgements::Acknowledgements,
     files::{self, FileEvent},
+    nodes::Addresses,
+    workload::{Phase, Surroundings},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::disk::Disk;
-
-/// Where a run stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// The cluster is being formed.
-    Forming,
-    /// Work goes on, and the nemesis with it.
-    Faults,
-    /// Everything is repaired; work goes on.
-    Healed,
-    /// Writers come to an end.
-    Drain,
-}
+use crate::{
+    disk::Disk,
+    plan::{NODES, address},
+};
 
 /// What one seed came to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +30,8 @@ pub struct Report {
     pub trace_hash: u64,
     pub simulated_millis: u64,
     pub acknowledged: u64,
-    /// Streams, takeovers and checkpoints whose outcome their client never heard.
-    pub unknown: u64,
+    /// Appends, takeovers and checkpoints that were begun.
+    pub begun: u64,
     pub reads: u64,
     pub checkpoints: u64,
     pub takeovers: u64,
@@ -87,10 +80,9 @@ pub struct Recorder {
     pub leader: RefCell<Option<(u64, String)>>,
     /// When each journal was acknowledged last.
     pub acknowledged_at: RefCell<BTreeMap<Name, Duration>>,
-    /// The newest log index that an acknowledgement of each journal carried.
-    pub log_index: RefCell<BTreeMap<Name, u64>>,
-    /// Writers that have not ended.
-    pub writers: Cell<usize>,
+    acknowledgements: RefCell<Acknowledgements>,
+    /// Workers that have not ended.
+    pub workers: Cell<usize>,
     /// The nodes' disks.
     pub disks: RefCell<BTreeMap<&'static str, Disk>>,
 }
@@ -110,8 +102,8 @@ impl Recorder {
             now: Cell::default(),
             leader: RefCell::default(),
             acknowledged_at: RefCell::default(),
-            log_index: RefCell::default(),
-            writers: Cell::default(),
+            acknowledgements: RefCell::default(),
+            workers: Cell::default(),
             disks: RefCell::default(),
         })
     }
@@ -119,38 +111,6 @@ impl Recorder {
     /// Time since the simulation began.
     pub fn elapsed(&self) -> Duration {
         turmoil::sim_elapsed().unwrap_or_else(|| self.now.get())
-    }
-
-    pub fn next_op(&self) -> OpId {
-        self.history.borrow_mut().next_op()
-    }
-
-    /// Something that a client did or heard.
-    pub fn push(&self, event: Event) {
-        {
-            let mut hash = self.hash.borrow_mut();
-            self.elapsed().hash(&mut *hash);
-            event.hash(&mut *hash);
-        }
-        if self.trace {
-            let mut text = format!("{event:?}");
-            text.truncate(text.floor_char_boundary(300));
-            eprintln!("{:>10.4} {text}", self.elapsed().as_secs_f64());
-        }
-        self.history.borrow_mut().push(event);
-    }
-
-    /// Something that the worker with files did or heard.
-    pub fn push_files(&self, event: FileEvent) {
-        match &event {
-            FileEvent::Folded { more, .. } => self.report.borrow_mut().folds += more,
-            FileEvent::Restored { .. } => self.report.borrow_mut().restores += 1,
-            _ => {}
-        }
-        let mut what = format!("{event:?}");
-        what.truncate(what.floor_char_boundary(300));
-        self.note(what);
-        self.files.borrow_mut().push(event);
     }
 
     /// Something that happened beside the history: a fault, an election, a failed call.
@@ -173,8 +133,26 @@ impl Recorder {
         self.report.borrow_mut().violations.push(what);
     }
 
-    pub fn unknown(&self) {
-        self.report.borrow_mut().unknown += 1;
+    /// Adds an event to the numbers of the report.
+    fn count(&self, event: &Event) {
+        let mut report = self.report.borrow_mut();
+        match event {
+            Event::Sent { .. } | Event::TakeoverBegan { .. } | Event::CheckpointBegan { .. } => {
+                report.begun += 1;
+            }
+            Event::TakenOver { .. } => report.takeovers += 1,
+            Event::CheckpointCommitted { .. } => report.checkpoints += 1,
+            Event::ReadEnded { .. } => report.reads += 1,
+            _ => {}
+        }
+        let now = self.elapsed();
+        let micros = now.as_micros() as u64;
+        if let Some(appends) = self.acknowledgements.borrow_mut().take(micros, event) {
+            report.acknowledged += appends.latencies.len() as u64;
+            self.acknowledged_at
+                .borrow_mut()
+                .insert(appends.journal, now);
+        }
     }
 
     /// The report, once the run is over: with what the checkers find.
@@ -192,6 +170,51 @@ impl Recorder {
         report.trace_hash = self.hash.borrow().finish();
         report.simulated_millis = u64::try_from(self.now.get().as_millis()).unwrap_or(u64::MAX);
         report
+    }
+}
+
+impl Surroundings for Recorder {
+    fn phase(&self) -> Phase {
+        self.phase.get()
+    }
+
+    fn nodes(&self) -> Addresses {
+        NODES.map(|node| (node.into(), address(node))).into()
+    }
+
+    fn next_op(&self) -> OpId {
+        self.history.borrow_mut().next_op()
+    }
+
+    fn push(&self, event: Event) {
+        {
+            let mut hash = self.hash.borrow_mut();
+            self.elapsed().hash(&mut *hash);
+            event.hash(&mut *hash);
+        }
+        if self.trace {
+            let mut text = format!("{event:?}");
+            text.truncate(text.floor_char_boundary(300));
+            eprintln!("{:>10.4} {text}", self.elapsed().as_secs_f64());
+        }
+        self.count(&event);
+        self.history.borrow_mut().push(event);
+    }
+
+    fn push_files(&self, event: FileEvent) {
+        match &event {
+            FileEvent::Folded { more, .. } => self.report.borrow_mut().folds += more,
+            FileEvent::Restored { .. } => self.report.borrow_mut().restores += 1,
+            _ => {}
+        }
+        let mut what = format!("{event:?}");
+        what.truncate(what.floor_char_boundary(300));
+        self.note(what);
+        self.files.borrow_mut().push(event);
+    }
+
+    fn trace(&self, what: String) {
+        self.note(what);
     }
 }
 

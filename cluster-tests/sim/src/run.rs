@@ -6,14 +6,14 @@ use dos_cluster::{
     env::{rng, task::canary},
     node::{Node, NodeConfig, config::LegacyListen},
 };
+use dos_jepsen::workload::Phase;
 use turmoil::Sim;
 
 use crate::{
-    admin, links, log,
+    admin, clients, links, log,
     nemesis::Nemesis,
-    plan::{CLIENT_PORT, FILE_WORKER, NODES, Plan, WORKERS, address},
-    recorder::{Phase, Recorder, Report, Shared},
-    workload::{Worker, files},
+    plan::{CLIENT_PORT, NODES, Plan, address},
+    recorder::{Recorder, Report, Shared},
 };
 
 /// Longer than any run may take.
@@ -76,11 +76,7 @@ fn simulate(plan: &Plan, recorder: &Shared) -> turmoil::Result {
         let (plan, recorder) = (plan.clone(), recorder.clone());
         sim.host(node, move || serve(plan.clone(), recorder.clone(), node));
     }
-    for worker in WORKERS {
-        sim.client(worker, Worker::new(plan, recorder, worker).run());
-    }
-    let worker = Worker::new(plan, recorder, FILE_WORKER);
-    sim.client(FILE_WORKER, files::run(worker));
+    clients::add(&mut sim, plan, recorder);
     sim.client("admin", admin::run(recorder.clone()));
     let mut nemesis = Nemesis::new(plan, recorder);
     let mut repaired_at = None;

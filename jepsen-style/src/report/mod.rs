@@ -5,10 +5,10 @@ mod chart;
 use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use anyhow::{Context, Result};
-use dos_jepsen::Name;
+use dos_jepsen::{Name, acknowledgements::Acknowledgements};
 
 use crate::{
-    record::{Acknowledgements, Entry, FaultEvent, Round},
+    record::{Entry, FaultEvent, Round},
     verdict::{self, Findings, Verdict},
 };
 use chart::{Band, Bucket};

@@ -1,229 +1,273 @@
-//! A worker process with files: it is killed, its files are restored elsewhere, and the next process goes on with them.
-//!
-//! The process prints what it does as lines of JSON, each before it does it. A pipe keeps them when it is killed.
+//! A worker that keeps files, and whose history is folded again and again: it dies, its files are restored, and it goes on with
+//! them. In the end every checkpoint that the cluster keeps is restored.
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    fs::{self, OpenOptions},
-    io::Write,
     path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
 };
 
-use anyhow::{Context, Result};
-use clap::Args;
+use anyhow::Result;
 use dos_cluster::{
     client::{
-        Client, ClientOptions, Floor, FoldOptions, JournaledDir, JournaledDirOptions,
+        Client, ClientError, Floor, FoldOptions, JournaledDir, JournaledDirOptions,
         restore::RestoreOptions,
     },
     domain::{CheckpointId, Rejected, RestorePoint, WorkerRef},
+    env::fs,
 };
-use dos_jepsen::{
+use tokio::time::sleep;
+
+use super::{Load, PAUSE};
+use crate::{
     Name,
+    dice::Dice,
     files::{Change, FileEvent, Files},
     text::Text,
 };
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::Command,
-    time::{sleep, timeout},
-};
 
-use super::{Load, Phase};
-use dos_jepsen::dice::Dice;
+/// How hard a worker with files works.
+#[derive(Debug, Clone, Copy)]
+pub struct FileMix {
+    /// Of one file, roughly.
+    pub file_bytes_max: u64,
+    /// The history is folded from this size on.
+    pub fold_bytes_min: u64,
+    /// Between two changes.
+    pub think_ms_max: u64,
+    /// Changes that a checkpoint follows.
+    pub checkpoint_percent: u64,
+    /// How many checkpoints before the last one are kept. The history is folded once none of them needs it.
+    pub checkpoints_kept: u32,
+}
 
-use crate::verdict::Verdict;
+/// One life of a worker: plain data, so that another process can live it.
+#[derive(Debug)]
+pub struct Life {
+    /// Whose.
+    pub worker: WorkerRef,
+    /// Where its files are.
+    pub dir: PathBuf,
+    /// Decides its changes.
+    pub seed: u64,
+}
 
-const FILE_BYTES_MAX: u64 = 20_000;
-const PAUSE: Duration = Duration::from_millis(200);
-/// How many checkpoints before the last one are kept. The history is folded once none of them needs it.
-const CHECKPOINTS_KEPT: u32 = 3;
+/// Takes the events of a life.
+pub type Record<'a> = &'a mut dyn FnMut(FileEvent);
 
-/// Keeps a worker alive until the round drains: starts it, kills it, restores it.
-pub(super) async fn keep(load: Load, name: &'static str) -> Result<()> {
-    let mut worker = FileWorker::new(load, name)?;
-    let mut is_known = false;
-    for life in 0.. {
-        let dir = worker.dir(life);
-        if is_known {
-            worker.look_after_its_job().await?;
-            worker.restore(&dir).await?;
+impl Life {
+    /// Changes files until the worker `dies`, with whatever is on its way. Each change is recorded before it is made.
+    pub async fn change_files(
+        &self,
+        client: &Client,
+        mix: FileMix,
+        record: Record<'_>,
+        dies: impl Fn() -> bool,
+    ) -> Result<(), ClientError> {
+        let options = JournaledDirOptions::default();
+        let dir = JournaledDir::open(client, &self.worker, &self.dir, options).await?;
+        let mut soon = FoldOptions::default();
+        (soon.times, soon.bytes_min) = (1, mix.fold_bytes_min);
+        dir.fold_when(soon);
+        let (job, kept) = (Some(&self.worker.job), Some(mix.checkpoints_kept));
+        client.set_retention(job, kept, None).await?;
+        let name = Name::from(self.worker.worker.as_str());
+        let (epoch, mut dice) = (dir.epoch().0, Dice::new(self.seed, "files"));
+        // The ends of changes that are not durable.
+        let mut pending = VecDeque::new();
+        for number in 1.. {
+            let (path, change) = Change::random(&mut dice, epoch, number, mix.file_bytes_max);
+            record(FileEvent::Changing {
+                worker: name.clone(),
+                number,
+                path: path.clone(),
+                change: change.clone(),
+            });
+            match change {
+                Change::Write { at, bytes } => dir.write_at(&path, at, &bytes.0)?,
+                Change::SetLength(length) => dir.set_len(&path, length)?,
+                Change::Remove => dir.remove(&path)?,
+            }
+            pending.push_back((dir.status().local, number));
+            sleep(dice.millis(0, mix.think_ms_max)).await;
+            let durable = pending.iter().take_while(|(end, _)| *end <= dir.durable());
+            let durable = durable.count();
+            if let Some((_, number)) = pending.drain(..durable).next_back() {
+                let worker = name.clone();
+                record(FileEvent::Durable { worker, number });
+            }
+            if dice.percent(mix.checkpoint_percent) {
+                let id = CheckpointId {
+                    rollback_epoch: epoch,
+                    number,
+                };
+                dir.checkpoint(id).await?;
+                record(FileEvent::Checkpointed {
+                    worker: name.clone(),
+                    id: (epoch, number),
+                    number,
+                });
+            }
+            if dies() {
+                break;
+            }
         }
-        if worker.load.phase() == Phase::Drain {
-            let _ = fs::remove_dir_all(&dir);
+        Ok(())
+    }
+}
+
+/// The job of a worker with files, beside the job of the load: other workers would hold back its recovery line.
+pub fn job(beside: &str, worker: &str) -> String {
+    format!("{beside}-{worker}")
+}
+
+/// Works until the run drains, with directories below `root`. `live` has [`Life::change_files`] run until the worker dies.
+pub async fn run(
+    load: &Load,
+    name: &str,
+    root: &Path,
+    mut live: impl AsyncFnMut(Life, Record<'_>) -> Result<()>,
+) -> Result<()> {
+    let mut files = FileWorker {
+        load,
+        name,
+        root,
+        worker: format!("{}/{name}", job(&load.job, name)).parse()?,
+        dice: load.dice(name),
+        restores: 0,
+        has_changed: false,
+        checkpoints: BTreeSet::new(),
+        folds: 0,
+    };
+    loop {
+        let life = Life {
+            worker: files.worker.clone(),
+            dir: files.dir(),
+            seed: files.dice.number(),
+        };
+        live(life, &mut |event| files.record(event)).await?;
+        if !files.has_changed {
+            // The cluster may not know the worker yet, so there is nothing to restore.
+            sleep(PAUSE).await;
+            continue;
+        }
+        files.count_folds().await?;
+        if load.drains() {
             break;
         }
-        is_known |= worker.live(&dir).await?;
-        let _ = fs::remove_dir_all(&dir); // a copy is what the cluster is for
+        let kept = match files.dice.percent(30) {
+            true => files.kept().await,
+            false => Vec::new(),
+        };
+        let to = kept.get(files.dice.place(kept.len()));
+        files.restore(to.copied()).await?;
     }
-    Ok(())
+    files.restore(None).await?;
+    // A restore removes later checkpoints, and leaves the earlier ones.
+    for checkpoint in files.kept().await.into_iter().rev() {
+        files.restore(Some(checkpoint)).await?;
+    }
+    Ok(fs::remove_dir_all(files.dir())?)
 }
 
-/// The job of a worker, which has one of its own: others would hold back its recovery line.
-pub(super) fn job(round: &str, worker: &str) -> String {
-    format!("{round}-{worker}")
-}
-
-/// A worker, and what is known of it.
-struct FileWorker {
-    load: Load,
-    name: &'static str,
+/// The worker from life to life.
+struct FileWorker<'a> {
+    load: &'a Load,
+    name: &'a str,
+    root: &'a Path,
     worker: WorkerRef,
     dice: Dice,
+    restores: u64,
+    has_changed: bool,
     /// The checkpoints that it was told are durable.
-    checkpoints: BTreeSet<dos_jepsen::CheckpointId>,
+    checkpoints: BTreeSet<crate::CheckpointId>,
     folds: u64,
 }
 
-impl FileWorker {
-    fn new(load: Load, name: &'static str) -> Result<Self> {
-        let worker = format!("{}/{name}", job(&load.job, name));
-        Ok(Self {
-            dice: load.dice(name),
-            load,
-            name,
-            worker: worker.parse().context("a worker's name")?,
-            checkpoints: BTreeSet::new(),
-            folds: 0,
-        })
+impl FileWorker<'_> {
+    fn dir(&self) -> PathBuf {
+        let name = format!("{}-{}", self.worker.job, self.restores);
+        self.root.join(name)
     }
 
-    fn dir(&self, life: u64) -> PathBuf {
-        let (job, name) = (&self.load.job, self.name);
-        self.load.dir.join(format!("{job}-{name}-{life}"))
-    }
-
-    /// Runs a process until it is killed; returns whether it changed anything.
-    async fn live(&mut self, dir: &Path) -> Result<bool> {
-        let (load, name) = (&self.load, self.name);
-        let (lives_for, seed) = (self.dice.millis(500, 5_000), self.dice.number());
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(load.dir.join(format!("{name}.log")))?;
-        let endpoints: Vec<_> = load.cluster.addresses().into_values().collect();
-        let mut process = Command::new(std::env::current_exe()?)
-            .args([
-                "worker",
-                "--endpoints",
-                &endpoints.join(","),
-                "--worker",
-                &self.worker.to_string(),
-            ])
-            .args(["--seed", &seed.to_string(), "--dir"])
-            .arg(dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .kill_on_drop(true)
-            .spawn()
-            .context("cannot start a worker")?;
-        let output = process.stdout.take().context("a worker's output")?;
-        let mut lines = BufReader::new(output).lines();
-        let mut has_changed = false;
-        let mut phase = load.phase.clone();
-        let end = async {
-            // In the end the worker must have time for a last change.
-            let drains = async { phase.wait_for(|phase| *phase == Phase::Drain).await.is_ok() };
-            timeout(lives_for, drains).await.is_ok()
-        };
-        tokio::pin!(end);
-        let mut killed = false;
-        loop {
-            tokio::select! {
-                _ = &mut end, if !killed => {
-                    killed = true;
-                    // It may have ended by itself, fenced or without a cluster.
-                    let _ = process.start_kill();
-                }
-                line = lines.next_line() => {
-                    let Some(line) = line.context("cannot read what a worker says")? else { break };
-                    // The last line may be cut.
-                    let Ok(event) = serde_json::from_str::<FileEvent>(&line) else { continue };
-                    match &event {
-                        FileEvent::Changing { .. } => has_changed = true,
-                        FileEvent::Checkpointed { id, .. } => drop(self.checkpoints.insert(*id)),
-                        _ => {}
-                    }
-                    load.recorder.push(event);
-                }
-            }
+    fn record(&mut self, event: FileEvent) {
+        match &event {
+            FileEvent::Changing { .. } => self.has_changed = true,
+            FileEvent::Checkpointed { id, .. } => drop(self.checkpoints.insert(*id)),
+            _ => {}
         }
-        process.wait().await.context("cannot wait for a worker")?;
-        Ok(has_changed)
+        self.load.run.push_files(event);
     }
 
-    /// Lets its job keep few checkpoints, and looks how often the history was folded. A fault may prevent both: there is a next time.
-    async fn look_after_its_job(&mut self) -> Result<()> {
-        let client = self.load.cluster.client(self.dice.place(9))?;
-        let (job, kept) = (Some(&self.worker.job), Some(CHECKPOINTS_KEPT));
-        let _ = client.set_retention(job, kept, None).await;
+    /// Looks how often the history was folded.
+    async fn count_folds(&mut self) -> Result<()> {
         let journal = format!("{}.journal", self.name).parse()?;
         let journal = self.worker.journal(journal);
-        let stat = client.stat(&journal, Floor::Linearizable).await;
+        let client = self.load.client(&mut self.dice);
+        let stat = client.stat(&journal, Floor::Stale).await;
         let folded = stat.ok().and_then(|answer| answer.stat?.folded);
         let folds = folded.map_or(0, |folded| folded.count);
         if let Some(more) = folds.checked_sub(self.folds).filter(|more| *more > 0) {
             self.folds = folds;
             let worker = self.name.into();
-            self.load.recorder.push(FileEvent::Folded { worker, more });
+            self.load.run.push_files(FileEvent::Folded { worker, more });
         }
         Ok(())
     }
 
-    /// Any of the checkpoints that the cluster keeps.
-    async fn kept(&mut self) -> Result<Option<dos_jepsen::CheckpointId>> {
-        let client = self.load.cluster.client(self.dice.place(9))?;
+    /// The checkpoints that the cluster keeps, as far as this worker was told that they are durable.
+    async fn kept(&mut self) -> Vec<crate::CheckpointId> {
         let (job, worker) = (&self.worker.job, Some(&self.worker));
+        let client = self.load.client(&mut self.dice);
         let listed = client
             .list_checkpoints(job, worker, Floor::Linearizable)
             .await;
-        let listed = listed.map(|listed| listed.checkpoints).unwrap_or_default();
+        let listed = match listed {
+            Ok(listed) => listed.checkpoints,
+            Err(error) => {
+                self.load.failed(self.name, "list checkpoints", &error);
+                Vec::new()
+            }
+        };
         let ids = listed.into_iter().filter_map(|stat| stat.id);
         let ids = ids.map(|id| (id.rollback_epoch, id.number));
-        let kept: Vec<_> = ids.filter(|id| self.checkpoints.contains(id)).collect();
-        Ok((!kept.is_empty()).then(|| *self.dice.pick(&kept)))
+        ids.filter(|id| self.checkpoints.contains(id)).collect()
     }
 
-    /// Restores the worker, however often that must be tried, and writes down what came back.
-    async fn restore(&mut self, dir: &Path) -> Result<()> {
-        let mut to = match self.dice.percent(30) {
-            true => self.kept().await?,
-            false => None,
-        };
+    /// Restores the worker for its next life, however often that must be tried, and writes down what came back.
+    async fn restore(&mut self, mut to: Option<crate::CheckpointId>) -> Result<()> {
+        fs::remove_dir_all(self.dir())?;
+        self.restores += 1;
+        let dir = self.dir();
         let began = |checkpoint| FileEvent::Restoring {
             worker: self.name.into(),
             checkpoint,
         };
-        self.load.recorder.push(began(to));
-        for first in 0.. {
-            let mut options = RestoreOptions::new(self.worker.clone(), dir, "the next process");
+        self.load.run.push_files(began(to));
+        loop {
+            let mut options = RestoreOptions::new(self.worker.clone(), &dir, "the next life");
             if let Some((rollback_epoch, number)) = to {
                 options.point = RestorePoint::Checkpoint(CheckpointId {
                     rollback_epoch,
                     number,
                 });
             }
-            let client = self.load.cluster.client(first)?;
+            let client = self.load.client(&mut self.dice);
             let Err(error) = client.restore(options, &|_| {}).await else {
                 break;
             };
             if let Some(Rejected::UnknownCheckpoint { .. }) = error.rejected() {
-                // One that the dead process had committed has taken its place.
+                // One that was on its way when the worker died has taken its place.
                 to = None;
-                self.load.recorder.push(began(to));
+                self.load.run.push_files(began(to));
             } else {
-                self.load.meaning(self.name, &error);
+                self.load.failed(self.name, "restore files", &error);
                 sleep(PAUSE).await;
             }
         }
-        let files = files_in(dir)?;
-        let worker = self.name.into();
+        let (worker, files) = (self.name.into(), files_in(&dir)?);
         self.load
-            .recorder
-            .push(FileEvent::Restored { worker, files });
+            .run
+            .push_files(FileEvent::Restored { worker, files });
         Ok(())
     }
 }
@@ -231,104 +275,12 @@ impl FileWorker {
 /// The worker's files, without its own journal and identity.
 fn files_in(dir: &Path) -> Result<Files> {
     let mut files = Files::new();
-    for entry in fs::read_dir(dir).with_context(|| format!("{} was restored", dir.display()))? {
-        let entry = entry?;
-        let file = entry.file_name().to_string_lossy().into_owned();
-        if !file.starts_with('.') && !file.ends_with(".journal") {
-            files.insert(file.into(), Text(fs::read(entry.path())?.into()));
+    for name in fs::list_dir(dir)? {
+        let path = dir.join(&name);
+        let name = name.to_string_lossy().into_owned();
+        if !name.starts_with('.') && !name.ends_with(".journal") {
+            files.insert(name.into(), Text(fs::read(path)?.into()));
         }
     }
     Ok(files)
-}
-
-/// The worker process.
-#[derive(Debug, Args)]
-pub struct Arguments {
-    #[arg(long, value_delimiter = ',')]
-    endpoints: Vec<String>,
-    #[arg(long)]
-    worker: WorkerRef,
-    #[arg(long)]
-    dir: PathBuf,
-    #[arg(long)]
-    seed: u64,
-}
-
-/// Works until it is killed.
-pub fn work(arguments: Arguments) -> Result<Verdict> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(change_files(arguments))
-}
-
-async fn change_files(arguments: Arguments) -> Result<Verdict> {
-    let client = Client::new(ClientOptions::new(arguments.endpoints))?;
-    let (worker, mut dice) = (arguments.worker, Dice::new(arguments.seed, "files"));
-    let dir = JournaledDir::open(
-        &client,
-        &worker,
-        &arguments.dir,
-        JournaledDirOptions::default(),
-    )
-    .await?;
-    // About once a second: most lives have a fold that a kill interrupts.
-    let mut soon = FoldOptions::default();
-    (soon.times, soon.bytes_min) = (1, FILE_BYTES_MAX);
-    dir.fold_when(soon);
-    let name: Name = worker.worker.to_string().into();
-    let epoch = dir.epoch().0;
-    // The ends of changes that are not durable.
-    let mut pending = VecDeque::new();
-    for number in 1.. {
-        let (path, change) = Change::random(&mut dice, epoch, number, FILE_BYTES_MAX);
-        say(&FileEvent::Changing {
-            worker: name.clone(),
-            number,
-            path: path.clone(),
-            change: change.clone(),
-        })?;
-        match change {
-            Change::Write { at, bytes } => dir.write_at(&path, at, &bytes.0)?,
-            Change::SetLength(length) => dir.set_len(&path, length)?,
-            Change::Remove => dir.remove(&path)?,
-        }
-        pending.push_back((dir.status().local, number));
-        sleep(dice.millis(0, 15)).await;
-        let mut durable = None;
-        while let Some((end, number)) = pending.front()
-            && *end <= dir.durable()
-        {
-            durable = Some(*number);
-            pending.pop_front();
-        }
-        if let Some(number) = durable {
-            say(&FileEvent::Durable {
-                worker: name.clone(),
-                number,
-            })?;
-        }
-        if dice.percent(4) {
-            let id = CheckpointId {
-                rollback_epoch: epoch,
-                number,
-            };
-            dir.checkpoint(id).await?;
-            say(&FileEvent::Checkpointed {
-                worker: name.clone(),
-                id: (epoch, number),
-                number,
-            })?;
-        }
-    }
-    Ok(Verdict::Valid)
-}
-
-fn say(event: &FileEvent) -> Result<()> {
-    let mut line = serde_json::to_vec(event)?;
-    line.push(b'\n');
-    std::io::stdout()
-        .lock()
-        .write_all(&line)
-        .context("nobody listens")
 }

@@ -1,198 +1,180 @@
-//! What clients do during a run.
+//! What clients do during a run, on a real cluster and in the simulation alike.
 //!
 //! | module | does |
 //! | --- | --- |
-//! | `worker` | a worker's incarnations: they append, commit checkpoints, and race each other to take over |
+//! | [`worker`] | a worker's incarnations: they append, commit checkpoints, and race each other to take over |
 //! | `writer` | one writer of one journal |
-//! | `reader` | reads of any journal from any node |
-//! | `files` | a worker process with files, which is killed and restored |
-//! | `bulk` | large journals, which come and go |
-//! | `legacy` | a worker of Wallaroo, behind a gateway that is killed |
+//! | [`reader`] | reads of any journal from any node |
+//! | [`files`] | a worker with files, which dies and is restored |
+//!
+//! Workloads run in a [`tokio::task::LocalSet`]. A simulation must repeat from its seed, so they take randomness only from
+//! [`Load::dice`], time only from tokio, and files and sockets only from `dos_cluster::env`.
 
-mod bulk;
 pub mod files;
-mod legacy;
-mod reader;
-mod worker;
+pub mod reader;
+pub mod worker;
 mod writer;
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
-use anyhow::{Context, Result};
 use dos_cluster::{
-    client::ClientError,
-    domain::{JournalRef, Rejected, WorkerRef},
+    client::{Client, ClientError, ClientOptions},
+    domain::Rejected,
 };
-use dos_jepsen::{Event, Name};
-use tokio::{sync::watch, task::JoinSet};
+use tokio::time::sleep;
 
-use dos_jepsen::dice::Dice;
+use crate::{Event, Name, OpId, dice::Dice, files::FileEvent, nodes::Addresses};
 
-use crate::{cluster::Cluster, record::Recorder};
+/// Before a failed call is repeated.
+const PAUSE: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(50);
 
-const WORKERS: [&str; 3] = ["w1", "w2", "w3"];
-const JOURNALS: [&str; 2] = ["a", "b"];
-const FILE_WORKERS: [&str; 2] = ["f1", "f2"];
-const READERS: usize = 2;
-
-/// Where a round stands.
+/// Where a run stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Everything happens.
+    /// The cluster is being formed.
+    Forming,
+    /// Clients work, and faults happen.
     Faults,
-    /// Nothing is broken any more; work goes on.
+    /// Everything is repaired; work goes on.
     Healed,
-    /// Everybody comes to an end.
+    /// Clients finish.
     Drain,
 }
 
-/// What all clients of a round share. Cheap to clone.
-#[derive(Debug, Clone)]
+/// What workloads need of the run around them.
+pub trait Surroundings {
+    /// Where the run stands.
+    fn phase(&self) -> Phase;
+    /// Where the nodes are now.
+    fn nodes(&self) -> Addresses;
+    /// A number for a new operation or stream.
+    fn next_op(&self) -> OpId;
+    /// Records what a client did or heard.
+    fn push(&self, event: Event);
+    /// Records what a worker with files did or heard.
+    fn push_files(&self, event: FileEvent);
+    /// Notes a failed call for the trace, if the run keeps one.
+    fn trace(&self, _what: String) {}
+}
+
+/// How hard writers and readers work.
+#[derive(Debug, Clone, Copy)]
+pub struct Mix {
+    /// Between two records of a writer.
+    pub think_ms_max: u64,
+    /// Records in one stream.
+    pub records_max: u64,
+    /// Of most records.
+    pub record_bytes_max: u64,
+    /// Of one record in a hundred.
+    pub long_record_bytes: u64,
+    /// Between two reads of a reader.
+    pub read_pause_ms_max: u64,
+    /// Reads of a whole journal; the others read its end.
+    pub whole_read_percent: u64,
+    /// Clients that are given one node only.
+    pub one_node_percent: u64,
+}
+
+/// What all clients of a run share. Cheap to clone.
+#[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "it holds the whole run")]
 pub struct Load {
-    pub recorder: Recorder,
-    pub cluster: Cluster,
-    pub job: String,
-    pub seed: u64,
-    /// For the files of workers.
-    pub dir: PathBuf,
-    /// The dos-cluster program, for gateways.
-    pub program: PathBuf,
-    pub phase: watch::Receiver<Phase>,
-    known: Arc<Mutex<BTreeMap<Name, Known>>>,
+    /// The run around the clients.
+    pub run: Rc<dyn Surroundings>,
+    /// The job of the workers.
+    pub job: Name,
+    seed: u64,
+    mix: Mix,
+    known: Rc<RefCell<BTreeMap<Name, Known>>>,
 }
 
 /// What an acknowledgement of a journal has said.
 #[derive(Debug, Clone, Copy, Default)]
-struct Known {
-    durable: u64,
-    /// A node that has applied this has everything before `durable`.
-    log_index: u64,
-}
-
-/// What a failed call means to its caller.
-#[derive(Debug, PartialEq, Eq)]
-enum Meaning {
-    /// This incarnation is fenced.
-    Fenced,
-    Again,
+pub struct Known {
+    /// Everything before this is durable.
+    pub durable: u64,
+    /// A node that has applied this has everything before `durable`; 0 if it was not said.
+    pub log_index: u64,
 }
 
 impl Load {
-    pub fn new(
-        recorder: &Recorder,
-        cluster: &Cluster,
-        (job, seed): (&str, u64),
-        (dir, program): (PathBuf, PathBuf),
-        phase: watch::Receiver<Phase>,
-    ) -> Self {
-        let (recorder, cluster) = (recorder.clone(), cluster.clone());
+    /// The load of one job.
+    pub fn new(run: Rc<dyn Surroundings>, job: &str, seed: u64, mix: Mix) -> Self {
         Self {
-            recorder,
-            cluster,
-            job: job.to_owned(),
+            run,
+            job: job.into(),
             seed,
-            dir,
-            program,
-            phase,
-            known: Arc::default(),
+            mix,
+            known: Rc::default(),
         }
     }
 
-    /// Every journal that workers append to.
-    pub fn journals() -> Vec<Name> {
-        let native = WORKERS
-            .iter()
-            .flat_map(|worker| JOURNALS.map(|journal| name_of(worker, journal)));
-        native.chain([legacy::journal()]).collect()
-    }
-
-    /// All jobs of a round.
-    pub fn jobs(round: &str) -> Vec<String> {
-        let of_files = FILE_WORKERS.iter().map(|worker| files::job(round, worker));
-        std::iter::once(round.to_owned()).chain(of_files).collect()
-    }
-
-    /// Works until the round drains.
-    pub async fn run(self) -> Result<()> {
-        let mut tasks = JoinSet::new();
-        for worker in WORKERS {
-            tasks.spawn(worker::run(self.clone(), worker));
-        }
-        for reader in 0..READERS {
-            tasks.spawn(reader::run(self.clone(), reader));
-        }
-        tasks.spawn(legacy::run(self.clone()));
-        tasks.spawn(bulk::run(self.clone()));
-        for worker in FILE_WORKERS {
-            tasks.spawn(files::keep(self.clone(), worker));
-        }
-        while let Some(ended) = tasks.join_next().await {
-            ended.context("a client panicked")??;
-        }
-        Ok(())
-    }
-
-    fn dice(&self, purpose: &str) -> Dice {
+    /// The random choices for one purpose.
+    pub fn dice(&self, purpose: &str) -> Dice {
         Dice::new(self.seed, &format!("{} {purpose}", self.job))
     }
 
-    fn phase(&self) -> Phase {
-        *self.phase.borrow()
+    /// Whether clients are to finish.
+    pub fn drains(&self) -> bool {
+        self.run.phase() == Phase::Drain
     }
 
-    fn worker(&self, worker: &str) -> Result<WorkerRef> {
-        format!("{}/{worker}", self.job)
-            .parse()
-            .context("a worker's name")
+    /// Waits until the run is in this phase, or a later one.
+    pub async fn reaches(&self, phase: Phase) {
+        while self.run.phase() < phase {
+            sleep(POLL).await;
+        }
     }
 
-    fn journal(&self, name: &Name) -> Result<JournalRef> {
-        format!("{}/{name}", self.job)
-            .parse()
-            .context("a journal's name")
+    /// A new client, which begins with any node.
+    pub fn client(&self, dice: &mut Dice) -> Client {
+        let mut endpoints: Vec<_> = self.run.nodes().into_values().collect();
+        dice.shuffle(&mut endpoints);
+        if dice.percent(self.mix.one_node_percent) {
+            endpoints.truncate(1);
+        }
+        Client::new(ClientOptions::new(endpoints)).expect("the endpoints are addresses")
     }
 
-    fn known(&self, journal: &Name) -> Known {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(journal).copied().unwrap_or_default()
-    }
-
-    fn learn(&self, journal: &Name, told: Known) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Lets readers know of an acknowledgement.
+    pub fn learn(&self, journal: &Name, told: Known) {
+        let mut known = self.known.borrow_mut();
         let of = known.entry(journal.clone()).or_default();
         if told.durable > of.durable {
             *of = told;
         }
     }
 
-    /// What a failed call means. What must never be is written down as a broken promise.
-    fn meaning(&self, who: &str, error: &ClientError) -> Meaning {
+    /// Notes a failed call. An error that no fault explains is recorded as a broken promise.
+    pub fn failed(&self, who: &str, call: &str, error: &ClientError) {
         let is_broken = match error {
-            ClientError::Rejected { rejected, .. } => match **rejected {
-                Rejected::EpochFenced { .. } => return Meaning::Fenced,
-                Rejected::WriterFenced { .. }
-                | Rejected::CheckpointNotNewer { .. }
-                | Rejected::WrongOffset { .. } => false,
-                _ => true,
-            },
+            ClientError::Rejected { rejected, .. } => !matches!(
+                **rejected,
+                Rejected::EpochFenced { .. }
+                    | Rejected::WriterFenced { .. }
+                    | Rejected::CheckpointNotNewer { .. }
+                    | Rejected::WrongOffset { .. }
+            ),
             ClientError::TailMismatch { .. }
             | ClientError::Verification { .. }
             | ClientError::BadAnswer { .. } => true,
             _ => false,
         };
+        self.report(format!("{who} {call}: {error}"), is_broken);
+    }
+
+    fn report(&self, what: String, is_broken: bool) {
         if is_broken {
-            self.recorder.push(Event::Broken {
-                what: format!("{who}: {error}"),
-            });
+            self.run.push(Event::Broken { what });
+        } else {
+            self.run.trace(what);
         }
-        Meaning::Again
     }
 }
 
-fn name_of(worker: &str, journal: &str) -> Name {
+/// A journal's name, as the history has it.
+pub fn name_of(worker: &str, journal: &str) -> Name {
     format!("{worker}/{journal}").into()
 }

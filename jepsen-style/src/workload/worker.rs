@@ -1,211 +1,186 @@
 //! One worker. Its incarnations run side by side, for a fenced one does not know it yet.
 
 use std::{
+    cell::{Cell, RefCell},
     collections::BTreeMap,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use dos_cluster::{
-    client::Client,
-    domain::{CheckpointId, Epoch, Offset, RestorePoint},
+    client::{Client, ClientError},
+    domain::{CheckpointId, Epoch, JournalName, Offset, Rejected, RestorePoint, WorkerRef},
 };
-use dos_jepsen::{Event, Name};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
 
-use super::{JOURNALS, Load, Meaning, Phase, writer};
+use super::{Load, PAUSE, Phase, name_of, writer};
+use crate::{Event, Name, dice::Dice};
 
-const PAUSE: Duration = Duration::from_millis(100);
+const JOURNALS: [&str; 2] = ["a", "b"];
 
-/// One life of a worker, under one epoch. Cheap to clone.
-#[derive(Clone)]
-pub(super) struct Incarnation {
-    pub(super) load: Load,
-    pub(super) worker: &'static str,
-    pub(super) epoch: u64,
-    pub(super) client: Client,
-    fenced: Arc<AtomicBool>,
-    /// How far each journal is durable, as told to this incarnation.
-    durable: Arc<Mutex<BTreeMap<Name, u64>>>,
+/// Every journal that these workers append to.
+pub fn journals(workers: &[&str]) -> Vec<Name> {
+    let of = |worker: &&str| JOURNALS.map(|journal| name_of(worker, journal));
+    workers.iter().flat_map(of).collect()
 }
 
-/// Works until the round drains, and is taken over every few seconds while there are faults.
-pub(super) async fn run(load: Load, worker: &'static str) -> Result<()> {
-    let mut dice = load.dice(worker);
-    let name = load.worker(worker)?;
+/// Works until the run drains, and is taken over every few seconds while there are faults.
+pub async fn run(load: Load, name: &'static str) -> Result<()> {
+    let mut dice = load.dice(name);
+    let id = format!("{}/{name}", load.job).parse()?;
+    let worker = Worker { load, name, id };
     let mut lives = JoinSet::new();
-    // The epoch of the newest incarnation.
-    let mut newest = None;
-    while load.phase() != Phase::Drain {
-        // Anew each time, for nodes may have moved.
-        let client = load.cluster.client(dice.place(9))?;
-        let epoch = match client.open_worker(&name, None).await {
-            Ok((epoch, _)) => epoch,
-            Err(error) => {
-                load.meaning(worker, &error);
-                sleep(PAUSE).await;
-                continue;
-            }
+    let mut epoch = worker.open(&mut dice).await;
+    loop {
+        let life = Incarnation {
+            worker: worker.clone(),
+            epoch,
+            client: worker.load.client(&mut dice),
+            fenced: Cell::default(),
+            durable: RefCell::default(),
         };
-        let next = match newest {
-            None => Some(epoch.0),
-            Some(held) if held == epoch.0 => {
-                let mut phase = load.phase.clone();
-                let healed = phase.wait_for(|phase| *phase > Phase::Faults);
-                if timeout(dice.millis(2_000, 10_000), healed).await.is_ok() {
-                    break;
-                }
-                race(&load, worker, epoch, dice.place(9)).await?
-            }
-            // A takeover whose answer was lost: nobody holds that epoch.
-            Some(_) => race(&load, worker, epoch, dice.place(9)).await?,
-        };
-        if let Some(epoch) = next {
-            newest = next;
-            lives.spawn(Incarnation::new(&load, worker, epoch, dice.place(9))?.run());
+        lives.spawn_local(life.run());
+        // Opening the worker again must not disturb the incarnation that runs.
+        let current = worker.open(&mut dice).await;
+        let healed = worker.load.reaches(Phase::Healed);
+        if timeout(dice.millis(2_000, 10_000), healed).await.is_ok() {
+            return lives.join_all().await.into_iter().collect();
         }
+        epoch = worker.race(current, &mut dice).await;
     }
-    while let Some(ended) = lives.join_next().await {
-        ended.context("an incarnation panicked")??;
-    }
-    Ok(())
 }
 
-/// Two clients take the worker over from the same epoch: one of them may win. Answers the new epoch.
-async fn race(load: &Load, worker: &str, from: Epoch, first: usize) -> Result<Option<u64>> {
-    let (one, other) = tokio::join!(
-        take_over(load, worker, from, (first, "one")),
-        take_over(load, worker, from, (first + 1, "the other")),
-    );
-    Ok(one?.or(other?))
+#[derive(Clone)]
+pub(super) struct Worker {
+    pub(super) load: Load,
+    pub(super) name: &'static str,
+    pub(super) id: WorkerRef,
 }
 
-async fn take_over(
-    load: &Load,
-    worker: &str,
-    from: Epoch,
-    (first, by): (usize, &str),
-) -> Result<Option<u64>> {
-    let client = load.cluster.client(first)?;
-    let takeover = load.recorder.next_op();
-    load.recorder.push(Event::TakeoverBegan {
-        takeover,
-        worker: worker.into(),
-    });
-    match client
-        .takeover(&load.worker(worker)?, Some(from), RestorePoint::Latest, by)
-        .await
-    {
-        Ok(taken) => {
-            let tail =
-                |(name, (.., tail)): (&dos_cluster::domain::JournalName, &(_, _, Offset))| {
-                    (super::name_of(worker, name.as_str()), tail.0)
-                };
-            load.recorder.push(Event::TakenOver {
-                takeover,
-                worker: worker.into(),
-                epoch: taken.epoch.0,
-                tails: taken.journals.iter().map(tail).collect(),
-            });
-            Ok(Some(taken.epoch.0))
-        }
-        Err(error) => {
-            load.meaning(worker, &error);
-            Ok(None)
+impl Worker {
+    async fn open(&self, dice: &mut Dice) -> Epoch {
+        loop {
+            match self.load.client(dice).open_worker(&self.id, None).await {
+                Ok((epoch, _)) => return epoch,
+                Err(error) => self.load.failed(self.name, "open", &error),
+            }
+            sleep(PAUSE).await;
         }
     }
+
+    /// Two clients take the worker over from the same epoch, until one hears that it has won. Returns the new epoch.
+    async fn race(&self, mut from: Epoch, dice: &mut Dice) -> Epoch {
+        loop {
+            let one = self.take_over(self.load.client(dice), from, "one");
+            let other = self.take_over(self.load.client(dice), from, "the other");
+            match tokio::join!(one, other) {
+                (Ok(epoch), _) | (_, Ok(epoch)) => return epoch,
+                (Err(one), Err(other)) => match fenced_by(&one).max(fenced_by(&other)) {
+                    // A takeover whose answer was lost: nobody holds that epoch.
+                    Some(current) => from = current,
+                    None => sleep(PAUSE).await,
+                },
+            }
+        }
+    }
+
+    async fn take_over(&self, client: Client, from: Epoch, by: &str) -> Result<Epoch, ClientError> {
+        let (takeover, worker) = (self.load.run.next_op(), self.name.into());
+        self.load
+            .run
+            .push(Event::TakeoverBegan { takeover, worker });
+        let taken = client
+            .takeover(&self.id, Some(from), RestorePoint::Latest, by)
+            .await
+            .inspect_err(|error| self.load.failed(self.name, "take over", error))?;
+        let tails = taken.journals.iter().map(|(name, (.., tail))| (name, tail));
+        self.load.run.push(Event::TakenOver {
+            takeover,
+            worker: self.name.into(),
+            epoch: taken.epoch.0,
+            tails: self.recorded(tails),
+        });
+        Ok(taken.epoch)
+    }
+
+    /// Offsets in this worker's journals, as the history has them.
+    fn recorded<'a>(
+        &self,
+        offsets: impl Iterator<Item = (&'a JournalName, &'a Offset)>,
+    ) -> BTreeMap<Name, u64> {
+        offsets
+            .map(|(journal, offset)| (name_of(self.name, journal.as_str()), offset.0))
+            .collect()
+    }
+}
+
+/// The worker's current epoch, if a call was refused for having another.
+fn fenced_by(error: &ClientError) -> Option<Epoch> {
+    match error.rejected()? {
+        Rejected::EpochFenced { current, .. } => Some(*current),
+        _ => None,
+    }
+}
+
+/// One life of a worker, under one epoch.
+pub(super) struct Incarnation {
+    pub(super) worker: Worker,
+    pub(super) epoch: Epoch,
+    pub(super) client: Client,
+    fenced: Cell<bool>,
+    /// How far each journal is durable, as told to this incarnation.
+    pub(super) durable: RefCell<BTreeMap<JournalName, Offset>>,
 }
 
 impl Incarnation {
-    fn new(load: &Load, worker: &'static str, epoch: u64, first: usize) -> Result<Self> {
-        let client = load.cluster.client(first)?;
-        Ok(Self {
-            load: load.clone(),
-            worker,
-            epoch,
-            client,
-            fenced: Arc::default(),
-            durable: Arc::default(),
-        })
-    }
-
     async fn run(self) -> Result<()> {
-        let mut tasks = JoinSet::new();
-        for journal in JOURNALS {
-            tasks.spawn(writer::run(self.clone(), journal));
-        }
-        tasks.spawn(self.commit_checkpoints());
-        while let Some(ended) = tasks.join_next().await {
-            ended.context("a writer panicked")??;
-        }
-        Ok(())
+        let [a, b] = JOURNALS.map(|journal| Box::pin(writer::run(&self, journal)));
+        let (a, b, ()) = tokio::join!(a, b, self.commit_checkpoints());
+        a.and(b)
     }
 
     pub(super) fn ends(&self) -> bool {
-        self.fenced.load(Ordering::Relaxed) || self.load.phase() == Phase::Drain
+        self.fenced.get() || self.worker.load.drains()
     }
 
-    /// Takes in why a call failed.
-    pub(super) fn failed(&self, error: &dos_cluster::client::ClientError) {
-        if self.load.meaning(self.worker, error) == Meaning::Fenced {
-            self.fenced.store(true, Ordering::Relaxed);
+    pub(super) fn failed(&self, call: &str, error: &ClientError) {
+        self.worker.load.failed(self.worker.name, call, error);
+        if fenced_by(error).is_some() {
+            self.fenced.set(true);
         }
     }
 
-    pub(super) fn is_durable(&self, journal: &Name, end: u64) {
-        self.durable
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(journal.clone(), end);
-    }
-
-    async fn commit_checkpoints(self) -> Result<()> {
-        let (load, recorder) = (&self.load, &self.load.recorder);
-        let mut dice = load.dice(&format!("{} checkpoints {}", self.worker, self.epoch));
+    async fn commit_checkpoints(&self) {
+        let (worker, load, epoch) = (&self.worker, &self.worker.load, self.epoch.0);
+        let mut dice = load.dice(&format!("{} checkpoints {epoch}", worker.name));
         for number in 1.. {
             sleep(dice.millis(200, 2_000)).await;
             if self.ends() {
                 break;
             }
-            let covered = self
-                .durable
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
-            let commit = recorder.next_op();
-            recorder.push(Event::CheckpointBegan {
+            let offsets = self.durable.borrow().clone();
+            let commit = load.run.next_op();
+            load.run.push(Event::CheckpointBegan {
                 commit,
-                worker: self.worker.into(),
-                epoch: self.epoch,
-                id: (self.epoch, number),
-                offsets: covered.clone(),
+                worker: worker.name.into(),
+                epoch,
+                id: (epoch, number),
+                offsets: worker.recorded(offsets.iter()),
             });
             let id = CheckpointId {
-                rollback_epoch: self.epoch,
+                rollback_epoch: epoch,
                 number,
             };
-            let mut offsets = BTreeMap::new();
-            for (name, offset) in covered {
-                let journal = name.rsplit('/').next().unwrap_or_default();
-                offsets.insert(journal.parse()?, Offset(offset));
-            }
-            let worker = load.worker(self.worker)?;
             match self
                 .client
-                .commit_checkpoint(&worker, Epoch(self.epoch), id, offsets)
+                .commit_checkpoint(&worker.id, self.epoch, id, offsets)
                 .await
             {
-                Ok(_) => recorder.push(Event::CheckpointCommitted { commit }),
-                Err(error) => self.failed(&error),
+                Ok(_) => load.run.push(Event::CheckpointCommitted { commit }),
+                Err(error) => self.failed("commit", &error),
             }
         }
-        Ok(())
     }
 }

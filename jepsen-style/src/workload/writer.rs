@@ -6,156 +6,139 @@ use anyhow::Result;
 use bytes::Bytes;
 use dos_cluster::{
     client::{AppendOptions, AppendProgress, AppendStream, ClientError},
-    domain::{Epoch, JournalKind},
+    domain::{JournalKind, JournalName},
 };
-use dos_jepsen::{Event, Name, OpId};
-use tokio::time::sleep;
+use tokio::{task::JoinSet, time::sleep};
 
-use super::{Known, name_of, worker::Incarnation};
-use dos_jepsen::dice::Dice;
+use super::{Known, Load, name_of, reader, worker::Incarnation};
+use crate::{Event, Name, OpId, dice::Dice};
 
 /// How long a stream goes without progress before it fails.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(8);
-/// Between two records, at most.
-const THINK_MS_MAX: u64 = 25;
 
-pub(super) async fn run(life: Incarnation, journal: &'static str) -> Result<()> {
-    let name = name_of(life.worker, journal);
-    let mut dice = life.load.dice(&format!("{name} {}", life.epoch));
-    let at = life.load.journal(&name)?;
+pub(super) async fn run(life: &Incarnation, journal: &str) -> Result<()> {
+    let (load, name) = (&life.worker.load, name_of(life.worker.name, journal));
+    let mut writer = Writer {
+        load,
+        life,
+        dice: load.dice(&format!("{name} {}", life.epoch.0)),
+        journal: journal.parse()?,
+        name,
+        told: AppendProgress::default(),
+        reads: JoinSet::new(),
+    };
     while !life.ends() {
-        let stream = life.load.recorder.next_op();
-        life.load.recorder.push(Event::Opening {
+        if let Err(error) = writer.write(load.run.next_op()).await {
+            life.failed("append", &error);
+            sleep(writer.dice.millis(10, 300)).await;
+        }
+    }
+    writer.reads.join_all().await;
+    Ok(())
+}
+
+struct Writer<'a> {
+    load: &'a Load,
+    life: &'a Incarnation,
+    dice: Dice,
+    journal: JournalName,
+    /// The journal, as the history has it.
+    name: Name,
+    /// What the current stream was told last.
+    told: AppendProgress,
+    reads: JoinSet<()>,
+}
+
+impl Writer<'_> {
+    async fn open(&mut self, stream: OpId) -> Result<AppendStream, ClientError> {
+        let (worker, epoch) = (&self.life.worker, self.life.epoch);
+        self.load.run.push(Event::Opening {
             stream,
-            worker: life.worker.into(),
-            journal: name.clone(),
-            epoch: life.epoch,
+            worker: worker.name.into(),
+            journal: self.name.clone(),
+            epoch: epoch.0,
         });
-        let client = if dice.percent(50) {
-            life.client.clone()
+        let client = if self.dice.percent(50) {
+            self.life.client.clone()
         } else {
-            life.load.cluster.client(dice.place(9))?
+            self.load.client(&mut self.dice)
         };
         let mut options = AppendOptions::of(&client);
         options.window_bytes = 64 << 10;
         options.give_up_after = Some(GIVE_UP_AFTER);
-        let opened = AppendStream::open(
-            &client,
-            &at,
-            JournalKind::Raw,
-            Epoch(life.epoch),
-            None,
-            options,
-        )
-        .await;
-        let ended = match opened {
-            Err(error) => Err(error),
-            Ok(appends) => {
-                let opened = Event::Opened {
-                    stream,
-                    at: appends.opened_at().0,
-                };
-                life.load.recorder.push(opened);
-                let (life, name) = (life.clone(), name.clone());
-                let mut writer = Writer {
-                    life,
-                    name,
-                    stream,
-                    told: AppendProgress::default(),
-                    records: 0,
-                };
-                writer.hear(appends.watch().progress());
-                writer.write(appends, &mut dice).await
-            }
-        };
-        if let Err(error) = ended {
-            life.failed(&error);
-            sleep(dice.millis(10, 300)).await;
-        }
+        let journal = worker.id.journal(self.journal.clone());
+        let appends =
+            AppendStream::open(&client, &journal, JournalKind::Raw, epoch, None, options).await?;
+        let at = appends.opened_at().0;
+        self.load.run.push(Event::Opened { stream, at });
+        self.told = AppendProgress::default();
+        Ok(appends)
     }
-    Ok(())
-}
 
-/// One open stream.
-struct Writer {
-    life: Incarnation,
-    name: Name,
-    stream: OpId,
-    told: AppendProgress,
-    records: u64,
-}
-
-impl Writer {
-    /// Appends some records, then closes the stream, or leaves it as it is.
-    async fn write(
-        &mut self,
-        mut appends: AppendStream,
-        dice: &mut Dice,
-    ) -> Result<(), ClientError> {
+    /// Opens a stream and appends some records, then closes it, or leaves it as it is.
+    async fn write(&mut self, stream: OpId) -> Result<(), ClientError> {
+        let mut appends = self.open(stream).await?;
         let mut watch = appends.watch();
-        let mut left = dice.between(1, 300);
-        while left > 0 && !self.life.ends() {
+        self.hear(stream, watch.progress());
+        let (mut sent, records) = (0, self.dice.between(1, self.load.mix.records_max));
+        while sent < records && !self.life.ends() {
             tokio::select! {
                 biased;
                 alive = watch.changed() => {
                     if !alive {
                         break; // the close below says why
                     }
-                    self.hear(watch.progress());
                 }
-                () = sleep(dice.millis(0, THINK_MS_MAX)) => {
-                    left -= 1;
-                    let bytes = self.record(dice);
-                    let at = appends.end().0;
-                    self.life.load.recorder.push(Event::Sent { stream: self.stream, at, bytes: bytes.clone() });
+                () = sleep(self.dice.millis(0, self.load.mix.think_ms_max)) => {
+                    sent += 1;
+                    let (at, bytes) = (appends.end().0, self.record(stream, sent));
+                    self.load.run.push(Event::Sent { stream, at, bytes: bytes.clone() });
                     appends.append(bytes).await?;
-                    self.hear(watch.progress());
                 }
             }
+            self.hear(stream, watch.progress());
         }
-        if left == 0 && dice.percent(25) {
+        if sent == records && !self.load.drains() && self.dice.percent(25) {
             // Broken off, as by a crash of the worker: what was on its way may arrive or not.
             return Ok(());
         }
-        let progress = appends.close().await?;
-        self.hear(progress);
+        self.hear(stream, appends.close().await?);
         Ok(())
     }
 
     /// A record that occurs once: who, which, and noise.
-    fn record(&mut self, dice: &mut Dice) -> Bytes {
-        self.records += 1;
-        let head = format!(
-            "<{} e{} s{} #{}:",
-            self.name, self.life.epoch, self.stream, self.records
-        );
-        let length = if dice.percent(1) {
-            9_000
+    fn record(&mut self, stream: OpId, number: u64) -> Bytes {
+        let head = format!("<{} e{} s{stream} #{number}:", self.name, self.life.epoch.0);
+        let length = if self.dice.percent(1) {
+            self.load.mix.long_record_bytes
         } else {
-            dice.between(0, 120)
+            self.dice.between(0, self.load.mix.record_bytes_max)
         };
-        let noise = (0..length)
-            .map(|_| char::from(b'a' + u8::try_from(dice.between(0, 25)).unwrap_or_default()));
-        format!("{head}{}>", noise.collect::<String>()).into()
+        let noise = (0..length).map(|_| *self.dice.pick(b"abcdefghijklmnopqrstuvwxyz"));
+        head.bytes().chain(noise).chain(*b">").collect()
     }
 
     /// Takes in what the stream was told.
-    fn hear(&mut self, told: AppendProgress) {
-        if told == self.told {
+    fn hear(&mut self, stream: OpId, told: AppendProgress) {
+        let before = std::mem::replace(&mut self.told, told);
+        if told == before {
             return;
         }
-        self.told = told;
         let (written, durable, log_index) = (told.written.0, told.durable.0, told.log_index);
-        let stream = self.stream;
-        self.life.load.recorder.push(Event::Progress {
+        self.load.run.push(Event::Progress {
             stream,
             written,
             durable,
             log_index,
         });
-        self.life.is_durable(&self.name, durable);
-        self.life
-            .load
-            .learn(&self.name, Known { durable, log_index });
+        let (journal, known) = (self.journal.clone(), Known { durable, log_index });
+        self.life.durable.borrow_mut().insert(journal, told.durable);
+        self.load.learn(&self.name, known);
+        // More is durable by an older index: what a re-open found, and so what is easily promised wrongly.
+        let chance = if log_index == before.log_index { 50 } else { 2 };
+        if told.durable > before.durable && self.dice.percent(chance) {
+            let read = reader::read_acknowledged(self.load.clone(), self.name.clone(), known);
+            self.reads.spawn_local(read);
+        }
     }
 }

@@ -5,11 +5,16 @@
 use std::{
     io::{self, ErrorKind},
     process::Stdio,
+    rc::Rc,
     time::Duration,
 };
 
 use anyhow::{Context, Result};
-use dos_jepsen::{Event, Name, OpId, dice::Dice};
+use dos_jepsen::{
+    Event, Name, OpId,
+    dice::Dice,
+    workload::{Known, Load, Phase, name_of},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -17,7 +22,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Known, Load, Phase, name_of};
+use super::Clients;
 
 const WORKER: &str = "l1";
 const JOURNAL: &str = "log";
@@ -33,38 +38,29 @@ pub(super) fn journal() -> Name {
 }
 
 /// Works until the round drains.
-pub(super) async fn run(load: Load) -> Result<()> {
+pub(super) async fn run(clients: Rc<Clients>, load: Load) -> Result<()> {
     let mut dice = load.dice(WORKER);
     let mut file = Vec::new();
-    while load.phase() != Phase::Drain {
-        let (mut gateway, address) = start_gateway(&load).await?;
-        let (lives_for, mut phase) = (dice.millis(3_000, 15_000), load.phase.clone());
-        let drains = phase.wait_for(|phase| *phase == Phase::Drain);
-        let _ = timeout(lives_for, async {
-            tokio::select! {
-                _ = drains => {}
-                () = work(&load, &address, &mut file, &mut dice) => {}
-            }
-        })
-        .await;
+    while !load.drains() {
+        let (mut gateway, address) = start_gateway(&clients, &load.job).await?;
+        tokio::select! {
+            () = sleep(dice.millis(3_000, 15_000)) => {}
+            () = load.reaches(Phase::Drain) => {}
+            () = work(&load, &address, &mut file, &mut dice) => {}
+        }
         gateway.kill().await.context("cannot kill the gateway")?;
     }
     Ok(())
 }
 
 /// Starts a gateway that knows where the nodes are now; returns its address.
-async fn start_gateway(load: &Load) -> Result<(Child, String)> {
-    let endpoints: Vec<_> = load.cluster.addresses().into_values().collect();
-    let log = std::fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(load.dir.join("gateway.log"))?;
-    let mut gateway = Command::new(&load.program)
-        .args(["gateway", "--listen", "127.0.0.1:0", "--job", &load.job])
-        .args(["--endpoints", &endpoints.join(",")])
+async fn start_gateway(clients: &Clients, job: &str) -> Result<(Child, String)> {
+    let mut gateway = Command::new(&clients.program)
+        .args(["gateway", "--listen", "127.0.0.1:0", "--job", job])
+        .args(["--endpoints", &clients.endpoints()])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(log)
+        .stderr(clients.log("gateway")?)
         .kill_on_drop(true)
         .spawn()
         .context("cannot start a gateway")?;
@@ -98,15 +94,15 @@ async fn connect(
     expect_ok(&ask(&mut socket, &format!("u{WORKER}")).await?)?;
     let list = ask(&mut socket, "l").await?;
     let at = length_in(&list)?;
-    let stream = load.recorder.next_op();
-    load.recorder.push(Event::Opening {
+    let stream = load.run.next_op();
+    load.run.push(Event::Opening {
         stream,
         worker: WORKER.into(),
         journal: journal(),
         epoch: EPOCH,
     });
     expect_ok(&ask(&mut socket, &format!("a{JOURNAL}\t{at}")).await?)?;
-    load.recorder.push(Event::Opened { stream, at });
+    load.run.push(Event::Opened { stream, at });
     let (answers, requests) = socket.split();
     tokio::select! {
         ended = hear(load, stream, answers) => ended,
@@ -138,7 +134,7 @@ async fn send(
     loop {
         let from = usize::try_from(at).unwrap_or(usize::MAX);
         let Some(rest) = file.get(from..) else {
-            load.recorder.push(Event::Broken {
+            load.run.push(Event::Broken {
                 what: format!(
                     "{}: {at} bytes are there, {} were written",
                     journal(),
@@ -149,7 +145,7 @@ async fn send(
         };
         if !rest.is_empty() {
             let bytes = bytes::Bytes::copy_from_slice(rest);
-            load.recorder.push(Event::Sent { stream, at, bytes });
+            load.run.push(Event::Sent { stream, at, bytes });
             to.write_all(rest).await?;
             at += rest.len() as u64;
         }
@@ -168,7 +164,7 @@ async fn hear(load: &Load, stream: OpId, mut from: impl AsyncRead + Unpin) -> io
             .split_once('\t')
             .and_then(|(written, durable)| Some((written.parse().ok()?, durable.parse().ok()?)));
         let (written, durable) = offsets.ok_or_else(|| bad(format!("a status of {status:?}")))?;
-        load.recorder.push(Event::Progress {
+        load.run.push(Event::Progress {
             stream,
             written,
             durable,

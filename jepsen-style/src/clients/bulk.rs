@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use dos_cluster::{
-    client::{AppendOptions, AppendStream, ClientError},
+    client::{AppendOptions, AppendStream, Client, ClientError},
     domain::{JournalKind, JournalRef},
 };
+use dos_jepsen::workload::Load;
 use tokio::time::sleep;
-
-use super::{Load, Phase};
 
 /// A job of its own: what a round's job holds is read whole in the end.
 const WORKER: &str = "bulk/w";
@@ -25,14 +24,13 @@ const JOURNAL_PIECES: usize = 512;
 /// Writes and removes journals until the round drains. What fails is tried again.
 pub(super) async fn run(load: Load) -> Result<()> {
     let mut journals = (0_u64..).map(|number| format!("{WORKER}/{}-{number}", load.job).parse());
-    let mut first = 0;
-    while load.phase() != Phase::Drain
+    let mut dice = load.dice(WORKER);
+    while !load.drains()
         && let Some(journal) = journals.next()
     {
         let journal: JournalRef = journal?;
-        while load.phase() != Phase::Drain {
-            first += 1;
-            match fill_and_remove(&load, &journal, first).await {
+        while !load.drains() {
+            match fill_and_remove(&load, &journal, load.client(&mut dice)).await {
                 Ok(()) => break,
                 Err(_) => sleep(PAUSE).await,
             }
@@ -44,15 +42,8 @@ pub(super) async fn run(load: Load) -> Result<()> {
 async fn fill_and_remove(
     load: &Load,
     journal: &JournalRef,
-    first: usize,
+    client: Client,
 ) -> Result<(), ClientError> {
-    let client = load
-        .cluster
-        .client(first)
-        .map_err(|error| ClientError::BadRequest {
-            what: "connect".into(),
-            why: error.to_string(),
-        })?;
     let (epoch, _) = client.open_worker(&journal.owner, None).await?;
     let mut options = AppendOptions::of(&client);
     options.give_up_after = Some(Duration::from_secs(8));
@@ -60,7 +51,7 @@ async fn fill_and_remove(
         AppendStream::open(&client, journal, JournalKind::Raw, epoch, None, options).await?;
     let piece = Bytes::from(vec![b'x'; PIECE_BYTES]);
     for _ in 0..JOURNAL_PIECES {
-        if load.phase() == Phase::Drain {
+        if load.drains() {
             break;
         }
         appends.append(piece.clone()).await?;

@@ -1,0 +1,216 @@
+//! Asks single nodes, over the bare protocol: the client library would ask another node instead.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use anyhow::{Context, Result, anyhow, bail};
+use dos_cluster::{
+    env::net::{self, ChannelOptions},
+    pb::{
+        self, checkpoints_client::CheckpointsClient, cluster_client::ClusterClient,
+        journals_client::JournalsClient, read_response::Response,
+    },
+};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use crate::{FinalNode, Floor, Name};
+
+/// How long a node may take for one call.
+const WITHIN: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(50);
+
+/// The client address of each node.
+pub type Addresses = BTreeMap<Name, String>;
+
+/// The error of a read whose answer breaks the protocol.
+#[derive(Debug)]
+pub(crate) struct BadAnswer(String);
+
+impl fmt::Display for BadAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Calls one node at a time, and keeps each connection until a call on it fails.
+#[derive(Debug, Default)]
+pub struct NodeClient {
+    channels: BTreeMap<String, Channel>,
+}
+
+impl NodeClient {
+    async fn call<T>(
+        &mut self,
+        address: &str,
+        call: impl AsyncFnOnce(Channel) -> Result<T>,
+    ) -> Result<T> {
+        let channel = match self.channels.remove(address) {
+            Some(channel) => channel,
+            None => net::channel(address, ChannelOptions::default())?,
+        };
+        let answer = timeout(WITHIN, call(channel.clone())).await??;
+        self.channels.insert(address.to_owned(), channel);
+        Ok(answer)
+    }
+
+    /// The status of the node at `address`.
+    pub async fn status(&mut self, address: &str) -> Result<pb::StatusResponse> {
+        self.call(address, async |channel| {
+            let mut client = ClusterClient::new(channel);
+            Ok(client.status(pb::StatusRequest {}).await?.into_inner())
+        })
+        .await
+    }
+
+    /// Reads a journal from `from` to its tail.
+    pub(crate) async fn read(
+        &mut self,
+        address: &str,
+        journal: pb::JournalRef,
+        from: u64,
+        floor: Floor,
+    ) -> Result<Vec<u8>> {
+        let read = async |channel| read(channel, journal, from, floor).await;
+        self.call(address, read).await
+    }
+}
+
+/// Waits until all nodes have applied the same log, all of it, and have the same state.
+pub async fn agree(nodes: &Addresses, within: Duration) -> Result<()> {
+    let mut client = NodeClient::default();
+    let mut seen = BTreeMap::new();
+    let agreeing = async {
+        loop {
+            for (node, address) in nodes {
+                let status = client.status(address).await;
+                let state = status.map(|of| (of.applied_index, of.last_log_index, of.state_hash));
+                seen.insert(node, state.map_err(|error| format!("{error:#}")));
+            }
+            if let Some(first @ Ok((applied @ 1.., last, _))) = seen.values().next()
+                && applied == last
+                && seen.values().all(|other| other == first)
+            {
+                return;
+            }
+            sleep(POLL).await;
+        }
+    };
+    let agreed = timeout(within, agreeing).await;
+    agreed.map_err(|_| anyhow!("{within:?} after the last repair the nodes differ: {seen:?}"))
+}
+
+/// Everything that a node has of some jobs.
+pub async fn held_by(node: &Name, address: &str, jobs: &[String]) -> Result<FinalNode> {
+    let channel = net::channel(address, ChannelOptions::default())?;
+    let mut held = FinalNode {
+        node: node.clone(),
+        ..FinalNode::default()
+    };
+    for job in jobs {
+        let added = add_job(channel.clone(), &mut held, job).await;
+        added.map_err(|error| anyhow!("the final read of {node}: {error:#}"))?;
+    }
+    Ok(held)
+}
+
+async fn add_job(channel: Channel, held: &mut FinalNode, job: &str) -> Result<()> {
+    let node = &held.node;
+    let floor = Some(floor_to_pb(Floor::Stale));
+    let journals = pb::ListJournalsRequest {
+        job: job.into(),
+        worker: String::new(),
+        floor,
+    };
+    let journals = JournalsClient::new(channel.clone())
+        .list(journals)
+        .await?
+        .into_inner()
+        .journals;
+    for stat in journals {
+        let journal = stat.journal.context("a journal without a name")?;
+        let name = format!("{}/{}", journal.worker, journal.journal).into();
+        let channel = channel.clone();
+        let bytes = read(channel, journal, 0, Floor::Stale).await;
+        let bytes = bytes.with_context(|| format!("cannot read {name}"))?;
+        held.journals.insert(name, bytes.into());
+    }
+    let checkpoints = pb::ListCheckpointsRequest {
+        job: job.into(),
+        worker: String::new(),
+        floor,
+    };
+    let checkpoints = CheckpointsClient::new(channel)
+        .list(checkpoints)
+        .await?
+        .into_inner()
+        .checkpoints;
+    for checkpoint in checkpoints {
+        let (Some(worker), Some(id)) = (checkpoint.worker, checkpoint.id) else {
+            bail!("{node} lists a checkpoint without its worker or id");
+        };
+        let worker = worker.worker;
+        let of = |offset: pb::NamedOffset| {
+            (format!("{worker}/{}", offset.journal).into(), offset.offset)
+        };
+        let offsets = checkpoint.offsets.into_iter().map(of).collect();
+        let of_worker = held.checkpoints.entry(worker.as_str().into()).or_default();
+        of_worker.insert((id.rollback_epoch, id.number), offsets);
+    }
+    Ok(())
+}
+
+async fn read(
+    channel: Channel,
+    journal: pb::JournalRef,
+    from: u64,
+    floor: Floor,
+) -> Result<Vec<u8>> {
+    let request = pb::ReadRequest {
+        journal: Some(journal),
+        from,
+        to: None,
+        floor: Some(floor_to_pb(floor)),
+    };
+    let mut answers = JournalsClient::new(channel)
+        .read(request)
+        .await?
+        .into_inner();
+    let broken = |what: String| Err(anyhow!(BadAnswer(what)));
+    let Some(Response::Header(header)) =
+        answers.message().await?.and_then(|answer| answer.response)
+    else {
+        return broken("a read does not begin with a header".into());
+    };
+    if header.stale != (floor == Floor::Stale) {
+        return broken(format!(
+            "a read with {floor:?} is called stale: {}",
+            header.stale
+        ));
+    }
+    let tail = header.stat.map_or(0, |stat| stat.tail);
+    let mut bytes = Vec::new();
+    while let Some(answer) = answers.message().await? {
+        let Some(Response::Data(data)) = answer.response else {
+            return broken("a read has a second header".into());
+        };
+        if data.at != from + bytes.len() as u64 || data.crc32c != crc32c::crc32c(&data.data) {
+            return broken(format!("bytes at {} do not follow or verify", data.at));
+        }
+        bytes.extend_from_slice(&data.data);
+    }
+    let end = from + bytes.len() as u64;
+    if end != tail {
+        return broken(format!("a read up to {tail} ended at {end}"));
+    }
+    Ok(bytes)
+}
+
+fn floor_to_pb(floor: Floor) -> pb::ReadFloor {
+    use pb::read_floor::{Floor as Wire, Linearizable, Stale};
+    let floor = match floor {
+        Floor::Linearizable => Wire::Linearizable(Linearizable {}),
+        Floor::LogIndex(index) => Wire::LogIndex(index),
+        Floor::Stale => Wire::Stale(Stale {}),
+    };
+    pb::ReadFloor { floor: Some(floor) }
+}
