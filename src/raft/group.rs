@@ -217,6 +217,7 @@ impl Group {
         )
         .await
         .map_err(|e| StartError::Raft(e.to_string()))?;
+        pings.read_log().await?;
         // IMPORTANT: before the timers and the service, and with them the first vote.
         greetings::greet_first(&peers, &promises, &pings, &wal).await?;
         if let Some(lost) = promises.lost() {

@@ -4,8 +4,12 @@
 //! of their data directories, and has gone on from there. Such a fork begins with an election. So either two leaders have written the
 //! same index, or one leader was elected twice for a term, whose first entries then differ: most commands carry the time.
 
-use super::types::{LeaderId, LogId};
-use crate::pb;
+use std::io;
+
+use openraft::EntryPayload;
+
+use super::types::{Entry, LeaderId, LogId, entry_from_wal};
+use crate::{domain::limits::MESSAGE_BYTES_MAX, pb, storage::wal::Wal};
 
 /// How many of the newest terms are remembered.
 const TERMS_MAX: usize = 32;
@@ -20,6 +24,14 @@ fn leader_of(term: &pb::Term) -> LeaderId {
     LeaderId {
         term: term.term,
         node_id: term.node_id,
+    }
+}
+
+/// What tells two entries with one id apart.
+pub(super) fn checksum(entry: &Entry) -> u32 {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.crc32c(),
+        _ => 0,
     }
 }
 
@@ -56,6 +68,20 @@ impl History {
         });
     }
 
+    /// The same, with the rest of the log, which is not known to be committed.
+    pub(super) async fn with_rest_of(mut self, wal: &Wal) -> io::Result<Self> {
+        let mut next = self.last().map_or(0, |id| id.index + 1);
+        let end = wal.last_log_id().map_or(0, |id| id.index + 1);
+        while next < end {
+            for entry in wal.entries(next..end, MESSAGE_BYTES_MAX).await? {
+                let entry = entry_from_wal(entry).map_err(io::Error::other)?;
+                self.add(entry.log_id, Some(checksum(&entry)));
+                next += 1;
+            }
+        }
+        Ok(self)
+    }
+
     /// The last applied entry.
     pub(super) fn last(&self) -> Option<LogId> {
         self.0.terms.last().map(|term| LogId {
@@ -66,8 +92,22 @@ impl History {
 
     /// The first index at which the two are known to differ; `None` if one may be the beginning of the other.
     pub(super) fn fork(&self, other: &Self) -> Option<u64> {
-        let of_term = |own| other.0.terms.iter().filter_map(move |term| fork(own, term));
-        self.0.terms.iter().flat_map(of_term).min()
+        self.pairs(other).filter_map(|(a, b)| fork(a, b)).min()
+    }
+
+    /// The same where entries may be uncommitted. Raft replaces those of another leader, but takes two with one id for one.
+    pub(super) fn fork_within_term(&self, other: &Self) -> Option<u64> {
+        let same = self
+            .pairs(other)
+            .filter(|(a, b)| leader_of(a) == leader_of(b));
+        same.filter_map(|(a, b)| fork(a, b)).min()
+    }
+
+    fn pairs<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a pb::Term, &'a pb::Term)> {
+        self.0
+            .terms
+            .iter()
+            .flat_map(|own| other.0.terms.iter().map(move |term| (own, term)))
     }
 }
 
@@ -129,6 +169,8 @@ mod tests {
     #[test]
     fn another_leader_at_an_index_and_a_term_that_was_used_twice_are_forks() {
         let one = history(&[(1, 0), (1, 5), (2, 0), (2, 6)]);
+        assert_eq!(one.fork_within_term(&history(&[(1, 0), (3, 0)])), None);
+        assert_eq!(one.fork_within_term(&history(&[(1, 0), (1, 6)])), Some(1));
         for (other, at) in [
             (&[(1, 0), (3, 0)][..], 1),
             (&[(1, 0), (1, 5), (1, 7)], 2),

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -19,7 +19,10 @@ use super::{
     peers::PeerBook,
     state_machine::StateView,
     status::millis,
-    types::{LeaderId, LogId, log_id_from_wal, vote_from_pb, vote_from_wal, vote_to_pb},
+    types::{
+        LeaderId, LogId, log_id_from_pb, log_id_from_wal, log_id_to_pb, vote_from_pb,
+        vote_from_wal, vote_to_pb,
+    },
 };
 use crate::{
     domain::{NodeId, limits::MEMBERS_MAX},
@@ -73,6 +76,8 @@ struct Shared {
     /// The vote and the end of the log that this process found on the disk.
     first_vote: Option<wal::Vote>,
     first_end: u64,
+    /// The history of that log, with what was not applied yet.
+    first_history: OnceLock<History>,
     /// Whether all of that log was matched against a leader's.
     is_matched: watch::Sender<bool>,
     others: Mutex<BTreeMap<NodeId, Pinged>>,
@@ -90,6 +95,7 @@ impl Pings {
         Self(Arc::new(Shared {
             first_vote: wal.vote(),
             first_end,
+            first_history: OnceLock::new(),
             is_matched: watch::Sender::new(first_end == 0),
             others: Mutex::default(),
             clocks: Mutex::new(Clocks::new(time::unix_millis())),
@@ -97,6 +103,16 @@ impl Pings {
             view,
             wal,
         }))
+    }
+
+    /// To be called before the first ping, once Raft has applied what it knows to be committed.
+    pub(super) async fn read_log(&self) -> std::io::Result<()> {
+        let (applied, _) = self.0.view.history();
+        let _ = self
+            .0
+            .first_history
+            .set(applied.with_rest_of(&self.0.wal).await?); // the only call
+        Ok(())
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, Pinged>> {
@@ -160,6 +176,11 @@ impl Pings {
             renews,
             history: Some(history.0),
             state_hash,
+            last_log_id: self
+                .0
+                .wal
+                .last_log_id()
+                .map(|id| log_id_to_pb(&log_id_from_wal(id))),
             fork_index: self.of(to).fork_found,
             unix_ms: time::unix_millis(),
             sync_ms: millis(self.0.wal.sync_time()),
@@ -171,9 +192,13 @@ impl Pings {
         let theirs = History::from_pb(ping.history.unwrap_or_default());
         let vote = vote_from_pb(ping.vote).ok().map(|vote| vote.leader_id);
         let (own, own_hash) = self.0.view.history();
+        let last = ping.last_log_id.map(log_id_from_pb);
+        let from_me = last.filter(|last| Some(last.leader_id) == self.elected());
         let found = own
             .fork(&theirs)
-            .or_else(|| self.lacks(theirs.last()?, vote?));
+            .or_else(|| self.0.first_history.get()?.fork_within_term(&theirs))
+            .or_else(|| self.lacks(theirs.last()?, vote?))
+            .or_else(|| self.lacks(from_me?, vote?));
         self.update(from, |known| {
             // The evidence may be purged or forgotten; the finding holds as long as the member has what it had.
             let earlier = known.fork_found.filter(|_| known.applied == theirs.last());
@@ -201,15 +226,16 @@ impl Pings {
         vote >= own_vote
     }
 
-    /// Where this node's log lacks what a member with `vote` has applied. A leader has all that was committed up to its own term.
-    fn lacks(&self, applied: LogId, vote: LeaderId) -> Option<u64> {
+    /// Where this node's log lacks an entry that a member with `vote` has applied, or has from this leader. A leader has all that was
+    /// committed up to its own term, and all that it has sent.
+    fn lacks(&self, entry: LogId, vote: LeaderId) -> Option<u64> {
         let leader = self
             .elected()
-            .filter(|leader| *leader >= vote.max(applied.leader_id))?;
+            .filter(|leader| *leader >= vote.max(entry.leader_id))?;
         let end = self.0.wal.last_log_id()?.index;
-        let own = self.0.wal.log_id(applied.index).map(log_id_from_wal);
-        let lacks = applied.index > end || own.is_some_and(|own| own != applied);
-        (lacks && self.elected() == Some(leader)).then_some(applied.index.min(end + 1))
+        let own = self.0.wal.log_id(entry.index).map(log_id_from_wal);
+        let lacks = entry.index > end || own.is_some_and(|own| own != entry);
+        (lacks && self.elected() == Some(leader)).then_some(entry.index.min(end + 1))
     }
 
     /// Pings a member.

@@ -94,8 +94,10 @@ impl RaftService {
         }
         let (incoming, mut outgoing) = handshake.accept().await?;
         let _lasts = self.fast_election.stream_of(from);
-        let mut answers =
-            std::pin::pin!(self.raft.stream_append(requests(incoming, disks.clone())));
+        let pings = self.pings.clone();
+        let requests = requests(incoming, disks.clone())
+            .take_while(move |_| std::future::ready(pings.of(from).fork().is_none()));
+        let mut answers = std::pin::pin!(self.raft.stream_append(requests));
         // An error means that Raft has stopped: the connection ends with it.
         while let Some(Ok(result)) = answers.next().await {
             note(&self.leader_contact, &result);

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use super::{
     build_snapshot::{Current, SnapshotBuilder},
-    history::History,
+    history::{self, History},
     outlines::Outlines,
     snapshot::{SnapshotDir, SnapshotHandle},
     state_check::StateCheck,
@@ -271,9 +271,8 @@ impl StateMachine {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
             for (entry, responder) in chunk {
                 let log_id = entry.log_id;
-                let mut checksum = 0;
+                let checksum = history::checksum(&entry);
                 if let EntryPayload::Normal(proposal) = &entry.payload {
-                    checksum = proposal.0.crc32c();
                     payloads.push((log_id_to_wal(&log_id), proposal.0.clone().into_bytes()));
                 }
                 let answer = apply_entry(
