@@ -144,7 +144,7 @@ impl TestNode {
     pub fn start_with_disk(&mut self, image: &Path) {
         const MOUNT: &str = "mkdir -p \"$2\"; mount -o loop \"$1\" \"$2\"; shift 2; exec \"$@\"";
         let serve = self.serve();
-        let mut command = std::process::Command::new("unshare");
+        let mut command = cli::command_of("unshare".as_ref());
         command
             .args(["--mount", "sh", "-ec", MOUNT, "sh"])
             .args([image, &self.data_dir])

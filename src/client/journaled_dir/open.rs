@@ -11,7 +11,7 @@ use super::{
     fold::{Checkpoints, Folder, Folding},
     made::Beginning,
     new_beginning, replay_error,
-    went_back::{FIRST_OPEN, how_to_adopt},
+    went_back::how_to_adopt,
 };
 use crate::{
     client::{
@@ -24,7 +24,7 @@ use crate::{
     },
     codec::ops::OpRecord,
     domain::{
-        Epoch, JournalKind, JournalName, JournalRef, Offset, Rejected, WorkerRef,
+        Epoch, JournalKind, JournalName, JournalRef, Offset, OpenWorker, Rejected, WorkerRef,
         journal::is_fold_copy,
     },
     env::{fs, task},
@@ -153,7 +153,7 @@ impl Opening<'_> {
                     current,
                     succession,
                     ..
-                }) if held > current || succession.by == FIRST_OPEN => Ok(None),
+                }) if held > current || succession.by == OpenWorker::FIRST_OPEN => Ok(None),
                 _ => Err(error),
             },
         }

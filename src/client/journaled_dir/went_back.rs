@@ -7,7 +7,7 @@ use super::provenance::{Provenance, cluster_id};
 use crate::{
     client::{Client, ClientError, Effect, Floor, Tried, identity::ADOPT_FILE},
     codec::wire,
-    domain::{CheckpointId, Epoch, Rejected, WorkerRef, token::EPOCHS_SKIPPED},
+    domain::{CheckpointId, Epoch, OpenWorker, Rejected, WorkerRef, token::EPOCHS_SKIPPED},
 };
 
 /// What a cluster knows of a worker.
@@ -36,9 +36,6 @@ enum Doubt {
     Fenced,
     UsedSince,
 }
-
-/// What the cluster reports as the takeover of a worker that has had none.
-pub(super) const FIRST_OPEN: &str = "first open";
 
 impl InCluster {
     /// Asks the cluster. `by` is how the directory signs its takeovers.
@@ -75,7 +72,7 @@ impl InCluster {
         };
         let takeover = stat.succession.unwrap_or_default();
         (found.epoch, found.bytes) = (Some(Epoch(stat.epoch)), stat.bytes);
-        found.is_blank = takeover.by == FIRST_OPEN && stat.bytes == 0;
+        found.is_blank = takeover.by == OpenWorker::FIRST_OPEN && stat.bytes == 0;
         found.is_ours = takeover.by == by;
         if !found.is_ours && !found.is_blank {
             found.active_at_unix_ms = takeover.at_unix_ms;
