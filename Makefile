@@ -38,7 +38,7 @@ PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purg
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 .PHONY: demo demo-legacy bench build release deb test test-long tools fmt clippy unit stories compat features doc cluster python-test \
-	api-check upgrade-test install-test sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
+	api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
@@ -77,8 +77,9 @@ deb: release $(CARGO_DEB)
 test: packages
 	@.ci/parts fmt clippy unit stories compat
 
+# The simulation is compiled meanwhile, in the time that the tests on real processes spend waiting.
 test-long: packages
-	@.ci/parts tools features doc api-check cluster python-test upgrade-test jepsen-short install-test sim fuzz-replay
+	@nice -n 19 $(MAKE) sim-program >/dev/null 2>&1 & .ci/parts tools features doc api-check cluster python-test upgrade-test jepsen-short install-test sim fuzz-replay
 
 # What is built once for a machine.
 tools: build $(CARGO_DEB) $(SEMVER_CHECKS) $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API)
@@ -140,10 +141,12 @@ install-test: build $(CARGO_DEB)
 	cluster-tests/install/cargo.sh
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
-sim: packages
+sim-program: packages
+	$(IN_SIM) cargo build --locked
 	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
 	$(IN_SIM) cargo test --locked
-	$(IN_SIM) cargo build --locked
+
+sim: sim-program
 	$(DOS_SIM) --seeds 0..100 --seconds 20
 	$(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
 	$(DOS_SIM) --seed 1 --links

@@ -30,7 +30,8 @@ pub fn scramble(x: u64) -> u64 {
 /// shows.
 #[must_use]
 pub fn pattern(seed: u64, from: u64, length: usize) -> Vec<u8> {
-    let word = |at: u64| scramble(scramble(seed) ^ (at / 8)).to_le_bytes();
+    let seed = scramble(seed);
+    let word = |at: u64| scramble(seed ^ (at / 8)).to_le_bytes();
     let mut bytes = Vec::with_capacity(length + 16);
     let mut at = from - from % 8;
     while bytes.len() < length + 8 {
@@ -47,10 +48,12 @@ pub fn pattern(seed: u64, from: u64, length: usize) -> Vec<u8> {
 /// At the first byte that is not.
 pub fn assert_pattern(seed: u64, from: u64, bytes: &[u8]) {
     let expected = pattern(seed, from, bytes.len());
-    if let Some(at) = bytes
-        .iter()
-        .zip(&expected)
-        .position(|(found, expected)| found != expected)
+    // Unoptimised, the search byte by byte is slower than the cluster.
+    if bytes != expected
+        && let Some(at) = bytes
+            .iter()
+            .zip(&expected)
+            .position(|(found, expected)| found != expected)
     {
         panic!(
             "byte {} is not what was written (seed {seed}, read from {from})",

@@ -88,10 +88,7 @@ fn upward(module: &str, source: &str) -> Vec<String> {
         _ if module == "client" => {
             floor(used).is_some() && !CLIENT_MAY_USE.contains(&used.as_str())
         }
-        _ if module == "domain" && used == "codec" => {
-            let (code, _) = source.split_once("mod tests {").unwrap_or((source, ""));
-            modules_used(code).contains(used)
-        }
+        _ if module == "domain" && used == "codec" => true,
         Some(floor) => floor > own,
         None => false,
     });

@@ -426,7 +426,10 @@ async fn a_real_cluster_is_formed_and_changed_as_it_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let mut reader = Reader::new(dir.path());
     reader.follow("src/docs/cluster.md").await;
-    let listed = reader.run("dos-cluster member list -o json").await.done();
+    let listed = reader
+        .run("dos-cluster --endpoints n1.example:7420 member list -o json")
+        .await
+        .done();
     let members = listed.json()["members"].as_array().unwrap().clone();
     let members: Vec<_> = members
         .iter()
