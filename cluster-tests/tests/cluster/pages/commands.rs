@@ -427,7 +427,10 @@ async fn a_real_cluster_is_formed_and_changed_as_it_is_written() {
     let mut reader = Reader::new(dir.path());
     reader.follow("src/docs/cluster.md").await;
     let listed = reader
-        .run("dos-cluster --endpoints n1.example:7420 member list -o json")
+        .run(&reader.put_in(
+            "dos-cluster --endpoints n1.example:7420 member list -o json",
+            0,
+        ))
         .await
         .done();
     let members = listed.json()["members"].as_array().unwrap().clone();
