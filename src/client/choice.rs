@@ -6,7 +6,7 @@
 //! | include one of another cluster at an address that it has only learned | leaves that node out: a backup is opened there |
 //! | are of the cluster in use and of an unrelated one | stays where it is: an address has passed to another machine |
 //! | include some of a retired cluster | leaves those out |
-//! | are all of one other cluster | moves to it, unless that is the one that its own has replaced |
+//! | are all of one other cluster | moves to it if it is at an endpoint or has retired its own, unless that is the one that its own has replaced |
 
 use std::{
     collections::BTreeMap,
@@ -155,8 +155,14 @@ impl Known {
             node.is_endpoint || self.cluster.as_ref() == Some(&node.status.cluster_id)
         };
         let any_is_meant = living.clone().any(is_meant);
+        // A backup that is only opened for a look must not get the writes while the cluster is silent.
+        let succeeds = |node: &Seen<'_>| {
+            self.cluster
+                .as_ref()
+                .is_none_or(|own| *own == node.status.retired_cluster_id)
+        };
         let mut rivals = BTreeMap::<_, Vec<_>>::new();
-        for node in living.filter(|node| is_meant(node) || !any_is_meant) {
+        for node in living.filter(|node| is_meant(node) || !any_is_meant && succeeds(node)) {
             rivals
                 .entry(node.status.cluster_id.as_str())
                 .or_default()
@@ -171,7 +177,14 @@ impl Known {
                 let mut nodes = nodes.iter().map(|node| node.status);
                 nodes.any(|node| node.cluster_id == later && node.previous_cluster_id == earlier)
             };
-            rivals.retain(|id, _| *id == own || follows(id, own) || follows(own, id));
+            let is_sibling = |id: &str| {
+                self.previous
+                    .as_deref()
+                    .is_some_and(|earlier| follows(id, earlier))
+            };
+            rivals.retain(|id, _| {
+                *id == own || follows(id, own) || follows(own, id) || is_sibling(id)
+            });
         }
         rivals
     }
@@ -201,5 +214,46 @@ impl Interceptor for Guard {
             }
         }
         Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A survey that finds, for each node, its cluster, the previous and the retired one, and whether it is at an endpoint.
+    fn survey(choice: &Choice, nodes: &[(&str, &str, &str, bool)]) -> bool {
+        let status = |(id, previous, retired, _): &(&str, &str, &str, bool)| pb::StatusResponse {
+            cluster_id: (*id).into(),
+            previous_cluster_id: (*previous).into(),
+            retired_cluster_id: (*retired).into(),
+            ..Default::default()
+        };
+        let statuses: Vec<_> = nodes.iter().map(status).collect();
+        let seen = nodes.iter().zip(&statuses);
+        choice.decide(
+            seen.map(|(node, status)| Seen {
+                address: node.0,
+                is_endpoint: node.3,
+                status,
+            })
+            .collect(),
+        )
+    }
+
+    #[test]
+    fn a_backup_at_a_learned_address_is_used_only_if_it_has_retired_the_cluster() {
+        let choice = Choice::default();
+        assert!(survey(&choice, &[("own", "", "", true)]));
+        assert!(!survey(&choice, &[("copy", "own", "", false)]));
+        assert!(survey(&choice, &[("copy", "own", "own", false)]));
+    }
+
+    #[test]
+    fn two_clusters_from_one_backup_are_a_conflict() {
+        let (choice, first) = (Choice::default(), ("first", "lost", "lost", true));
+        survey(&choice, &[first]);
+        survey(&choice, &[first, ("second", "lost", "lost", true)]);
+        assert!(choice.has_conflict());
     }
 }

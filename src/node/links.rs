@@ -109,10 +109,7 @@ impl Links {
         let mut missing = Missing {
             leader: group.status().leader,
             slow: group.slowness(),
-            outcast: group
-                .peers()
-                .outcast()
-                .or_else(|| group.fork().filter(|_| !group.is_matched())),
+            outcast: group.peers().outcast().or_else(|| group.isolation()),
             ..Missing::default()
         };
         let mut answering: Vec<NodeId> = group.status().voters().collect();

@@ -18,27 +18,49 @@ impl Group {
 
     /// Which members have another history than this node, and what to do.
     pub(crate) fn fork(&self) -> Option<String> {
-        let nodes = self
-            .status()
-            .members
-            .into_iter()
-            .map(|member| member.member.node);
-        let forks: Vec<_> = nodes
-            .filter_map(|node| Some((node, self.pings.of(node).fork()?)))
-            .collect();
-        let index = forks.iter().map(|(_, index)| index).min()?;
-        let others: Vec<_> = forks.iter().map(|(node, _)| node.to_string()).collect();
-        let (me, others) = (self.peers().identity().node, others.join(" and "));
-        let outside = match self.status().leader.is_some() && self.is_matched() {
-            true => forks[0].0,
-            false => me,
+        self.find_fork().map(|(_, text)| text)
+    }
+
+    /// The same, if it is this node that takes no part.
+    pub(crate) fn isolation(&self) -> Option<String> {
+        let (outside, text) = self.find_fork()?;
+        (outside == Some(self.peers().identity().node)).then_some(text)
+    }
+
+    /// The member that takes no part, if that is clear yet, and the report.
+    fn find_fork(&self) -> Option<(Option<NodeId>, String)> {
+        let (me, status) = (self.peers().identity().node, self.status());
+        let fork = |node: &NodeId| self.pings.of(*node).fork();
+        let nodes = status.members.iter().map(|member| member.member.node);
+        let others: Vec<_> = nodes.filter(|node| fork(node).is_some()).collect();
+        let index = others.iter().filter_map(fork).min()?;
+        let outside = if status.leader.is_some() && self.is_matched() {
+            Some(others[0])
+        } else {
+            let against = status
+                .voters()
+                .filter(|voter| others.contains(voter))
+                .count();
+            let is_led = others.iter().any(|node| self.pings.of(*node).leads);
+            (is_led || against * 2 > status.voters().count()).then_some(me)
         };
-        Some(format!(
-            "the history of {me} differs from that of {others}, from log index {index} or earlier on: members were started on \
-             earlier copies of their data directories, or lost synced data, so each side may lack what the other has acknowledged; \
-             {outside} takes no part, and its data is kept; to go on with that data, stop {outside} and run `dos-cluster recover` on \
-             its data directory; to give it up, run `dos-cluster member remove {outside}`, and join the machine again with an empty one"
-        ))
+        let next = match outside {
+            Some(node) => format!(
+                "{node} takes no part, and its data is kept; to go on with that data, stop {node} and run `dos-cluster recover` on its \
+                 data directory; to give it up, run `dos-cluster member remove {node}`, and join the machine again with an empty one"
+            ),
+            None => "both are kept; once all members run, `dos-cluster status` shows which one has a majority".to_owned(),
+        };
+        let others = others
+            .iter()
+            .map(NodeId::to_string)
+            .collect::<Vec<_>>()
+            .join(" and ");
+        let text = format!(
+            "the history of {me} differs from that of {others}, from log index {index} or earlier on: members were started on earlier \
+             copies of their data directories, or lost synced data, so each side may lack what the other has acknowledged; {next}"
+        );
+        Some((outside, text))
     }
 
     /// Whether a member has answered this node within that time.

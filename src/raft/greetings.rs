@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// How long to wait for an answer: three round trips. Members that start at the same time do not answer yet.
-const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A log begins with the members, or nearly so.
 const FIRST_ENTRIES: u64 = 8;
 const GREET_EVERY: Duration = Duration::from_secs(1);

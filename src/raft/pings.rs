@@ -46,6 +46,8 @@ pub(super) struct Pinged {
     last_round_trip: Option<Duration>,
     /// How long a sync of its log takes.
     pub(super) sync: Duration,
+    /// Whether it says that it leads.
+    pub(super) leads: bool,
     /// Its last applied entry.
     applied: Option<LogId>,
     /// Where its history differs, as this node has found, and as it says itself.
@@ -203,6 +205,7 @@ impl Pings {
             // The evidence may be purged or forgotten; the finding holds as long as the member has what it had.
             let earlier = known.fork_found.filter(|_| known.applied == theirs.last());
             known.fork_found = earlier.or(found);
+            known.leads = ping.leads;
             known.fork_told = ping.fork_index;
             known.applied = theirs.last();
             known.sync = Duration::from_millis(ping.sync_ms).min(time::LONGEST_WAIT);

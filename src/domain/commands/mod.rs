@@ -1,7 +1,7 @@
 //! The replicated commands, one a file: what it asks and answers, when it is refused, what it changes, and its wire form.
 //!
 //! A new command is a file here, its message in `log.proto`, a row of the table below, and a [`ClusterVersion`]: members of
-//! the last release do not know it. The smallest one to copy is `truncate.rs`.
+//! the last release do not know it. The smallest one to copy is `prune_journal.rs`.
 
 mod allocate_node;
 mod announce_member;

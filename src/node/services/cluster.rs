@@ -117,7 +117,7 @@ fn describe(context: &NodeContext, active: &ActiveNode, response: &mut pb::Statu
         response.problem = lost.to_string();
     }
     response.fork = group.fork().unwrap_or_default();
-    if !response.fork.is_empty() && !group.is_matched() {
+    if !response.fork.is_empty() && group.isolation().is_some() {
         response.problem.clone_from(&response.fork);
     }
     response.slow = group.slowness().unwrap_or_default();

@@ -65,7 +65,7 @@ pub(super) async fn reach(
 /// Waits until what this node found on its disk is known to be the leader's history.
 async fn matched(active: &ActiveNode, deadline: Instant) -> Result<(), NodeError> {
     let (group, began) = (active.router.group(), Instant::now());
-    if let Some(fork) = group.fork() {
+    if let Some(fork) = group.isolation() {
         return Err(NodeError::Unfit(fork));
     }
     if time::timeout_at(deadline, group.matched()).await.is_ok() {

@@ -105,6 +105,9 @@ async fn fetch(
     stat: &pb::JournalStat,
 ) -> Result<Vec<u8>, String> {
     let group = active.router.group();
+    if !group.is_matched() {
+        return Err("the other members may have another history".to_owned());
+    }
     let me = active.router.me();
     let others: Vec<NodeId> = {
         let state = group.view().read();

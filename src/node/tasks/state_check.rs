@@ -14,17 +14,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Compares as long as `active` runs.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
-        let (mut reported, mut had_fork) = (None, false);
+        let (mut reported, mut reported_fork) = (None, None);
         while context.stays_active(&active, LOOK_EVERY).await {
             let (group, me) = (active.router.group(), active.router.me());
             let fork = group.fork();
-            if !std::mem::replace(&mut had_fork, fork.is_some())
-                && let Some(fork) = fork
-            {
+            if let Some(fork) = fork.as_ref().filter(|_| fork != reported_fork) {
                 tracing::error!("{fork}");
             }
+            reported_fork = fork;
             // IMPORTANT: a refill would remove the only copy of a history.
-            if had_fork {
+            if reported_fork.is_some() {
                 continue;
             }
             let differs_at = if group.status().role == Role::Leader {
