@@ -31,7 +31,7 @@ use crate::{
     storage::wal::{self, Wal},
 };
 
-/// How long a ping may take, with a new connection.
+/// How long a ping may take, also if it needs a new connection.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A sync or a round trip that takes longer is reported as a cause of slowness.
 const SLOW: Duration = Duration::from_millis(100);

@@ -83,9 +83,12 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
     cluster.nodes[back].program.clone_from(&old);
     let refused = cluster.nodes[back].fails_to_start().await;
     assert!(
-        ["format 2", &format!("format {}", ClusterVersion::NEWEST)]
-            .iter()
-            .any(|words| refused.stderr.contains(words)),
+        [
+            "format 2",
+            &format!("format version {}", ClusterVersion::NEWEST)
+        ]
+        .iter()
+        .any(|words| refused.stderr.contains(words)),
         "{refused:?}"
     );
     cluster.nodes[back].program.clone_from(&new);
