@@ -91,6 +91,10 @@ async fn recovered(mut cluster: TestCluster, place: usize) -> String {
 async fn of_copies_of_three_moments_the_newest_does_not_pass_for_the_history_of_the_others() {
     let mut cluster = start(ClusterOptions::new(3)).await;
     for place in 0..3 {
+        // A leader that stops may learn of an entry that its copy lacks; the others then rightly wait for the member that has it.
+        let other = format!("n{}", (place + 1) % 3 + 1);
+        let _ = cluster.cli(&["leader", "transfer", &other]).await.done();
+        read(&cluster).await;
         cluster.converged().await;
         take_a_copy(&mut cluster, place).await;
         append(&cluster, LOG, format!("old{place} ").as_bytes()).await;
