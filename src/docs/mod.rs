@@ -3,6 +3,21 @@
 #[doc = include_str!("cluster.md")]
 pub mod cluster {}
 
+#[doc = include_str!("security.md")]
+pub mod security {}
+
+#[doc = include_str!("monitoring.md")]
+pub mod monitoring {}
+
+#[doc = include_str!("backups.md")]
+pub mod backups {}
+
+#[doc = include_str!("kubernetes.md")]
+pub mod kubernetes {}
+
+#[doc = include_str!("run.md")]
+pub mod run {}
+
 #[doc = include_str!("workers.md")]
 pub mod workers {}
 

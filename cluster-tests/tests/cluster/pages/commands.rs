@@ -59,6 +59,7 @@ const START_SERVER: &str = "sudo systemctl start dos-cluster";
 /// The pages with commands, each of which a test below follows.
 const FOLLOWED: &[&str] = &[
     "README.md",
+    "src/docs/backups.md",
     "src/docs/cluster.md",
     "src/docs/mirrors_and_endpoints.md",
     "src/docs/recovery_line.md",
@@ -426,6 +427,7 @@ async fn a_real_cluster_is_formed_and_changed_as_it_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let mut reader = Reader::new(dir.path());
     reader.follow("src/docs/cluster.md").await;
+    reader.follow("src/docs/backups.md").await;
     let listed = reader
         .run(&reader.put_in(
             "dos-cluster --endpoints n1.example:7420 member list -o json",
