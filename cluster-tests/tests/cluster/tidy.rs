@@ -7,7 +7,7 @@ use std::{
 
 /// Modules of `src`, by floor.
 const FLOORS: [&[&str]; 5] = [
-    &["domain", "codec", "pb", "planted"],
+    &["domain", "codec", "pb", "health", "planted"],
     &["env", "storage"],
     &["raft"],
     &["node"],

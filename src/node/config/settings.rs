@@ -123,6 +123,12 @@ settings! {
     /// How often each worker is restored for a trial, into scratch space in the data directory; `off`: never
     REHEARSE_EVERY = "rehearse_every" "DURATION" => rehearse_every: Option<Duration> = "24h",
         "off, or 1s to 365d, such as 24h", off_or_every;
+    /// Age from which the newest backup is reported as old; `off`: never
+    BACKUP_OLD_AFTER = "backup_old_after" "DURATION" => backup_old_after: Option<Duration> = "26h",
+        "off, or 1s to 365d, such as 8d", off_or_every;
+    /// How long a worker may lack a checkpoint that another of its job has before it is reported as late; `off`: for ever
+    WORKER_LATE_AFTER = "worker_late_after" "DURATION" => worker_late_after: Option<Duration> = "1m",
+        "off, or 1s to 365d, such as 10m", off_or_every;
     /// How long a request may take before it fails, with the reason
     REQUEST_TIMEOUT = "request_timeout" "DURATION" => request_timeout: Duration = "10s",
         "100ms to 10m, such as 10s", |text| value::duration(text, 100 * MS..=600 * SECOND);
