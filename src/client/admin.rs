@@ -117,6 +117,32 @@ impl Client {
         Ok(unary!(self, plan, ClusterClient.remove_member(request))?.0)
     }
 
+    /// Revokes the certificate with this serial number, in lowercase hexadecimal. Safe to repeat.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn revoke(&self, serial: &str) -> Result<(), ClientError> {
+        let plan = self.plan(format!("revoke certificate {serial}"), true);
+        let request = pb::RevokeCertificate {
+            serial: serial.to_owned(),
+        };
+        unary!(self, plan, ClusterClient.revoke(request)).map(drop)
+    }
+
+    /// Records that a backup is complete, or that its workers were restored from it. Safe to repeat.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn record_backup(
+        &self,
+        taken_unix_ms: u64,
+        restored: bool,
+    ) -> Result<(), ClientError> {
+        use pb::backups_client::BackupsClient;
+        let plan = self.plan("record the backup", true);
+        let request = pb::RecordBackup {
+            taken_unix_ms,
+            restored,
+        };
+        unary!(self, plan, BackupsClient.record(request)).map(drop)
+    }
+
     /// Hands leadership to `node`, or to the most caught-up voter; returns the new leader.
     ///
     /// # Errors

@@ -13,12 +13,12 @@ use super::{
     wire::{decode_command, encode_command},
 };
 use crate::domain::{
-    Addresses, Append, AppendBatch, Checkpoint, CheckpointId, ClusterVersion, Command,
+    Addresses, Append, AppendBatch, ChangeLease, Checkpoint, CheckpointId, ClusterVersion, Command,
     CommitCheckpoint, Endpoint, Epoch, Expire, FencingToken, FoldJournal, GroupId, JobId,
     JobRecord, Journal, JournalId, JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal,
-    OpenWorker, PruneJournal, RaiseVersion, RemoveWorker, RestorePoint, Retention, SetEndpoint,
-    SetRetention, State, Takeover, TakeoverInfo, Truncate, Worker, WorkerId, WorkerRef, Writer,
-    journal::Fold, state::Counters,
+    OpenWorker, PruneJournal, RaiseVersion, RecordBackup, RemoveWorker, RestorePoint, Retention,
+    RevokeCertificate, SetEndpoint, SetRetention, State, Takeover, TakeoverInfo, Truncate, Worker,
+    WorkerId, WorkerRef, Writer, journal::Fold, lease::Runner, state::Counters,
 };
 
 const EXPECTED: &str = include_str!("golden.txt");
@@ -205,6 +205,35 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::Expire(Expire {
                 workers: vec![WorkerId(1), WorkerId(2)],
                 at_unix_ms: 1_700_000_000_000,
+            }),
+        ),
+        (
+            "change-lease",
+            Command::ChangeLease(ChangeLease {
+                worker: journal().owner,
+                runner: Runner {
+                    id: 1,
+                    host: "h".into(),
+                    lease_ms: 3,
+                    guarded: true,
+                    caught_up: true,
+                    seen_unix_ms: 6,
+                },
+                action: crate::pb::change_lease::Action::Acquire(9),
+                epoch: Some(Epoch(2)),
+            }),
+        ),
+        (
+            "revoke-certificate",
+            Command::RevokeCertificate(RevokeCertificate {
+                serial: "ab".into(),
+            }),
+        ),
+        (
+            "record-backup",
+            Command::RecordBackup(RecordBackup {
+                taken_unix_ms: 5,
+                restored: true,
             }),
         ),
     ]

@@ -29,7 +29,11 @@ impl Bench {
         assert_ne!(self.state.counters.hash, before.counters.hash);
         for job in self.state.jobs.values() {
             let workers = job.workers.values().map(|id| &self.state.workers[id]);
-            assert_eq!(job.checkpoints, JobCheckpoints::of(workers), "{command:?}");
+            let mut anew = JobCheckpoints::of(workers.clone());
+            for worker in workers.filter(|worker| self.state.leases.contains_key(&worker.id)) {
+                anew.exempt(worker);
+            }
+            assert_eq!(job.checkpoints, anew, "{command:?}");
         }
         if answer.is_err() {
             assert_eq!(changes, [], "{command:?}");

@@ -36,6 +36,10 @@ pub const APPEND_STREAMS_MAX: usize = 4 * WORKERS_MAX;
 pub const ENDPOINT_WATCHES_MAX: usize = WORKERS_MAX;
 /// Most members of one cluster, learners included.
 pub const MEMBERS_MAX: usize = 31;
+/// Most standbys that are listed for one worker. More work all the same.
+pub(crate) const STANDBYS_MAX: usize = 8;
+/// Most revoked certificates.
+pub(crate) const REVOKED_MAX: usize = 100_000;
 
 const _: () = assert!(
     APPEND_BYTES_MAX <= BATCH_BYTES_MAX,

@@ -11,6 +11,7 @@ mod deprecated;
 pub mod endpoint;
 pub mod ids;
 pub mod journal;
+pub(crate) mod lease;
 pub mod legacy;
 pub mod limits;
 pub mod member;

@@ -31,6 +31,8 @@ pub struct JobCheckpoints {
     holders: BTreeMap<CheckpointId, usize>,
     /// The checkpoints that all workers have.
     shared: BTreeSet<CheckpointId>,
+    /// The workers with a lease, which do not count.
+    exempt: BTreeSet<WorkerId>,
 }
 
 impl JobCheckpoints {
@@ -56,8 +58,24 @@ impl JobCheckpoints {
         self.shared = shared.map(|(id, _)| *id).collect();
     }
 
+    /// Leaves a worker out for good.
+    pub(super) fn exempt(&mut self, worker: &Worker) {
+        if worker.is_in_roster() {
+            self.remove_worker(worker);
+        }
+        self.exempt.insert(worker.id);
+    }
+
+    /// Forgets a worker whose record is gone.
+    pub(super) fn forget(&mut self, worker: WorkerId) {
+        self.exempt.remove(&worker);
+    }
+
     /// Counts a worker that joins the roster.
     pub(super) fn add_worker(&mut self, worker: &Worker) {
+        if self.exempt.contains(&worker.id) {
+            return;
+        }
         self.workers += 1;
         self.shared.clear();
         for checkpoint in worker.checkpoints.values() {
@@ -67,6 +85,9 @@ impl JobCheckpoints {
 
     /// Leaves out a worker that left the roster.
     pub(super) fn remove_worker(&mut self, worker: &Worker) {
+        if self.exempt.contains(&worker.id) {
+            return;
+        }
         for checkpoint in worker.checkpoints.values() {
             self.remove(worker.id, checkpoint);
         }
@@ -76,6 +97,9 @@ impl JobCheckpoints {
 
     /// Notes a worker's new checkpoint.
     pub(super) fn add(&mut self, worker: WorkerId, checkpoint: &Checkpoint) {
+        if self.exempt.contains(&worker) {
+            return;
+        }
         let id = checkpoint.id;
         self.made.insert((id, checkpoint.at_unix_ms, worker));
         let holders = self.holders.entry(id).or_default();
@@ -87,6 +111,9 @@ impl JobCheckpoints {
 
     /// Notes that a worker's checkpoint was dropped.
     pub(super) fn remove(&mut self, worker: WorkerId, checkpoint: &Checkpoint) {
+        if self.exempt.contains(&worker) {
+            return;
+        }
         let id = checkpoint.id;
         self.made.remove(&(id, checkpoint.at_unix_ms, worker));
         self.shared.remove(&id);
@@ -108,6 +135,9 @@ impl JobCheckpoints {
     /// worker has a newer one.
     #[must_use]
     pub fn behind_since(&self, worker: &Worker) -> Option<u64> {
+        if self.exempt.contains(&worker.id) {
+            return None;
+        }
         let from = match worker.newest_checkpoint() {
             Some(newest) => Excluded((newest.id, u64::MAX, WorkerId(u64::MAX))),
             None => Unbounded,

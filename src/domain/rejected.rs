@@ -27,6 +27,8 @@ pub mod what {
     pub const APPEND_STREAMS: &str = "append streams at this server";
     /// The watches of endpoints at one node.
     pub const ENDPOINT_WATCHES: &str = "watches of endpoints at this server";
+    /// The revoked certificates. Not in `ALL`, whose length is frozen.
+    pub(crate) const REVOKED: &str = "revoked certificates";
     /// Something that a newer version names and this one does not know.
     pub const OTHER: &str = "items";
     /// All of them.

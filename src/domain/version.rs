@@ -21,8 +21,10 @@ impl ClusterVersion {
     pub const PRUNING: Self = Self(5);
     /// Only [`Expire`](super::Expire) drops checkpoints for their age, and a job can return to the default retention.
     pub const AGREED_TIME: Self = Self(6);
+    /// Workers have [leases](super::ChangeLease), certificates can be revoked, and backups are recorded.
+    pub const LEASES: Self = Self(7);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::AGREED_TIME;
+    pub const NEWEST: Self = Self::LEASES;
 }
 
 impl Default for ClusterVersion {

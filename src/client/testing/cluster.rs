@@ -16,6 +16,13 @@ impl pb::cluster_server::Cluster for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn revoke(
+        &self,
+        _: Request<pb::RevokeCertificate>,
+    ) -> Result<Response<pb::RevokeResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn join(
         &self,
         _: Request<pb::JoinRequest>,

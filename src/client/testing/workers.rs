@@ -41,6 +41,17 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("as a node of an earlier version"))
     }
 
+    async fn change_lease(
+        &self,
+        _: Request<pb::ChangeLease>,
+    ) -> Result<Response<pb::ChangeLeaseResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
+    async fn stat(&self, _: Request<pb::WorkerRef>) -> Result<Response<pb::WorkerStat>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn open(
         &self,
         request: Request<pb::OpenWorker>,

@@ -23,11 +23,14 @@ use super::{
         kind_to_pb, succession_from_pb, succession_to_pb,
     },
 };
+#[cfg(feature = "server")]
+use crate::domain::state::ClusterRecord;
 use crate::domain::wire::required;
 use crate::{
     domain::{
         Checkpoint, ClusterVersion, Epoch, FencingToken, JobId, JobRecord, Journal, JournalId,
-        Member, Offset, Worker, WorkerId, WorkerRef, Writer, journal::Fold, state::Counters,
+        Member, Offset, Worker, WorkerId, WorkerRef, Writer, journal::Fold, lease::Lease,
+        state::Counters,
     },
     pb,
 };
@@ -189,6 +192,11 @@ pub fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
 /// A worker's record, without its journals and checkpoints, which have records of their own.
 #[must_use]
 pub fn encode_worker(worker: &Worker) -> Vec<u8> {
+    encode_leased_worker(worker, None)
+}
+
+/// A worker's record with its lease.
+pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Vec<u8> {
     let stored = pb::StoredWorker {
         id: worker.id.0,
         job: worker.name.job.to_string(),
@@ -197,6 +205,7 @@ pub fn encode_worker(worker: &Worker) -> Vec<u8> {
         succession: Some(succession_to_pb(&worker.succession)),
         endpoint: worker.endpoint.as_ref().map(endpoint_to_pb),
         retired_at_unix_ms: worker.retired_at_unix_ms,
+        lease: lease.cloned().map(Into::into),
     };
     seal(&stored.encode_to_vec())
 }
@@ -226,6 +235,27 @@ pub fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
         checkpoints: BTreeMap::new(),
         retired_at_unix_ms: stored.retired_at_unix_ms,
     })
+}
+
+/// Reads the lease in a worker's record.
+#[cfg(feature = "server")]
+pub(crate) fn decode_lease(raw: Bytes) -> Result<Option<Lease>, CodecError> {
+    let stored: pb::StoredWorker = parse(WORKER, raw)?;
+    stored.lease.map(TryInto::try_into).transpose()
+}
+
+/// A record of the cluster as a whole.
+#[cfg(feature = "server")]
+pub(crate) fn encode_cluster_record(id: JobId, record: &ClusterRecord) -> Vec<u8> {
+    let (id, record) = (id.0, Some(record.clone()));
+    seal(&pb::StoredClusterRecord { id, record }.encode_to_vec())
+}
+
+/// Reads a record of the cluster as a whole.
+#[cfg(feature = "server")]
+pub(crate) fn decode_cluster_record(raw: Bytes) -> Result<(JobId, ClusterRecord), CodecError> {
+    let stored: pb::StoredClusterRecord = parse("cluster record", raw)?;
+    Ok((JobId(stored.id), required("cluster record", stored.record)?))
 }
 
 /// A checkpoint's record.

@@ -6,6 +6,7 @@
 mod allocate_node;
 mod announce_member;
 mod append;
+mod change_lease;
 mod close_writers;
 mod commit_checkpoint;
 mod delete_journal;
@@ -16,8 +17,10 @@ mod open_worker;
 mod outcome;
 mod prune_journal;
 mod raise_version;
+mod record_backup;
 mod remove_worker;
 mod reset_retention;
+mod revoke_certificate;
 mod set_endpoint;
 mod set_retention;
 mod takeover;
@@ -27,6 +30,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use append::{Append, AppendBatch, Appended, answers_from_pb, answers_to_pb};
+pub use change_lease::ChangeLease;
 pub use commit_checkpoint::CommitCheckpoint;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
@@ -35,7 +39,9 @@ pub use open_worker::OpenWorker;
 pub use outcome::{Outcome, outcome_from_pb, outcome_to_pb};
 pub use prune_journal::PruneJournal;
 pub use raise_version::RaiseVersion;
+pub use record_backup::RecordBackup;
 pub use remove_worker::RemoveWorker;
+pub use revoke_certificate::RevokeCertificate;
 pub use set_endpoint::SetEndpoint;
 pub use set_retention::SetRetention;
 pub use takeover::{RestorePoint, TakenOver, Takeover};
@@ -137,6 +143,12 @@ commands! { |state, log_index, it, changes|
     PruneJournal(PruneJournal) since PRUNING => state.prune_journal(it, changes);
     /// Returns a job to the default retention.
     ResetRetention(JobName) since AGREED_TIME => state.reset_retention(it, changes);
+    /// Acquires, renews or releases a worker's lease.
+    ChangeLease(ChangeLease) since LEASES => state.change_lease(log_index, it, changes);
+    /// Revokes a certificate.
+    RevokeCertificate(RevokeCertificate) since LEASES => state.revoke_certificate(it, changes);
+    /// Records a backup.
+    RecordBackup(RecordBackup) since LEASES => Ok(state.record_backup(it, changes));
 }
 
 #[cfg(feature = "server")]
@@ -150,6 +162,7 @@ impl Command {
             | Self::Takeover(Takeover { at_unix_ms, .. })
             | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),
+            Self::ChangeLease(change) => Some(&mut change.runner.seen_unix_ms),
             _ => None,
         }
     }

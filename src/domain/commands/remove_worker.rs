@@ -74,6 +74,8 @@ impl State {
         if worker.is_in_roster() {
             of_job.remove_worker(worker);
         }
+        of_job.forget(id);
+        self.leases.remove(&id);
         let Some(worker) = self.workers.remove(&id) else {
             return;
         };

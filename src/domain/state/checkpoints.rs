@@ -24,7 +24,7 @@ impl State {
         if let Some(line) = self.job_checkpoints(job)?.line() {
             return Ok(line);
         }
-        let workers = self.job(job)?.filter(|worker| worker.is_in_roster());
+        let workers = self.job(job)?.filter(|worker| self.line_waits_for(worker));
         let all_have_some = workers.clone().all(|worker| !worker.checkpoints.is_empty());
         let late = workers
             .filter(|worker| all_have_some || worker.checkpoints.is_empty())

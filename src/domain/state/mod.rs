@@ -2,22 +2,24 @@
 
 mod change;
 mod checkpoints;
+mod cluster_records;
 mod counters;
 mod members;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Bound::{Included, Unbounded},
 };
 
 pub use change::Change;
+pub(crate) use cluster_records::ClusterRecord;
 pub use counters::Counters;
 
 use super::{
     Checkpoint, ClusterVersion, JobId, JobName, JobRecord, Journal, JournalId, JournalRef, Member,
-    NodeId, Rejected, Retention, Worker, WorkerId, WorkerName, WorkerRef,
+    NodeId, Rejected, Retention, Worker, WorkerId, WorkerName, WorkerRef, lease::Lease,
     recovery_line::JobCheckpoints,
 };
 
@@ -30,6 +32,10 @@ pub struct State {
     pub(in crate::domain) journals: BTreeMap<JournalId, Journal>,
     pub(in crate::domain) members: BTreeMap<NodeId, Member>,
     pub(in crate::domain) job_records: BTreeMap<JobId, JobRecord>,
+    pub(in crate::domain) leases: BTreeMap<WorkerId, Lease>,
+    cluster_records: BTreeMap<JobId, ClusterRecord>,
+    /// The serial numbers in `cluster_records`.
+    revoked: BTreeSet<String>,
 }
 
 /// What follows from the records of a job's workers, so that no command has to look at all of them.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::{deadline, reads};
+use super::{deadline, propose::propose, reads};
 use crate::{
     codec::CodecError,
     env::{fs, task},
@@ -111,6 +111,14 @@ impl pb::backups_server::Backups for Backups {
             }
         };
         Ok(Response::new(Box::pin(parts)))
+    }
+
+    async fn record(
+        &self,
+        request: Request<pb::RecordBackup>,
+    ) -> Result<Response<pb::RecordBackupResponse>, Status> {
+        propose!(&self.context, request, RecordBackup => Expired)?;
+        Ok(Response::new(pb::RecordBackupResponse {}))
     }
 
     async fn end(

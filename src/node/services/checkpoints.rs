@@ -119,7 +119,7 @@ fn workers_that(
 ) -> Result<List<pb::WorkerCheckpoint>, NodeError> {
     let scope = Scope::new(&view.read(), job.as_str(), "")?;
     Ok(List::new(view, scope, move |state, worker, workers| {
-        if worker.is_in_roster()
+        if state.line_waits_for(worker)
             && are(worker)
             && let Ok(made) = state.job_checkpoints(&worker.name.job)
         {

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{convert::member_statuses, deadline};
+use super::{convert::member_statuses, deadline, propose::propose};
 use crate::{
     domain::NodeId,
     env::{task, time},
@@ -244,6 +244,14 @@ impl pb::cluster_server::Cluster for Cluster {
             .filter(|m| m.member.as_ref().is_none_or(|m| m.node_id != node))
             .collect();
         Ok(Response::new(pb::RemoveMemberResponse { members }))
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<pb::RevokeCertificate>,
+    ) -> Result<Response<pb::RevokeResponse>, Status> {
+        propose!(&self.context, request, RevokeCertificate => Expired)?;
+        Ok(Response::new(pb::RevokeResponse {}))
     }
 
     async fn transfer_leader(

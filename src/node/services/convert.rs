@@ -5,6 +5,7 @@ use crate::{
         checkpoint_id_to_pb, journal_to_pb, kind_to_pb, succession_to_pb, token_to_pb, worker_to_pb,
     },
     domain::{Checkpoint, Journal, Member, NodeId, State, Worker, recovery_line::JobCheckpoints},
+    env::time,
     pb,
     raft::{GroupStatus, MemberProgress},
 };
@@ -36,6 +37,10 @@ pub(super) fn worker_stat(state: &State, worker: &Worker) -> pb::WorkerStat {
             .newest_checkpoint()
             .map(|checkpoint| checkpoint_id_to_pb(checkpoint.id)),
         retired_at_unix_ms: worker.retired_at_unix_ms,
+        lease: state.lease(worker.id).cloned().map(|mut lease| {
+            lease.drop_silent(time::unix_millis());
+            lease.into()
+        }),
     }
 }
 

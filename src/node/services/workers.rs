@@ -13,7 +13,7 @@ use super::{
     reads::{self, ServedFrom},
 };
 use crate::{
-    codec::wire::job_from_pb,
+    codec::wire::{job_from_pb, worker_from_pb},
     node::{context::NodeContext, status::NodeError},
     pb,
 };
@@ -106,6 +106,29 @@ impl pb::workers_server::Workers for Workers {
         request: Request<pb::RemoveWorker>,
     ) -> Result<Response<pb::WorkerRemoved>, Status> {
         propose!(&self.context, request, RemoveWorker => WorkerRemoved)
+    }
+
+    async fn change_lease(
+        &self,
+        request: Request<pb::ChangeLease>,
+    ) -> Result<Response<pb::ChangeLeaseResponse>, Status> {
+        let answer = propose!(&self.context, request, ChangeLease => WorkerOpened)?;
+        Ok(answer.map(|it| pb::ChangeLeaseResponse {
+            holds: it.created,
+            epoch: it.epoch,
+        }))
+    }
+
+    async fn stat(
+        &self,
+        request: Request<pb::WorkerRef>,
+    ) -> Result<Response<pb::WorkerStat>, Status> {
+        let (call, _, worker) = request.into_parts();
+        let worker = worker_from_pb(Some(worker)).map_err(NodeError::from)?;
+        let (view, _) = reads::view(&self.context, &call, None).await?;
+        let state = view.read();
+        let worker = state.worker(&worker).map_err(NodeError::from)?;
+        Ok(Response::new(worker_stat(&state, worker)))
     }
 
     async fn list(

@@ -102,7 +102,10 @@ impl StateBatch {
                     batch.journals.entry(journal).or_default().trim(to);
                 }
                 Change::Worker(id) => batch.record(Key::Worker(id), || {
-                    state.worker_by_id(id).map(value::encode_worker)
+                    Some(value::encode_leased_worker(
+                        state.worker_by_id(id)?,
+                        state.lease(id),
+                    ))
                 }),
                 Change::Journal(id) => batch.record(Key::Journal(id), || {
                     state.journal_by_id(id).map(value::encode_journal)
@@ -111,9 +114,10 @@ impl StateBatch {
                     let worker = state.worker_by_id(worker)?;
                     worker.checkpoints.get(&id).map(value::encode_checkpoint)
                 }),
-                Change::Job(id) => {
-                    batch.record(Key::Job(id), || state.job_record(id).map(value::encode_job))
-                }
+                Change::Job(id) => batch.record(Key::Job(id), || match state.cluster_record(id) {
+                    Some(record) => Some(value::encode_cluster_record(id, record)),
+                    None => state.job_record(id).map(value::encode_job),
+                }),
                 Change::Member(node) => batch.record(Key::Member(node), || {
                     state.member(node).map(value::encode_member)
                 }),

@@ -9,9 +9,13 @@ use super::batch::{Entry, chunk_key};
 use super::{Chunk, StorageError};
 use crate::codec::key::{Key, MetaItem};
 use crate::codec::{CodecError, value};
-use crate::domain::state::Counters;
 use crate::domain::{
-    Checkpoint, JobRecord, Journal, JournalId, Member, Offset, OffsetRange, State, Worker, WorkerId,
+    Checkpoint, JobId, JobRecord, Journal, JournalId, Member, Offset, OffsetRange, State, Worker,
+    WorkerId,
+};
+use crate::domain::{
+    lease::Lease,
+    state::{ClusterRecord, Counters},
 };
 
 /// A chunk that was read and checked: its journal, its offset and its bytes.
@@ -228,6 +232,8 @@ pub(super) struct Loader {
     checkpoints: Vec<(WorkerId, Checkpoint)>,
     members: Vec<Member>,
     jobs: Vec<JobRecord>,
+    leases: Vec<(WorkerId, Lease)>,
+    of_cluster: Vec<(JobId, ClusterRecord)>,
 }
 
 impl Loader {
@@ -252,7 +258,9 @@ impl Loader {
         let (_, key) = Key::decode(key)?;
         let found = match key {
             Key::Worker(_) => {
-                let worker = value::decode_worker(raw)?;
+                let worker = value::decode_worker(raw.clone())?;
+                let lease = value::decode_lease(raw)?;
+                self.leases.extend(lease.map(|lease| (worker.id, lease)));
                 let found = Key::Worker(worker.id);
                 self.workers.push(worker);
                 found
@@ -274,6 +282,11 @@ impl Loader {
                 let found = Key::Member(member.node);
                 self.members.push(member);
                 found
+            }
+            Key::Job(id) if id >= ClusterRecord::BACKUPS => {
+                let (id, record) = value::decode_cluster_record(raw)?;
+                self.of_cluster.push((id, record));
+                Key::Job(id)
             }
             Key::Job(_) => {
                 let job = value::decode_job(raw)?;
@@ -313,7 +326,8 @@ impl Loader {
             + self.journals.len()
             + self.checkpoints.len()
             + self.members.len()
-            + self.jobs.len();
+            + self.jobs.len()
+            + self.of_cluster.len();
         // Every batch writes both records, so either both exist or none.
         let counters = match (self.counters, self.applied) {
             (Some(counters), true) => counters,
@@ -321,13 +335,73 @@ impl Loader {
             (None, _) => return Err(damaged("the counters' record is missing")),
             (_, false) => return Err(damaged("the applied mark is missing")),
         };
-        Ok(State::from_records(
+        let mut state = State::from_records(
             counters,
             self.workers,
             self.journals,
             self.checkpoints,
             self.members,
             self.jobs,
-        ))
+        );
+        for (worker, lease) in self.leases {
+            state.put_lease(worker, lease);
+        }
+        for (id, record) in self.of_cluster {
+            state.put_cluster_record(id, record);
+        }
+        Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        domain::{ChangeLease, Command, RecordBackup, RevokeCertificate, lease::Runner},
+        pb::change_lease::Action,
+        storage::state::StateBatch,
+    };
+
+    #[test]
+    fn leases_revocations_and_backups_are_loaded_as_they_were_stored() {
+        let revoke = |serial: &str| {
+            Command::RevokeCertificate(RevokeCertificate {
+                serial: serial.into(),
+            })
+        };
+        let backup = |taken_unix_ms, restored| {
+            Command::RecordBackup(RecordBackup {
+                taken_unix_ms,
+                restored,
+            })
+        };
+        let lease = Command::ChangeLease(ChangeLease {
+            worker: "j/w".parse().unwrap(),
+            runner: Runner::default(),
+            action: Action::Acquire(0),
+            epoch: None,
+        });
+        let (mut state, mut changes) = (State::default(), Vec::new());
+        for command in [
+            revoke("b"),
+            revoke("a"),
+            revoke("b"),
+            backup(9, false),
+            backup(5, true),
+            lease,
+        ] {
+            state.apply(1, 0, &command, &mut changes).unwrap();
+        }
+        assert_eq!(state.revoked().collect::<Vec<_>>(), ["a", "b"]);
+        let times = state.backups();
+        assert_eq!(
+            (times.newest_unix_ms, times.restored_unix_ms),
+            (Some(9), Some(5))
+        );
+        let mut loader = Loader::default();
+        for (key, raw) in StateBatch::new(&state, changes, Bytes::new()).records {
+            loader.take(&key, raw.unwrap().into()).unwrap();
+        }
+        assert_eq!(loader.finish(Path::new("")).unwrap(), state);
     }
 }

@@ -1,0 +1,174 @@
+//! Acquires, renews or releases a worker's [lease](crate::domain::lease), or lists a standby in it.
+
+use super::{OpenWorker, Outcome, set_endpoint::bounded};
+use crate::{
+    domain::{
+        Change, Epoch, Rejected, State, WorkerRef,
+        lease::{Lease, Runner},
+        limits::STANDBYS_MAX,
+        wire::{CodecError, Field, required},
+    },
+    pb::{self, change_lease::Action},
+};
+
+/// Changes the lease of a worker of `dos-cluster run`. The answer is [`Outcome::WorkerOpened`], whose `created` says whether the
+/// runner holds the lease now. The lease fences nobody: its holder does that by a takeover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeLease {
+    pub(crate) worker: WorkerRef,
+    pub(crate) runner: Runner,
+    pub(crate) action: Action,
+    /// Refuse unless this is the current epoch.
+    pub(crate) epoch: Option<Epoch>,
+}
+
+impl State {
+    pub(in crate::domain) fn change_lease(
+        &mut self,
+        log_index: u64,
+        change: &ChangeLease,
+        changes: &mut Vec<Change>,
+    ) -> Result<Outcome, Rejected> {
+        let is_first = change.action == Action::Acquire(0);
+        if is_first && self.worker(&change.worker).is_err() {
+            let open = OpenWorker {
+                worker: change.worker.clone(),
+                epoch: change.epoch,
+                at_unix_ms: change.runner.seen_unix_ms,
+            };
+            self.open_worker(log_index, &open, changes)?;
+        }
+        let worker = self.worker(&change.worker)?;
+        let (id, epoch) = (worker.id, worker.epoch);
+        worker.fence(change.epoch.unwrap_or(epoch))?;
+        // A worker that has written without a lease is another program's.
+        let new = (is_first && worker.journals.is_empty()).then(Lease::default);
+        let mut created = false;
+        if let Some(mut lease) = self.leases.get(&id).cloned().or(new) {
+            created = change.apply_to(&mut lease, log_index);
+            self.put_lease(id, lease);
+            changes.push(Change::Worker(id));
+        }
+        Ok(Outcome::WorkerOpened { epoch, created })
+    }
+}
+
+impl ChangeLease {
+    /// Returns whether the runner holds the lease afterwards.
+    fn apply_to(&self, lease: &mut Lease, log_index: u64) -> bool {
+        let runner = Runner {
+            host: bounded(&self.runner.host),
+            ..self.runner.clone()
+        };
+        let holds = lease.holder.as_ref().is_some_and(|it| it.id == runner.id);
+        lease.drop_silent(runner.seen_unix_ms);
+        lease.standbys.retain(|standby| standby.id != runner.id);
+        lease.holder = match self.action {
+            Action::Acquire(seen) if holds || seen == lease.revision => Some(runner),
+            Action::Renew(_) if holds => Some(runner),
+            Action::Release(_) if holds => None,
+            Action::StandBy(_) if !holds && lease.standbys.len() < STANDBYS_MAX => {
+                lease.standbys.push(runner);
+                lease.standbys.sort_by(|a, b| a.host.cmp(&b.host));
+                return false;
+            }
+            _ => return holds,
+        };
+        lease.revision = log_index;
+        lease.holder.is_some()
+    }
+}
+
+impl From<ChangeLease> for pb::ChangeLease {
+    fn from(change: ChangeLease) -> Self {
+        Self {
+            worker: change.worker.to_pb(),
+            runner: Some(change.runner.into()),
+            action: Some(change.action),
+            epoch: change.epoch.to_pb(),
+        }
+    }
+}
+
+impl TryFrom<pb::ChangeLease> for ChangeLease {
+    type Error = CodecError;
+    fn try_from(change: pb::ChangeLease) -> Result<Self, CodecError> {
+        Ok(Self {
+            worker: Field::from_pb(change.worker)?,
+            runner: required("runner", change.runner)?.try_into()?,
+            action: required("action", change.action)?,
+            epoch: change.epoch.map(Epoch),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Action, Runner};
+    use crate::domain::{bench::*, commands::remove_worker::tests::remove_worker};
+
+    fn change(worker: &str, id: u64, action: Action, epoch: Option<u64>) -> Command {
+        Command::ChangeLease(ChangeLease {
+            worker: worker.parse().unwrap(),
+            runner: Runner {
+                id,
+                ..Runner::default()
+            },
+            action,
+            epoch: epoch.map(Epoch),
+        })
+    }
+
+    fn holds(bench: &mut Bench, id: u64, action: Action) -> bool {
+        let answer = bench.accept(&change("j/a", id, action, None));
+        matches!(answer, Outcome::WorkerOpened { created: true, .. })
+    }
+
+    #[test]
+    fn a_lease_changes_hands_only_at_the_revision_that_was_seen() {
+        let bench = &mut Bench::default();
+        assert!(holds(bench, 1, Action::Acquire(0)));
+        assert!(!holds(bench, 2, Action::Acquire(0)));
+        assert!(holds(bench, 1, Action::Acquire(0)), "a retry");
+        let before_renewal = bench.index;
+        assert!(holds(bench, 1, Action::Renew(true)));
+        let renewed = bench.index;
+        assert!(!holds(bench, 2, Action::Acquire(before_renewal)));
+        assert!(!holds(bench, 2, Action::Release(true)));
+        assert!(!holds(bench, 2, Action::StandBy(true)));
+        assert!(holds(bench, 2, Action::Acquire(renewed)));
+        assert_eq!(bench.state.leases[&WorkerId(1)].standbys, []);
+        assert!(!holds(bench, 1, Action::Renew(true)));
+        assert!(!holds(bench, 2, Action::Release(true)));
+        assert!(!holds(bench, 2, Action::Renew(true)), "it came late");
+    }
+
+    #[test]
+    fn the_recovery_line_never_waits_for_a_worker_with_a_lease() {
+        let bench = &mut Bench::default();
+        bench.open_worker("j/b");
+        bench.accept(&commit("j/b", 1, 1, &[]));
+        for command in [
+            change("j/a", 1, Action::Acquire(0), None),
+            commit("j/a", 1, 2, &[]),
+            remove_worker("j/a", false),
+            take_over("j/a", None, RestorePoint::Latest),
+            remove_worker("j/a", true),
+        ] {
+            bench.accept(&command);
+            let line = bench.state.line(&"j".parse().unwrap());
+            assert_eq!(line.unwrap().id, checkpoint(1), "{command:?}");
+        }
+        assert!(bench.state.leases.is_empty());
+    }
+
+    #[test]
+    fn other_workers_and_old_epochs_get_no_lease() {
+        assert!(!holds(&mut prepared(), 1, Action::Acquire(0)));
+        let renew = Action::Renew(true);
+        check([
+            (change("j/nope", 1, renew, None), unknown_worker()),
+            (change("j/a", 1, renew, Some(1)), fenced(1)),
+        ]);
+    }
+}

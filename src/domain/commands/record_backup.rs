@@ -1,0 +1,36 @@
+//! Records that a backup was made, or restored as a test.
+
+use super::Outcome;
+use crate::{
+    domain::{Change, State, state::ClusterRecord, wire::message},
+    pb,
+};
+
+/// Records a backup, for `status` and the metrics. The answer is [`Outcome::Expired`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordBackup {
+    /// When the backup was taken, in milliseconds since 1970.
+    pub taken_unix_ms: u64,
+    /// Whether all its workers were restored from it.
+    pub restored: bool,
+}
+
+impl State {
+    pub(in crate::domain) fn record_backup(
+        &mut self,
+        record: &RecordBackup,
+        changes: &mut Vec<Change>,
+    ) -> Outcome {
+        let (mut times, taken) = (self.backups(), Some(record.taken_unix_ms));
+        times.newest_unix_ms = times.newest_unix_ms.max(taken);
+        if record.restored {
+            times.restored_unix_ms = times.restored_unix_ms.max(taken);
+        }
+        self.put_cluster_record(ClusterRecord::BACKUPS, ClusterRecord::Backups(times));
+        changes.push(Change::Job(ClusterRecord::BACKUPS));
+        Outcome::Expired
+    }
+}
+
+message! { RecordBackup = pb::RecordBackup { taken_unix_ms, restored } }
