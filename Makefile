@@ -12,8 +12,9 @@ FUZZ_TARGET_DIR = $(CARGO_TARGET_DIR)-fuzz
 FUZZ_TARGETS = legacy ops event_log scan
 FUZZ_SECONDS ?= 60
 TOOLS = $(HOME)/.cache/dos-cluster/tools
-# Unoptimised: a tool runs for seconds, and is compiled for minutes.
-INSTALL_TOOL = env -u CARGO_TARGET_DIR cargo install --locked --debug --config profile.dev.debug=false --root $@
+# Unoptimised, whatever its manifest says: a tool runs for a minute at most, and is compiled for minutes.
+INSTALL_TOOL = env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo install --locked --debug --root $@ \
+	--config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0'
 CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.1
 RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --fuzz-dir cluster-tests/fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
@@ -27,6 +28,8 @@ RELEASED_API := $(RELEASED)-$(lastword $(RELEASES))/api-$(word 2,$(shell rustc -
 TEST = cargo test --locked --workspace
 # What that selection adds to the dependencies. Other builds name it too, to use what is compiled.
 export TEST_FEATURES = --features tokio/test-util,serde/alloc
+# For further builds of our own crate. The dependencies stay as they are compiled.
+export NO_DEBUG_INFO = --config profile.dev.package.dos-cluster.debug=false
 export PROPTEST_RNG_SEED ?= 1
 STORIES = $(shell grep '^[a-z]' cluster-tests/stories.txt)
 WITH_CARGO_DEB = PATH="$(CARGO_DEB)/bin:$$PATH"
@@ -37,7 +40,7 @@ DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
-.PHONY: demo demo-legacy bench build release deb test test-long tools fmt clippy unit stories compat features doc cluster python-test \
+.PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster python-test \
 	api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
@@ -77,12 +80,18 @@ deb: release $(CARGO_DEB)
 test: packages
 	@.ci/parts fmt clippy unit stories compat
 
-# The simulation is compiled meanwhile, in the time that the tests on real processes spend waiting.
+# The tools and the simulation are compiled meanwhile, in the time that the tests on real processes spend waiting.
 test-long: packages
-	@nice -n 19 $(MAKE) sim-program >/dev/null 2>&1 & .ci/parts tools features doc api-check cluster python-test upgrade-test jepsen-short install-test sim fuzz-replay
+	@nice -n 19 $(MAKE) --keep-going cargo-tools sim-program >/dev/null 2>&1 & \
+		.ci/parts features doc cluster python-test jepsen-short tools api-check upgrade-test install-test sim fuzz-replay
 
 # What is built once for a machine.
-tools: build $(CARGO_DEB) $(SEMVER_CHECKS) $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API)
+tools: build $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API) cargo-tools
+	rm -rf $(CARGO_TARGET_DIR)-released
+
+# Waits for the same target in the background.
+cargo-tools:
+	@mkdir -p $(TOOLS) && flock $(TOOLS) $(MAKE) $(CARGO_DEB) $(SEMVER_CHECKS)
 
 fmt:
 	cargo fmt --all --check
@@ -112,7 +121,7 @@ features: build
 	set -e; for features in server rocksdb cli,planted-bugs; do \
 		cargo clippy --locked --lib --no-default-features --features $$features $(TEST_FEATURES) -- -D warnings; \
 	done
-	cargo test --locked --quiet --lib --no-default-features --features server $(TEST_FEATURES) storage::state # as the simulation has it
+	cargo test --locked --quiet --lib --no-default-features --features server $(TEST_FEATURES) $(NO_DEBUG_INFO) storage::state # as the simulation has it
 
 doc: packages
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace $(TEST_FEATURES)

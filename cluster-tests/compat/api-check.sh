@@ -7,6 +7,7 @@ here=$(realpath "$(dirname "$0")")
 current=$CARGO_TARGET_DIR/doc/dos_cluster.json
 rm -rf "$CARGO_TARGET_DIR/doc" # or cargo takes the pages of `make doc` for the result
 RUSTDOC=$here/rustdoc-json cargo doc --locked --no-deps --lib $TEST_FEATURES
+export RUST_MIN_STACK=67108864 # the tool is not optimised
 report=$("$1" semver-checks --color never --release-type minor --baseline-rustdoc "$2" --current-rustdoc "$current" 2>&1) && exit
 found=$(echo "$report" | awk '/^--- / { lint = $2 == "failure" ? $3 : "" } /^$/ { list = 0 } list && lint { $1 = $1; print lint, $0 } /^Failed in:/ { list = 1 }')
 [ -n "$found" ] || { echo "$report" >&2; exit 1; }

@@ -11,9 +11,12 @@ source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 trap 'exit 130' INT TERM
 git archive "$commit" | tar -x -C "$source"
-.ci/copy-deps "$source/target"
+# The releases share the dependencies whose features differ from today's, but nothing of their own.
+target=$CARGO_TARGET_DIR-released
+[ -d "$target" ] || .ci/copy-deps "$target"
+rm -rf "$target"/debug/.fingerprint/dos-cluster-* "$target"/debug/build/dos-cluster-*
 cd "$source"
-export CARGO_TARGET_DIR="$source/target" CARGO_INCREMENTAL=0
+export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 # With today's profiles, so that the dependencies fit: the first release optimised all of them.
 profiles() { awk -v wanted="$1" '/^\[/ { is = /^\[profile/ } is == wanted' "$2"; }
 { profiles 0 Cargo.toml && profiles 1 "$here/Cargo.toml"; } >manifest
@@ -22,4 +25,4 @@ case $file in
 *.json) RUSTDOC=$here/cluster-tests/compat/rustdoc-json cargo doc --locked --no-deps --lib $TEST_FEATURES && made=doc/dos_cluster.json ;;
 *) cargo build --locked $TEST_FEATURES && made=debug/dos-cluster ;;
 esac
-install -D "target/$made" "$file"
+install -D "$target/$made" "$file"
