@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
+    certs::Certs,
     cli::{self, CliOutput},
     link::Link,
     logs,
@@ -37,6 +38,8 @@ pub struct ClusterOptions {
     pub flags: Vec<String>,
     /// Another build of the program than this one's.
     pub program: Option<PathBuf>,
+    /// Whether the nodes have certificates.
+    pub is_secured: bool,
 }
 
 impl ClusterOptions {
@@ -55,6 +58,16 @@ impl ClusterOptions {
             nodes,
             flags: flags.map(str::to_owned).to_vec(),
             program: None,
+            is_secured: false,
+        }
+    }
+
+    /// With [certificates](crate::certs).
+    #[must_use]
+    pub fn secured(self) -> Self {
+        Self {
+            is_secured: true,
+            ..self
         }
     }
 
@@ -85,6 +98,8 @@ async fn permit(permits: u32) -> SemaphorePermit<'static> {
 pub struct TestCluster {
     /// The nodes, the first is n1.
     pub nodes: Vec<TestNode>,
+    /// The certificate of its clients and commands; in a secured cluster, the admin's.
+    pub identity: Option<PathBuf>,
     options: ClusterOptions,
     allowed: Vec<String>,
     dir: TempDir,
@@ -131,6 +146,7 @@ impl TestCluster {
             options: ClusterOptions::new(nodes.len()),
             nodes,
             allowed: Vec::new(),
+            identity: None,
             dir,
             finished: false,
             _permit: Some(permit(CLUSTERS_MAX).await),
@@ -165,10 +181,14 @@ impl TestCluster {
             nodes: Vec::new(),
             options,
             allowed: Vec::new(),
+            identity: None,
             dir,
             finished: false,
             _permit: permit,
         };
+        if cluster.options.is_secured {
+            cluster.identity = Some(cluster.certs().create());
+        }
         for _ in 0..cluster.options.nodes {
             cluster.add_node();
         }
@@ -193,6 +213,7 @@ impl TestCluster {
             &format!("node{}", place + 1),
             &self.options.flags,
         );
+        self.secure(&mut node);
         if let Some(program) = &self.options.program {
             node.program.clone_from(program);
         }
@@ -206,12 +227,32 @@ impl TestCluster {
         let place = self.nodes.len();
         let name = format!("node{}", place + 1);
         let mut node = TestNode::new(self.dir.path(), &name, &self.options.flags);
+        self.secure(&mut node);
         let link = Link::open(&node.addresses.peer, bytes_per_second).await;
         node.add_flags(&["--advertise-peer", link.address()]);
         node.start();
         self.nodes.push(node);
         self.answers(place).await;
         (place, link)
+    }
+
+    fn secure(&self, node: &mut TestNode) {
+        if self.options.is_secured {
+            node.add_flags(&["--certs", self.certs().node(&node.name).to_str().unwrap()]);
+        }
+    }
+
+    /// The CA of a secured cluster.
+    #[must_use]
+    pub fn certs(&self) -> Certs {
+        Certs(self.dir().join("certs"))
+    }
+
+    fn client_with(&self, options: ClientOptions) -> Client {
+        match &self.identity {
+            Some(identity) => Client::with_identity(options, identity).unwrap(),
+            None => Client::new(options).unwrap(),
+        }
     }
 
     /// A directory for the test's own files, gone with the cluster.
@@ -240,19 +281,34 @@ impl TestCluster {
 
     /// A client that knows nothing but one node.
     pub fn client_at(&self, node: usize) -> Client {
-        Client::new(ClientOptions::new([self.nodes[node].address()])).unwrap()
+        self.client_with(ClientOptions::new([self.nodes[node].address()]))
     }
 
     /// A client that knows all nodes, and gives a call this long.
     #[must_use]
     pub fn client_within(&self, timeout: Duration) -> Client {
         let options = ClientOptions::new(self.nodes.iter().map(TestNode::address));
-        Client::new(ClientOptions { timeout, ..options }).unwrap()
+        self.client_with(ClientOptions { timeout, ..options })
     }
 
     /// The command line, with all nodes as endpoints.
     pub async fn cli(&self, arguments: &[&str]) -> CliOutput {
-        cli::cli(&self.endpoints(), arguments).await
+        cli::run(self.command(arguments), &[]).await
+    }
+
+    /// The same, not started yet; endpoints and identity are in its environment.
+    #[must_use]
+    pub fn command(&self, arguments: &[&str]) -> std::process::Command {
+        let mut command = cli::command();
+        command
+            .args(arguments)
+            .env("DOS_CLUSTER_ENDPOINTS", self.endpoints());
+        command.envs(
+            self.identity
+                .iter()
+                .map(|path| ("DOS_CLUSTER_IDENTITY", path)),
+        );
+        command
     }
 
     /// What a node says of itself; it is asked alone.
@@ -261,11 +317,10 @@ impl TestCluster {
     /// When it does not answer.
     pub async fn status(&self, place: usize) -> Result<pb::StatusResponse, String> {
         let options = ClientOptions::new([self.nodes[place].address()]);
-        let client = Client::new(ClientOptions {
+        let client = self.client_with(ClientOptions {
             timeout: Duration::from_secs(2),
             ..options
-        })
-        .unwrap();
+        });
         client
             .status_of(self.nodes[place].address())
             .await

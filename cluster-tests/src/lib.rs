@@ -9,6 +9,7 @@
 //! raw           gRPC at one node, without the client library's help
 //! legacy        the old workers' protocol, written from its specification alone
 //! cli           the command line, with its exit code and its words
+//! certs         a CA, and certificates from it
 //! mounts        volumes and small disks for one command
 //! preload       slow syncs and a wrong clock for one node
 //! processes     what a command has started, and that it is gone
@@ -24,6 +25,7 @@
 )]
 
 pub mod appends;
+pub mod certs;
 pub mod cli;
 pub mod cluster;
 pub mod http;

@@ -18,7 +18,7 @@ use crate::{
     domain::JobName,
     env::{
         limits,
-        net::{self, TcpListener},
+        net::{self, Dialer, TcpListener},
     },
     gateway::{Gateway, client_options},
     node::config::LegacyListen,
@@ -97,8 +97,14 @@ impl GatewayCommand {
         let stop = signals::stop_signal()?;
         let mut lifeline = self.until_stdin_closes.watch()?;
         let listener = bind(&self.listen).await?;
-        let metrics_listener = self.metrics.bind().await?;
-        let gateway = start(listener, &context.endpoints, self.job, true)?;
+        let metrics_listener = self.metrics.bind(context).await?;
+        let gateway = start(
+            listener,
+            &context.endpoints,
+            context.dialer()?,
+            self.job,
+            true,
+        )?;
         let listening = Listening {
             legacy_address: gateway.address(),
             metrics_address: metrics_listener.address(),
@@ -169,10 +175,11 @@ fn cannot_listen(address: &str, error: &std::io::Error, next: &str) -> Failure {
 pub(super) fn start(
     listener: TcpListener,
     endpoints: &[String],
+    dialer: Dialer,
     job: JobName,
     ask_first: bool,
 ) -> Result<Gateway, Failure> {
-    let client = Client::new(client_options(endpoints.iter().cloned()));
+    let client = Client::with_dialer(client_options(endpoints.iter().cloned()), dialer);
     // Only an invalid endpoint can fail here.
     let client = client.map_err(|error| Failure::usage(error.to_string()))?;
     let gateway = Gateway::start(listener, client, job.clone(), ask_first);

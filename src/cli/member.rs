@@ -10,7 +10,7 @@ use super::{
     progress::Progress,
     recover,
 };
-use crate::{client::Client, domain::NodeId, pb};
+use crate::{client::Client, domain::NodeId, env::tls, pb};
 
 /// List or remove members
 #[derive(Debug, Args)]
@@ -98,16 +98,27 @@ fn check_formed(status: &pb::StatusResponse) -> Result<(), Failure> {
 }
 
 /// Refuses a number that is not a member's, before the cluster is asked to change anything.
-pub(super) async fn check_member(client: &Client, node: NodeId) -> Result<(), Failure> {
+pub(super) async fn check_member(client: &Client, node: NodeId) -> Result<pb::Member, Failure> {
     let status = client.status().await?;
     check_formed(&status)?;
     let members = status.members.iter();
     let mut members = members.filter_map(|member| member.member.as_ref());
-    if members.any(|member| member.node_id == node.0) {
-        return Ok(());
+    if let Some(member) = members.find(|member| member.node_id == node.0) {
+        return Ok(member.clone());
     }
     let message = format!("node {node} is not a member");
     Err(Failure::new(Exit::Refused, message).try_next("dos-cluster member list"))
+}
+
+/// How to revoke the certificate of a removed member, whose serial number is not known if it has been silent for long.
+fn revocation(member: &pb::Member, serial: &str) -> String {
+    let which = match serial {
+        "" => format!("--dir certs --name {}", tls::host_of(&member.peer_address)),
+        serial => format!("--serial {serial}"),
+    };
+    format!(
+        "its certificate still allows everything; unless it is used again, run: dos-cluster certs revoke {which}"
+    )
 }
 
 impl Member {
@@ -120,18 +131,23 @@ impl Member {
                 status.members
             }
             Verb::Remove { node } => {
-                check_member(&client, node).await?;
+                let member = check_member(&client, node).await?;
                 let progress = Progress::spinner(format!("removing {node}"));
                 let removed = client.remove_member(node).await;
                 drop(progress);
-                let members = match removed {
-                    Ok(removed) => removed.members,
+                let removed = match removed {
+                    Ok(removed) => removed,
                     Err(error) => return Err(recover::or_recover(&client, error.into()).await),
                 };
                 context.output.talk(&format!(
                     "removed {node}; its data directory can be deleted"
                 ));
-                members
+                if context.identity.is_some() {
+                    context
+                        .output
+                        .talk(&revocation(&member, &removed.certificate_serial));
+                }
+                removed.members
             }
         };
         let members = Members {

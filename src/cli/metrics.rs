@@ -6,13 +6,13 @@ use axum::{Router, extract::State, http::header, routing::get};
 use clap::Args;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 
-use super::exit::Failure;
+use super::{Context, exit::Failure};
 use crate::{
     env::{
         net::{self, TcpListener},
         task::{self, JoinHandle},
     },
-    node::METRICS_CONTENT_TYPE,
+    node::{METRICS_CONTENT_TYPE, config::HttpAuth},
 };
 
 /// Where `/metrics` is served, if at all.
@@ -21,14 +21,28 @@ pub(super) struct MetricsListen {
     /// Address to serve /metrics at [default: not served]
     #[arg(long, value_name = "HOST:PORT")]
     metrics_listen: Option<SocketAddr>,
+    /// `none` serves /metrics beyond loopback although there is an --identity: in plaintext, to everybody
+    #[arg(long, value_name = "none", requires = "metrics_listen", value_parser = HttpAuth::parse)]
+    http_auth: Option<HttpAuth>,
 }
 
 impl MetricsListen {
     /// Binds the address.
-    pub(super) async fn bind(self) -> Result<MetricsListener, Failure> {
+    pub(super) async fn bind(self, context: &Context) -> Result<MetricsListener, Failure> {
         let Some(address) = self.metrics_listen else {
             return Ok(MetricsListener(None));
         };
+        let is_guarded = self
+            .http_auth
+            .map_or(context.identity.is_some(), |auth| auth != HttpAuth::None);
+        if is_guarded && !address.ip().is_loopback() {
+            let message = format!(
+                "cannot serve metrics on {address}: only nodes can ask for a viewer's certificate"
+            );
+            return Err(Failure::usage(message).try_next(
+                "--metrics-listen 127.0.0.1:PORT, or --http-auth none to show them to everybody",
+            ));
+        }
         let cannot = |error| {
             let message = format!("cannot listen on {address} for metrics: {error}");
             Failure::error(message).try_next("another --metrics-listen")

@@ -5,7 +5,7 @@
 //! stdout, and one object a line on stderr, `{"note": ...}` or `{"error": ...}`. `journal read` and `completions` print plain
 //! bytes.
 
-use std::{ffi::OsString, process::ExitCode, time::Duration};
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::OnceLock, time::Duration};
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -13,6 +13,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 mod arguments;
 mod backup;
 mod bench;
+mod certs;
 mod checkpoint;
 mod children;
 mod completions;
@@ -39,6 +40,7 @@ mod progress;
 mod recover;
 mod rehearsal;
 mod removal;
+mod replace;
 mod restore;
 mod serve;
 mod service_manager;
@@ -49,8 +51,12 @@ mod usage;
 mod worker;
 
 use crate::{
-    client::{Client, ClientOptions},
-    env::task,
+    client::{Client, ClientOptions, IDENTITY_VARIABLE},
+    env::{
+        net::Dialer,
+        task,
+        tls::{self, Credentials},
+    },
 };
 use exit::{Exit, Failure};
 use output::{Format, Output};
@@ -68,7 +74,7 @@ Exit codes:
   1  error
   2  wrong usage or configuration
   3  cannot connect
-  4  refused: fenced, conflict, unknown name
+  4  refused: fenced, conflict, unknown name, permission denied
   5  no quorum, or unhealthy
   6  verification failed
   8  timeout: the outcome is unknown";
@@ -99,6 +105,11 @@ struct Global {
     )]
     #[arg(value_delimiter = ',', default_value = DEFAULT_ENDPOINT, hide_env_values = true)]
     endpoints: Vec<String>,
+    /// Certificate for a cluster with TLS: a file from `certs issue`, or a folder with tls.crt, tls.key and ca.crt
+    #[arg(long, global = true, env = IDENTITY_VARIABLE, value_name = "FILE", hide_env_values = true)]
+    // A key that is pasted here begins with dashes, and clap would quote it.
+    #[arg(allow_hyphen_values = true)]
+    identity: Option<OsString>,
     /// Format of stdout: text for people, or JSON for programs
     #[arg(
         short,
@@ -123,6 +134,7 @@ enum Command {
     Status(status::Status),
     Member(member::Member),
     Leader(leader::Leader),
+    Certs(certs::Certs),
     Recover(recover::Recover),
     Backup(backup::Backup),
     Job(job::Job),
@@ -162,6 +174,9 @@ struct Context {
     endpoints: Vec<String>,
     timeout: Duration,
     output: Output,
+    identity: Option<PathBuf>,
+    /// Read when the first client needs it: other commands work with an expired one.
+    credentials: OnceLock<Result<Credentials, String>>,
 }
 
 impl Context {
@@ -174,7 +189,36 @@ impl Context {
                 .collect(),
             timeout: global.timeout,
             output: Output::new(global.output),
+            identity: global
+                .identity
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
+            credentials: OnceLock::new(),
         }
+    }
+
+    /// The same for a cluster that the command has started itself.
+    fn with_identity(&self, identity: Option<PathBuf>) -> Self {
+        Self {
+            identity,
+            credentials: OnceLock::new(),
+            ..self.clone()
+        }
+    }
+
+    /// How to connect to nodes.
+    fn dialer(&self) -> Result<Dialer, Failure> {
+        let Some(path) = &self.identity else {
+            return Ok(Dialer::default());
+        };
+        let credentials = self.credentials.get_or_init(|| {
+            let credentials = Credentials::load(path, None)?;
+            if let Some(warning) = tls::exposed_key(path) {
+                self.output.warn(&warning);
+            }
+            Ok(credentials)
+        });
+        Ok(Some(credentials.clone().map_err(Failure::usage)?).into())
     }
 
     /// A client of the cluster behind the endpoints.
@@ -192,7 +236,8 @@ impl Context {
             ..defaults
         };
         // Only an invalid endpoint can fail here.
-        Client::new(options).map_err(|error| Failure::usage(error.to_string()))
+        Client::with_dialer(options, self.dialer()?)
+            .map_err(|error| Failure::usage(error.to_string()))
     }
 }
 
@@ -278,6 +323,7 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Status(command) => command.run(context).await,
         Command::Member(command) => command.run(context).await,
         Command::Leader(command) => command.run(context).await,
+        Command::Certs(command) => command.run(context).await,
         Command::Recover(command) => command.run(context).await,
         Command::Backup(command) => command.run(context).await,
         Command::Journal(command) if command.is_offline() => {
@@ -292,10 +338,10 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Restore(command) => command.run(context).await,
         Command::Gateway(command) => command.run(context).await,
         Command::Mirror(command) => command.run(context).await,
-        Command::Dev(command) => command.run(context).await,
+        Command::Dev(command) => command.run(&context.with_identity(None)).await,
         Command::Bench(command) => command.run(context).await,
-        Command::Demo(command) => command.run(context).await,
-        Command::DemoWorker(command) => command.run(context).await,
+        Command::Demo(command) => command.run(&context.with_identity(None)).await,
+        Command::DemoWorker(command) => command.run(&context.with_identity(None)).await,
         Command::DemoLegacyWorker(command) => command.run(context).await,
         Command::Help(command) => command.run(context),
         Command::Completions(command) => command.run(context, Cli::command()),

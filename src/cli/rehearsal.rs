@@ -11,7 +11,7 @@ use crate::{
     client::{Client, ClientError, ClientOptions, ErrorKind, Floor, restore::RestoreOptions},
     codec::wire,
     domain::{ByteSize, NodeId, WorkerRef},
-    env::{fs, task, time},
+    env::{fs, net::Dialer, task, time},
     node::Rehearsals,
     pb::{self, DiskBand, NodeState},
 };
@@ -37,8 +37,12 @@ pub(super) struct Rehearse {
 }
 
 /// Begins to rehearse, until the process ends.
-pub(super) fn start(rehearse: Rehearse, results: Rehearsals) -> Result<(), ClientError> {
-    let client = Client::new(ClientOptions::new([rehearse.endpoint.clone()]))?;
+pub(super) fn start(
+    rehearse: Rehearse,
+    dialer: Dialer,
+    results: Rehearsals,
+) -> Result<(), ClientError> {
+    let client = Client::with_dialer(ClientOptions::new([rehearse.endpoint.clone()]), dialer)?;
     task::spawn(async move {
         // What a process has left that was killed.
         clean_up(&rehearse).await;

@@ -32,7 +32,7 @@ Examples:
   dos-cluster serve --data-dir /var/lib/dos-cluster
   dos-cluster serve --config /etc/dos-cluster.toml
   dos-cluster serve --data-dir ./n1 --listen 0.0.0.0:7420 --advertise n1.example.org:7420 \\
-      --peer-listen 0.0.0.0:7421 --advertise-peer n1.example.org:7421
+      --peer-listen 0.0.0.0:7421 --advertise-peer n1.example.org:7421 --certs certs/n1.example.org
 
 Every setting can also be given in the file (data_dir = \"...\") and in the environment (DOS_CLUSTER_DATA_DIR);
 a flag beats the environment, which beats the file. Logs go to stderr. SIGTERM and SIGINT stop the node in order: it hands
@@ -95,10 +95,10 @@ impl Serve {
                 dir: data_dir.join("rehearsal"),
                 every,
             };
-            rehearsal::start(rehearse, node.rehearsals())?;
+            rehearsal::start(rehearse, node.own_dialer(), node.rehearsals())?;
         }
         let gateway = legacy
-            .map(|listener| gateway::start(listener, &[endpoint], job, false))
+            .map(|listener| gateway::start(listener, &[endpoint], node.own_dialer(), job, false))
             .transpose()?;
         if let Some(gateway) = &gateway {
             node.show_metrics_beside(gateway.metrics());
@@ -195,6 +195,7 @@ fn fatal(fault: &Fault) -> Failure {
             "cannot {operation} {}: {source}; check owner and mode",
             path.display()
         )),
+        Fault::Certificate(why) => Failure::usage(why),
         _ => Failure::error(fault.to_string()),
     }
 }

@@ -194,17 +194,20 @@ impl Client {
                 return;
             }
             FailureKind::OtherCluster => self.choice().doubt(),
-            // The connection may hang, so the next attempt opens a new one.
-            FailureKind::Timeout => self.connections().forget(address),
+            // The connection may hang, or be older than the certificate, so the next attempt opens a new one.
+            FailureKind::Timeout | FailureKind::Denied => self.connections().forget(address),
             _ => {}
         }
         self.directory().failed(address, Instant::now());
     }
 
-    /// Whether the endpoints have led to two clusters from the beginning. Waiting does not help then; a client that was at work waits
-    /// for the operator, as in any outage.
+    /// Whether the endpoints have led to two clusters from the beginning, or to none that TLS works with. Waiting does not help then; a
+    /// client that was at work waits for the operator, as in any outage.
     pub(super) fn is_misdirected(&self, failure: &Failure) -> bool {
-        failure.kind == FailureKind::TwoClusters && self.choice().cluster().is_none()
+        matches!(
+            failure.kind,
+            FailureKind::TwoClusters | FailureKind::Untrusted
+        ) && self.choice().cluster().is_none()
     }
 
     /// The nodes to ask, in order. If the cluster or its leader is not known, first asks all of them.

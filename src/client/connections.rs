@@ -15,7 +15,7 @@ use super::{
     choice::{Choice, Guard},
 };
 use crate::env::{
-    net::{self, CONNECTION_WINDOW_BYTES, ChannelOptions, STREAM_WINDOW_BYTES},
+    net::{CONNECTION_WINDOW_BYTES, ChannelOptions, Dialer, STREAM_WINDOW_BYTES},
     task, time,
 };
 
@@ -36,6 +36,7 @@ pub(super) type Guarded = InterceptedService<Channel, Guard>;
 pub(super) struct Connections {
     pub(super) choice: Choice,
     options: ChannelOptions,
+    pub(super) dialer: Dialer,
     calls: Mutex<BTreeMap<String, Channel>>,
     bulk: Arc<Mutex<Bulk>>,
 }
@@ -79,9 +80,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Connections {
-    pub(super) fn new(options: ChannelOptions) -> Self {
+    pub(super) fn new(options: ChannelOptions, dialer: Dialer) -> Self {
         Self {
             options,
+            dialer,
             choice: Choice::default(),
             calls: Mutex::default(),
             bulk: Arc::default(),
@@ -152,10 +154,12 @@ impl Connections {
     }
 
     fn open(&self, address: &str) -> Result<Channel, ClientError> {
-        net::channel(address, self.options).map_err(|e| ClientError::BadRequest {
-            what: format!("use endpoint {address:?}"),
-            why: e.to_string(),
-        })
+        self.dialer
+            .channel(address, self.options)
+            .map_err(|e| ClientError::BadRequest {
+                what: format!("use endpoint {address:?}"),
+                why: e.to_string(),
+            })
     }
 }
 
@@ -192,7 +196,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bulk_streams_share_a_connection_as_far_as_its_window_reaches_and_idle_ones_go() {
-        let connections = Connections::new(ChannelOptions::default());
+        let connections = Connections::new(ChannelOptions::default(), Dialer::default());
         let take = || connections.for_bulk(ADDRESS).unwrap();
         let mut taken: Vec<_> = (0..9).map(|_| take()).collect();
         assert_eq!(open(&connections), [4, 4, 1]);

@@ -38,6 +38,12 @@ pub enum ErrorKind {
 pub struct Tried(pub Vec<(String, String)>);
 
 impl Tried {
+    /// Without the nodes whose reason begins so.
+    pub(super) fn without(mut self, reason: &str) -> Self {
+        self.0.retain(|(_, why)| !why.starts_with(reason));
+        self
+    }
+
     /// Records why `address` failed; a newer reason replaces an older one.
     pub fn record(&mut self, address: &str, reason: &str) {
         match self.0.iter_mut().find(|(known, _)| known == address) {
@@ -158,7 +164,7 @@ pub enum ClientError {
         /// Why it is invalid.
         why: String,
     },
-    /// The request does not fit what the cluster holds; nothing was changed.
+    /// The request does not fit what the cluster holds, or the certificate does not allow it; nothing was changed.
     #[error("cannot {what}: {why}")]
     Refused {
         /// The call, as verb and object.

@@ -27,6 +27,10 @@ pub(super) enum FailureKind {
     /// The call is invalid, and every node would say so. It changed nothing itself, but earlier messages of its stream, or an
     /// earlier attempt, may have.
     BadRequest,
+    /// The client lacks the role that the call needs.
+    Denied,
+    /// The client or the node refused the other's handshake; another node may be set up better.
+    Untrusted,
     /// The node could not be reached; the call was never sent.
     Connect,
     /// The node does not serve: it is starting or stopping, waits for `init`, or has no leader.
@@ -109,6 +113,7 @@ impl Failure {
                 // A reason that only a newer version knows; the node's text is still there.
                 _ => FailureKind::BadRequest,
             },
+            Some(ErrorCode::Denied) => FailureKind::Denied,
             Some(ErrorCode::BadRequest) => FailureKind::BadRequest,
             Some(
                 ErrorCode::Starting
@@ -142,12 +147,18 @@ impl Failure {
     }
 
     fn of_bare(status: &Status) -> Self {
+        if net::is_untrusted(status) {
+            return Self::new(FailureKind::Untrusted, Effect::None, net::reason(status));
+        }
         if net::never_connected(status) {
             return Self::new(FailureKind::Connect, Effect::None, net::reason(status));
         }
         match status.code() {
             Code::DeadlineExceeded | Code::Cancelled => {
                 Self::new(FailureKind::Timeout, Effect::Unknown, status.message())
+            }
+            Code::PermissionDenied | Code::Unauthenticated => {
+                Self::new(FailureKind::Denied, Effect::None, status.message())
             }
             // No service accepted the call.
             Code::Unimplemented => Self::new(FailureKind::BadRequest, Effect::None, NO_SUCH_CALL),
@@ -164,7 +175,7 @@ impl Failure {
     /// effect as doing it once.
     pub(super) fn may_retry(&self, repeatable: bool) -> bool {
         match self.kind {
-            FailureKind::Rejected(_) | FailureKind::BadRequest => false,
+            FailureKind::Rejected(_) | FailureKind::BadRequest | FailureKind::Denied => false,
             // Refused, for a reason that another attempt would meet again.
             FailureKind::Failed if self.effect == Effect::None => false,
             _ => repeatable || self.effect == Effect::None,
@@ -202,18 +213,19 @@ impl Failure {
             FailureKind::BadRequest if effect == Effect::None => {
                 ClientError::BadRequest { what, why: reason }
             }
+            FailureKind::Denied if effect == Effect::None => {
+                ClientError::Refused { what, why: reason }
+            }
+            FailureKind::Untrusted if effect == Effect::None => ClientError::Refused {
+                what,
+                why: tried.to_string(),
+            },
             FailureKind::Connect if effect == Effect::None => {
                 ClientError::CannotConnect { what, tried }
             }
             FailureKind::TwoClusters => ClientError::NotReady {
                 what,
-                tried: Tried(
-                    tried
-                        .0
-                        .into_iter()
-                        .filter(|(_, why)| !why.starts_with(CONFLICT))
-                        .collect(),
-                ),
+                tried: tried.without(CONFLICT),
                 reason,
                 effect,
             },
@@ -239,6 +251,8 @@ impl Failure {
             FailureKind::Failed
             | FailureKind::BadRequest
             | FailureKind::Damaged
+            | FailureKind::Denied
+            | FailureKind::Untrusted
             | FailureKind::DiskFull => ClientError::Failed {
                 what,
                 reason,
@@ -262,13 +276,13 @@ impl Failure {
         match self.kind {
             FailureKind::Connect => 0,
             FailureKind::Lost | FailureKind::OtherCluster => 1,
-            FailureKind::Timeout => 2,
+            FailureKind::Timeout | FailureKind::Untrusted => 2,
             FailureKind::BadAnswer | FailureKind::Failed => 3,
             FailureKind::Overloaded => 4,
             FailureKind::NotReady => 5,
             FailureKind::Damaged => 6,
             FailureKind::NoQuorum | FailureKind::DiskFull | FailureKind::TwoClusters => 7,
-            FailureKind::Rejected(_) | FailureKind::BadRequest => 8,
+            FailureKind::Rejected(_) | FailureKind::BadRequest | FailureKind::Denied => 8,
         }
     }
 }

@@ -51,6 +51,7 @@ mod tests;
 
 use std::{
     fmt,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -69,10 +70,17 @@ pub use mirror::dir as mirror_dir;
 pub use mirror::{JournalMirror, MirrorHandle, MirrorStatus};
 pub use read::{Floor, JournalReader};
 
-use crate::env::{net::ChannelOptions, time};
+use crate::env::{
+    net::{ChannelOptions, Dialer},
+    time,
+    tls::{self, Credentials},
+};
 use connections::Connections;
 use leader::Directory;
 use patience::Look;
+
+/// Names the file with a client's certificate.
+pub(crate) const IDENTITY_VARIABLE: &str = "DOS_CLUSTER_IDENTITY";
 
 /// Options of a [`Client`].
 #[derive(Debug, Clone)]
@@ -125,11 +133,39 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client of the cluster at `options.endpoints`.
+    /// Creates a client of the cluster at `options.endpoints`. If the variable `DOS_CLUSTER_IDENTITY` is set, it has
+    /// [that identity](Self::with_identity); else it speaks plaintext.
     ///
     /// # Errors
-    /// `BadRequest` when there is no endpoint, or one is not an address.
+    /// `BadRequest` when there is no endpoint, one is not an address, or the identity cannot work.
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
+        match std::env::var_os(IDENTITY_VARIABLE).filter(|path| !path.is_empty()) {
+            Some(path) => Self::with_identity(options, path),
+            None => Self::with_dialer(options, Dialer::default()),
+        }
+    }
+
+    /// Creates a client that speaks only TLS. `identity` is a file from `dos-cluster certs issue`, or a folder with `tls.crt`, `tls.key`
+    /// and `ca.crt`. It is read again for each new connection. A call that its role does not allow fails with `Refused`.
+    ///
+    /// # Errors
+    /// As [`new`](Self::new).
+    pub fn with_identity(
+        options: ClientOptions,
+        identity: impl AsRef<Path>,
+    ) -> Result<Self, ClientError> {
+        let credentials = Credentials::load(identity.as_ref(), None);
+        let credentials = credentials.map_err(|why| ClientError::BadRequest {
+            what: "make a client".into(),
+            why,
+        })?;
+        if let Some(warning) = tls::exposed_key(identity.as_ref()) {
+            tracing::warn!("{warning}");
+        }
+        Self::with_dialer(options, Some(credentials).into())
+    }
+
+    pub(crate) fn with_dialer(options: ClientOptions, dialer: Dialer) -> Result<Self, ClientError> {
         let endpoints: Vec<String> = options
             .endpoints
             .iter()
@@ -149,10 +185,12 @@ impl Client {
             connect_timeout: bounded(options.connect_timeout),
             ..options
         };
-        let connections = Connections::new(ChannelOptions {
+        let channel = ChannelOptions {
             connect_timeout: options.connect_timeout,
             ..ChannelOptions::default()
-        });
+        };
+        // The servers behind one name are also asked at their addresses.
+        let connections = Connections::new(channel, dialer.trusting(&endpoints));
         let inner = ClientInner {
             options,
             directory: Mutex::new(Directory::new(endpoints)),
@@ -174,6 +212,12 @@ impl Client {
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.directory().addresses()
+    }
+
+    /// How it connects: for another client with the same identity.
+    #[cfg(feature = "server")]
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.inner.connections.dialer
     }
 
     fn directory(&self) -> MutexGuard<'_, Directory> {

@@ -9,6 +9,7 @@
 //! | [`fs`] | files and directories, the lock on a file, syncing a directory |
 //! | [`limits`] | what the system lets the process have |
 //! | [`net`] | listeners, connections, gRPC channels over them |
+//! | `tls` | certificates, and whom they trust |
 //! | [`time`] | clocks and timers |
 //! | [`rng`] | randomness |
 //! | [`task`] | spawning, blocking work, the single writer behind a bounded queue |
@@ -24,5 +25,6 @@ pub mod rng;
 mod room;
 pub mod task;
 pub mod time;
+pub(crate) mod tls;
 #[cfg(feature = "cli")]
 pub mod watch;

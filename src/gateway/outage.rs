@@ -22,7 +22,7 @@ pub(super) async fn watch(context: GatewayContext, first: bool) {
         timeout: ANSWER_WITHIN,
         ..context.client.options().clone()
     };
-    let Ok(client) = Client::new(options) else {
+    let Ok(client) = Client::with_dialer(options, context.client.dialer().clone()) else {
         return; // these endpoints made a client before
     };
     if first {

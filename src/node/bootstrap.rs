@@ -54,7 +54,10 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
         address: address.to_owned(),
         why,
     };
-    let channel = net::channel(address, Default::default())
+    let channel = context
+        .security
+        .dialer()
+        .channel(address, Default::default())
         .map_err(|e| peer(format!("no host:port: {e}")))?;
     let mut client = ClusterClient::new(channel);
     let status = match time::timeout(STEP_WITHIN, client.status(pb::StatusRequest {})).await {

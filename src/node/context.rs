@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::{
     Fault, NodeConfig,
+    access::Security,
     append::{Admission, AppendQueue, OpenWriters},
     backup_images::BackupImages,
     disk::Disk,
@@ -124,6 +125,7 @@ pub(super) struct NodeContext {
     memory: MemoryBudget,
     pub(super) addresses: NodeAddresses,
     pub(super) links: Links,
+    pub(super) security: Security,
     pub(super) metrics: Metrics,
     pub(super) admission: Admission,
     pub(super) writers: OpenWriters,
@@ -143,6 +145,7 @@ pub(super) struct NodeContext {
 
 impl NodeContext {
     pub(super) fn open(config: NodeConfig, addresses: NodeAddresses) -> Result<Arc<Self>, Fault> {
+        let security = Security::open(&config)?;
         let data_dir = DataDir::open(&config.data_dir)?;
         let (phase, _) = watch::channel(match data_dir.identity() {
             Some(_) => Phase::Starting,
@@ -154,7 +157,8 @@ impl NodeContext {
             config,
             memory,
             addresses,
-            links: Links::default(),
+            links: Links::new(security.dialer()),
+            security,
             metrics: Metrics::default(),
             admission: Admission::new(memory.appends),
             writers: OpenWriters::default(),
@@ -258,8 +262,16 @@ impl NodeContext {
         self.is_still_active(active)
     }
 
-    /// Recovers the group from the disk and makes the node active.
+    /// Makes the node active, and starts its background work.
     pub(super) async fn recover(self: &Arc<Self>) -> Result<Arc<ActiveNode>, Fault> {
+        let active = self.activate().await?;
+        super::bootstrap::announce(self.clone(), active.clone());
+        super::tasks::start(self, &active);
+        Ok(active)
+    }
+
+    /// Recovers the group from the disk and makes the node active.
+    pub(super) async fn activate(self: &Arc<Self>) -> Result<Arc<ActiveNode>, Fault> {
         let identity = self
             .identity()
             .ok_or_else(|| Fault::Failed("it has no identity to recover".to_owned()))?;
@@ -276,10 +288,19 @@ impl NodeContext {
             snapshot_log_entries: self.config.snapshot_log_entries,
         };
         let wal = stores.wal.clone();
-        let group = match Group::start(options, stores.wal, stores.state).await {
+        let group = match Group::start_with(
+            self.security.dialer(),
+            options,
+            stores.wal,
+            stores.state,
+        )
+        .await
+        {
             Ok(group) => group,
             Err(error) => return Err(self.refill_if_damaged(&wal, error.into()).await),
         };
+        // IMPORTANT: before the first call is served, for connections were accepted without knowing the revocations.
+        self.security.follow(group.view());
         // The node's last known address is in its state, so this comes after the log is applied; the group answers nothing yet.
         if let Err(copy) = super::bootstrap::refuse_a_copy(self, identity, &group).await {
             group.stop().await;
@@ -300,8 +321,6 @@ impl NodeContext {
             applied_index = active.router.group().view().applied_index(),
             "running"
         );
-        super::bootstrap::announce(self.clone(), active.clone());
-        super::tasks::start(self, &active);
         Ok(active)
     }
 

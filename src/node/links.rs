@@ -1,18 +1,13 @@
 //! Kept connections from this node to other members, to forward calls and to find out who is running.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
 use tonic::transport::Channel;
 
 use crate::{
     domain::{ClusterId, Member, NodeId, limits::MESSAGE_BYTES_MAX},
     env::{
-        net::{self, ChannelOptions},
+        net::{self, Channels, Dialer},
         time,
     },
     pb,
@@ -29,29 +24,26 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 pub(super) const PROBE_WITHIN: Duration = Duration::from_millis(500);
 
 /// One channel per address. Cheap to clone; bounded by the number of members, for addresses come from the membership.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(super) struct Links {
-    channels: Arc<Mutex<HashMap<String, Channel>>>,
+    channels: Channels,
 }
 
 impl Links {
+    pub(super) fn new(dialer: Dialer) -> Self {
+        Self {
+            channels: Channels::new(dialer),
+        }
+    }
+
     fn channel(&self, address: &str) -> Option<Channel> {
         // The first member of a restored backup has no address until the log entry in which it announces one.
         if address.is_empty() {
             return None;
         }
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(address) {
-            return Some(channel.clone());
-        }
-        let channel = net::channel(address, ChannelOptions::BETWEEN_MEMBERS)
+        self.channels.to(address)
             .inspect_err(|error| tracing::warn!(address, %error, "cannot connect to a member: its address is invalid"))
-            .ok()?;
-        if channels.len() >= crate::domain::limits::MEMBERS_MAX * 4 {
-            channels.clear(); // addresses of former members
-        }
-        channels.insert(address.to_owned(), channel.clone());
-        Some(channel)
+            .ok()
     }
 
     /// A client of a member's forwarding service.

@@ -3,6 +3,7 @@
 //! A node without an identity waits: its ports answer, and say so, until `init` or `join` gives it one. From then on it recovers
 //! its group from its own disk at each start. `bootstrap.rs` gives identities.
 
+mod access;
 mod append;
 pub mod backup;
 mod backup_images;
@@ -81,6 +82,9 @@ pub enum Fault {
     /// The node ended itself, because a write or sync failed, or Raft stopped.
     #[error("this node stopped itself: {0}")]
     Failed(String),
+    /// The certificate cannot work.
+    #[error("{0}")]
+    Certificate(String),
 }
 
 impl Fault {
@@ -117,6 +121,7 @@ impl Node {
     pub async fn start(config: NodeConfig) -> Result<Self, Fault> {
         let listeners = servers::Listeners::bind(&config).await?;
         let context = NodeContext::open(config, listeners.addresses())?;
+        access::watch(&context);
         let servers = servers::start(listeners, &context);
         let node = Self { context, servers };
         if node.context.identity().is_some() {
@@ -134,6 +139,14 @@ impl Node {
     #[must_use]
     pub fn client_address(&self) -> &str {
         &self.context.addresses.client
+    }
+
+    /// How other parts of this process connect to this node, at any of its addresses.
+    #[cfg(feature = "cli")]
+    pub(crate) fn own_dialer(&self) -> crate::env::net::Dialer {
+        let addresses = &self.context.addresses;
+        let dialer = crate::env::net::Dialer::from(self.context.security.credentials.clone());
+        dialer.trusting(&[addresses.client.clone(), addresses.peer.clone()])
     }
 
     /// Where to note which workers could be restored: this node tells it in its status and metrics.

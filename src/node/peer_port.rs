@@ -2,12 +2,16 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures::Stream;
+use futures::{Stream, StreamExt};
 
-use super::{context::NodeContext, services};
+use super::{
+    access::{self, Port},
+    context::NodeContext,
+    services,
+};
 use crate::{
     env::{
-        net::{CoalescedIo, Connection, TcpListener},
+        net::{CoalescedIo, TcpListener, Transport},
         task::JoinSet,
         time,
     },
@@ -21,16 +25,17 @@ const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(10);
 pub(super) fn grpc_connections(
     listener: TcpListener,
     context: Arc<NodeContext>,
-) -> impl Stream<Item = io::Result<CoalescedIo>> {
+) -> impl Stream<Item = io::Result<CoalescedIo<Transport>>> {
+    let mut accepted = access::connections(listener, Port::Peer, context.clone());
     async_stream::stream! {
-        let mut arrived: JoinSet<Option<Connection>> = JoinSet::new();
+        let mut arrived: JoinSet<Option<Transport>> = JoinSet::new();
         loop {
             tokio::select! {
                 biased;
                 Some(served) = arrived.join_next() => if let Ok(Some(connection)) = served {
                     yield Ok(connection.coalesced());
                 },
-                connection = listener.accept() => {
+                Some(connection) = accepted.next() => {
                     arrived.spawn(serve_or_return(connection, context.clone()));
                 }
             }
@@ -40,17 +45,19 @@ pub(super) fn grpc_connections(
 
 /// Serves a replication connection to its end; returns a gRPC connection.
 async fn serve_or_return(
-    mut connection: Connection,
+    mut connection: Transport,
     context: Arc<NodeContext>,
-) -> Option<Connection> {
-    let first = time::timeout(FIRST_BYTE_WITHIN, connection.peek_first());
-    match first.await.ok()?.ok()?? {
-        raft::FIRST_BYTE => {
-            if let Err(error) = services::replicate(context, connection).await {
-                tracing::debug!(%error, "a replication connection ended");
-            }
-            None
-        }
-        _ => Some(connection),
+) -> Option<Transport> {
+    let peer = connection.peer.clone();
+    let first = time::timeout(FIRST_BYTE_WITHIN, connection.socket.peek_first());
+    if peer.cut.unless(first).await?.ok()?.ok()?? != raft::FIRST_BYTE {
+        return Some(connection);
     }
+    if let Some(refusal) = &peer.refusal {
+        let why = format!("the role node is needed, and {refusal}");
+        context.security.refusals.log(&peer, "replication", &why);
+    } else if let Err(error) = services::replicate(context, connection).await {
+        tracing::debug!(%error, "a replication connection ended");
+    }
+    None
 }

@@ -2,15 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::StreamExt;
 use tokio::sync::watch;
 
 use super::{
     Fault, NodeConfig,
+    access::{self, Port},
     context::{NodeAddresses, NodeContext},
     http, peer_port, services,
 };
 use crate::env::{
-    net::{self, ChannelOptions, Places, TcpListener},
+    net::{self, ChannelOptions, TcpListener},
     task::{self, JoinHandle},
     time,
 };
@@ -52,10 +54,17 @@ impl Listeners {
             peer: advertised(config.peer_advertise.as_ref(), &config.peer_listen, &peer),
             http: advertised(config.http_advertise.as_ref(), &config.http_listen, &http),
         };
+        let is_open = |port: &TcpListener| {
+            port.local_addr()
+                .is_ok_and(|bound| !bound.ip().is_loopback())
+        };
+        if [&client, &peer, &http].into_iter().any(is_open) {
+            access::warn_of_plaintext(config);
+        }
         Ok(Self {
-            client: client.with_places(Places::of_clients()),
-            peer: peer.with_places(Places::few("members")),
-            http: http.with_places(Places::few("HTTP")),
+            client,
+            peer,
+            http,
             addresses,
         })
     }
@@ -93,13 +102,23 @@ pub(super) fn start(listeners: Listeners, context: &Arc<NodeContext>) -> Servers
     let stopped = |mut stopping: watch::Receiver<bool>| async move {
         let _ = stopping.wait_for(|stop| *stop).await;
     };
+    let clients = access::connections(listeners.client, Port::Client, context.clone());
+    let clients = clients.map(|connection| std::io::Result::Ok(connection.coalesced()));
     let client = net::server(keep_alive)
         .initial_stream_window_size(CLIENT_STREAM_WINDOW_BYTES)
         .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
-        .add_routes(services::for_clients(context))
-        .serve_with_incoming_shutdown(net::incoming(listeners.client), stopped(stopping.clone()));
+        .add_routes(access::guard(
+            services::for_clients(context),
+            Port::Client,
+            context,
+        ))
+        .serve_with_incoming_shutdown(clients, stopped(stopping.clone()));
     let peer = net::server(keep_alive)
-        .add_routes(services::for_members(context))
+        .add_routes(access::guard(
+            services::for_members(context),
+            Port::Peer,
+            context,
+        ))
         .serve_with_incoming(peer_port::grpc_connections(listeners.peer, context.clone()));
     let log = |result: Result<(), tonic::transport::Error>| {
         if let Err(error) = result {

@@ -174,6 +174,9 @@ pub enum NodeError {
     /// Raft has stopped on this node.
     #[error("Raft has stopped on this node ({0}): see its log; ask another member")]
     RaftStopped(String),
+    /// The caller lacks the role that the call needs.
+    #[error("permission denied: {0}")]
+    Denied(String),
 }
 
 /// Whether the call may have changed something.
@@ -196,6 +199,7 @@ fn effect(error: &NodeError) -> pb::Effect {
         | NodeError::InitUnderWay { .. }
         | NodeError::NoCandidate { .. }
         | NodeError::Refused(_)
+        | NodeError::Denied(_)
         | NodeError::NoRoom { .. }
         | NodeError::Overloaded { .. } => pb::Effect::None,
         NodeError::NoQuorum { .. }
@@ -210,6 +214,7 @@ fn code(error: &NodeError) -> (Code, ErrorCode) {
     match error {
         NodeError::Rejected(_) => (Code::FailedPrecondition, ErrorCode::Rejected),
         NodeError::BadRequest(_) => (Code::InvalidArgument, ErrorCode::BadRequest),
+        NodeError::Denied(_) => (Code::PermissionDenied, ErrorCode::Denied),
         NodeError::Waiting => (Code::Unavailable, ErrorCode::Waiting),
         NodeError::Unfit(_) => (Code::FailedPrecondition, ErrorCode::Unfit),
         NodeError::Starting => (Code::Unavailable, ErrorCode::Starting),

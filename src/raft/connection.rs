@@ -21,13 +21,13 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tonic::{Code, Status};
 
 use crate::{
     domain::limits::MESSAGE_BYTES_MAX,
     env::{
-        net::{self, Connection, OwnedReadHalf, OwnedWriteHalf},
+        net::{Connection, Dialer, Transport},
         time,
     },
     pb,
@@ -40,13 +40,13 @@ pub const FIRST_BYTE: u8 = 0xD0;
 const HEAD_BYTES_MAX: usize = 256 << 10;
 /// Read at a time while it is not known how much is to come.
 const READ_BYTES: usize = 16 << 10;
-/// How long each side waits for the connection and for the other's first message: two round trips.
+/// How long each side waits for the connection and for the other's first message: with TLS, three round trips.
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The receiving half of a replication connection.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    half: OwnedReadHalf,
+    half: ReadHalf<Transport>,
     /// Bytes read from the socket and not taken yet.
     ahead: BytesMut,
 }
@@ -118,7 +118,7 @@ fn invalid(why: impl ToString) -> io::Error {
 /// The sending half of a replication connection.
 #[derive(Debug)]
 pub(super) struct Outgoing {
-    half: OwnedWriteHalf,
+    half: WriteHalf<Transport>,
 }
 
 impl Outgoing {
@@ -138,7 +138,8 @@ impl Outgoing {
         payloads
             .into_iter()
             .for_each(|payload| pieces.push(payload));
-        self.half.write_all_buf(&mut pieces).await
+        self.half.write_all_buf(&mut pieces).await?;
+        self.half.flush().await
     }
 }
 
@@ -186,8 +187,8 @@ impl Buf for Pieces {
     }
 }
 
-fn halves(connection: Connection) -> (Incoming, Outgoing) {
-    let (read, write) = connection.into_split();
+fn halves(connection: Transport) -> (Incoming, Outgoing) {
+    let (read, write) = tokio::io::split(connection);
     let incoming = Incoming {
         half: read,
         ahead: BytesMut::new(),
@@ -200,13 +201,14 @@ fn halves(connection: Connection) -> (Incoming, Outgoing) {
 /// # Errors
 /// `Unavailable` when the member does not answer; else the status with which it refused the connection.
 pub(super) async fn connect(
+    dialer: &Dialer,
     address: &str,
     header: pb::PeerHeader,
 ) -> Result<(Incoming, Outgoing), Status> {
     let greet = async {
-        let mut connection = net::connect(address).await?;
+        let mut connection = dialer.connect(address, GREETED_WITHIN).await?;
         // Between requests nothing else would notice that the peer vanished.
-        connection.notice_vanished_peer()?;
+        connection.socket.connection().notice_vanished_peer()?;
         connection.write_u8(FIRST_BYTE).await?;
         let (mut incoming, mut outgoing) = halves(connection);
         let hello = pb::ReplicationHello {
@@ -245,7 +247,11 @@ impl Handshake {
     /// # Errors
     /// When it stays silent, or sends something else.
     pub async fn read(connection: Connection) -> io::Result<Self> {
-        connection.notice_vanished_peer()?;
+        Self::read_from(connection.into()).await
+    }
+
+    pub(crate) async fn read_from(mut connection: Transport) -> io::Result<Self> {
+        connection.socket.connection().notice_vanished_peer()?;
         let (mut incoming, outgoing) = halves(connection);
         let hello = async {
             if !incoming.has(1).await? || incoming.ahead.get_u8() != FIRST_BYTE {
@@ -291,7 +297,7 @@ impl Handshake {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::task;
+    use crate::env::{net, task};
 
     fn header() -> pb::PeerHeader {
         pb::PeerHeader {
@@ -310,7 +316,11 @@ mod tests {
     #[tokio::test]
     async fn messages_and_payloads_of_any_length_arrive_as_they_were_sent() {
         let (listener, address) = listener().await;
-        let opened = task::spawn(async move { connect(&address, header()).await.unwrap() });
+        let opened = task::spawn(async move {
+            connect(&Dialer::default(), &address, header())
+                .await
+                .unwrap()
+        });
         let handshake = Handshake::read(listener.accept().await).await.unwrap();
         assert_eq!(*handshake.header(), header());
         let (mut there, _outgoing) = handshake.accept().await.unwrap();
@@ -345,7 +355,8 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_says_why() {
         let (listener, address) = listener().await;
-        let opened = task::spawn(async move { connect(&address, header()).await });
+        let opened =
+            task::spawn(async move { connect(&Dialer::default(), &address, header()).await });
         let handshake = Handshake::read(listener.accept().await).await.unwrap();
         handshake
             .refuse(&Status::permission_denied("a stranger"))

@@ -17,11 +17,8 @@ use tokio::sync::mpsc;
 use super::{peers::PeerBook, timers::Timers, types::vote_from_wal};
 use crate::{
     domain::NodeId,
-    env::{
-        net::{self, ChannelOptions},
-        task, time,
-    },
-    pb::{self, raft_client::RaftClient},
+    env::{net, task, time},
+    pb,
 };
 
 /// How many times a port is probed, and with which pause, before its process counts as alive: the sockets of a process that is
@@ -164,13 +161,11 @@ async fn is_there_for(
     leader: NodeId,
 ) -> bool {
     let answers = join_all(others.map(async |other| {
-        let address = peers.peer_address(other)?;
-        let channel = net::channel(&address, ChannelOptions::BETWEEN_MEMBERS).ok()?;
+        let mut client = peers.client(&peers.peer_address(other)?)?;
         let request = pb::LookForLeaderRequest {
             header: Some(peers.header(other)),
             leader_id: leader.0,
         };
-        let mut client = RaftClient::new(channel);
         let answer = time::timeout(CONFIRMED_WITHIN, client.look_for_leader(request)).await;
         Some(answer.ok()?.ok()?.into_inner().gone)
     }))

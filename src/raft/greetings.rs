@@ -18,11 +18,8 @@ use super::{
 use crate::{
     codec::wire::{ErrorCode, detail_of},
     domain::{Member, NodeId, limits::MESSAGE_BYTES_MAX},
-    env::{
-        net::{self, ChannelOptions},
-        task, time,
-    },
-    pb::{self, raft_client::RaftClient},
+    env::{task, time},
+    pb,
     storage::wal::Wal,
 };
 
@@ -108,8 +105,7 @@ async fn greet(
     node: NodeId,
     address: &str,
 ) -> Option<String> {
-    let channel = net::channel(address, ChannelOptions::BETWEEN_MEMBERS).ok()?;
-    let mut client = RaftClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut client = peers.client(address)?;
     let greeting = pb::Greeting {
         header: Some(peers.header(node)),
         ..greeting(peers, promises)

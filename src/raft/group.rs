@@ -38,7 +38,7 @@ use crate::{
     domain::{
         ClusterVersion, Command, Member, NodeId, Outcome, Rejected, limits::COMMAND_BYTES_MAX,
     },
-    env::{task, time},
+    env::{net::Dialer, task, time},
     storage::{
         StorageError,
         state::StateStore,
@@ -188,12 +188,21 @@ impl Group {
         wal: Wal,
         store: Arc<dyn StateStore>,
     ) -> Result<Self, StartError> {
+        Self::start_with(Dialer::default(), options, wal, store).await
+    }
+
+    pub(crate) async fn start_with(
+        dialer: Dialer,
+        options: GroupOptions,
+        wal: Wal,
+        store: Arc<dyn StateStore>,
+    ) -> Result<Self, StartError> {
         let (snapshots, newest) = SnapshotDir::open(&options.snapshots_dir)?;
         let receiver = SnapshotReceiver::new(snapshots.clone(), store.clone());
         let (state_machine, view) = StateMachine::open(store, snapshots.clone(), newest, &wal)?;
         let snapshot = state_machine.cover_purge().await?;
         let (transfers, builder) = (state_machine.transfers(), state_machine.builder());
-        let peers = PeerBook::new(options.identity, view.clone());
+        let peers = PeerBook::new(options.identity, view.clone()).with_dialer(dialer);
         let promises = Promises::open(
             options.promises_path.clone(),
             options.identity.node,

@@ -1,5 +1,5 @@
-//! openraft's network: Raft's messages to the other members. Heartbeats, votes and snapshots are gRPC calls; entries have a
-//! connection of their own, so that nothing else waits behind megabytes of them.
+//! openraft's network: Raft's messages to the other members. Heartbeats, votes and snapshots are gRPC calls. Entries and snapshots
+//! have connections of their own, so that nothing else waits behind megabytes of them.
 
 use std::{future::Future, time::Duration};
 
@@ -12,6 +12,7 @@ use futures::{
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     alias::SnapshotOf,
+    entry::RaftEntry,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
@@ -41,8 +42,8 @@ use super::{
 use crate::{
     domain::{NodeId, limits::MESSAGE_BYTES_MAX},
     env::{
-        net::{self, ChannelOptions},
-        time,
+        net::ChannelOptions,
+        time::{self, Instant},
     },
     pb,
     pb::raft_client::RaftClient,
@@ -51,6 +52,9 @@ use crate::{
 /// How long a member that refused a snapshot is left alone: twice as long each time.
 const REFUSED_WAIT_MIN: Duration = Duration::from_secs(1);
 const REFUSED_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// For so long after an answer, entries need no ping before them.
+const JUST_COMPARED: Duration = Duration::from_millis(50);
 
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -74,16 +78,15 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             transfers: self.transfers.clone(),
             pings: self.pings.clone(),
             contact: self.contact.clone(),
-            is_compared: false,
+            compared_at: None,
             target: NodeId(target),
             joined_at: node.peer_address.clone(),
-            open: None,
             refusals: 0,
         }
     }
 }
 
-/// A kept gRPC connection to one member; openraft has one for each purpose.
+/// A client of one member; openraft has one for each purpose.
 #[derive(Debug)]
 pub(super) struct PeerClient {
     peers: PeerBook,
@@ -91,12 +94,12 @@ pub(super) struct PeerClient {
     transfers: Transfers,
     pings: Pings,
     contact: LeaderContact,
-    /// Whether the histories were compared, and every call since was answered: else the member may run on other data by now.
-    is_compared: bool,
+    /// The time of the last answer, if the histories were compared and every call since was answered: else the member may run on other
+    /// data by now.
+    compared_at: Option<Instant>,
     target: NodeId,
     /// The address the member was added with; used until the state knows a newer one.
     joined_at: String,
-    open: Option<(String, RaftClient<Channel>)>,
     /// How often the member has refused a snapshot, one time after the other.
     refusals: u32,
 }
@@ -124,26 +127,16 @@ impl PeerClient {
     }
 
     /// The connection to the member's current address.
-    fn client(&mut self) -> Rpc<RaftClient<Channel>> {
-        let address = self.address();
-        if let Some((at, client)) = &self.open
-            && *at == address
-        {
-            return Ok(client.clone());
-        }
-        let channel =
-            net::channel(&address, ChannelOptions::BETWEEN_MEMBERS).map_err(unreachable)?;
-        let client = RaftClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        self.open = Some((address, client.clone()));
-        Ok(client)
+    fn client(&self) -> Rpc<RaftClient<Channel>> {
+        self.peers
+            .client(&self.address())
+            .ok_or_else(|| unreachable("its address is invalid"))
     }
 
     /// The same, once the member is known to have this node's history.
     async fn compared(&mut self) -> Rpc<RaftClient<Channel>> {
         let mut client = self.client()?;
-        if !std::mem::take(&mut self.is_compared) || self.pings.of(self.target).fork().is_some() {
+        if self.compared_at.take().is_none() || self.pings.of(self.target).fork().is_some() {
             let exchanged = self.pings.exchange(&mut client, self.target, false).await;
             exchanged.map_err(|status| failed(&status))?;
         }
@@ -183,7 +176,7 @@ impl PeerClient {
         let mut client = self.compared().await?;
         let answer = self.call(option.hard_ttl(), client.heartbeat(message));
         let mut answer = answer.await?;
-        self.is_compared = true;
+        self.compared_at = Some(Instant::now());
         self.promises.hear(std::mem::take(&mut answer.promises));
         let samples = std::mem::take(&mut answer.samples);
         self.peers.state_check().hear(self.target, samples);
@@ -191,6 +184,32 @@ impl PeerClient {
         let result = append_result(answer);
         note_log(&self.promises, self.target, leader, &result);
         result
+    }
+
+    /// The answer to a request whose entries the member has already, without sending them. A new leader looks for the end of each
+    /// member's log by bisection, and each step would be megabytes over a new connection. Call it after [`compared`](Self::compared).
+    async fn confirm_held(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Rpc<Option<StreamAppendResult<TypeConfig>>> {
+        let (last, end) = (
+            request.entries.last().map(RaftEntry::log_id),
+            self.pings.of(self.target).last,
+        );
+        if last > end || last.map(|id| id.index) > end.map(|id| id.index) {
+            return Ok(None);
+        }
+        let only_the_last = AppendEntriesRequest {
+            prev_log_id: last,
+            entries: Vec::new(),
+            ..*request
+        };
+        self.compared_at = Some(Instant::now());
+        match self.heartbeat(only_the_last, option).await? {
+            Err(StreamAppendError::Conflict(_)) => Ok(None),
+            result => Ok(Some(result)),
+        }
     }
 
     /// The answer to an own request for a vote, if this node must not stand.
@@ -332,10 +351,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 let result = self.heartbeat(first, &option).await;
                 return Ok(stream::once(std::future::ready(result)).boxed());
             }
-            self.is_compared = false; // the last call may be long ago
+            self.compared_at.take_if(|at| at.elapsed() > JUST_COMPARED);
             self.compared().await?;
+            if let Some(result) = self.confirm_held(&first, &option).await? {
+                return Ok(stream::once(std::future::ready(Ok(result))).boxed());
+            }
             let header = self.peers.header(self.target);
-            let opened = connection::connect(&self.address(), header).await;
+            let opened = connection::connect(self.peers.dialer(), &self.address(), header).await;
             let connection = opened.map_err(|status| failed(&status))?;
             let (promises, target, leader) =
                 (self.promises.clone(), self.target, first.vote.leader_id);
@@ -392,7 +414,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let client = self.compared().await?;
+        self.compared().await?;
+        let channel = self
+            .peers
+            .dialer()
+            .channel(&self.address(), ChannelOptions::BETWEEN_MEMBERS);
+        let client = RaftClient::new(channel.map_err(unreachable)?)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let image = snapshot.snapshot.clone();
         self.transfers

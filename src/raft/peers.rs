@@ -8,14 +8,17 @@ use std::{
     },
 };
 
-use tonic::{Code, Status};
+use tonic::{Code, Status, transport::Channel};
 
 use super::{disks::Disks, state_check::StateCheck, state_machine::StateView};
 use crate::{
     codec::wire::{ErrorCode, attach_detail},
     domain::{ClusterId, GroupId, Member, NodeId, limits::MEMBERS_MAX},
-    env::time,
-    pb,
+    env::{
+        net::{Channels, Dialer},
+        time,
+    },
+    pb::{self, raft_client::RaftClient},
 };
 
 /// This node as it presents itself to the other members.
@@ -45,6 +48,7 @@ pub struct PeerBook {
     remembered: Arc<OnceLock<Vec<(NodeId, String)>>>,
     said_of_me: Arc<Mutex<SaidOfMe>>,
     disks: Disks,
+    channels: Channels,
     last_refusal: Arc<Mutex<String>>,
 }
 
@@ -81,8 +85,25 @@ impl PeerBook {
             remembered: Arc::default(),
             said_of_me: Arc::default(),
             disks: Disks::default(),
+            channels: Channels::default(),
             last_refusal: Arc::default(),
         }
+    }
+
+    pub(super) fn with_dialer(self, dialer: Dialer) -> Self {
+        Self {
+            channels: Channels::new(dialer),
+            ..self
+        }
+    }
+
+    pub(super) fn dialer(&self) -> &Dialer {
+        &self.channels.dialer
+    }
+
+    /// The one connection to a peer address for all short messages. Pings keep it open, so an election waits for no handshake.
+    pub(super) fn client(&self, address: &str) -> Option<RaftClient<Channel>> {
+        self.channels.to(address).ok().map(RaftClient::new)
     }
 
     /// This node's identity.

@@ -48,6 +48,8 @@ pub(super) struct Pinged {
     pub(super) sync: Duration,
     /// Whether it says that it leads.
     pub(super) leads: bool,
+    /// The end of its log.
+    pub(super) last: Option<LogId>,
     /// Its last applied entry.
     applied: Option<LogId>,
     /// Where its history differs, as this node has found, and as it says itself.
@@ -206,6 +208,7 @@ impl Pings {
             let earlier = known.fork_found.filter(|_| known.applied == theirs.last());
             known.fork_found = earlier.or(found);
             known.leads = ping.leads;
+            known.last = last;
             known.fork_told = ping.fork_index;
             known.applied = theirs.last();
             known.sync = Duration::from_millis(ping.sync_ms).min(time::LONGEST_WAIT);

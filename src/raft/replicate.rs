@@ -247,7 +247,8 @@ mod tests {
             }
             (incoming, outgoing)
         });
-        let connection = connection::connect(&address, pb::PeerHeader::default());
+        let dialer = net::Dialer::default();
+        let connection = connection::connect(&dialer, &address, pb::PeerHeader::default());
         let requests = futures::stream::iter([request(1, 0..2), request(1, 2..4)]);
         let answers = replicate(connection.await.unwrap(), requests, NodeId(2));
         let answers = time::timeout(Duration::from_secs(4), answers.collect::<Vec<_>>());

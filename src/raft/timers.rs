@@ -4,13 +4,12 @@
 //! includes syncs. So its own timers are off and its deadlines are [generous](patience). Whether a member is there is decided here, by
 //! [pings](super::pings), which wait for no disk. Safety depends on none of this: no read relies on a lease.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use openraft::{
     Instant as _, ServerState, async_runtime::WatchReceiver, errors::Fatal,
     raft::TransferLeaderRequest,
 };
-use tonic::transport::Channel;
 
 use super::{
     RaftHandle,
@@ -22,11 +21,9 @@ use super::{
 use crate::{
     domain::NodeId,
     env::{
-        net::{self, ChannelOptions},
         rng, task,
         time::{self, Instant},
     },
-    pb::raft_client::RaftClient,
     storage::wal::Wal,
 };
 
@@ -61,8 +58,6 @@ struct Seen {
     is_acknowledged: bool,
 }
 
-/// Kept connections, by address.
-type Connections = BTreeMap<String, RaftClient<Channel>>;
 type Running<T = ()> = Result<T, Fatal<TypeConfig>>;
 
 impl Timers {
@@ -87,8 +82,7 @@ impl Timers {
     }
 
     /// Pings all other members, without waiting for their answers.
-    fn ping_all(&self, connections: &mut Connections, members: &StoredMembership, renews: bool) {
-        let mut kept = std::mem::take(connections);
+    fn ping_all(&self, members: &StoredMembership, renews: bool) {
         let mut others = Vec::new();
         for (node, joined) in members.nodes() {
             let node = NodeId(*node);
@@ -98,12 +92,7 @@ impl Timers {
             others.push(node);
             let address = self.peers.peer_address(node);
             let address = address.unwrap_or_else(|| joined.peer_address.clone());
-            let connect = || net::channel(&address, ChannelOptions::BETWEEN_MEMBERS).ok();
-            if let Some(mut client) = kept
-                .remove(&address)
-                .or_else(|| connect().map(RaftClient::new))
-            {
-                connections.insert(address, client.clone());
+            if let Some(mut client) = self.peers.client(&address) {
                 let pings = self.pings.clone();
                 task::spawn(async move { pings.exchange(&mut client, node, renews).await });
             }
@@ -112,11 +101,10 @@ impl Timers {
     }
 
     async fn keep_in_touch(self) -> Running {
-        let mut connections = Connections::new();
         loop {
             let seen = self.look()?;
             if !seen.leads {
-                self.ping_all(&mut connections, &seen.members, false);
+                self.ping_all(&seen.members, false);
             }
             time::sleep(PING_EVERY).await;
         }
@@ -125,13 +113,11 @@ impl Timers {
     /// Sends heartbeats while this node leads. Without a majority it only pings, so that members which only it keeps from voting can
     /// elect another.
     async fn lead(self) -> Running {
-        let mut connections = Connections::new();
         let mut changes = self.raft.server_metrics();
         let mut since = Instant::now();
         loop {
             if changes.borrow_watched().state != ServerState::Leader {
                 self.contact.set_cut_off(false);
-                connections.clear();
                 changes.changed().await.map_err(|_| Fatal::Stopped)?;
                 since = Instant::now();
                 continue;
@@ -147,7 +133,7 @@ impl Timers {
                 self.contact.record();
                 self.raft.trigger().heartbeat().await?;
             }
-            self.ping_all(&mut connections, &seen.members, renews);
+            self.ping_all(&seen.members, renews);
             time::sleep(self.heartbeat).await;
         }
     }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     cli::{
-        Context, demo,
+        Context, certs, demo,
         dev::{self, DevNode, Layout},
         exit::{self, Failure},
     },
@@ -65,11 +65,26 @@ impl Cluster {
             nodes: Vec::new(),
         };
         Ok(Self {
-            context: context.clone(),
+            context: context.with_identity(None),
             endpoints: servers.layout.endpoints(),
             legacy: servers.layout.legacy_addresses(),
             servers: Some(servers),
         })
+    }
+
+    /// Gives certificates to the servers that this command will start, and to their clients.
+    pub(super) fn secure(&mut self) -> Result<(), Failure> {
+        if let Some(servers) = &mut self.servers {
+            let (nodes, admin) = certs::for_loopback(&servers.dir.join("certs"))?;
+            servers.layout.certs = Some(nodes);
+            self.context = self.context.with_identity(Some(admin));
+        }
+        Ok(())
+    }
+
+    /// The certificate of its clients.
+    pub(super) fn identity(&self) -> Option<&Path> {
+        self.context.identity.as_deref()
     }
 
     /// Starts the servers, if this command has any of its own.

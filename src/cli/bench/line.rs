@@ -22,6 +22,8 @@ pub(super) struct Head {
     /// Whether this is a build without optimisation, whose figures mean nothing.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     debug_build: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    tls: bool,
     workload: Name,
     t: u64,
     nodes: usize,
@@ -34,6 +36,7 @@ impl Head {
             version: env!("CARGO_PKG_VERSION"),
             fsync_at_quorum: true,
             debug_build: cfg!(debug_assertions),
+            tls: cluster.identity().is_some(),
             workload,
             t: time::unix_millis() / 1000,
             nodes: cluster.endpoints.len(),
@@ -41,7 +44,7 @@ impl Head {
     }
 
     pub(super) fn name(&self) -> String {
-        format!("{:?}", self.workload)
+        format!("{:?}{}", self.workload, if self.tls { " TLS" } else { "" })
     }
 }
 

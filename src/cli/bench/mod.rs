@@ -67,6 +67,9 @@ pub(super) struct Bench {
     /// For each workload, start this many new servers on this machine, instead of using the cluster at --endpoints
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     start_nodes: Option<u16>,
+    /// Run each workload twice: without TLS, then with it
+    #[arg(long, requires = "start_nodes")]
+    tls: bool,
     /// Directory for the data of started servers and the files of --probe; removed after each workload [default: a temporary
     /// directory]
     #[arg(long, value_name = "DIR")]
@@ -133,7 +136,10 @@ impl Bench {
                 lines.push(line);
             }
             for run in runs {
-                self.one(context, run, &pool, &stop, &mut lines).await?;
+                for tls in [false].into_iter().chain(self.tls.then_some(true)) {
+                    self.one(context, run, tls, &pool, &stop, &mut lines)
+                        .await?;
+                }
             }
             Ok(Exit::Done)
         }
@@ -211,6 +217,7 @@ impl Bench {
         &self,
         context: &Context,
         run: Run,
+        tls: bool,
         pool: &Pool,
         stop: &Stop,
         lines: &mut Vec<Line>,
@@ -225,6 +232,9 @@ impl Bench {
             Ok(())
         };
         let measured = stop.or(async {
+            if tls {
+                cluster.secure()?;
+            }
             cluster.start().await?;
             self.measure(&mut cluster, run, pool, print).await
         });

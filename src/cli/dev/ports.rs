@@ -70,6 +70,8 @@ impl Ports {
 #[derive(Debug)]
 pub(in crate::cli) struct Layout {
     pub(in crate::cli) dir: PathBuf,
+    /// The folder with the certificate of all nodes.
+    pub(in crate::cli) certs: Option<PathBuf>,
     ports: Vec<Ports>,
     /// Holds the lock.
     _lock: fs::File,
@@ -98,6 +100,7 @@ impl Layout {
             choose(nodes.unwrap_or(NODES_DEFAULT), base_port)?
         };
         let layout = Self {
+            certs: None,
             dir: dir.to_owned(),
             ports,
             _lock: lock,

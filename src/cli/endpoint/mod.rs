@@ -4,7 +4,6 @@ mod format;
 mod hook;
 mod hosts;
 mod render;
-mod replace;
 mod template;
 #[cfg(test)]
 mod testing;

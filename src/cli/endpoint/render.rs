@@ -14,9 +14,9 @@ use super::{
     },
     format::{self, Endpoints, Format, Rendered},
     hosts::{self, Scope},
-    replace::{replace, update},
     template::{Template, TemplateError},
 };
+use crate::cli::replace::{replace, update};
 use crate::env::fs;
 
 /// What to write, and where.

@@ -333,6 +333,8 @@ mod tests {
 
     fn context() -> Context {
         Context {
+            identity: None,
+            credentials: Default::default(),
             endpoints: Vec::new(),
             timeout: std::time::Duration::from_secs(1),
             output: Output::new(Format::Json),

@@ -111,7 +111,7 @@ impl Mirror {
             log::never_block()?;
         }
         let mut signals = Signals::install()?;
-        let listener = self.metrics.bind().await?;
+        let listener = self.metrics.bind(context).await?;
         let mut mirror = DirMirror::start_with(&client, options, settings);
         let view = mirror.view();
         let shown = view.clone();

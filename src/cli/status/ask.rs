@@ -9,8 +9,9 @@ use crate::{
     client::{ClientError, Effect, Floor, Tried},
     codec::wire::detail_of,
     env::{
-        net::{self, ChannelOptions},
+        net::{self, ChannelOptions, Dialer},
         time,
+        tls::Role,
     },
     pb::{self, cluster_client::ClusterClient, journals_client::JournalsClient},
 };
@@ -29,6 +30,8 @@ pub(in crate::cli) enum Silence {
     Unreachable(String),
     /// There was a connection, but no answer.
     NoAnswer(Duration),
+    /// A certificate is missing or refused.
+    Refused(String),
     /// The answer is not a status.
     Other(String),
 }
@@ -36,7 +39,7 @@ pub(in crate::cli) enum Silence {
 impl fmt::Display for Silence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(why) | Self::Other(why) => f.write_str(why),
+            Self::Unreachable(why) | Self::Refused(why) | Self::Other(why) => f.write_str(why),
             Self::NoAnswer(after) => {
                 let after = humantime::format_duration(*after);
                 write!(f, "no answer within {after}")
@@ -47,6 +50,9 @@ impl fmt::Display for Silence {
 
 impl Silence {
     fn of(status: &Status, limit: Duration) -> Self {
+        if net::is_untrusted(status) || status.code() == Code::PermissionDenied {
+            return Self::Refused(innermost(status));
+        }
         if net::never_connected(status) {
             return Self::Unreachable(innermost(status));
         }
@@ -71,6 +77,7 @@ impl Silence {
                 tried,
                 effect: Effect::None,
             },
+            Self::Refused(why) => ClientError::Refused { what, why },
             Self::Other(why) => ClientError::BadRequest { what, why },
         };
         error.into()
@@ -79,10 +86,11 @@ impl Silence {
 
 /// Asks the node at `address` for its status: one attempt.
 pub(super) async fn status(
+    dialer: &Dialer,
     address: &str,
     patience: Patience,
 ) -> Result<pb::StatusResponse, Silence> {
-    let (channel, request) = call(address, patience, pb::StatusRequest {})?;
+    let (channel, request) = call(dialer, address, patience, pb::StatusRequest {})?;
     let mut client = ClusterClient::new(channel);
     match time::timeout(patience.answer, client.status(request)).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
@@ -93,17 +101,30 @@ pub(super) async fn status(
 
 /// Whether a majority stands behind the leader that the node at `address` follows: that decides what is the newest, even of a journal
 /// that does not exist.
-pub(super) async fn has_quorum(address: &str, patience: Patience) -> Result<(), Silence> {
+pub(super) async fn has_quorum(
+    dialer: &Dialer,
+    address: &str,
+    patience: Patience,
+) -> Result<(), Silence> {
     let name = || "status".to_owned();
+    let job = match dialer
+        .credentials
+        .as_ref()
+        .map(|own| own.in_use().subject.role)
+    {
+        Some(Role::Writer(job, _)) => job.to_string(),
+        Some(Role::Backup) => return Ok(()), // it may not ask, and takes the follower's word
+        _ => name(),
+    };
     let any = pb::StatRequest {
         journal: Some(pb::JournalRef {
-            job: name(),
+            job,
             worker: name(),
             journal: name(),
         }),
         floor: Some(Floor::Linearizable.into()),
     };
-    let (channel, request) = call(address, patience, any)?;
+    let (channel, request) = call(dialer, address, patience, any)?;
     let mut client = JournalsClient::new(channel);
     match time::timeout(patience.answer, client.stat(request)).await {
         Ok(Ok(_)) => Ok(()),
@@ -115,6 +136,7 @@ pub(super) async fn has_quorum(address: &str, patience: Patience) -> Result<(), 
 
 /// A connection of its own for one request, which tells the node when to answer.
 fn call<T>(
+    dialer: &Dialer,
     address: &str,
     patience: Patience,
     message: T,
@@ -123,7 +145,7 @@ fn call<T>(
         connect_timeout: patience.connect.min(patience.answer),
         ..ChannelOptions::default()
     };
-    let channel = net::channel(address, options);
+    let channel = dialer.channel(address, options);
     let channel = channel.map_err(|error| Silence::Other(error.to_string()))?;
     let mut request = Request::new(message);
     request.set_timeout(patience.answer);
@@ -162,7 +184,11 @@ mod tests {
         let address = taken.local_addr().unwrap().to_string();
         drop(taken);
         let limit = Duration::from_secs(60);
-        let asked = time::timeout(limit / 6, status(&address, patience(limit))).await;
+        let asked = time::timeout(
+            limit / 6,
+            status(&Dialer::default(), &address, patience(limit)),
+        )
+        .await;
         let silence = asked.unwrap().unwrap_err();
         assert_eq!(silence, Silence::Unreachable("Connection refused".into()));
         let failure = silence.into_failure(&address);
@@ -175,7 +201,9 @@ mod tests {
         let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = mute.local_addr().unwrap().to_string();
         let limit = Duration::from_millis(50);
-        let silence = status(&address, patience(limit)).await.unwrap_err();
+        let silence = status(&Dialer::default(), &address, patience(limit))
+            .await
+            .unwrap_err();
         assert_eq!(silence.to_string(), "no answer within 50ms");
         assert_eq!(silence.into_failure(&address).exit, Exit::Timeout);
     }

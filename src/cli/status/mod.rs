@@ -66,7 +66,7 @@ pub(super) async fn ask_all(client: &Client) -> Vec<Asked> {
         return asked;
     };
     let address = address.to_owned();
-    match ask::has_quorum(&address, patience).await {
+    match ask::has_quorum(client.dialer(), &address, patience).await {
         // Meanwhile another leader may have been elected.
         Ok(()) => ask_each(client, patience).await,
         // A follower goes on naming its leader for a moment after it has lost it.
@@ -92,7 +92,7 @@ async fn ask_each(client: &Client, patience: Patience) -> Vec<Asked> {
     // First the endpoints, then the members that they name. A third round could only find nodes that were just added.
     for _ in 0..2 {
         let answers = next.iter().map(|address| async move {
-            let answer = ask::status(address, patience).await;
+            let answer = ask::status(client.dialer(), address, patience).await;
             (address.clone(), answer)
         });
         asked.extend(join_all(answers).await);

@@ -53,6 +53,7 @@ codes! {
     Overloaded = "overloaded",
     DiskFull = "disk_full",
     RaftStopped = "raft_stopped",
+    Denied = "denied",
     /// A member of a cluster that was given up has reached the one that replaced it.
     Replaced = "replaced",
     /// The call is meant for another cluster.

@@ -22,8 +22,8 @@ const FLUSHES_AT_ONCE: u8 = 15;
 
 /// A connection that joins small writes until it is flushed, and reads in large parts.
 #[derive(Debug)]
-pub struct CoalescedIo {
-    connection: Connection,
+pub struct CoalescedIo<C = Connection> {
+    connection: C,
     /// Bytes written and not sent yet.
     buffer: Vec<u8>,
     /// How much of the buffer is sent already.
@@ -37,8 +37,8 @@ pub struct CoalescedIo {
     ahead: Range<usize>,
 }
 
-impl CoalescedIo {
-    pub(super) fn new(connection: Connection) -> Self {
+impl<C: AsyncWrite + Unpin> CoalescedIo<C> {
+    pub(super) fn new(connection: C) -> Self {
         Self {
             connection,
             buffer: Vec::new(),
@@ -52,7 +52,7 @@ impl CoalescedIo {
 
     /// The connection itself.
     #[must_use]
-    pub fn connection(&self) -> &Connection {
+    pub fn connection(&self) -> &C {
         &self.connection
     }
 
@@ -90,7 +90,7 @@ impl CoalescedIo {
     }
 }
 
-impl AsyncRead for CoalescedIo {
+impl<C: AsyncRead + Unpin> AsyncRead for CoalescedIo<C> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -114,7 +114,7 @@ impl AsyncRead for CoalescedIo {
     }
 }
 
-impl AsyncWrite for CoalescedIo {
+impl<C: AsyncWrite + Unpin> AsyncWrite for CoalescedIo<C> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

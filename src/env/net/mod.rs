@@ -3,7 +3,9 @@
 #[cfg(not(sim))]
 mod addresses;
 mod coalesced_io;
+mod dialer;
 mod places;
+mod transport;
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,9 +14,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::Stream;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::time::sleep;
 
@@ -24,10 +25,14 @@ use tokio::net as tcp;
 use turmoil::net as tcp;
 
 pub use coalesced_io::CoalescedIo;
+#[cfg(feature = "server")]
+pub(crate) use dialer::{Channels, HANDSHAKE_WITHIN};
+pub(crate) use dialer::{Dialer, is_untrusted};
 pub use places::Places;
 pub use tcp::TcpStream;
 #[cfg(feature = "server")]
 pub use tcp::tcp::{OwnedReadHalf, OwnedWriteHalf};
+pub(crate) use transport::{Socket, Transport};
 
 /// HTTP/2 flow control window of one stream, in bytes: how much a peer may send before this side has read any of it.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -236,6 +241,13 @@ impl Connection {
         self.stream.local_addr()
     }
 
+    /// Takes one of `places` until it is closed; `None` if there is none.
+    #[cfg(feature = "server")]
+    pub(crate) fn take_place(&mut self, places: &Places) -> Option<()> {
+        self._place = Some(places.take(self.peer_addr().ok()?.ip())?);
+        Some(())
+    }
+
     /// Joins small writes, for many tasks that send at the same time over this connection, as HTTP/2 does.
     #[must_use]
     pub fn coalesced(self) -> CoalescedIo {
@@ -382,29 +394,25 @@ pub fn reason(status: &tonic::Status) -> String {
     reason
 }
 
-/// Opens a gRPC channel to `authority` (`host:port`) over one kept HTTP/2 connection. Connects at the first call, and again at
+/// Opens a plaintext gRPC channel to `authority` (`host:port`) over one kept HTTP/2 connection. Connects at the first call, and again at
 /// the next call after the connection broke. Must be called inside a runtime. Fails only if `authority` is invalid.
 pub fn channel(
     authority: &str,
     options: ChannelOptions,
 ) -> Result<Channel, tonic::transport::Error> {
-    let endpoint = Endpoint::from_shared(format!("http://{authority}"))?
-        .connect_timeout(options.connect_timeout)
-        .http2_keep_alive_interval(options.keep_alive_interval)
-        .keep_alive_timeout(options.keep_alive_timeout)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX);
-    let authority: std::sync::Arc<str> = authority.into();
-    let connector = tower::service_fn(move |_: http::Uri| {
-        let authority = authority.clone();
-        async move {
-            let connection = connect_within(&authority, options.connect_timeout).await?;
-            io::Result::Ok(TokioIo::new(connection.coalesced()))
-        }
-    });
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Dialer::default().channel(authority, options)
+}
+
+/// The same with TLS, and the certificate in the file or folder `identity`. Also fails if that cannot work.
+pub fn channel_with_identity(
+    authority: &str,
+    options: ChannelOptions,
+    identity: &std::path::Path,
+) -> io::Result<Channel> {
+    let credentials = super::tls::Credentials::load(identity, None).map_err(io::Error::other)?;
+    Dialer::from(Some(credentials))
+        .channel(authority, options)
+        .map_err(io::Error::other)
 }
 
 /// A gRPC server builder with the same windows and dead-peer detection as [`channel`]; serve it with [`incoming`].

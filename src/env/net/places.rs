@@ -69,6 +69,12 @@ impl Places {
         places.clone()
     }
 
+    /// How many connections a port holds besides its places, until they have shown a certificate.
+    #[cfg(feature = "server")]
+    pub(crate) fn strangers_max() -> usize {
+        (few(limits::open_files()) / 4).max(4)
+    }
+
     fn new(purpose: &'static str, count_max: usize) -> Self {
         Self {
             purpose,

@@ -16,6 +16,7 @@ pub(super) const VARIABLE_PREFIX: &str = "DOS_CLUSTER_";
 pub const NOT_SETTINGS: &[&str] = &[
     "DOS_CLUSTER_CONFIG",
     "DOS_CLUSTER_ENDPOINTS",
+    "DOS_CLUSTER_IDENTITY",
     "DOS_CLUSTER_LOG",
     "DOS_CLUSTER_LOG_FORMAT",
 ];

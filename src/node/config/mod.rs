@@ -8,12 +8,14 @@ use std::fmt;
 
 mod layer;
 mod legacy;
+mod security;
 mod settings;
 mod value;
 
 use layer::Given;
 pub use layer::{ConfigFault, ConfigFaults, ConfigLayer, NOT_SETTINGS, Source};
 pub use legacy::{LEGACY_LISTEN_DEFAULT, LegacyListen};
+pub use security::{HttpAuth, TlsMode};
 #[cfg(feature = "cli")]
 pub(crate) use settings::FLAGS;
 use settings::*;
@@ -73,6 +75,7 @@ impl NodeConfig {
         // A source that could not be read may have set values that do fit together.
         if is_whole {
             build.check();
+            build.check_security();
         }
         if build.faults.is_empty() {
             Ok(build.config)
@@ -191,6 +194,26 @@ impl Build {
                 let why = format!("{other} has the same port: give each its own");
                 self.together(LEGACY_LISTEN, other, legacy.to_owned(), why);
             }
+        }
+    }
+
+    /// Refuses settings that promise a protection which a node without certificates does not have.
+    fn check_security(&mut self) {
+        if self.config.certs.is_some() {
+            if self.config.legacy_listen == LegacyListen::IfFree {
+                self.config.legacy_listen = LegacyListen::Off;
+            }
+            return;
+        }
+        let promises = |setting| {
+            setting == TLS_MODE || setting == HTTP_AUTH && self.config.http_auth != HttpAuth::None
+        };
+        for (setting, given) in self.given.iter().filter(|(setting, _)| promises(*setting)) {
+            self.faults.push(ConfigFault::bad_value(
+                *setting,
+                given,
+                format!("it needs {CERTS}, which is not set"),
+            ));
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use super::{LegacyListen, Setting, legacy, value};
+use super::{HttpAuth, LegacyListen, Setting, TlsMode, legacy, value};
 use crate::{domain::JobName, node::disk::DiskLimits, storage::wal::SEGMENT_BYTES_MAX};
 
 const MS: Duration = Duration::from_millis(1);
@@ -90,6 +90,15 @@ settings! {
     /// Address of health and metrics to give to others, if it differs from --http-listen
     ADVERTISE_HTTP = "advertise_http" "HOST:PORT" => http_advertise: Option<String> = unset,
         "HOST:PORT that others can dial, such as n1.example.org:7422", |text| value::dialable(text).map(Some);
+    /// Folder with this node's tls.crt, tls.key and ca.crt, which are read again when they change; without it there is no TLS
+    CERTS = "certs" "DIR" => certs: Option<PathBuf> = unset,
+        "a path, such as /etc/dos-cluster/certs", |text| value::path(text).map(Some);
+    /// For a running cluster that changes over to --certs: `accept` TLS beside plaintext, then also `dial` it, then `require` it
+    TLS_MODE = "tls_mode" "MODE" => tls_mode: TlsMode = "require",
+        "accept, dial or require, such as require", TlsMode::parse;
+    /// With --certs, the role that the page and the metrics need from another machine: `viewer`, or `none`
+    HTTP_AUTH = "http_auth" "ROLE" => http_auth: HttpAuth = "viewer",
+        "viewer or none, such as viewer", HttpAuth::parse;
     /// How often a leader sends a heartbeat to its followers
     HEARTBEAT = "heartbeat" "DURATION" => heartbeat: Duration = "150ms",
         "10ms to 10s, such as 200ms", |text| value::duration(text, 10 * MS..=10 * SECOND);
@@ -132,7 +141,7 @@ settings! {
     /// How long a request may take before it fails, with the reason
     REQUEST_TIMEOUT = "request_timeout" "DURATION" => request_timeout: Duration = "10s",
         "100ms to 10m, such as 10s", |text| value::duration(text, 100 * MS..=600 * SECOND);
-    /// Address for legacy workers, whose protocol has no authentication; `off`: none; by default 127.0.0.1:9999 where that is free
+    /// Address for legacy workers, whose protocol has no authentication; `off`: none; by default 127.0.0.1:9999 where that is free, and off with --certs
     LEGACY_LISTEN = "legacy_listen" "HOST:PORT" => legacy_listen: LegacyListen = unset,
         "off or HOST:PORT, such as 127.0.0.1:9999", legacy::listen;
     /// Job that the legacy workers belong to

@@ -34,11 +34,8 @@ pub(super) async fn serve(
             get(async || concat!(env!("CARGO_PKG_VERSION"), "\n")),
         )
         .route("/", get(page))
-        .with_state(context);
-    if let Err(error) = axum::serve(listener, routes)
-        .with_graceful_shutdown(stopped)
-        .await
-    {
+        .with_state(context.clone());
+    if let Err(error) = super::access::serve_http(listener, routes, context, stopped).await {
         tracing::error!(%error, "the HTTP port stopped answering");
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     domain::NodeId,
     env::{task, time},
     node::{
-        bootstrap,
+        access, bootstrap,
         context::{ActiveNode, NodeContext, Phase},
         http,
         status::NodeError,
@@ -232,6 +232,9 @@ impl pb::cluster_server::Cluster for Cluster {
     ) -> Result<Response<pb::RemoveMemberResponse>, Status> {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
         let node = request.into_inner().node_id;
+        let certificate_serial = access::serial_of(&self.context, NodeId(node))
+            .await
+            .unwrap_or_default();
         let active = self.context.active()?;
         active
             .router
@@ -243,13 +246,17 @@ impl pb::cluster_server::Cluster for Cluster {
             .into_iter()
             .filter(|m| m.member.as_ref().is_none_or(|m| m.node_id != node))
             .collect();
-        Ok(Response::new(pb::RemoveMemberResponse { members }))
+        Ok(Response::new(pb::RemoveMemberResponse {
+            members,
+            certificate_serial,
+        }))
     }
 
     async fn revoke(
         &self,
         request: Request<pb::RevokeCertificate>,
     ) -> Result<Response<pb::RevokeResponse>, Status> {
+        access::check_revocation(&self.context, &request.get_ref().serial).await?;
         propose!(&self.context, request, RevokeCertificate => Expired)?;
         Ok(Response::new(pb::RevokeResponse {}))
     }

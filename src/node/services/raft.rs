@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     domain::NodeId,
-    env::net::Connection,
+    env::net::Transport,
     node::context::{NodeContext, Phase},
     pb::{self, raft_server::Raft as Api},
     raft::{Handshake, RaftService},
@@ -37,9 +37,9 @@ impl Raft {
 /// Serves a replication connection.
 pub(in crate::node) async fn replicate(
     context: Arc<NodeContext>,
-    connection: Connection,
+    connection: Transport,
 ) -> io::Result<()> {
-    let handshake = Handshake::read(connection).await?;
+    let handshake = Handshake::read_from(connection).await?;
     match Raft::new(context).group(Some(handshake.header())) {
         Ok(group) => group.replicate(handshake).await,
         Err(refusal) => {

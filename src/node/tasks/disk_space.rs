@@ -108,7 +108,11 @@ impl Watch {
         let leads_since = *self.leads_since.get_or_insert_with(Instant::now);
         let is_new = leads_since.elapsed() < HEARD_WITHIN;
         let voters = voters(&status, disks, me, is_new);
-        let largest = context.disk.largest_job();
+        // Every writer gets this text, and with certificates none may learn of another job.
+        let largest = context
+            .disk
+            .largest_job()
+            .filter(|_| context.config.certs.is_none());
         let decided = no_new_data(&voters, largest.as_ref(), room.used_bytes);
         // What the leader before has decided holds until everybody was heard.
         if decided.is_some() || !is_new {

@@ -17,7 +17,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use super::super::exit::{Failure, cannot};
+use super::exit::{Failure, cannot};
 use crate::env::{fs, time::Duration};
 
 /// Linux follows as many links.
@@ -32,6 +32,19 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 /// keeps its mode and owner, and a link still leads to it. When this returns, the new content is durable.
 pub(super) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
     update(path, |_| Ok(content.to_vec()))
+}
+
+/// Replaces a file atomically by one that only its owner can read.
+pub(super) fn replace_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    let write = || {
+        let target = behind_links(path)?;
+        let beside = Beside::create(directory(&target), 0o600)?;
+        if let Ok(there) = fs::metadata(&target) {
+            fs::give_to(&beside.path, there.uid(), there.gid())?;
+        }
+        beside.complete(&target, content)
+    };
+    write().map_err(|error| cannot("write", path, &error))
 }
 
 /// Like [`replace`], with content that `make` derives from the old one, which is empty if there is no file. Other renderers
@@ -158,15 +171,11 @@ fn put(target: &Path, content: &[u8], there: Option<&fs::Metadata>) -> io::Resul
     let directory = directory(target);
     // Private, until it gets the owner and mode of the file that it replaces.
     let mode = there.map_or(0o666, |_| 0o600);
-    let mut beside = Beside::create(directory, mode)?;
+    let beside = Beside::create(directory, mode)?;
     if let Some(there) = there {
         beside.take_after(there)?;
     }
-    beside.file.write_all(content)?;
-    // IMPORTANT: the content must be durable before the name is, or a crash leaves an empty file under it.
-    beside.file.sync_all()?;
-    beside.become_file(target)?;
-    fs::sync_dir(directory)
+    beside.complete(target, content)
 }
 
 /// The new file, before it gets its name; removed if it never does.
@@ -177,6 +186,15 @@ struct Beside {
 }
 
 impl Beside {
+    fn complete(mut self, target: &Path, content: &[u8]) -> io::Result<()> {
+        self.file.write_all(content)?;
+        // IMPORTANT: the content must be durable before the name is, or a crash leaves an empty file under it.
+        self.file.sync_all()?;
+        fs::rename(&self.path, target)?;
+        self.renamed = true;
+        fs::sync_dir(directory(target))
+    }
+
     /// Creates a new file that nobody else has opened, without following links.
     fn create(directory: &Path, mode: u32) -> io::Result<Self> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
@@ -211,12 +229,6 @@ impl Beside {
         }
         let mode = std::fs::Permissions::from_mode(there.mode() & 0o7777);
         self.file.set_permissions(mode)
-    }
-
-    fn become_file(mut self, target: &Path) -> io::Result<()> {
-        fs::rename(&self.path, target)?;
-        self.renamed = true;
-        Ok(())
     }
 }
 

@@ -1,0 +1,102 @@
+//! `dos-cluster certs revoke`.
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use serde::Serialize;
+
+use super::authority;
+use crate::{
+    cli::{
+        Context,
+        exit::{Exit, Failure},
+    },
+    env::time,
+};
+
+/// Have the cluster refuse certificates from now on, and end their open streams
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("which").required(true).multiple(true))]
+#[command(after_help = "\
+Examples:
+  dos-cluster --identity certs/admin.pem certs revoke w1.pem
+  dos-cluster --identity certs/admin.pem certs revoke --serial 5d0c2b7e9a41
+  dos-cluster --identity certs/admin.pem certs revoke --dir certs --name orders/w1
+
+This cannot be undone. `certs list` and the audit log show names and serial numbers.")]
+pub(super) struct Revoke {
+    /// File of a client, or folder of a node
+    #[arg(value_name = "PATH", group = "which")]
+    paths: Vec<PathBuf>,
+    /// Serial number, in hexadecimal
+    #[arg(long, value_name = "HEX", group = "which", value_parser = serial)]
+    serial: Vec<String>,
+    /// All valid certificates that the CA in DIR has issued with this name
+    #[arg(long, group = "which")]
+    name: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Revoked {
+    revoked: Vec<String>,
+}
+
+/// Also as openssl prints it: in capitals, with colons or leading zeros.
+fn serial(text: &str) -> Result<String, String> {
+    let digits = text
+        .trim_start_matches("0x")
+        .replace(':', "")
+        .to_ascii_lowercase();
+    if !(1..=64).contains(&digits.len()) || !digits.bytes().all(|c| c.is_ascii_hexdigit()) {
+        return Err("a serial number has 1 to 64 hexadecimal digits".to_owned());
+    }
+    Ok(format!("{:0>1}", digits.trim_start_matches('0')))
+}
+
+impl Revoke {
+    pub(super) async fn run(self, dir: &Path, context: &Context) -> Result<Exit, Failure> {
+        let mut revoked = self.serial;
+        for path in &self.paths {
+            let read = authority::read(path).map_err(|failure| {
+                failure.try_next("--serial HEX or --name NAME, if the file is lost")
+            });
+            revoked.push(read?.0.serial);
+        }
+        for name in &self.name {
+            let mut named = authority::issued(dir)?;
+            named.retain(|one| {
+                one.name == *name && one.expires_unix_s >= time::unix_millis() / 1000
+            });
+            if named.is_empty() {
+                let failure =
+                    Failure::refused(format!("no valid certificate has the name {name:?}"));
+                return Err(
+                    failure.try_next(format!("dos-cluster certs list --dir {}", dir.display()))
+                );
+            }
+            revoked.extend(named.into_iter().map(|one| one.serial));
+        }
+        let client = context.client()?;
+        let own = client
+            .dialer()
+            .credentials
+            .as_ref()
+            .map(|own| own.in_use().serial);
+        if own.is_some_and(|own| revoked.contains(&own)) {
+            let failure = Failure::refused("cannot revoke the certificate that this command uses");
+            return Err(failure.try_next("dos-cluster certs issue --role admin --out FILE, and the same with --identity FILE"));
+        }
+        for (done, serial) in revoked.iter().enumerate() {
+            client.revoke(serial).await.map_err(|error| match done {
+                0 => Failure::from(error),
+                _ => Failure::from(error).after(&format!(
+                    "revoked before that: {}",
+                    revoked[..done].join(", ")
+                )),
+            })?;
+        }
+        let text = |shown: &Revoked| format!("revoked {}", shown.revoked.join(", "));
+        context.output.show(&Revoked { revoked }, text)?;
+        Ok(Exit::Done)
+    }
+}

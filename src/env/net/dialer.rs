@@ -1,0 +1,171 @@
+//! Connects to nodes: with TLS if there is a certificate, and then never without.
+
+use std::{io, sync::Arc, time::Duration};
+
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
+
+use super::{
+    CONNECTION_WINDOW_BYTES, ChannelOptions, Connection, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES,
+    Socket, Transport, connect_within,
+};
+use crate::env::{
+    time,
+    tls::{self, Credentials},
+};
+
+/// How long a TLS handshake may take, on either side.
+pub(crate) const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+/// How the error of a refused handshake begins: HTTP/2 keeps nothing of an error but its text.
+const UNTRUSTED: &str = "TLS: ";
+
+pub(super) fn untrusted(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("{UNTRUSTED}{why}"))
+}
+
+/// Whether a call was not served because one side refused the other's handshake.
+pub(crate) fn is_untrusted(status: &tonic::Status) -> bool {
+    super::reason(status).starts_with(UNTRUSTED)
+}
+
+/// The default speaks plaintext. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dialer {
+    pub(crate) credentials: Option<Credentials>,
+    aliases: Arc<[String]>,
+}
+
+impl From<Option<Credentials>> for Dialer {
+    fn from(credentials: Option<Credentials>) -> Self {
+        Self {
+            credentials,
+            ..Self::default()
+        }
+    }
+}
+
+impl Dialer {
+    /// Also accepts a server that is valid for the host of one of `addresses`, whatever address of it is dialled.
+    pub(crate) fn trusting(mut self, addresses: &[String]) -> Self {
+        let hosts = addresses
+            .iter()
+            .map(|address| tls::host_of(address).to_owned());
+        let hosts = hosts.filter(|host| !tls::is_loopback(host));
+        self.aliases = hosts.chain(self.aliases.iter().cloned()).collect();
+        self
+    }
+
+    /// Connects to `address`. The time for a handshake comes on top of `within`.
+    pub(crate) async fn connect(&self, address: &str, within: Duration) -> io::Result<Transport> {
+        let connection = time::timeout(within, connect_within(address, within)).await??;
+        let Some(credentials) = &self.credentials else {
+            return Ok(connection.into());
+        };
+        let handshake = Box::pin(self.handshake(credentials, tls::host_of(address), connection));
+        let transport = time::timeout(HANDSHAKE_WITHIN, handshake).await?;
+        match transport
+            .as_ref()
+            .map(|transport| &transport.peer.certificate)
+        {
+            Ok(Some(certificate)) => {
+                credentials.note_dialled(address, Ok(certificate.serial.clone()))
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                credentials.note_dialled(address, Err(error.to_string()))
+            }
+            _ => {}
+        }
+        transport
+    }
+
+    async fn handshake(
+        &self,
+        credentials: &Credentials,
+        host: &str,
+        connection: Connection,
+    ) -> io::Result<Transport> {
+        let refused =
+            |why: String| untrusted(&format!("the server's certificate is refused: {why}"));
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|error| untrusted(&format!("{host:?}: {error}")))?;
+        let verifier = credentials.verifier().await;
+        let connector = TlsConnector::from(verifier.client_config(self.aliases.to_vec()));
+        let stream = connector.connect(name, Socket::buffered(connection)).await;
+        let stream = stream.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::InvalidMessage(_)) => {
+                untrusted("the server speaks plaintext: start it with --certs, or connect without a certificate")
+            }
+            Some(alert @ rustls::Error::AlertReceived(_)) => untrusted(&format!("{alert}: is this the right port?")),
+            Some(cause) => refused(tls::explain(cause)),
+            None => io::Error::other(format!("the TLS handshake broke off ({error}): does the server run with --certs?")),
+        })?;
+        let mut socket = Socket::tls(stream);
+        let mut peer = socket.peer();
+        verifier.identify(&mut peer).map_err(refused)?;
+        let transport = Transport::new(peer, socket);
+        verifier.watch(&transport.peer);
+        Ok(transport)
+    }
+
+    /// Like [`channel`](super::channel).
+    pub(crate) fn channel(
+        &self,
+        address: &str,
+        options: ChannelOptions,
+    ) -> Result<Channel, tonic::transport::Error> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            .http2_keep_alive_interval(options.keep_alive_interval)
+            .keep_alive_timeout(options.keep_alive_timeout)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES_MAX);
+        let (dialer, address) = (self.clone(), Arc::<str>::from(address));
+        let connector = tower::service_fn(move |_: http::Uri| {
+            let (dialer, address) = (dialer.clone(), address.clone());
+            async move {
+                let transport = dialer.connect(&address, options.connect_timeout).await?;
+                io::Result::Ok(TokioIo::new(transport.coalesced()))
+            }
+        });
+        Ok(endpoint.connect_with_connector_lazy(connector))
+    }
+}
+
+/// Kept channels to other members, one for each address. Cheap to clone.
+#[cfg(feature = "server")]
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Channels {
+    pub(crate) dialer: Dialer,
+    open: Arc<std::sync::Mutex<std::collections::BTreeMap<String, Channel>>>,
+}
+
+#[cfg(feature = "server")]
+impl Channels {
+    pub(crate) fn new(dialer: Dialer) -> Self {
+        Self {
+            dialer,
+            open: Arc::default(),
+        }
+    }
+
+    pub(crate) fn to(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+        let mut open = self
+            .open
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        if let Some(channel) = open.get(address) {
+            return Ok(channel.clone());
+        }
+        let channel = self
+            .dialer
+            .channel(address, ChannelOptions::BETWEEN_MEMBERS)?;
+        if open.len() >= crate::domain::limits::MEMBERS_MAX * 4 {
+            open.clear(); // addresses of former members
+        }
+        open.insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+}
