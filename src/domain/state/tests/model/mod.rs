@@ -233,7 +233,6 @@ impl World {
             }
             #[allow(unreachable_patterns, reason = "a new command may come without a step")]
             other => unreachable!("no step makes {other:?}"),
-            _ => unreachable!("no step makes {command:?}"),
         }
     }
 
@@ -739,9 +738,6 @@ impl Model {
                 kept_until: world.kept_until(&remove.worker),
             },
             Command::SetRetention(set) => Outcome::RetentionSet(before.retention_by(set)),
-            Command::ChangeLease(_) | Command::RevokeCertificate(_) | Command::RecordBackup(_) => {
-                unreachable!("no step makes it")
-            }
             Command::ResetRetention(job) => Outcome::RetentionSet(world.retention(job)),
             Command::Expire(_) => Outcome::Expired,
             Command::FoldJournal(fold) if before.is_folded(fold) => {

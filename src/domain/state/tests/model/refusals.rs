@@ -22,9 +22,6 @@ impl World {
             {
                 Err(Rejected::UnknownJob { job: job.clone() })
             }
-            Command::ChangeLease(_) | Command::RevokeCertificate(_) | Command::RecordBackup(_) => {
-                unreachable!("no step makes it")
-            }
             Command::SetRetention(_) | Command::ResetRetention(_) => Ok(()),
             Command::OpenWorker(open) => match (self.worker(&open.worker), open.epoch) {
                 (Ok(worker), Some(held)) => worker.fence(held),
