@@ -32,6 +32,18 @@ impl fmt::Display for BadAnswer {
     }
 }
 
+/// Names the certificate of all clients in this process, if the cluster has any.
+pub const IDENTITY_VARIABLE: &str = "DOS_CLUSTER_IDENTITY";
+
+fn connect(address: &str) -> Result<Channel> {
+    Ok(match std::env::var_os(IDENTITY_VARIABLE) {
+        Some(identity) => {
+            net::channel_with_identity(address, ChannelOptions::default(), identity.as_ref())?
+        }
+        None => net::channel(address, ChannelOptions::default())?,
+    })
+}
+
 /// Calls one node at a time, and keeps each connection until a call on it fails.
 #[derive(Debug, Default)]
 pub struct NodeClient {
@@ -46,7 +58,7 @@ impl NodeClient {
     ) -> Result<T> {
         let channel = match self.channels.remove(address) {
             Some(channel) => channel,
-            None => net::channel(address, ChannelOptions::default())?,
+            None => connect(address)?,
         };
         let answer = timeout(WITHIN, call(channel.clone())).await??;
         self.channels.insert(address.to_owned(), channel);
@@ -101,7 +113,7 @@ pub async fn agree(nodes: &Addresses, within: Duration) -> Result<()> {
 
 /// Everything that a node has of some jobs.
 pub async fn held_by(node: &Name, address: &str, jobs: &[String]) -> Result<FinalNode> {
-    let channel = net::channel(address, ChannelOptions::default())?;
+    let channel = connect(address)?;
     let mut held = FinalNode {
         node: node.clone(),
         ..FinalNode::default()

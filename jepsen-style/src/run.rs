@@ -74,6 +74,9 @@ pub struct Options {
     /// See that a planted bug is found: the program must be built with `--features planted-bugs`
     #[arg(long, value_name = "NAME")]
     planted_bug: Option<String>,
+    /// Run without certificates
+    #[arg(long)]
+    plaintext: bool,
     /// Where the run's own directory is made
     #[arg(long, value_name = "DIR", default_value = "runs")]
     dir: PathBuf,
@@ -94,6 +97,7 @@ struct Run {
 pub fn run(options: Options) -> Result<Verdict> {
     let kinds = faults::chosen(&options.faults)?;
     hosts::check_machine()?;
+    hosts::certs::set_identity(!options.plaintext)?;
     let program = program(options.program.as_deref())?;
     let now = SystemTime::now();
     let seed = options.seed.unwrap_or_else(|| seed_of(now));
@@ -107,8 +111,14 @@ pub fn run(options: Options) -> Result<Verdict> {
     let history = dir.join("history.jsonl");
     let time = options.time.to_string().replace(' ', "");
     let (choice, nodes) = (&options.faults, options.nodes);
-    let repeat =
-        format!("dos-jepsen run --time {time} --faults {choice} --nodes {nodes} --seed {seed}");
+    let plaintext = if options.plaintext {
+        " --plaintext"
+    } else {
+        ""
+    };
+    let repeat = format!(
+        "dos-jepsen run --time {time} --faults {choice} --nodes {nodes} --seed {seed}{plaintext}"
+    );
     let run = Run {
         seed,
         kinds,
@@ -123,6 +133,9 @@ pub fn run(options: Options) -> Result<Verdict> {
     // Declared first, and so dropped last: everything below is removed then.
     let clean_up = CleanUp::prepare()?;
     let (mut hosts, clients) = hosts::make(options.nodes, &program, &dir)?;
+    if !options.plaintext {
+        hosts::certs::create(&program, &hosts)?;
+    }
     if let Some(bug) = &run.planted_bug {
         hosts.iter_mut().for_each(|host| host.node.plant(bug));
     }

@@ -1,5 +1,6 @@
 //! The machines of a run. Each host has a network namespace, a disk and a node's process of its own.
 
+pub mod certs;
 pub mod delay;
 pub mod disk;
 pub mod leftovers;

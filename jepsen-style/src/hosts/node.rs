@@ -210,6 +210,7 @@ impl Host {
         ]);
         command
             .envs(node.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
+            .envs(super::certs::folder_of(&self.name).map(|folder| ("DOS_CLUSTER_CERTS", folder)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
