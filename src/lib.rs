@@ -4,7 +4,7 @@
 //!
 //! | floor | modules | what it owns |
 //! | --- | --- | --- |
-//! | 0 | [`domain`], [`codec`], [`pb`] | the words and the rules: pure, deterministic, no I/O |
+//! | 0 | [`domain`], [`codec`], [`pb`], `health` | the words and the rules: pure, deterministic, no I/O |
 //! | 1 | [`mod@env`], `storage` | the only door to the outside world; the write-ahead log and the state store |
 //! | 2 | `raft` | the only place that spells openraft |
 //! | 3 | `node` | one server: configuration, append path, services, health |
@@ -24,6 +24,8 @@ pub mod domain;
 pub mod env;
 #[cfg(feature = "server")]
 pub mod gateway;
+#[cfg(feature = "server")]
+mod health;
 #[cfg(feature = "server")]
 pub mod node;
 pub mod pb;

@@ -19,6 +19,7 @@ use tracing::Level;
 use unicode_width::UnicodeWidthStr;
 
 use super::{exit::Failure, log};
+pub(super) use crate::health::words::counted;
 use crate::{
     client::Effect,
     env::{fs, task},
@@ -336,12 +337,6 @@ fn is_number(cell: &str) -> bool {
 /// Formats a value; `-` if there is none.
 pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-/// Formats a count with its noun, given in the singular.
-pub(super) fn counted(count: u64, one: &str) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{count} {one}{plural}")
 }
 
 /// Formats a time for people, in UTC; `-` for 0.

@@ -20,18 +20,15 @@ use super::{
 use crate::{
     client::Client,
     env::fs,
+    health::way_back,
     node::recover::{RecoverError, StoppedNode},
     storage::StorageError,
 };
 
-/// The way back when a majority is lost for good, and its price.
-pub(super) const WAY_BACK: &str = "if those machines are lost for good: dos-cluster recover --dry-run --data-dir DIR, on a machine \
-     that is left; it makes a new cluster of what that one has, and says what may be lost";
-
 /// Adds the way back to the failure of a command that found no majority, unless one answers: that is slow, not lost.
 pub(super) async fn or_recover(client: &Client, failure: Failure) -> Failure {
     if failure.exit == Exit::Unhealthy && Report::of(&ask_all(client).await).lacks_majority() {
-        return failure.try_next(WAY_BACK);
+        return failure.try_next(way_back().to_string());
     }
     failure
 }

@@ -131,6 +131,24 @@ impl JobCheckpoints {
         self.shared.last().map(|id| Line { id: *id })
     }
 
+    /// Since when the line waits for a worker. That is when it fell behind, unless the others are so far ahead that they have
+    /// dropped the checkpoint which would tell: then its own last sign of life counts.
+    #[cfg(feature = "server")]
+    pub(crate) fn awaited_since(&self, worker: &Worker) -> Option<u64> {
+        let behind_since = self.behind_since(worker)?;
+        let newest = worker.newest_checkpoint();
+        let mut newer = self
+            .holders
+            .range((newest.map_or(Unbounded, |own| Excluded(own.id)), Unbounded));
+        if newer
+            .nth(super::limits::CHECKPOINTS_PER_WORKER_MAX - 2)
+            .is_none()
+        {
+            return Some(behind_since);
+        }
+        Some(newest.map_or(worker.succession.at_unix_ms, |own| own.at_unix_ms))
+    }
+
     /// When a worker fell behind, in milliseconds since 1970: when the first other worker made a newer checkpoint. `None`: no
     /// worker has a newer one.
     #[must_use]

@@ -36,7 +36,7 @@ impl Links {
         }
     }
 
-    fn channel(&self, address: &str) -> Option<Channel> {
+    pub(super) fn channel(&self, address: &str) -> Option<Channel> {
         // The first member of a restored backup has no address until the log entry in which it announces one.
         if address.is_empty() {
             return None;

@@ -16,6 +16,7 @@ mod links;
 mod members;
 mod memory;
 mod metrics;
+mod overview;
 mod peer_port;
 pub mod recover;
 mod rehearsals;

@@ -8,6 +8,7 @@ use std::{
 
 use super::disk::Disk;
 use crate::{
+    codec::wire::worker_to_pb,
     domain::WorkerRef,
     env::{task, time},
     pb,
@@ -131,6 +132,7 @@ impl Rehearsals {
             let why = last.skipped.as_ref()?;
             Some(format!("{worker}: {why}"))
         });
+        let first_failed = results.last.iter().find(|(_, last)| last.failed.is_some());
         let longest = verified.clone().map(|(_, took)| took).max();
         Some(pb::Rehearsals {
             workers: results.workers as u64,
@@ -142,6 +144,7 @@ impl Rehearsals {
             }),
             skipped_workers: skipped.clone().count() as u64,
             skipped: skipped.take(FAILED_NAMED_MAX).collect(),
+            first_failed: first_failed.map(|(worker, _)| worker_to_pb(worker)),
             failed_workers: failed.clone().count() as u64,
             failed: failed.take(FAILED_NAMED_MAX).collect(),
         })

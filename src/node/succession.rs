@@ -75,15 +75,8 @@ impl Succession {
         status.retired_cluster_id = recovered_from.map(|id| id.to_string()).unwrap_or_default();
         let previous = self.restored_from.as_ref();
         status.previous_cluster_id = previous.unwrap_or(&status.retired_cluster_id).clone();
-        let replacement = replacement(context);
-        if replacement.is_some() || self.was_retired {
+        if replacement(context).is_some() || self.was_retired {
             status.retired_cluster_id = status.cluster_id.clone();
-        }
-        if let Some(why) = replacement {
-            // Raft may still name a leader, which takes nothing.
-            (status.leader_id, status.leader_address) = (0, String::new());
-            status.set_state(pb::NodeState::Starting);
-            status.problem = why;
         }
     }
 }

@@ -19,6 +19,7 @@ use super::{
     ports::{Layout, write_file},
 };
 use crate::env::{fs, time};
+use crate::health::words::quoted;
 
 /// How long a node may take to stop in order.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
@@ -44,7 +45,7 @@ impl DevNode {
         let (log, pid_file) = (layout.path(number, ".log"), layout.path(number, ".pid"));
         let ports = layout.ports(number);
         let data_dir = layout.path(number, "");
-        let arguments = [
+        let mut arguments = vec![
             "serve".into(),
             "--data-dir".into(),
             data_dir.into_os_string(),
@@ -57,6 +58,9 @@ impl DevNode {
             "--legacy-listen".into(),
             ports.legacy().into(),
         ];
+        if let Some(certs) = &layout.certs {
+            arguments.extend(["--certs".into(), certs.into()]);
+        }
         let words = std::iter::once(program.as_os_str())
             .chain(arguments.iter().map(|word| word.as_os_str()));
         let words: Vec<_> = words.map(|word| quoted(&word.to_string_lossy())).collect();
@@ -196,16 +200,6 @@ pub(in crate::cli) async fn stop_all(nodes: &mut [DevNode], context: &Context) {
     }
     for node in nodes {
         node.wait_for_its_end(context).await;
-    }
-}
-
-/// Quotes a word for a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:=,+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
     }
 }
 

@@ -13,6 +13,7 @@ use crate::{
         time,
         tls::Role,
     },
+    health::with_details,
     pb::{self, cluster_client::ClusterClient, journals_client::JournalsClient},
 };
 
@@ -92,7 +93,7 @@ pub(super) async fn status(
 ) -> Result<pb::StatusResponse, Silence> {
     let (channel, request) = call(dialer, address, patience, pb::StatusRequest {})?;
     let mut client = ClusterClient::new(channel);
-    match time::timeout(patience.answer, client.status(request)).await {
+    match time::timeout(patience.answer, client.status(with_details(request))).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(Silence::of(&status, patience.answer)),
         Err(_) => Err(Silence::NoAnswer(patience.answer)),

@@ -1,29 +1,40 @@
 //! `dos-cluster status`: shows the status of every node, and whether the cluster serves.
 
+use std::time::Duration;
+
 use clap::Args;
 use futures::future::join_all;
+use serde::Serialize;
 
 use super::{
     Context,
     exit::{Exit, Failure},
-    output::{Column, counted, fields, moment, or_dash, table},
-    recover::WAY_BACK,
+    output::{Column, fields, moment, or_dash, output_closed, stdout_is_terminal, table},
+    signals::stop_signal,
 };
-use crate::{client::Client, domain::ByteSize, pb};
+use crate::{
+    client::Client,
+    domain::ByteSize,
+    env::time,
+    health::{self, Finding, Severity, report},
+    pb,
+};
 
 mod ask;
-mod report;
 
 use ask::Patience;
 pub(super) use ask::Silence;
-use report::DiskRow;
-pub(super) use report::{NodeRow, Report};
+pub(super) use health::{NodeRow, Report};
 
-/// Show the nodes of the cluster, and whether it serves; exit code 5 if it does not
+const WATCH_EVERY_MIN: Duration = Duration::from_millis(100);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+/// Show the nodes of the cluster, what is wrong and what helps; exit code 5 if it does not serve
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster status
+  dos-cluster status --watch
   dos-cluster --endpoints n1:7420,n2:7420 status --all-endpoints
   dos-cluster status -o json | jq '.nodes[] | {node, lag}'
 
@@ -32,22 +43,92 @@ pub(super) struct Status {
     /// Also show endpoints that are not members: waiting nodes, and nodes of other clusters
     #[arg(long)]
     all_endpoints: bool,
+    /// Show it again and again, every 2s unless given, until interrupted; as JSON, one line each time
+    #[arg(short, long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = interval)]
+    watch: Option<Duration>,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = humantime::parse_duration(text).ok();
+    let interval = interval.filter(|interval| *interval >= WATCH_EVERY_MIN);
+    interval.ok_or_else(|| format!("expected at least {WATCH_EVERY_MIN:?}, such as 5s"))
+}
+
+#[derive(Debug, Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    findings: Vec<Finding>,
+}
+
+impl<'a> Document<'a> {
+    fn of(report: &'a Report) -> Self {
+        let findings = health::findings(report);
+        Self { report, findings }
+    }
 }
 
 impl Status {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
-        let asked = ask_all(&client).await;
+        let Some(interval) = self.watch else {
+            let report = self.report(&client).await?;
+            context
+                .output
+                .show(&Document::of(&report), |_| text(&report))?;
+            return verdict(&report).map_or(Ok(Exit::Done), Err);
+        };
+        tokio::select! {
+            failed = self.repeat(context, &client, interval) => failed,
+            () = stop_signal()? => Ok(Exit::Done),
+            () = output_closed() => Ok(Exit::Done),
+        }
+    }
+
+    async fn report(&self, client: &Client) -> Result<Report, Failure> {
+        let asked = ask_all(client).await;
         if asked.iter().all(|(_, answer)| answer.is_err()) {
             return Err(nobody_answers(&asked));
         }
         let report = Report::of(&asked);
-        let shown = Report {
+        Ok(Report {
             nodes: report.shown(self.all_endpoints),
             ..report
+        })
+    }
+
+    /// Goes on through outages, which are what people watch for.
+    async fn repeat(
+        &self,
+        context: &Context,
+        client: &Client,
+        interval: Duration,
+    ) -> Result<Exit, Failure> {
+        let output = &context.output;
+        let separator = if stdout_is_terminal() {
+            CLEAR_SCREEN
+        } else {
+            "\n"
         };
-        context.output.show(&shown, text)?;
-        verdict(&shown).map_or(Ok(Exit::Done), Err)
+        loop {
+            let report = self.report(client).await;
+            let shown = if output.is_json() {
+                let line = |report| format!("{}\n", serde_json::json!(Document::of(report)));
+                report.as_ref().map(line).unwrap_or_default()
+            } else {
+                let text = report.as_ref().map(text).unwrap_or_default();
+                format!(
+                    "{separator}{}\n{}\n",
+                    moment(time::unix_millis()),
+                    text.trim_end()
+                )
+            };
+            output.stream(shown.as_bytes()).await?;
+            if let Some(failure) = report.map_or_else(Some, |report| verdict(&report)) {
+                output.failure(&failure);
+            }
+            time::sleep_until(time::deadline(interval)).await;
+        }
     }
 }
 
@@ -116,9 +197,11 @@ fn members(asked: &[Asked]) -> Vec<String> {
     found
 }
 
-/// The failure when nobody answers: that of the only node, or a general one for several.
+/// The failure when nobody answers: that of the only node or of one that refuses, or else a general one.
 fn nobody_answers(asked: &[Asked]) -> Failure {
-    if let [(address, Err(silence))] = asked {
+    let tells_all =
+        |(_, answer): &&Asked| asked.len() == 1 || matches!(answer, Err(Silence::Refused(_)));
+    if let Some((address, Err(silence))) = asked.iter().find(tells_all) {
         return silence.clone().into_failure(address);
     }
     let silent: Vec<_> = asked.iter().map(|(address, _)| address.as_str()).collect();
@@ -132,39 +215,11 @@ fn nobody_answers(asked: &[Asked]) -> Failure {
 
 /// Why the cluster does not serve; `None` if it does.
 pub(super) fn verdict(report: &Report) -> Option<Failure> {
-    let problem = report.problem.clone()?;
-    let failure = Failure::new(Exit::Unhealthy, problem);
-    let waiting = report.nodes.iter().filter(|node| node.state == "waiting");
-    let waiting: Vec<_> = waiting.map(|node| node.address.as_str()).collect();
-    let foreign = report.foreign.iter().map(|node| node.address.as_str());
-    let foreign: Vec<_> = foreign.collect();
-    Some(if !foreign.is_empty() {
-        failure.try_next(format!("--endpoints without {}", foreign.join(",")))
-    } else if report.has_fork {
-        failure
-    } else if report.cluster_id.is_none() && !waiting.is_empty() {
-        failure.try_next(format!("dos-cluster init --nodes {}", waiting.join(",")))
-    } else {
-        match report.missing.as_slice() {
-            [] if report.takes_no_data => failure.try_next("dos-cluster job list"),
-            [] if report.syncs_nothing => {
-                failure.try_next("see which disk it is: `dos_log_sync_seconds` of each server")
-            }
-            [] if !report.moved.is_empty() => failure.try_next(format!(
-                "start {} again: from there it tells the others where it finds them",
-                report.moved[0]
-            )),
-            [] => failure
-                .try_next("dos-cluster status, in a moment: an election takes about a second"),
-            missing => {
-                let failure = failure.try_next(format!("start {}", missing.join(" and ")));
-                if report.lacks_majority() {
-                    failure.try_next(WAY_BACK)
-                } else {
-                    failure
-                }
-            }
-        }
+    let mut findings = health::findings(report).into_iter();
+    let critical = findings.find(|finding| finding.severity == Severity::Critical)?;
+    Some(Failure {
+        tries: critical.steps.iter().map(ToString::to_string).collect(),
+        ..Failure::new(Exit::Unhealthy, critical.facts.join("; "))
     })
 }
 
@@ -174,39 +229,15 @@ fn text(report: &Report) -> String {
         ("leader", or_dash(report.leader.as_ref())),
         ("term", or_dash(report.term)),
     ]);
-    let problems = report.nodes.iter().flat_map(|node| {
-        let disk = node.disk.as_ref().and_then(DiskRow::warning);
-        node.problem
-            .clone()
-            .into_iter()
-            .chain(disk)
-            .map(move |problem| (node, problem))
-    });
-    let problems = problems.map(|(node, problem)| match &node.node {
-        Some(name) => format!("{name} ({}): {problem}\n", node.address),
-        None => format!("{}: {problem}\n", node.address),
-    });
-    let mut problems: String = problems.collect();
-    for warning in &report.warnings {
-        problems.push_str(&format!("warning: {warning}\n"));
-    }
-    if let Some(restores) = &report.restores {
-        let verified = restores.verified_workers;
-        let workers = match restores.workers {
-            Some(all) if all > verified => format!("{verified} of {}", counted(all, "worker")),
-            _ => counted(verified, "worker"),
-        };
-        let (oldest, longest) = (moment(restores.oldest_unix_ms), restores.longest_ms);
-        if verified > 0 {
-            problems.push_str(&format!(
-                "restores verified: {workers}, each since {oldest}; the longest took {longest} ms\n"
-            ));
+    let mut problems = String::new();
+    // What is critical is the command's error.
+    let findings = health::findings(report).into_iter();
+    for finding in findings.filter(|finding| finding.severity != Severity::Critical) {
+        for fact in &finding.facts {
+            problems += &format!("{}: {fact}\n", finding.severity);
         }
-        for skipped in &restores.skipped {
-            problems.push_str(&format!("rehearsal skipped: {skipped}\n"));
-        }
-        for failed in &restores.failed {
-            problems.push_str(&format!("cannot be restored: {failed}\n"));
+        for step in &finding.steps {
+            problems += &format!("  try: {step}\n");
         }
     }
     let separator = if problems.is_empty() { "" } else { "\n\n" };

@@ -1,4 +1,5 @@
 use super::*;
+use crate::health::{DiskRow, way_back};
 
 type Answer = Result<pb::StatusResponse, String>;
 
@@ -84,7 +85,7 @@ fn a_cluster_with_a_leader_and_one_silent_voter_serves_and_names_it() {
     assert_eq!(report.nodes[1].last_answer_ms, Some(40));
     assert_eq!(report.nodes[2].state, "unreachable");
     assert!(
-        text(&report).ends_with("\n\nn3 (n3:7420): connection refused\n"),
+        text(&report).contains("\n\nwarning: n3 (n3:7420): connection refused\n"),
         "{}",
         text(&report)
     );
@@ -149,8 +150,8 @@ fn without_a_majority_it_exits_with_5_and_names_who_is_missing() {
         "the cluster has no quorum: 1 of 3 voters answers; missing: n1 (n1:7420), n3 (n3:7420)"
             .replace("answers", "answer")
     );
-    let start = "start n1 (n1:7420) and n3 (n3:7420)";
-    assert_eq!(failure.tries, [start, WAY_BACK]);
+    let start = "start n1 (n1:7420) and n3 (n3:7420): sudo systemctl restart dos-cluster";
+    assert_eq!(failure.tries, [start, &way_back().to_string()]);
 }
 
 #[test]
@@ -260,7 +261,7 @@ fn a_wiped_node_is_shown_with_its_own_cure() {
     };
     let shown = text(&shown);
     let cure = "n3 (n3:7420): its disk was wiped; cure: dos-cluster member remove n3\n";
-    assert!(shown.ends_with(cure), "{shown}");
+    assert!(shown.contains(cure), "{shown}");
 }
 
 #[test]

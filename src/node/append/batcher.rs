@@ -52,6 +52,7 @@ impl Written {
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) append: Append,
+    pub(super) received_at: time::Instant,
     /// Released when the append is settled.
     pub(super) _permit: Permit,
     /// Where the append's stream takes its outcome. Unbounded, because the stream's permits bound what it holds.
@@ -63,6 +64,7 @@ pub(super) struct Pending {
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) waiting: Vec<Pending>,
+    metrics: Metrics,
 }
 
 impl Batch {
@@ -86,6 +88,13 @@ impl Batch {
 
     /// Hands each append its answer.
     pub(super) fn decided(self, answers: Vec<Result<Appended, Rejected>>, log_index: u64) {
+        let durable = self
+            .waiting
+            .iter()
+            .zip(&answers)
+            .filter(|(_, answer)| answer.is_ok());
+        let durable = durable.map(|(pending, _)| (pending.received_at, pending.append.data.len()));
+        self.metrics.appends().record(durable, log_index);
         for (pending, answer) in self.waiting.into_iter().zip(answers) {
             let _ = pending.settled.send(Settled::Decided(answer, log_index)); // a stream that is gone needs no answer
         }
@@ -160,7 +169,10 @@ async fn run(mut queue: mpsc::Receiver<Pending>, router: Router, metrics: Metric
                 }
             }
         };
-        let batch = gather(first, &mut queue, &mut left_over);
+        let batch = Batch {
+            waiting: gather(first, &mut queue, &mut left_over),
+            metrics: metrics.clone(),
+        };
         metrics.batch(batch.waiting.len());
         match router.leader() {
             Some(leader) if leader == router.me() => propose(&router, batch, permit).await,
@@ -174,7 +186,7 @@ fn gather(
     first: Pending,
     queue: &mut mpsc::Receiver<Pending>,
     left_over: &mut Option<Pending>,
-) -> Batch {
+) -> Vec<Pending> {
     let mut bytes = first.append.data.len();
     let mut waiting = vec![first];
     while waiting.len() < BATCH_APPENDS_MAX {
@@ -186,7 +198,7 @@ fn gather(
         }
         waiting.push(next);
     }
-    Batch { waiting }
+    waiting
 }
 
 async fn propose(router: &Router, batch: Batch, permit: OwnedSemaphorePermit) {

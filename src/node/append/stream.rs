@@ -33,6 +33,8 @@ struct StreamSession {
     opened: OpenedJournal,
     /// Offset at which the next append must begin.
     next: Offset,
+    /// When the append was received that waits for admission.
+    received_at: Instant,
     /// How far the leader has received the appends; then which offset was last reported to the client, and when.
     written: Written,
     written_reported: Offset,
@@ -84,7 +86,7 @@ pub(in crate::node) async fn serve(
             }
             Some((append, permit)) = admitting.next(), if refused.is_none() => {
                 stream.under_way += 1;
-                queue.send(Pending { append, _permit: permit, settled: stream.settled.clone(), written: stream.written.clone() }).await;
+                queue.send(Pending { append, received_at: stream.received_at, _permit: permit, settled: stream.settled.clone(), written: stream.written.clone() }).await;
                 Ok(())
             }
             message = input.message(), if !ended && refused.is_none() && admitting.is_empty() => match message {
@@ -133,6 +135,7 @@ impl StreamSession {
         Self {
             opened,
             next: tail,
+            received_at: Instant::now(),
             written: Written::default(),
             written_reported: tail,
             reported_at: Instant::now(),
@@ -161,6 +164,7 @@ impl StreamSession {
                 CodecError::field("request", "a stream is opened once, then carries data").into(),
             );
         };
+        self.received_at = Instant::now();
         let journal = self.opened.journal;
         if data.is_empty() {
             return Err(Rejected::EmptyAppend { journal }.into());

@@ -9,15 +9,15 @@ use axum::{
     Router,
     extract::{RawQuery, State},
     http::{StatusCode, header},
-    response::{Html, IntoResponse},
+    response::IntoResponse,
     routing::get,
 };
 
 use super::{
     context::NodeContext,
-    metrics::{METRICS_CONTENT_TYPE, Observed},
+    metrics::{self, METRICS_CONTENT_TYPE},
 };
-use crate::{env::net::TcpListener, raft::Role};
+use crate::env::net::TcpListener;
 
 /// Serves until `stopped` resolves.
 pub(super) async fn serve(
@@ -33,7 +33,7 @@ pub(super) async fn serve(
             "/version",
             get(async || concat!(env!("CARGO_PKG_VERSION"), "\n")),
         )
-        .route("/", get(page))
+        .merge(page::routes())
         .with_state(context.clone());
     if let Err(error) = super::access::serve_http(listener, routes, context, stopped).await {
         tracing::error!(%error, "the HTTP port stopped answering");
@@ -73,36 +73,8 @@ async fn ready(
 }
 
 async fn metrics(State(context): State<Arc<NodeContext>>) -> impl IntoResponse {
-    let mut observed = Observed {
-        write_gate_closed: context.gate.check().is_err(),
-        rehearsals: context.rehearsals.summary().unwrap_or_default(),
-        ..Observed::default()
-    };
-    if let Ok(active) = context.active() {
-        let group = active.router.group();
-        let status = group.status();
-        observed = Observed {
-            term: status.term,
-            leader: status.leader.map_or(0, |leader| leader.0),
-            is_leader: status.role == Role::Leader,
-            last_log_index: status.last_log_index,
-            applied_index: group.view().applied_index(),
-            snapshot_index: status.snapshot_index,
-            purged_index: status.purged_index,
-            log_bytes: group.wal().stats().bytes_on_disk,
-            state_bytes: group.view().store().bytes(),
-            damaged_journals: group.view().store().damaged().len() as u64,
-            disk: group.peers().disks().own().unwrap_or_default(),
-            no_new_data: group.peers().disks().watch().borrow().is_some(),
-            ..observed
-        };
-    }
     (
         [(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)],
-        context.metrics.text(&observed),
+        metrics::text(&context).await,
     )
-}
-
-async fn page(State(context): State<Arc<NodeContext>>) -> impl IntoResponse {
-    Html(page::render(&context))
 }

@@ -7,19 +7,20 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{convert::member_statuses, deadline, propose::propose};
+use super::{deadline, propose::propose};
 use crate::{
     domain::NodeId,
     env::{task, time},
+    health,
     node::{
         access, bootstrap,
-        context::{ActiveNode, NodeContext, Phase},
+        context::NodeContext,
         http,
+        overview::{self, member_statuses},
         status::NodeError,
         succession::Succession,
     },
     pb::{self, change_members_request::Change},
-    raft::Role,
 };
 
 /// How often gRPC's health service is updated.
@@ -63,90 +64,6 @@ pub(super) fn health(
     service
 }
 
-fn describe_disk(context: &NodeContext, active: &ActiveNode, response: &mut pb::StatusResponse) {
-    let disks = active.router.group().peers().disks();
-    response.disk = disks.own();
-    response.disk_shortage = context.disk.shortage();
-    response.rehearsals = context.rehearsals.summary();
-    let refused = disks.watch().borrow().clone();
-    let is_low = response
-        .disk
-        .as_ref()
-        .is_some_and(|room| room.band() >= pb::DiskBand::Low);
-    if let Some((job, percent)) = context.disk.largest_job()
-        && (is_low || refused.is_some())
-    {
-        (response.largest_job, response.largest_job_percent) = (job, percent);
-    }
-    response.no_new_data = refused.map_or_else(String::new, |refused| refused.why.to_string());
-}
-
-fn describe(context: &NodeContext, active: &ActiveNode, response: &mut pb::StatusResponse) {
-    let group = active.router.group();
-    let status = group.status();
-    let me = active.identity.node;
-    response.state = match (status.role, status.leader) {
-        (Role::Leader, _) => pb::NodeState::Leader,
-        (Role::Candidate, _) => pb::NodeState::Candidate,
-        (Role::Stopped, _) => pb::NodeState::Stopping,
-        (_, None) => pb::NodeState::Starting,
-        (Role::Follower, _) => pb::NodeState::Follower,
-        (Role::Learner, _) => pb::NodeState::Learner,
-    }
-    .into();
-    response.term = status.term;
-    response.leader_id = status.leader.map_or(0, |leader| leader.0);
-    response.leader_address = status
-        .leader
-        .and_then(|leader| group.peers().client_address(leader))
-        .unwrap_or_default();
-    response.last_log_index = status.last_log_index;
-    response.snapshot_index = status.snapshot_index;
-    response.purged_index = status.purged_index;
-    response.quorum_acknowledged_ms = status.quorum_acknowledged_ms;
-    response.log_bytes = group.wal().stats().bytes_on_disk;
-    describe_disk(context, active, response);
-    if group.wal().is_pristine() {
-        response.state = pb::NodeState::Waiting.into();
-        response.problem = format!(
-            "it was given to cluster {} by an init or a join that has not finished: run it again",
-            active.identity.cluster
-        );
-    }
-    if let Some(lost) = &status.lost {
-        response.problem = lost.to_string();
-    }
-    response.fork = group.fork().unwrap_or_default();
-    if !response.fork.is_empty() && group.isolation().is_some() {
-        response.problem.clone_from(&response.fork);
-    }
-    response.slow = group.slowness().unwrap_or_default();
-    response.warnings = group.wrong_clocks();
-    if let Some(failed) = &status.failed {
-        response.problem.clone_from(failed);
-    }
-    if response.problem.is_empty() {
-        response.problem = group.awaited_snapshot().unwrap_or_default();
-    }
-    if response.problem.is_empty() {
-        response.problem = group.split().unwrap_or_default();
-    }
-    if response.problem.is_empty() && status.leader.is_none() {
-        response.problem = group.peers().outcast().unwrap_or_default();
-    }
-    let damaged = active.router.damaged_journals();
-    if response.problem.is_empty() && !damaged.is_empty() {
-        let damaged = damaged.join(", ");
-        response.problem = format!(
-            "its copy is damaged of {damaged}: other members serve that, and it is being refilled from them"
-        );
-    }
-    let state = group.view().read();
-    response.state_hash = state.counters().hash;
-    response.applied_index = group.view().applied_index();
-    response.members = member_statuses(&status, &state, me);
-}
-
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for Cluster {
     type JoinStream = BoxStream<'static, Result<pb::JoinProgress, Status>>;
@@ -187,42 +104,18 @@ impl pb::cluster_server::Cluster for Cluster {
 
     async fn status(
         &self,
-        _request: Request<pb::StatusRequest>,
+        request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let context = &self.context;
-        let identity = context.identity();
-        let mut response = pb::StatusResponse {
-            cluster_id: identity
-                .map(|identity| identity.cluster.to_string())
-                .unwrap_or_default(),
-            node_id: identity.map_or(0, |identity| identity.node.0),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            client_address: context.addresses.client.clone(),
-            peer_address: context.addresses.peer.clone(),
-            http_address: context.addresses.http.clone(),
-            ..Default::default()
+        let mut response = if health::wants_details(&request) {
+            overview::detailed_status(context, &overview::jobs(context, |_, _| ()).await)
+        } else {
+            overview::status(context)
         };
-        match context.phase() {
-            Phase::Active(active) => describe(context, &active, &mut response),
-            Phase::Waiting(_) => {
-                response.state = pb::NodeState::Waiting.into();
-                let waiting = context.active().err().unwrap_or(NodeError::Waiting);
-                response.problem = waiting.to_string();
-            }
-            Phase::Starting => {
-                response.state = pb::NodeState::Starting.into();
-                response.problem = NodeError::Starting.to_string();
-            }
-            Phase::Stopping => {
-                response.state = pb::NodeState::Stopping.into();
-                response.problem = NodeError::Stopping.to_string();
-            }
-            Phase::Failed(why) => {
-                response.state = pb::NodeState::Stopping.into();
-                response.problem = why;
-            }
-        }
         self.succession.describe(context, &mut response);
+        if let Some(job) = access::confined_to(&request) {
+            health::restrict_to_job(&mut response, job);
+        }
         Ok(Response::new(response))
     }
 

@@ -4,10 +4,9 @@ use crate::{
     codec::wire::{
         checkpoint_id_to_pb, journal_to_pb, kind_to_pb, succession_to_pb, token_to_pb, worker_to_pb,
     },
-    domain::{Checkpoint, Journal, Member, NodeId, State, Worker, recovery_line::JobCheckpoints},
+    domain::{Checkpoint, Journal, State, Worker, recovery_line::JobCheckpoints},
     env::time,
     pb,
-    raft::{GroupStatus, MemberProgress},
 };
 
 pub(in crate::node) fn journal_stat(state: &State, journal: &Journal) -> pb::JournalStat {
@@ -73,33 +72,4 @@ pub(super) fn worker_checkpoint(made: &JobCheckpoints, worker: &Worker) -> pb::W
         at_unix_ms: newest.map_or(0, |checkpoint| checkpoint.at_unix_ms),
         behind_since_unix_ms: made.behind_since(worker),
     }
-}
-
-/// The members, each with the last addresses it announced.
-pub(super) fn member_statuses(
-    status: &GroupStatus,
-    state: &State,
-    me: NodeId,
-) -> Vec<pb::MemberStatus> {
-    let one = |progress: &MemberProgress| {
-        let node = progress.member.node;
-        let member: &Member = state.member(node).unwrap_or(&progress.member);
-        let leads = status.leader == Some(me);
-        pb::MemberStatus {
-            member: Some(member.into()),
-            voter: progress.voter,
-            leader: status.leader == Some(node),
-            matched_index: if leads && node == me {
-                Some(status.last_log_index)
-            } else {
-                progress.matched_index
-            },
-            last_answer_ms: if leads && node == me {
-                Some(0)
-            } else {
-                progress.last_answer_ms
-            },
-        }
-    };
-    status.members.iter().map(one).collect()
 }

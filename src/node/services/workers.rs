@@ -99,6 +99,7 @@ impl pb::workers_server::Workers for Workers {
         request: Request<pb::Takeover>,
     ) -> Result<Response<pb::TakenOver>, Status> {
         propose!(&self.context, request, Takeover => TakenOver)
+            .inspect(|_| self.context.metrics.takeover())
     }
 
     async fn remove(

@@ -10,7 +10,10 @@ use crate::{
 const AT_ONCE: usize = 64;
 
 /// Shows `look` each worker, in the order of their names. Workers may come and go meanwhile.
-pub(super) async fn for_each(view: &StateView, mut look: impl FnMut(&State, &Worker) + Send) {
+pub(in crate::node) async fn for_each(
+    view: &StateView,
+    mut look: impl FnMut(&State, &Worker) + Send,
+) {
     let mut next = view.read().workers().next().map(|first| first.name.clone());
     // Workers may come meanwhile, but not for ever.
     for _ in 0..=WORKERS_MAX / AT_ONCE {

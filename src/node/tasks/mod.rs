@@ -1,6 +1,6 @@
 //! Background tasks of an active node. Each ends by itself when the node stops, or runs again under another identity.
 
-mod all_workers;
+pub(super) mod all_workers;
 pub(super) mod cluster_version;
 pub(super) mod disk_space;
 mod disk_stall;

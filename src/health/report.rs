@@ -1,18 +1,18 @@
 //! Combines the nodes' answers into the status of the cluster, as a pure function.
 
-use std::{fmt::Display, time::Duration};
+use std::fmt::Display;
 
 use serde::Serialize;
 
-use crate::{
-    domain::{ByteSize, NodeId},
-    pb,
-};
+use super::rows::{NodeRow, answered_row, node_name, silent_row, text};
+use crate::pb;
 
 /// A leader that no majority has acknowledged for longer than this may no longer be the leader.
 const QUORUM_SILENCE_MS: u64 = 2_000;
 /// The same for a leader that a majority is seen to follow: they acknowledge what their disks have synced. Even slow disks take less.
 const SYNC_SILENCE_MS: u64 = 10_000;
+/// A member that lacks so many log entries is behind, however new they are.
+const BEHIND_ENTRIES: u64 = 10_000;
 
 /// The status of the cluster, as far as its nodes answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -45,6 +45,38 @@ pub(crate) struct Report {
     pub(crate) nodes: Vec<NodeRow>,
     /// Restores that were tried, without harm to anybody; `null` before the first.
     pub(crate) restores: Option<Restores>,
+    /// `null` if the cluster does not tell.
+    pub(crate) backups: Option<Backups>,
+    /// The jobs whose recovery line has waited longest.
+    #[serde(skip)]
+    pub(crate) late_workers: Vec<pb::OverdueStat>,
+    #[serde(skip)]
+    pub(crate) silent_holders: Vec<pb::OverdueStat>,
+    /// The time by the cluster's clock.
+    #[serde(skip)]
+    pub(crate) now_unix_ms: u64,
+}
+
+/// The ages of backups; `null` where there is none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct Backups {
+    pub(crate) newest_age_s: Option<u64>,
+    /// Of the newest one that `backup verify --restore` has restored.
+    pub(crate) restored_age_s: Option<u64>,
+    /// The age from which the newest one is old.
+    pub(crate) old_after_s: Option<u64>,
+}
+
+impl Backups {
+    pub(crate) fn of(status: &pb::StatusResponse) -> Option<Self> {
+        let backups = status.backups?;
+        let age = |taken| status.now_unix_ms.saturating_sub(taken) / 1000;
+        Some(Self {
+            newest_age_s: backups.newest_unix_ms.map(age),
+            restored_age_s: backups.restored_unix_ms.map(age),
+            old_after_s: status.backup_old_after_s,
+        })
+    }
 }
 
 /// What the standing rehearsal has found.
@@ -59,6 +91,8 @@ pub(crate) struct Restores {
     pub(crate) longest_ms: u64,
     /// Workers that could not be restored, and why: the first of them.
     pub(crate) failed: Vec<String>,
+    #[serde(skip)]
+    pub(super) first_failed: Option<pb::WorkerRef>,
     /// Workers whose rehearsal was skipped, and why: the first of them.
     pub(crate) skipped: Vec<String>,
 }
@@ -66,8 +100,7 @@ pub(crate) struct Restores {
 impl Restores {
     /// What the node says that has rehearsed last.
     fn of<E>(asked: &[(String, Result<pb::StatusResponse, E>)]) -> Option<Self> {
-        let answers = asked.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-        let found = answers.filter_map(|status| status.rehearsals.as_ref());
+        let found = answers(asked).filter_map(|status| status.rehearsals.as_ref());
         let skipped = found.clone().flat_map(|found| found.skipped.clone());
         let found = found.max_by_key(|found| found.newest_unix_ms)?;
         Some(Self {
@@ -76,6 +109,7 @@ impl Restores {
             oldest_unix_ms: found.oldest_unix_ms,
             longest_ms: found.longest_ms,
             failed: found.failed.clone(),
+            first_failed: found.first_failed.clone(),
             skipped: skipped.collect(),
         })
     }
@@ -88,125 +122,20 @@ pub(crate) struct Foreign {
     pub(crate) cluster_id: String,
 }
 
-/// One node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct NodeRow {
-    /// Its number, such as `n2`; `null` while it waits.
-    pub(crate) node: Option<String>,
-    pub(crate) state: &'static str,
-    /// Its address for clients.
-    pub(crate) address: String,
-    pub(crate) peer_address: Option<String>,
-    pub(crate) http_address: Option<String>,
-    pub(crate) version: Option<String>,
-    pub(crate) member: bool,
-    pub(crate) voter: bool,
-    pub(crate) term: Option<u64>,
-    pub(crate) applied_index: Option<u64>,
-    pub(crate) last_log_index: Option<u64>,
-    pub(crate) snapshot_index: Option<u64>,
-    pub(crate) log_bytes: Option<u64>,
-    /// Equal on two members with the same applied index; hexadecimal, as JSON numbers lose digits.
-    pub(crate) state_hash: Option<String>,
-    /// How many log entries it is behind the leader.
-    pub(crate) lag: Option<u64>,
-    /// Milliseconds since the leader last heard from it.
-    pub(crate) last_answer_ms: Option<u64>,
-    /// The disk under its data directory; `null` for one that does not tell.
-    pub(crate) disk: Option<DiskRow>,
-    /// Why it does not serve, or does not answer.
-    pub(crate) problem: Option<String>,
-}
-
-/// How much room a node's disk has.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct DiskRow {
-    /// `roomy`; `low`; `full`: the node takes no new data; `spent`: it takes hardly anything.
-    pub(crate) state: &'static str,
-    pub(crate) free_bytes: u64,
-    pub(crate) size_bytes: u64,
-    /// What the data directory takes.
-    pub(crate) used_bytes: u64,
-    /// At the pace of the last hour.
-    pub(crate) growth_per_day_bytes: u64,
-    /// After how long the disk is full at that pace; `null`: not within a year.
-    pub(crate) full_in_s: Option<u64>,
-    /// The job with the most bytes; `null` while there is plenty of room.
-    pub(crate) largest_job: Option<String>,
-    pub(crate) largest_job_percent: Option<u32>,
-    /// What the disk is short of; `null`: free space in the data directory, or nothing.
-    pub(crate) shortage: Option<String>,
-}
-
-impl DiskRow {
-    pub(super) fn of(status: &pb::StatusResponse) -> Option<Self> {
-        let disk = status.disk.as_ref()?;
-        let largest_job = text(&status.largest_job);
-        Some(Self {
-            state: match disk.band() {
-                pb::DiskBand::Unspecified => return None,
-                pb::DiskBand::Roomy => "roomy",
-                pb::DiskBand::Low => "low",
-                pb::DiskBand::Full => "full",
-                pb::DiskBand::Spent => "spent",
-            },
-            free_bytes: disk.free_bytes,
-            size_bytes: disk.size_bytes,
-            used_bytes: disk.used_bytes,
-            growth_per_day_bytes: disk.growth_per_day_bytes,
-            full_in_s: disk.full_in_s,
-            shortage: text(&status.disk_shortage),
-            largest_job_percent: largest_job.as_ref().map(|_| status.largest_job_percent),
-            largest_job,
-        })
+impl Foreign {
+    fn among<E>(
+        asked: &[(String, Result<pb::StatusResponse, E>)],
+        cluster_id: Option<&str>,
+    ) -> Vec<Self> {
+        let foreign = asked.iter().filter_map(|(address, answer)| {
+            let status = answer.as_ref().ok()?;
+            is_foreign(status, cluster_id).then(|| Self {
+                address: address.clone(),
+                cluster_id: status.cluster_id.clone(),
+            })
+        });
+        foreign.collect()
     }
-
-    /// What somebody should know of it: "its disk is nearly full: ..."; `None` if there is plenty of room.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let room = format!(
-            "{} of {} are free",
-            ByteSize(self.free_bytes),
-            ByteSize(self.size_bytes)
-        );
-        let room = self.shortage.clone().unwrap_or(room);
-        let mut warning = match self.state {
-            "low" => format!("its disk is nearly full: {room}"),
-            "full" => format!("its disk is full, and it takes no new data: {room}"),
-            "spent" => format!("its disk is full, and it takes hardly anything: {room}"),
-            _ if self.full_in_s.is_some_and(|seconds| seconds < SOON_S) => {
-                format!("its disk fills fast: {room}")
-            }
-            _ => return None,
-        };
-        let takes_data = ["roomy", "low"].contains(&self.state);
-        if let Some(seconds) = self.full_in_s.filter(|_| takes_data) {
-            let left = humantime::format_duration(Duration::from_secs(rounded(seconds)));
-            warning.push_str(&format!("; full in {left}"));
-        }
-        if let (Some(job), Some(percent)) = (&self.largest_job, self.largest_job_percent) {
-            let data = ByteSize(self.used_bytes);
-            warning.push_str(&format!(
-                "; job {job} holds {percent} % of the {data} of data"
-            ));
-        }
-        Some(warning)
-    }
-}
-
-/// Who looks at a status once a day should learn of a full disk before.
-const SOON_S: u64 = 24 * 60 * 60;
-
-/// As exact as an estimate can be.
-fn rounded(seconds: u64) -> u64 {
-    const MINUTE: u64 = 60;
-    const HOUR: u64 = 60 * MINUTE;
-    const DAY: u64 = 24 * HOUR;
-    let unit = match seconds {
-        0..HOUR => MINUTE,
-        HOUR..DAY => 10 * MINUTE,
-        _ => HOUR,
-    };
-    seconds / unit * unit
 }
 
 impl Report {
@@ -220,26 +149,18 @@ impl Report {
             let Some(member) = &status.member else {
                 continue;
             };
-            let (row, is_missing) = member_row(status, member, asked, witness.as_ref());
-            if row.voter && is_missing {
-                missing.push(named(&row));
+            let row = member_row(status, member, asked, witness.as_ref());
+            if row.voter && row.is_missing {
+                missing.push(row.named());
             }
             let own = own_status(asked, member, cluster_id.as_deref().unwrap_or_default());
             let own = own.filter(|own| !own.client_address.is_empty());
             if row.voter && own.is_some_and(|own| own.client_address != member.client_address) {
-                let name = row.node.as_deref().unwrap_or("?");
-                moved.push(format!("{name} at {}", member.client_address));
+                moved.push(format!("{} at {}", row.name(), member.client_address));
             }
             nodes.push(row);
         }
-        let foreign = asked.iter().filter_map(|(address, answer)| {
-            let status = answer.as_ref().ok()?;
-            is_foreign(status, cluster_id.as_deref()).then(|| Foreign {
-                address: address.clone(),
-                cluster_id: status.cluster_id.clone(),
-            })
-        });
-        let foreign = foreign.collect();
+        let foreign = Foreign::among(asked, cluster_id.as_deref());
         for (address, answer) in asked {
             let is_known = match answer {
                 Ok(status) => nodes.iter().any(|row| {
@@ -252,6 +173,10 @@ impl Report {
                 nodes.push(other_row(address, answer, cluster_id.as_deref()));
             }
         }
+        let mut clocks = best
+            .into_iter()
+            .chain(answers(asked))
+            .map(|status| status.now_unix_ms);
         let mut report = Self {
             cluster_id,
             leader: witness
@@ -269,6 +194,14 @@ impl Report {
             foreign,
             nodes,
             restores: Restores::of(asked),
+            backups: best.and_then(Backups::of),
+            late_workers: best
+                .map(|best| best.late_workers.clone())
+                .unwrap_or_default(),
+            silent_holders: best
+                .map(|best| best.silent_holders.clone())
+                .unwrap_or_default(),
+            now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),
         };
         let following = witness
             .as_ref()
@@ -289,9 +222,10 @@ impl Report {
         }
         let mut forks = best.and_then(|best| text(&best.fork));
         for row in self.nodes.iter_mut().filter(|row| row.member) {
-            let mut answers = asked.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-            if answers.any(|own| !own.fork.is_empty() && row.problem.as_ref() == Some(&own.fork)) {
-                row.lag = None;
+            if answers(asked)
+                .any(|own| !own.fork.is_empty() && row.problem.as_ref() == Some(&own.fork))
+            {
+                (row.lag, row.behind) = (None, false);
                 forks = row.problem.replace("it has another history".to_owned());
             }
         }
@@ -473,15 +407,13 @@ impl<'a> Witness<'a> {
 fn best_informed<E>(
     asked: &[(String, Result<pb::StatusResponse, E>)],
 ) -> Option<&pb::StatusResponse> {
-    asked
-        .iter()
-        .filter_map(|(_, answer)| answer.as_ref().ok())
+    answers(asked)
         .filter(|status| !status.cluster_id.is_empty())
         .max_by_key(|status| (is_leader(status), status.term, status.applied_index))
 }
 
 /// A node, with its address, that hears the newest leader, if that leader itself does not answer here: behind a published port, say.
-pub(super) fn follower_of_a_silent_leader<E>(
+pub(crate) fn follower_of_a_silent_leader<E>(
     asked: &[(String, Result<pb::StatusResponse, E>)],
 ) -> Option<(&str, &pb::StatusResponse)> {
     let cluster_id = &best_informed(asked)?.cluster_id;
@@ -498,19 +430,20 @@ pub(super) fn follower_of_a_silent_leader<E>(
     (!answers).then_some(follower)
 }
 
+/// The statuses of the nodes that have answered.
+pub(crate) fn answers<E>(
+    asked: &[(String, Result<pb::StatusResponse, E>)],
+) -> impl Iterator<Item = &pb::StatusResponse> + Clone {
+    asked.iter().filter_map(|(_, answer)| answer.as_ref().ok())
+}
+
 /// What a member says of itself.
 fn own_status<'a, E>(
     asked: &'a [(String, Result<pb::StatusResponse, E>)],
     member: &pb::Member,
     cluster_id: &str,
 ) -> Option<&'a pb::StatusResponse> {
-    let mut answers = asked.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    answers.find(|own| own.node_id == member.node_id && own.cluster_id == cluster_id)
-}
-
-/// A member as problems name it.
-fn named(row: &NodeRow) -> String {
-    format!("{} ({})", row.node.as_deref().unwrap_or("?"), row.address)
+    answers(asked).find(|own| own.node_id == member.node_id && own.cluster_id == cluster_id)
 }
 
 fn is_leader(status: &pb::StatusResponse) -> bool {
@@ -522,34 +455,13 @@ fn is_foreign(status: &pb::StatusResponse, cluster_id: Option<&str>) -> bool {
     !status.cluster_id.is_empty() && cluster_id != Some(&*status.cluster_id)
 }
 
-fn node_name(id: u64) -> Option<String> {
-    (id > 0).then(|| NodeId(id).to_string())
-}
-
-fn state_name(state: pb::NodeState) -> &'static str {
-    match state {
-        pb::NodeState::Unspecified => "unknown",
-        pb::NodeState::Waiting => "waiting",
-        pb::NodeState::Starting => "starting",
-        pb::NodeState::Leader => "leader",
-        pb::NodeState::Follower => "follower",
-        pb::NodeState::Learner => "learner",
-        pb::NodeState::Candidate => "candidate",
-        pb::NodeState::Stopping => "stopping",
-    }
-}
-
-fn text(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
-}
-
-/// Makes the row of a member, with its own status if it answered; and tells whether it is missing, not only here.
+/// Makes the row of a member, with its own status if it answered.
 fn member_row<E: Display>(
     status: &pb::MemberStatus,
     member: &pb::Member,
     asked: &[(String, Result<pb::StatusResponse, E>)],
     witness: Option<&Witness<'_>>,
-) -> (NodeRow, bool) {
+) -> NodeRow {
     let own = witness.and_then(|witness| {
         let cluster_id = &witness.status().cluster_id;
         own_status(asked, member, cluster_id)
@@ -583,19 +495,23 @@ fn member_row<E: Display>(
         _ => None,
     };
     let is_leader = leader.is_some_and(|leader| leader.node_id == member.node_id);
-    let last_log_index = leader.map(|leader| leader.last_log_index);
     let applied = row.applied_index.or(status.matched_index);
-    let row = NodeRow {
+    let lag = leader.and_then(|leader| Some(leader.last_log_index.saturating_sub(applied?)));
+    let settled = answers(asked)
+        .filter(|other| leader.is_some_and(|leader| leader.cluster_id == other.cluster_id))
+        .map(|other| other.settled_index);
+    NodeRow {
         node: node_name(member.node_id),
         member: true,
         voter: status.voter,
         peer_address: text(&member.peer_address),
         http_address: text(&member.http_address),
-        lag: last_log_index.and_then(|last| Some(last.saturating_sub(applied?))),
+        lag,
+        behind: lag >= Some(BEHIND_ENTRIES) || lag > Some(0) && applied < settled.max(),
+        is_missing,
         last_answer_ms: status.last_answer_ms.filter(|_| !is_leader),
         ..row
-    };
-    (row, is_missing)
+    }
 }
 
 /// Makes the row of a node that is not a member of the cluster.
@@ -616,53 +532,5 @@ fn other_row<E: Display>(
             row
         }
         Err(error) => silent_row(address, error.to_string()),
-    }
-}
-
-fn answered_row(address: &str, status: &pb::StatusResponse) -> NodeRow {
-    let has_state = status.node_id > 0;
-    let when = |value: u64| has_state.then_some(value);
-    NodeRow {
-        node: node_name(status.node_id),
-        state: state_name(status.state()),
-        address: address.to_owned(),
-        peer_address: text(&status.peer_address),
-        http_address: text(&status.http_address),
-        version: text(&status.version),
-        member: false,
-        voter: false,
-        term: when(status.term),
-        applied_index: when(status.applied_index),
-        last_log_index: when(status.last_log_index),
-        snapshot_index: when(status.snapshot_index),
-        log_bytes: when(status.log_bytes),
-        state_hash: when(status.state_hash).map(|hash| format!("{hash:016x}")),
-        lag: None,
-        last_answer_ms: None,
-        disk: DiskRow::of(status),
-        problem: text(&status.problem),
-    }
-}
-
-fn silent_row(address: &str, problem: String) -> NodeRow {
-    NodeRow {
-        node: None,
-        state: "unreachable",
-        address: address.to_owned(),
-        peer_address: None,
-        http_address: None,
-        version: None,
-        member: false,
-        voter: false,
-        term: None,
-        applied_index: None,
-        last_log_index: None,
-        snapshot_index: None,
-        log_bytes: None,
-        state_hash: None,
-        lag: None,
-        last_answer_ms: None,
-        disk: None,
-        problem: Some(problem),
     }
 }

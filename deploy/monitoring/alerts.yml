@@ -1,0 +1,131 @@
+# Alert rules for Prometheus. Each cluster is one scrape job, with "dos-cluster" in its name.
+# The runbook is the manual as the Debian package installs it; it is src/docs/monitoring.md in the source.
+groups:
+  - name: dos-cluster
+    rules:
+      - alert: DosNoLeader
+        expr: max by (job) (dos_ready) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No server of the cluster is ready: nothing can be written"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-cluster-does-not-serve
+      - alert: DosClusterFull
+        expr: max by (job) (dos_no_new_data) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A majority of the disks is full: appends wait"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#when-disks-fill-up
+      - alert: DosMajorityDown
+        expr: avg by (job) (up{job=~".*dos-cluster.*"}) <= 0.5
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Half of the servers or more do not answer"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-cluster-does-not-serve
+      - alert: DosMemberDown
+        expr: up{job=~".*dos-cluster.*"} == 0 or dos_ready == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is down, or not ready"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-down
+      - alert: DosMemberBehind
+        expr: max by (job, member) (dos_member_lag_entries) > 1000
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.member }} stays more than 1,000 log entries behind"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-behind
+      - alert: DosDiskLow
+        expr: dos_disk_band >= 2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, or nearly so"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#when-disks-fill-up
+      - alert: DosDiskFillsUp
+        expr: dos_disk_full_in_seconds < 86400
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#when-disks-fill-up
+      - alert: DosDiskSlow
+        expr: rate(dos_log_sync_seconds_sum[5m]) / rate(dos_log_sync_seconds_count[5m]) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A sync on {{ $labels.instance }} takes more than 100 ms"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#slow-disks-and-networks
+      - alert: DosAppendsSlow
+        expr: histogram_quantile(0.99, sum by (job, le) (rate(dos_append_durable_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 1 % of the appends take over a second to become durable"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#slow-disks-and-networks
+      - alert: DosDataDamaged
+        expr: dos_damaged_journals > 0 or increase(dos_damaged_records_total[1h]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} returns damaged data"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-server-reports-a-problem
+      - alert: DosWorkerLate
+        expr: min by (job, job_name) (dos_job_late_workers) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The recovery line of {{ $labels.job_name }} waits for a worker"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-worker-is-late
+      - alert: DosHolderSilent
+        expr: min by (job, job_name) (dos_job_silent_holders) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A program of {{ $labels.job_name }} is gone, and no standby has taken over"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-is-gone
+      - alert: DosRestoreFails
+        expr: max by (job) (dos_restore_failed_workers) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A worker cannot be restored"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
+      - alert: DosRestoreSkipped
+        expr: max by (job) (dos_restore_skipped_workers) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The restore of a worker is not rehearsed"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
+      - alert: DosBackupOld
+        expr: min by (job) (dos_backup_age_seconds - dos_backup_old_after_seconds) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The newest backup is older than backup_old_after"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-newest-backup-is-old
+      - alert: DosBackupMissing
+        expr: max by (job) (dos_backup_old_after_seconds unless on (job) dos_backup_age_seconds)
+        for: 26h
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster was never backed up"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-newest-backup-is-old
+      - alert: DosBackupNotRestored
+        expr: max by (job) (dos_backup_age_seconds) unless min by (job) (dos_backup_restored_age_seconds) < 8 * 86400
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "No backup of the last eight days was restored as a test"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-newest-backup-is-old
+      - alert: DosCertificateExpires
+        expr: dos_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 30 days"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates

@@ -1,0 +1,473 @@
+//! The list of checks. Each looks at the report, and adds facts and steps to its finding; without facts there is none.
+
+use super::{
+    DiskRow, Finding, NodeRow, Report,
+    Severity::{self, Critical, Note, Warning},
+    Step,
+    report::Backups,
+    rows::TlsRow,
+    words::{argument, counted, latency, quoted, span},
+};
+use crate::pb;
+
+type Check = fn(&Report, &mut Finding);
+
+/// Name, severity, title and check, the most urgent first. `docs/monitoring.md` lists the names.
+#[rustfmt::skip]
+const CHECKS: &[(&str, Severity, &str, Check)] = &[
+    ("cluster", Critical, "The cluster does not serve", cluster),
+    ("member_down", Warning, "A member is down", member_down),
+    ("member_cut_off", Warning, "A member is cut off", member_cut_off),
+    ("disk_space", Warning, "A disk is short of space", disk_space),
+    ("disk_slow", Warning, "A disk is slow", disk_slow),
+    ("member_behind", Warning, "A member is behind", member_behind),
+    ("node_problem", Warning, "A server reports a problem", node_problem),
+    ("certificate_expiry", Warning, "A certificate needs renewal", certificate_expiry),
+    ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
+    ("holder_silent", Warning, "A program under run is gone", holder_silent),
+    ("worker_late", Warning, "A worker is late", worker_late),
+    ("backup_old", Warning, "The newest backup is old", backup_old),
+    ("restore_skipped", Warning, "A restore was not rehearsed", restore_skipped),
+    ("plaintext_clients", Warning, "Clients connect without TLS", plaintext_clients),
+    ("not_reachable", Note, "Members", not_reachable),
+    ("restores", Note, "Restores", restores),
+    ("backups", Note, "Backups", backups),
+    ("certificates", Note, "Certificates", certificates),
+];
+
+const RENEW_WITHIN_MS: u64 = 30 * 86_400_000;
+const START: &str = "sudo systemctl restart dos-cluster";
+const LOG: &str = "journalctl -u dos-cluster -p warning -n 50";
+const JOBS: &str = "dos-cluster job list";
+
+/// Runs all checks.
+pub(crate) fn findings(report: &Report) -> Vec<Finding> {
+    let run = |&(check, severity, title, look): &(_, _, _, Check)| {
+        let mut found = Finding {
+            check,
+            severity,
+            title,
+            facts: Vec::new(),
+            steps: Vec::new(),
+        };
+        look(report, &mut found);
+        (!found.facts.is_empty()).then_some(found)
+    };
+    CHECKS.iter().filter_map(run).collect()
+}
+
+/// The way back when a majority is lost for good.
+pub(crate) fn way_back() -> Step {
+    Step {
+        advice: "if those machines are lost for good, stop a server that is left, and see what a new cluster made of it would have".to_owned(),
+        command: Some("dos-cluster recover --dry-run --data-dir DIR".to_owned()),
+    }
+}
+
+fn cluster(report: &Report, found: &mut Finding) {
+    let Some(problem) = &report.problem else {
+        return;
+    };
+    found.fact(problem);
+    let waiting = report.nodes.iter().filter(|node| node.state == "waiting");
+    let waiting: Vec<_> = waiting.map(|node| node.address.as_str()).collect();
+    let foreign: Vec<_> = report
+        .foreign
+        .iter()
+        .map(|node| node.address.as_str())
+        .collect();
+    if !foreign.is_empty() {
+        found.title = "Servers of two clusters answer";
+        found.advise(format!("--endpoints without {}", foreign.join(",")));
+    } else if report.has_fork {
+        found.title = "Members have different histories"; // the problem names both ways out
+    } else if report.cluster_id.is_none() && !waiting.is_empty() {
+        found.title = "There is no cluster yet";
+        found.command(
+            "",
+            format!("dos-cluster init --nodes {}", quoted(&waiting.join(","))),
+        );
+        if let [only] = waiting[..] {
+            found.advise("for a cluster of several servers, name them all after --nodes");
+            found.command(
+                "or add it to a cluster",
+                format!("dos-cluster --endpoints MEMBER join {}", quoted(only)),
+            );
+        }
+    } else if !report.nodes.iter().any(|node| node.member) {
+        found.advise("wait until the server has read its log, or ask another one");
+    } else if !report.missing.is_empty() {
+        found.command(format!("start {}", report.missing.join(" and ")), START);
+        if report.lacks_majority() {
+            found.title = "The cluster has lost its majority";
+            found.add(way_back());
+        }
+    } else if report.takes_no_data {
+        found.title = "The cluster is full";
+        found.command("", JOBS);
+    } else if report.syncs_nothing {
+        found.advise("see which disk it is: dos_log_sync_seconds of each server");
+    } else if let Some(moved) = report.moved.first() {
+        found.advise(format!(
+            "start {moved} again: from there it tells the others where it finds them"
+        ));
+    } else {
+        found.advise("dos-cluster status, in a moment: an election takes about a second");
+    }
+}
+
+/// The nodes that have a problem, each with a sentence about it.
+fn problems(report: &Report) -> impl Iterator<Item = (&NodeRow, String)> {
+    report.nodes.iter().filter_map(|node| {
+        Some((
+            node,
+            format!("{}: {}", node.named(), node.problem.as_ref()?),
+        ))
+    })
+}
+
+fn member_down(report: &Report, found: &mut Finding) {
+    for (node, problem) in problems(report).filter(|(node, _)| node.is_missing) {
+        found.fact(problem);
+        // Otherwise the first check has the steps, and no member can be removed.
+        if report.healthy {
+            let name = node.name();
+            found.command(format!("start {name}, on its machine"), START);
+            found.command(
+                "if it is lost for good, remove it, and join an empty server",
+                format!("dos-cluster member remove {name}"),
+            );
+        }
+    }
+}
+
+fn not_reachable(report: &Report, found: &mut Finding) {
+    for (_, problem) in problems(report).filter(|(node, _)| !node.answers() && !node.is_missing) {
+        found.fact(problem);
+    }
+}
+
+/// What the servers say themselves, with their own advice.
+fn node_problem(report: &Report, found: &mut Finding) {
+    for (_, problem) in problems(report).filter(|(node, _)| node.answers()) {
+        found.fact(problem);
+    }
+    for (node, tls) in secured(report) {
+        if let Some(why) = &tls.unusable {
+            found.fact(format!("{} keeps its old certificate: {why}", node.named()));
+        }
+    }
+    for warning in &report.warnings {
+        found.fact(warning);
+    }
+}
+
+fn member_cut_off(report: &Report, found: &mut Finding) {
+    let others = report
+        .nodes
+        .iter()
+        .filter(|node| report.healthy && node.member && node.problem.is_none());
+    for node in others.filter(|node| node.lacks_leader()) {
+        found.fact(format!(
+            "{} runs, but does not hear the leader",
+            node.named()
+        ));
+        let peer = node.peer_address.as_deref().unwrap_or("its peer port");
+        found.command(
+            format!("check that the others reach {peer}, and read the log there"),
+            LOG,
+        );
+    }
+}
+
+fn member_behind(report: &Report, found: &mut Finding) {
+    for node in report
+        .nodes
+        .iter()
+        .filter(|node| node.behind && !node.is_missing)
+    {
+        let (name, lag) = (node.name(), node.lag.unwrap_or(0));
+        let entries = if lag == 1 { "entry" } else { "entries" };
+        found.fact(format!(
+            "{} is {lag} log {entries} behind the leader",
+            node.named()
+        ));
+        found.command(
+            "it catches up by itself if its disk and network allow; see whether the lag shrinks",
+            "dos-cluster status --watch",
+        );
+        found.command(
+            format!("if not, look for the cause on the machine of {name}"),
+            LOG,
+        );
+        found.command(
+            "to replace the machine, join an empty server, and then",
+            format!("dos-cluster member remove {name}"),
+        );
+    }
+}
+
+fn disk_space(report: &Report, found: &mut Finding) {
+    for node in &report.nodes {
+        if let Some(warning) = node.disk.as_ref().and_then(DiskRow::warning) {
+            found.fact(format!("{}: {warning}", node.named()));
+        }
+    }
+    found.command("enlarge the disk, or see what takes the space", JOBS);
+    found.command(
+        "delete a worker that is not needed any more",
+        "dos-cluster worker rm --now JOB/WORKER",
+    );
+}
+
+fn disk_slow(report: &Report, found: &mut Finding) {
+    let is_fit = |node: &&NodeRow| {
+        node.state == "follower" && node.member && !node.behind && !node.has_slow_disk()
+    };
+    for node in report.nodes.iter().filter(|node| node.has_slow_disk()) {
+        let took = latency(node.sync_us.unwrap_or(0));
+        found.fact(format!("{}: a sync of its log takes {took}", node.named()));
+        if node.state == "leader"
+            && let Some(other) = report.nodes.iter().find(is_fit)
+        {
+            found.command(
+                "let a member with a fast disk lead",
+                format!("dos-cluster leader transfer {}", other.name()),
+            );
+        }
+    }
+    found.command(
+        "on that machine, see whether the disk is busy or failing",
+        "iostat -dx 1",
+    );
+}
+
+/// The nodes that have a certificate.
+fn secured(report: &Report) -> impl Iterator<Item = (&NodeRow, &TlsRow)> {
+    report
+        .nodes
+        .iter()
+        .filter_map(|node| Some((node, node.tls.as_ref()?)))
+}
+
+fn certificate_expiry(report: &Report, found: &mut Finding) {
+    let now = report.now_unix_ms;
+    for (node, tls) in secured(report) {
+        let when = match tls.expires_unix_ms {
+            end if end < now => format!("expired {} ago", span((now - end) / 1000)),
+            end if end - now < RENEW_WITHIN_MS => {
+                format!("expires in {}", span((end - now) / 1000))
+            }
+            _ => continue,
+        };
+        found.fact(format!("{}: its certificate {when}", node.named()));
+    }
+    found.command(
+        "renew it where the CA's key is",
+        "dos-cluster certs renew --dir certs",
+    );
+    found.advise("copy the server's folder to it again; it needs no restart");
+}
+
+fn certificates(report: &Report, found: &mut Finding) {
+    let ends = secured(report).map(|(_, tls)| tls.expires_unix_ms);
+    let left = ends.min().unwrap_or(0).saturating_sub(report.now_unix_ms);
+    if left >= RENEW_WITHIN_MS {
+        found.fact(format!(
+            "the first of the servers' certificates expires in {}",
+            span(left / 1000)
+        ));
+    }
+}
+
+fn plaintext_clients(report: &Report, found: &mut Finding) {
+    for (node, tls) in secured(report).filter(|(_, tls)| tls.plaintext_clients > 0) {
+        found.fact(format!(
+            "{} has {} left",
+            node.named(),
+            counted(tls.plaintext_clients, "plaintext client")
+        ));
+    }
+    found.command(
+        "give each an identity before the servers require TLS",
+        "dos-cluster certs issue --dir certs --role writer --job JOB --out FILE",
+    );
+}
+
+/// "worker w1 and 2 more".
+fn workers(overdue: &pb::OverdueStat) -> String {
+    match overdue.workers {
+        0 | 1 => format!("worker {}", overdue.worker),
+        all => format!("worker {} and {} more", overdue.worker, all - 1),
+    }
+}
+
+/// Adds the two ways out for a worker that does nothing: `command` on another machine, and its removal.
+fn move_or_remove(found: &mut Finding, overdue: &pb::OverdueStat, command: &str, rest: &str) {
+    let (job, worker) = (&overdue.job, &overdue.worker);
+    found.command(
+        "if its machine is lost, continue on another one",
+        format!(
+            "dos-cluster {command} --job={} --worker={} {rest}",
+            quoted(job),
+            quoted(worker)
+        ),
+    );
+    found.command(
+        "if it is not needed any more",
+        format!(
+            "dos-cluster worker rm {}",
+            argument(&format!("{job}/{worker}"))
+        ),
+    );
+}
+
+fn holder_silent(report: &Report, found: &mut Finding) {
+    let Some(first) = report.silent_holders.first().filter(|_| report.healthy) else {
+        return;
+    };
+    for silent in &report.silent_holders {
+        found.fact(format!(
+            "in job {}, the lease of {} was not renewed for {}, and no standby has taken over",
+            silent.job,
+            workers(silent),
+            span(silent.for_ms / 1000)
+        ));
+    }
+    move_or_remove(found, first, "run", "--dir DIR -- PROGRAM");
+}
+
+fn worker_late(report: &Report, found: &mut Finding) {
+    // While the cluster takes no data, no worker is to blame.
+    let Some(first) = report.late_workers.first().filter(|_| report.healthy) else {
+        return;
+    };
+    for late in &report.late_workers {
+        found.fact(format!(
+            "the recovery line of job {} has waited {} for a checkpoint of {}",
+            late.job,
+            span(late.for_ms / 1000),
+            workers(late)
+        ));
+    }
+    found.command(
+        "see how far each worker is, and restart those that hang",
+        format!("dos-cluster checkpoint line {}", argument(&first.job)),
+    );
+    move_or_remove(found, first, "restore", "--to DIR");
+}
+
+fn restore_failed(report: &Report, found: &mut Finding) {
+    let Some(restores) = &report.restores else {
+        return;
+    };
+    for failed in &restores.failed {
+        found.fact(format!("cannot be restored: {failed}"));
+    }
+    found.advise("copy the worker's own files to a safe place: they may be the only good ones");
+    if let Some(first) = &restores.first_failed {
+        let worker = argument(&format!("{}/{}", first.job, first.worker));
+        let journal = argument(&format!("{}/{}/JOURNAL", first.job, first.worker));
+        found.command(
+            "find the bad record",
+            format!("dos-cluster journal read {journal} | dos-cluster journal dump -n -v -"),
+        );
+        found.command(
+            "look for a checkpoint before it, which a restore can go back to",
+            format!("dos-cluster checkpoint list {worker}"),
+        );
+    }
+}
+
+fn restore_skipped(report: &Report, found: &mut Finding) {
+    for skipped in report
+        .restores
+        .iter()
+        .flat_map(|restores| &restores.skipped)
+    {
+        found.fact(format!("rehearsal skipped: {skipped}"));
+    }
+    found.command(
+        "enlarge the disk, or restore a backup on a machine with more space",
+        "dos-cluster backup verify --restore BACKUP",
+    );
+}
+
+fn restores(report: &Report, found: &mut Finding) {
+    let Some(restores) = report
+        .restores
+        .as_ref()
+        .filter(|restores| restores.verified_workers > 0)
+    else {
+        return;
+    };
+    let verified = restores.verified_workers;
+    let workers = match restores.workers {
+        Some(all) if all > verified => format!("{verified} of {}", counted(all, "worker")),
+        _ => counted(verified, "worker"),
+    };
+    // Servers of earlier releases do not tell the time.
+    let age = report.now_unix_ms.checked_sub(restores.oldest_unix_ms);
+    let age = age.map_or_else(String::new, |ms| {
+        format!(", the oldest {} ago", span(ms / 1000))
+    });
+    found.fact(format!(
+        "restores verified: {workers}{age}; the longest took {} ms",
+        restores.longest_ms
+    ));
+}
+
+fn backup_old(report: &Report, found: &mut Finding) {
+    if let Some(Backups {
+        newest_age_s: Some(age),
+        old_after_s: Some(limit),
+        ..
+    }) = report.backups
+        && age >= limit
+    {
+        found.fact(format!(
+            "the newest backup is {} old; one is expected every {}",
+            span(age),
+            span(limit)
+        ));
+    }
+    found.command(
+        "make one now",
+        "dos-cluster backup create s3://BUCKET/PREFIX",
+    );
+    found.command(
+        "see why the timer made none, on its machine",
+        "journalctl -u dos-cluster-backup -n 50",
+    );
+}
+
+fn backups(report: &Report, found: &mut Finding) {
+    let Some(backups) = report.backups else {
+        return;
+    };
+    found.fact(
+        match (
+            backups.newest_age_s.map(span),
+            backups.restored_age_s.map(span),
+        ) {
+            (None, _) => "no backup is recorded yet".to_owned(),
+            (Some(newest), None) => {
+                format!("the newest backup is {newest} old; none was restored as a test")
+            }
+            (Some(newest), Some(restored)) => format!(
+                "the newest backup is {newest} old, the newest that was restored {restored}"
+            ),
+        },
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_manual_names_every_check() {
+        for (name, ..) in super::CHECKS {
+            let manual = include_str!("../docs/monitoring.md");
+            assert!(manual.contains(&format!("`{name}`")), "{name}");
+        }
+    }
+}

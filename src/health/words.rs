@@ -1,0 +1,41 @@
+//! Numbers and names as people read and type them.
+
+/// A count with its noun, given in the singular.
+pub(crate) fn counted(count: u64, one: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {one}{plural}")
+}
+
+/// A length of time, in the largest unit of which it has at least two.
+pub(crate) fn span(seconds: u64) -> String {
+    let units = [(86_400, "days"), (3600, "h"), (60, "min")];
+    let unit = units.into_iter().find(|(unit, _)| seconds >= 2 * unit);
+    let (unit, name) = unit.unwrap_or((1, "s"));
+    format!("{} {name}", seconds / unit)
+}
+
+/// How long something took that is usually fast.
+pub(crate) fn latency(micros: u64) -> String {
+    match micros {
+        0..1000 => format!("0.{:02} ms", micros / 10),
+        1000..10_000 => format!("{}.{} ms", micros / 1000, micros / 100 % 10),
+        10_000..10_000_000 => format!("{} ms", micros / 1000),
+        _ => span(micros / 1_000_000),
+    }
+}
+
+/// Quotes a word for a shell.
+pub(crate) fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:=,+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''"))
+    }
+}
+
+/// A name as the last argument of a command: neither the shell nor the command takes it for anything else.
+pub(super) fn argument(name: &str) -> String {
+    let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
+    format!("{end_of_flags}{}", quoted(name))
+}

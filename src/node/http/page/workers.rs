@@ -1,0 +1,183 @@
+//! Jobs and their workers. Each table has a bounded number of rows, those with a problem first; a search finds the others.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use super::html::{Html, all, badge, grouped, html, or_dash, size, table};
+use crate::{
+    domain::{
+        JobName, Worker,
+        lease::{Lease, Runner},
+    },
+    env::time,
+    health::words::span,
+    node::overview::{Aged, JobSummary, WorkerSummary},
+};
+
+const ROWS_MAX: usize = 25;
+
+/// The first rows of a table.
+#[derive(Default)]
+struct Rows {
+    urgent: Vec<[Html; 5]>,
+    others: Vec<[Html; 5]>,
+    count: u64,
+}
+
+impl Rows {
+    fn add(&mut self, is_urgent: bool, row: impl FnOnce() -> [Html; 5]) {
+        self.count += 1;
+        let rows = if is_urgent {
+            &mut self.urgent
+        } else {
+            &mut self.others
+        };
+        if rows.len() < ROWS_MAX {
+            rows.push(row());
+        }
+    }
+
+    fn render(self, headers: [&str; 5]) -> Html {
+        let rows = self.urgent.into_iter().chain(self.others).take(ROWS_MAX);
+        let more = (self.count > ROWS_MAX as u64).then(|| {
+            html!("<p><small>{} of {} are shown, those with a problem first. Search to find the others.</small></p>", ROWS_MAX, grouped(self.count))
+        });
+        all((self.count > 0)
+            .then(|| table(headers, rows))
+            .into_iter()
+            .chain(more))
+    }
+}
+
+/// The workers that a search finds.
+#[derive(Default)]
+pub(super) struct Listing {
+    find: String,
+    jobs: BTreeSet<JobName>,
+    workers: Rows,
+    programs: Rows,
+}
+
+impl Listing {
+    pub(super) fn new(find: String) -> Self {
+        Self {
+            find,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn add(&mut self, worker: &Worker, summary: WorkerSummary<'_>) {
+        if !self.find.is_empty() && !format!("/{}", worker.name).contains(&self.find) {
+            return;
+        }
+        self.jobs.insert(worker.name.job.clone());
+        match summary.lease {
+            Some(lease) => self.programs.add(summary.silent_ms.is_some(), || {
+                program_row(worker, summary, lease.clone())
+            }),
+            None => self
+                .workers
+                .add(summary.late_ms.is_some(), || worker_row(worker, summary)),
+        }
+    }
+
+    pub(super) fn render(self, mut jobs: Vec<JobSummary>, is_stale: bool) -> Html {
+        let remark = if jobs.is_empty() {
+            html!(
+                "<p>No worker yet. To make one: <code>echo hello | dos-cluster journal append tour/w1/notes</code></p>"
+            )
+        } else if self.jobs.is_empty() {
+            html!(
+                r#"<p>No job or worker has “{}” in its name. <a href="?">Show all</a></p>"#,
+                self.find
+            )
+        } else if is_stale {
+            html!(
+                "<p>This server has no leader. What follows is its own copy, which may be out of date.</p>"
+            )
+        } else {
+            all((!self.find.is_empty()).then(|| html!(r#"<p><a href="?">Show all</a></p>"#)))
+        };
+        jobs.sort_by_key(|job| Reverse(job.bytes));
+        let mut rows = Rows::default();
+        for job in jobs.iter().filter(|job| self.jobs.contains(&job.name)) {
+            rows.add(job.late.count + job.silent.count > 0, || job_row(job));
+        }
+        html!(
+            r##"<section id="jobs"><form id="search" action="#jobs"><h2>Jobs and workers</h2>
+<input type="search" name="find" value="{}" placeholder="Search" aria-label="Search jobs and workers"></form>
+<form id="choose" action="#jobs">{}{}</form><div id="programs">{}</div><div id="workers">{}</div></section>"##,
+            self.find,
+            remark,
+            rows.render(["Job", "Size", "Workers", "Late", "Recovery line"]),
+            self.programs
+                .render(["Worker under run", "Size", "Epoch", "Holder", "Standbys"]),
+            self.workers
+                .render(["Worker", "Size", "Epoch", "Journals", "Newest checkpoint"]),
+        )
+    }
+}
+
+fn checkpoint(checkpoint: Option<Aged>) -> Html {
+    or_dash(
+        checkpoint
+            .map(|Aged { id, age_ms }| html!("{} <small>{} ago</small>", id, span(age_ms / 1000))),
+    )
+}
+
+fn job_row(job: &JobSummary) -> [Html; 5] {
+    [
+        // No name has a slash, so this search finds exactly one job.
+        html!(
+            r#"<button name="find" value="/{0}/">{0}</button>"#,
+            job.name
+        ),
+        size(job.bytes),
+        html!("{}", grouped(job.workers)),
+        or_dash((job.late.count > 0).then(|| badge("warning", grouped(job.late.count)))),
+        checkpoint(job.line),
+    ]
+}
+
+fn row(worker: &Worker, summary: WorkerSummary<'_>, fourth: Html, fifth: Html) -> [Html; 5] {
+    let removed = worker.retired_at_unix_ms.map(|_| badge("", "removed"));
+    let late = summary
+        .late_ms
+        .map(|ms| badge("warning", format!("{} late", span(ms / 1000))));
+    [
+        html!("<bdi>{}</bdi>{}", worker.name, all(removed.or(late))),
+        size(summary.bytes),
+        html!("{}", worker.epoch),
+        fourth,
+        fifth,
+    ]
+}
+
+fn worker_row(worker: &Worker, summary: WorkerSummary<'_>) -> [Html; 5] {
+    row(
+        worker,
+        summary,
+        html!("{}", worker.journals.len()),
+        checkpoint(summary.newest),
+    )
+}
+
+fn program_row(worker: &Worker, summary: WorkerSummary<'_>, mut lease: Lease) -> [Html; 5] {
+    lease.drop_silent(time::unix_millis());
+    let silent = summary
+        .silent_ms
+        .map(|ms| badge("warning", format!("silent for {}", span(ms / 1000))));
+    let holder = lease.holder.map_or_else(
+        || badge("", "not running"),
+        |holder| html!("<bdi>{}</bdi>{}", holder.host, all(silent)),
+    );
+    let standby = |standby: &Runner| {
+        let state = if standby.caught_up {
+            badge("well", "caught up")
+        } else {
+            badge("", "catching up")
+        };
+        html!("<div><bdi>{}</bdi>{}</div>", standby.host, state)
+    };
+    let standbys = (!lease.standbys.is_empty()).then(|| all(lease.standbys.iter().map(standby)));
+    row(worker, summary, holder, or_dash(standbys))
+}

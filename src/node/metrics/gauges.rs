@@ -1,0 +1,269 @@
+//! The metrics that are read from the node at each scrape, most of them from its status.
+
+use std::{cmp::Reverse, fmt::Debug, sync::atomic::AtomicU64};
+
+use prometheus_client::{
+    encoding::EncodeGaugeValue,
+    metrics::{
+        family::Family,
+        gauge::{ConstGauge, Gauge},
+    },
+};
+
+use super::Scrape;
+use crate::{
+    domain::NodeId,
+    health::report::Backups,
+    node::{
+        context::NodeContext,
+        http,
+        overview::{self, JobSummary},
+    },
+    pb,
+};
+
+/// So many jobs, the largest, have a label of their own. The others share one that no job can have.
+const JOBS_LABELLED_MAX: usize = 100;
+const OTHER_JOBS: &str = "/other";
+
+type Labelled = Family<[(&'static str, String); 1], Gauge<u64, AtomicU64>>;
+
+impl Scrape {
+    fn gauge(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: impl EncodeGaugeValue + Debug + Send + Sync + 'static,
+    ) {
+        self.add(name, help, ConstGauge::new(value));
+    }
+
+    fn optional(&mut self, name: &str, help: &str, value: Option<u64>) {
+        if let Some(value) = value {
+            self.gauge(name, help, value);
+        }
+    }
+
+    fn labelled(&mut self, name: &str, help: &str) -> Labelled {
+        let family = Labelled::default();
+        self.add(name, help, family.clone());
+        family
+    }
+}
+
+pub(super) async fn register(context: &NodeContext, scrape: &mut Scrape) {
+    let status = overview::status(context);
+    raft(&status, scrape);
+    stores(context, &status, scrape);
+    disk(&status, scrape);
+    restores(&status, scrape);
+    security(&status, scrape);
+    jobs(overview::jobs(context, |_, _| ()).await, scrape);
+}
+
+fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
+    let leads = status.state() == pb::NodeState::Leader;
+    scrape.gauge("raft_term", "Raft's term", status.term);
+    scrape.gauge(
+        "raft_leader_id",
+        "The leader's number; 0: none known",
+        status.leader_id,
+    );
+    scrape.gauge("raft_is_leader", "1 on the leader", u64::from(leads));
+    scrape.gauge(
+        "raft_last_log_index",
+        "The last log index of this node",
+        status.last_log_index,
+    );
+    scrape.gauge(
+        "raft_applied_index",
+        "The last log index applied here",
+        status.applied_index,
+    );
+    scrape.gauge(
+        "raft_snapshot_index",
+        "The log index of the newest snapshot",
+        status.snapshot_index,
+    );
+    scrape.gauge(
+        "raft_purged_index",
+        "The log index up to which the log is purged",
+        status.purged_index,
+    );
+    let lag = scrape.labelled(
+        "member_lag_entries",
+        "On the leader: how many of its log entries a member has not synced",
+    );
+    for progress in status.members.iter().filter(|_| leads) {
+        if let (Some(member), Some(matched)) = (&progress.member, progress.matched_index) {
+            let label = [("member", NodeId(member.node_id).to_string())];
+            lag.get_or_create(&label)
+                .set(status.last_log_index.saturating_sub(matched));
+        }
+    }
+}
+
+fn stores(context: &NodeContext, status: &pb::StatusResponse, scrape: &mut Scrape) {
+    let (state_bytes, damaged) = context.active().map_or((0, 0), |active| {
+        let store = active.router.group().view().store();
+        (store.bytes(), store.damaged().len())
+    });
+    scrape.gauge(
+        "ready",
+        "1 while /readyz answers 200",
+        u64::from(http::is_ready(context)),
+    );
+    scrape.gauge(
+        "log_size_bytes",
+        "Size of the log on disk",
+        status.log_bytes,
+    );
+    scrape.gauge(
+        "state_size_bytes",
+        "Size of the state on disk, about, what it shares with the log included",
+        state_bytes,
+    );
+    scrape.gauge(
+        "write_gate_closed",
+        "1 after the first failed write or sync, until restart",
+        u64::from(context.gate.check().is_err()),
+    );
+    scrape.gauge(
+        "damaged_journals",
+        "Journals of which this server's copy is damaged, until it is refilled from another member",
+        damaged,
+    );
+}
+
+fn disk(status: &pb::StatusResponse, scrape: &mut Scrape) {
+    let disk = status.disk.unwrap_or_default();
+    scrape.gauge(
+        "disk_free_bytes",
+        "Free space on the disk of the data directory",
+        disk.free_bytes,
+    );
+    scrape.gauge(
+        "disk_size_bytes",
+        "Size of the disk of the data directory",
+        disk.size_bytes,
+    );
+    scrape.gauge(
+        "disk_band",
+        "1: there is room; 2: little; 3: no new data is taken; 4: nearly none",
+        disk.band,
+    );
+    scrape.gauge(
+        "disk_growth_per_day_bytes",
+        "By how much the free space shrinks in a day, at the pace of the last hour",
+        disk.growth_per_day_bytes,
+    );
+    scrape.gauge(
+        "disk_full_in_seconds",
+        "After how long no new data is taken, at that pace; infinite: not within a year",
+        disk.full_in_s
+            .map_or(f64::INFINITY, |seconds| seconds as f64),
+    );
+    scrape.gauge(
+        "no_new_data",
+        "1 while the cluster takes no new data, because a majority of the disks is full",
+        u64::from(!status.no_new_data.is_empty()),
+    );
+}
+
+/// Backups, and the standing rehearsal, of which only the node that rehearses has values.
+fn restores(status: &pb::StatusResponse, scrape: &mut Scrape) {
+    let found = status.rehearsals.clone().unwrap_or_default();
+    scrape.gauge(
+        "restore_verified_timestamp_seconds",
+        "When the worker was last restored for a trial for which that is longest ago; 0: none was",
+        found.oldest_unix_ms as f64 / 1000.0,
+    );
+    scrape.gauge(
+        "restore_duration_seconds",
+        "How long the longest of these restores took",
+        found.longest_ms as f64 / 1000.0,
+    );
+    scrape.gauge(
+        "restore_verified_workers",
+        "Workers that could be restored for a trial",
+        found.verified_workers,
+    );
+    scrape.gauge(
+        "restore_failed_workers",
+        "Workers that could not be restored when that was last tried",
+        found.failed_workers,
+    );
+    scrape.gauge(
+        "restore_skipped_workers",
+        "Workers whose last rehearsal was skipped, for instance for lack of free space",
+        found.skipped_workers,
+    );
+    if let Some(backups) = Backups::of(status) {
+        scrape.optional(
+            "backup_age_seconds",
+            "Age of the newest backup",
+            backups.newest_age_s,
+        );
+        scrape.optional(
+            "backup_restored_age_seconds",
+            "Age of the newest backup that `backup verify --restore` has restored",
+            backups.restored_age_s,
+        );
+        scrape.optional(
+            "backup_old_after_seconds",
+            "The setting backup_old_after",
+            backups.old_after_s,
+        );
+    }
+}
+
+fn security(status: &pb::StatusResponse, scrape: &mut Scrape) {
+    let Some(tls) = &status.tls else {
+        return;
+    };
+    scrape.gauge(
+        "certificate_expiry_timestamp_seconds",
+        "When the certificate expires that this node has in use",
+        tls.expires_unix_ms / 1000,
+    );
+    scrape.gauge(
+        "plaintext_clients",
+        "Connections of clients without TLS, on a node that has a certificate",
+        tls.plaintext_clients,
+    );
+}
+
+fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
+    let bytes = scrape.labelled("job_size_bytes", "Bytes in the journals of a job");
+    let workers = scrape.labelled("job_workers", "Workers of a job, without removed ones");
+    let late = scrape.labelled(
+        "job_late_workers",
+        "Workers for which a job's recovery line has waited longer than worker_late_after",
+    );
+    let silent = scrape.labelled(
+        "job_silent_holders",
+        "Workers of `run` whose lease has run out, and was neither released nor taken over",
+    );
+    let line_age = scrape.labelled(
+        "recovery_line_age_seconds",
+        "Time since the last worker of a job made the checkpoint that is its recovery line",
+    );
+    jobs.sort_by_key(|job| Reverse(job.bytes));
+    for (rank, job) in jobs.iter().enumerate() {
+        let name = if rank < JOBS_LABELLED_MAX {
+            job.name.as_str()
+        } else {
+            OTHER_JOBS
+        };
+        // `job` is Prometheus' own label.
+        let label = [("job_name", name.to_owned())];
+        bytes.get_or_create(&label).inc_by(job.bytes);
+        workers.get_or_create(&label).inc_by(job.workers);
+        late.get_or_create(&label).inc_by(job.late.count);
+        silent.get_or_create(&label).inc_by(job.silent.count);
+        if let Some(line) = job.line {
+            let oldest = line_age.get_or_create(&label);
+            oldest.set(oldest.get().max(line.age_ms / 1000));
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The jobs, summed up from this node's own copy of the state: that needs no majority.
+
+use std::cmp::Reverse;
+
+use crate::{
+    domain::{
+        Checkpoint, CheckpointId, JobName, Journal, State, Worker, WorkerName, lease::Lease,
+        recovery_line::JobCheckpoints,
+    },
+    env::time,
+    node::{context::NodeContext, tasks::all_workers},
+    pb,
+};
+
+/// Most jobs that a status names for one kind of problem.
+const JOBS_NAMED_MAX: usize = 8;
+/// A holder is silent this long after its lease has run out: a standby would have taken over by then.
+const SILENT_AFTER_MS: u64 = 10_000;
+
+/// A checkpoint and its age.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::node) struct Aged {
+    pub(in crate::node) id: CheckpointId,
+    pub(in crate::node) age_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::node) struct WorkerSummary<'a> {
+    pub(in crate::node) bytes: u64,
+    pub(in crate::node) newest: Option<Aged>,
+    /// Its checkpoint on the recovery line.
+    line: Option<Aged>,
+    /// How long the recovery line has waited for it, if that is too long.
+    pub(in crate::node) late_ms: Option<u64>,
+    pub(in crate::node) lease: Option<&'a Lease>,
+    /// How long the holder of the lease has not renewed it, if that is too long.
+    pub(in crate::node) silent_ms: Option<u64>,
+}
+
+impl<'a> WorkerSummary<'a> {
+    fn of(context: &NodeContext, state: &'a State, worker: &Worker, now: u64) -> Self {
+        let aged = |checkpoint: &Checkpoint| Aged {
+            id: checkpoint.id,
+            age_ms: now.saturating_sub(checkpoint.at_unix_ms),
+        };
+        let journals = worker
+            .journals
+            .values()
+            .filter_map(|id| state.journal_by_id(*id));
+        let made = state
+            .job_checkpoints(&worker.name.job)
+            .ok()
+            .filter(|_| state.line_waits_for(worker));
+        let line = made.and_then(JobCheckpoints::line);
+        let waited = made
+            .and_then(|made| made.awaited_since(worker))
+            .map(|since| now.saturating_sub(since));
+        let limit = context.config.worker_late_after;
+        let lease = state.lease(worker.id);
+        let holder = lease
+            .and_then(|lease| lease.holder.as_ref())
+            .filter(|_| worker.is_in_roster());
+        Self {
+            lease,
+            silent_ms: holder.and_then(|holder| {
+                let silent = now.saturating_sub(holder.seen_unix_ms);
+                (silent.saturating_sub(holder.lease_ms) > SILENT_AFTER_MS).then_some(silent)
+            }),
+            bytes: journals.map(Journal::stored_bytes).sum(),
+            newest: worker.newest_checkpoint().map(aged),
+            line: line
+                .and_then(|line| worker.checkpoints.get(&line.id))
+                .map(aged),
+            late_ms: waited
+                .filter(|ms| limit.is_some_and(|limit| u128::from(*ms) >= limit.as_millis())),
+        }
+    }
+}
+
+/// The workers of a job that have one kind of problem.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Overdue {
+    pub(in crate::node) count: u64,
+    /// For how many milliseconds one has had it at most, and its name.
+    longest: Option<(u64, WorkerName)>,
+}
+
+impl Overdue {
+    fn add(&mut self, worker: &Worker, for_ms: Option<u64>) {
+        if let Some(ms) = for_ms {
+            self.count += 1;
+            self.longest = self
+                .longest
+                .take()
+                .max(Some((ms, worker.name.worker.clone())));
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::node) struct JobSummary {
+    pub(in crate::node) name: JobName,
+    /// Without the removed ones.
+    pub(in crate::node) workers: u64,
+    pub(in crate::node) bytes: u64,
+    /// The recovery line, as old as the newest of its checkpoints.
+    pub(in crate::node) line: Option<Aged>,
+    pub(in crate::node) late: Overdue,
+    pub(in crate::node) silent: Overdue,
+}
+
+impl JobSummary {
+    fn new(name: JobName) -> Self {
+        Self {
+            name,
+            workers: 0,
+            bytes: 0,
+            line: None,
+            late: Overdue::default(),
+            silent: Overdue::default(),
+        }
+    }
+
+    fn add(&mut self, worker: &Worker, summary: WorkerSummary<'_>) {
+        self.workers += u64::from(worker.is_in_roster());
+        self.bytes += summary.bytes;
+        self.line = self
+            .line
+            .into_iter()
+            .chain(summary.line)
+            .min_by_key(|line| line.age_ms);
+        self.late.add(worker, summary.late_ms);
+        self.silent.add(worker, summary.silent_ms);
+    }
+}
+
+/// All jobs by name; `each` is shown every worker on the way.
+pub(in crate::node) async fn jobs(
+    context: &NodeContext,
+    mut each: impl FnMut(&Worker, WorkerSummary<'_>) + Send,
+) -> Vec<JobSummary> {
+    let mut jobs = Vec::<JobSummary>::new();
+    let Ok(active) = context.active() else {
+        return jobs;
+    };
+    let now = time::unix_millis();
+    all_workers::for_each(active.router.group().view(), |state, worker| {
+        let summary = WorkerSummary::of(context, state, worker, now);
+        let job = jobs.pop_if(|job| job.name == worker.name.job);
+        let mut job = job.unwrap_or_else(|| JobSummary::new(worker.name.job.clone()));
+        job.add(worker, summary);
+        jobs.push(job);
+        each(worker, summary);
+    })
+    .await;
+    jobs
+}
+
+/// The jobs that have had a kind of problem longest.
+pub(super) fn overdue(
+    jobs: &[JobSummary],
+    kind: fn(&JobSummary) -> &Overdue,
+) -> Vec<pb::OverdueStat> {
+    let found = jobs.iter().filter_map(|job| {
+        let (for_ms, worker) = kind(job).longest.as_ref()?;
+        Some(pb::OverdueStat {
+            job: job.name.to_string(),
+            workers: kind(job).count,
+            worker: worker.to_string(),
+            for_ms: *for_ms,
+        })
+    });
+    let mut found: Vec<_> = found.collect();
+    found.sort_by_key(|job| Reverse(job.for_ms));
+    found.truncate(JOBS_NAMED_MAX);
+    found
+}

@@ -1,0 +1,213 @@
+//! What a node says of itself and of its copy of the state: for `Cluster.Status`, the status page and the metrics.
+
+mod jobs;
+
+use std::time::Duration;
+
+pub(super) use jobs::{Aged, JobSummary, WorkerSummary, jobs};
+
+use super::{
+    access::{Port, Security},
+    context::{ActiveNode, NodeContext, Phase},
+    status::NodeError,
+};
+use crate::{
+    domain::{Member, NodeId, State},
+    env::time,
+    health::DAMAGED_COPY,
+    pb,
+    raft::{GroupStatus, MemberProgress, Role},
+};
+
+/// A sync that has taken this long counts before it is over.
+const HANGS_AFTER: Duration = Duration::from_secs(1);
+
+/// The status, without what takes a look at every worker.
+pub(super) fn status(context: &NodeContext) -> pb::StatusResponse {
+    let identity = context.identity();
+    let mut response = pb::StatusResponse {
+        cluster_id: identity
+            .map(|identity| identity.cluster.to_string())
+            .unwrap_or_default(),
+        node_id: identity.map_or(0, |identity| identity.node.0),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        client_address: context.addresses.client.clone(),
+        peer_address: context.addresses.peer.clone(),
+        http_address: context.addresses.http.clone(),
+        tls: tls(&context.security),
+        now_unix_ms: time::unix_millis(),
+        backup_old_after_s: context.config.backup_old_after.map(|age| age.as_secs()),
+        ..Default::default()
+    };
+    match context.phase() {
+        Phase::Active(active) => describe(context, &active, &mut response),
+        Phase::Waiting(_) => {
+            response.state = pb::NodeState::Waiting.into();
+            let waiting = context.active().err().unwrap_or(NodeError::Waiting);
+            response.problem = waiting.to_string();
+        }
+        Phase::Starting => {
+            response.state = pb::NodeState::Starting.into();
+            response.problem = NodeError::Starting.to_string();
+        }
+        Phase::Stopping => {
+            response.state = pb::NodeState::Stopping.into();
+            response.problem = NodeError::Stopping.to_string();
+        }
+        Phase::Failed(why) => {
+            response.state = pb::NodeState::Stopping.into();
+            response.problem = why;
+        }
+    }
+    response
+}
+
+/// The status with all that the checks and the charts need.
+pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb::StatusResponse {
+    let mut status = status(context);
+    status.late_workers = jobs::overdue(jobs, |job| &job.late);
+    status.silent_holders = jobs::overdue(jobs, |job| &job.silent);
+    context.metrics.appends().describe(&mut status);
+    status
+}
+
+fn tls(security: &Security) -> Option<pb::TlsStat> {
+    let credentials = security.credentials.as_ref()?;
+    let in_use = credentials.in_use();
+    Some(pb::TlsStat {
+        mode: security.mode.as_str().to_owned(),
+        serial: in_use.serial,
+        expires_unix_ms: in_use.expires_unix_s.saturating_mul(1000),
+        unusable: credentials.unusable(),
+        plaintext_clients: security.plaintext_connections(Port::Client),
+    })
+}
+
+fn describe_disk(context: &NodeContext, active: &ActiveNode, response: &mut pb::StatusResponse) {
+    let disks = active.router.group().peers().disks();
+    let stalled = active.router.group().wal().stalled_for();
+    let hangs = (stalled >= HANGS_AFTER).then_some(stalled);
+    let sync = context.metrics.sync_time().max(hangs);
+    response.sync_us = sync.and_then(|took| took.as_micros().try_into().ok());
+    response.disk = disks.own();
+    response.disk_shortage = context.disk.shortage();
+    response.rehearsals = context.rehearsals.summary();
+    let refused = disks.watch().borrow().clone();
+    let is_low = response
+        .disk
+        .as_ref()
+        .is_some_and(|room| room.band() >= pb::DiskBand::Low);
+    if let Some((job, percent)) = context.disk.largest_job()
+        && (is_low || refused.is_some())
+    {
+        (response.largest_job, response.largest_job_percent) = (job, percent);
+    }
+    response.no_new_data = refused.map_or_else(String::new, |refused| refused.why.to_string());
+}
+
+fn describe(context: &NodeContext, active: &ActiveNode, response: &mut pb::StatusResponse) {
+    let group = active.router.group();
+    let status = group.status();
+    let me = active.identity.node;
+    response.state = match (status.role, status.leader) {
+        (Role::Leader, _) => pb::NodeState::Leader,
+        (Role::Candidate, _) => pb::NodeState::Candidate,
+        (Role::Stopped, _) => pb::NodeState::Stopping,
+        (_, None) => pb::NodeState::Starting,
+        (Role::Follower, _) => pb::NodeState::Follower,
+        (Role::Learner, _) => pb::NodeState::Learner,
+    }
+    .into();
+    response.term = status.term;
+    response.leader_id = status.leader.map_or(0, |leader| leader.0);
+    response.leader_address = status
+        .leader
+        .and_then(|leader| group.peers().client_address(leader))
+        .unwrap_or_default();
+    response.last_log_index = status.last_log_index;
+    response.snapshot_index = status.snapshot_index;
+    response.purged_index = status.purged_index;
+    response.quorum_acknowledged_ms = status.quorum_acknowledged_ms;
+    response.log_bytes = group.wal().stats().bytes_on_disk;
+    describe_disk(context, active, response);
+    describe_problem(active, &status, response);
+    let state = group.view().read();
+    response.state_hash = state.counters().hash;
+    response.applied_index = group.view().applied_index();
+    response.members = member_statuses(&status, &state, me);
+    response.backups = Some(state.backups());
+}
+
+fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb::StatusResponse) {
+    let group = active.router.group();
+    if group.wal().is_pristine() {
+        response.state = pb::NodeState::Waiting.into();
+        response.problem = format!(
+            "it was given to cluster {} by an init or a join that has not finished: run it again",
+            active.identity.cluster
+        );
+    }
+    if let Some(lost) = &status.lost {
+        response.problem = lost.to_string();
+    }
+    response.fork = group.fork().unwrap_or_default();
+    if !response.fork.is_empty() && group.isolation().is_some() {
+        response.problem.clone_from(&response.fork);
+    }
+    response.slow = group.slowness().unwrap_or_default();
+    response.warnings = group.wrong_clocks();
+    if let Some(failed) = &status.failed {
+        response.problem.clone_from(failed);
+    }
+    if response.problem.is_empty() {
+        response.problem = group.awaited_snapshot().unwrap_or_default();
+    }
+    if response.problem.is_empty() {
+        response.problem = group.split().unwrap_or_default();
+    }
+    if response.problem.is_empty() && status.leader.is_none() {
+        response.problem = group.peers().outcast().unwrap_or_default();
+    }
+    let damaged = active.router.damaged_journals();
+    if response.problem.is_empty() && !damaged.is_empty() {
+        let damaged = damaged.join(", ");
+        response.problem = format!(
+            "{DAMAGED_COPY} {damaged}: other members serve that, and it is being refilled from them"
+        );
+    }
+    if let Some(why) = group.peers().replacement() {
+        // Raft may still name a leader, which takes nothing.
+        (response.leader_id, response.leader_address) = (0, String::new());
+        response.set_state(pb::NodeState::Starting);
+        response.problem = why;
+    }
+}
+
+/// The members, each with the last addresses it announced.
+pub(super) fn member_statuses(
+    status: &GroupStatus,
+    state: &State,
+    me: NodeId,
+) -> Vec<pb::MemberStatus> {
+    let one = |progress: &MemberProgress| {
+        let node = progress.member.node;
+        let member: &Member = state.member(node).unwrap_or(&progress.member);
+        let leads = status.leader == Some(me);
+        pb::MemberStatus {
+            member: Some(member.into()),
+            voter: progress.voter,
+            leader: status.leader == Some(node),
+            matched_index: if leads && node == me {
+                Some(status.last_log_index)
+            } else {
+                progress.matched_index
+            },
+            last_answer_ms: if leads && node == me {
+                Some(0)
+            } else {
+                progress.last_answer_ms
+            },
+        }
+    };
+    status.members.iter().map(one).collect()
+}
