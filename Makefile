@@ -131,7 +131,7 @@ api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
 
 # All other tests on real processes.
 cluster: build
-	@.ci/packages jq=jq
+	@.ci/packages jq=jq curl=curl ip=iproute2 openssl=openssl
 	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
 
 # The contract as other languages get it: compiled by protoc itself, and spoken by the worker in Python that the pages show.
