@@ -8,7 +8,7 @@
 //! | 1 | [`mod@env`], `storage` | the only door to the outside world; the write-ahead log and the state store |
 //! | 2 | `raft` | the only place that spells openraft |
 //! | 3 | `node` | one server: configuration, append path, services, health |
-//! | 4 | `gateway`, `cli` | what an old worker speaks, in front of the client; what an operator types |
+//! | 4 | `gateway`, `run`, `cli` | what an old worker speaks, and a file system for any program, in front of the client; what an operator types |
 //! | beside 1 to 3 | [`client`] | what a worker links: on floor 0 and [`mod@env`], without RocksDB or Raft (`default-features = false`) |
 //!
 //! The manual is in [`docs`].
@@ -32,5 +32,7 @@ pub mod pb;
 mod planted;
 #[cfg(feature = "server")]
 pub mod raft;
+#[cfg(feature = "cli")]
+mod run;
 #[cfg(feature = "server")]
 pub mod storage;

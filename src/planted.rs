@@ -17,6 +17,9 @@ pub(crate) enum Bug {
     VoteNotSynced,
     /// The log is purged beyond the newest snapshot.
     PurgeTooFar,
+    /// `run` answers an `fsync` before the cluster has the data.
+    #[cfg(feature = "cli")]
+    FsyncReturnsEarly,
 }
 
 /// Whether this process has the bug.
@@ -37,6 +40,8 @@ pub(crate) fn has(bug: Bug) -> bool {
             "no-fence" => Bug::NoFence,
             "vote-not-synced" => Bug::VoteNotSynced,
             "purge-too-far" => Bug::PurgeTooFar,
+            #[cfg(feature = "cli")]
+            "fsync-returns-early" => Bug::FsyncReturnsEarly,
             _ => panic!("there is no planted bug {name:?}"),
         };
         tracing::warn!(?bug, "this process breaks a promise on purpose");

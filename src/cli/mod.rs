@@ -42,6 +42,7 @@ mod rehearsal;
 mod removal;
 mod replace;
 mod restore;
+mod run;
 mod serve;
 mod service_manager;
 mod setting_flags;
@@ -142,6 +143,9 @@ enum Command {
     Worker(worker::Worker),
     Checkpoint(checkpoint::Checkpoint),
     Endpoint(endpoint::Endpoint),
+    Run(Box<run::Run>),
+    RunGuard(run::RunGuard),
+    Export(run::Export),
     Restore(restore::Restore),
     Gateway(gateway::GatewayCommand),
     Mirror(mirror::Mirror),
@@ -255,9 +259,15 @@ pub fn main() -> ExitCode {
         log::set_format(format);
         output.report_panics();
     }
-    let exit = run(context, cli.command).unwrap_or_else(|failure| {
+    // These two exit with the code of another program, and handle signals and children themselves.
+    let ended = match cli.command {
+        Command::Run(command) => command.run(&context),
+        Command::RunGuard(command) => command.run(&context),
+        command => run(context, command).map(|exit| exit as u8),
+    };
+    let exit = ended.unwrap_or_else(|failure| {
         output.failure(&failure);
-        failure.exit
+        failure.exit as u8
     });
     log::flush();
     exit.into()
@@ -335,6 +345,8 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Worker(command) => command.run(context).await,
         Command::Checkpoint(command) => command.run(context).await,
         Command::Endpoint(command) => command.run(context).await,
+        Command::Run(_) | Command::RunGuard(_) => unreachable!("`main` runs them"),
+        Command::Export(command) => command.run(context).await,
         Command::Restore(command) => command.run(context).await,
         Command::Gateway(command) => command.run(context).await,
         Command::Mirror(command) => command.run(context).await,

@@ -1,4 +1,4 @@
-//! What systemd is told of a node that it started (`Type=notify`): when it is up, and what it does, for `systemctl status`.
+//! What systemd is told of a process that it started (`Type=notify`): when it is up, and what it does, for `systemctl status`.
 
 use std::{
     ffi::OsStr,
@@ -24,6 +24,13 @@ pub(super) fn follow(node: &Node) {
     };
     tell(&socket, "READY=1");
     node.on_condition(move |condition| tell(&socket, &format!("STATUS={condition}")));
+}
+
+/// Says that the process is up, and what it does.
+pub(super) fn ready(status: &str) {
+    if let Some(socket) = std::env::var_os(VARIABLE) {
+        tell(&socket, &format!("READY=1\nSTATUS={status}"));
+    }
 }
 
 fn tell(socket: &OsStr, what: &str) {

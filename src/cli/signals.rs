@@ -106,7 +106,7 @@ fn listen(kind: SignalKind) -> anyhow::Result<Signal> {
 }
 
 /// Whether the process that started this one had it ignore SIGHUP, which must outlive the terminal then.
-fn ignores_hangup() -> bool {
+pub(super) fn ignores_hangup() -> bool {
     let status = fs::read("/proc/self/status").unwrap_or_default();
     is_first_ignored(&String::from_utf8_lossy(&status))
 }

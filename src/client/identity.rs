@@ -80,6 +80,12 @@ impl WorkerIdentity {
             .map_err(|why| bad(why, UNUSABLE))
     }
 
+    /// Whether the files have all that was written: the directory was closed, or the machine has not gone down since.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_intact(&self) -> bool {
+        self.in_use.is_none() || self.in_use == this_boot()
+    }
+
     /// Replaces the identity of a directory. Durable, and all or nothing.
     ///
     /// # Errors

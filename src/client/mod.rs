@@ -32,6 +32,8 @@ mod files;
 mod identity;
 mod journaled_dir;
 mod leader;
+#[cfg(feature = "cli")]
+mod lease;
 mod lists;
 mod local_journal;
 mod mirror;
@@ -48,6 +50,7 @@ mod testing;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
+pub(crate) mod tree;
 
 use std::{
     fmt,
@@ -62,6 +65,8 @@ pub use calls::*;
 pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
 pub use identity::{IDENTITY_FILE, WorkerIdentity};
+#[cfg(feature = "cli")]
+pub(crate) use journaled_dir::StoreJournal;
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
 pub use leader::DEFAULT_PORT;
 pub use lists::ListedEndpoints;

@@ -11,7 +11,7 @@ const FLOORS: [&[&str]; 5] = [
     &["env", "storage"],
     &["raft"],
     &["node"],
-    &["client", "gateway", "cli"],
+    &["client", "gateway", "run", "cli"],
 ];
 /// Workers link the client without the server: it stands on floor 0 and the door to the outside world. It is listed with floor 4 because
 /// no floor of the server uses it.

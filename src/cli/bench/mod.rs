@@ -12,6 +12,7 @@ mod latency;
 mod legacy;
 mod line;
 mod load;
+mod mounted;
 mod native;
 mod payload;
 mod probe;
@@ -98,7 +99,7 @@ pub(super) struct Bench {
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
     payload: Option<u32>,
     /// Size of the journal that R1 restores and of the file that --probe copies, instead of 1GiB; of the largest journal in
-    /// S1, of all journals in T1 and of the history in H1, instead of 4GiB
+    /// S1, of all journals in T1, of the history in H1 and of the files in M1, instead of 4GiB
     #[arg(long, value_name = "BYTES", value_parser = arguments::bytes)]
     bytes: Option<u64>,
     /// How often F1 kills the leader [default: 10]
@@ -179,7 +180,7 @@ impl Bench {
         }
         let journal_bytes = match name {
             Name::R1 => self.bytes.unwrap_or(1 << 30),
-            Name::T1 | Name::H1 => self.bytes.unwrap_or(4 << 30),
+            Name::T1 | Name::H1 | Name::M1 => self.bytes.unwrap_or(4 << 30),
             _ => 0,
         };
         vec![Run {
@@ -262,6 +263,21 @@ impl Bench {
                 return failover::run(cluster, pool, load, repeat, print).await;
             }
             Name::R1 => return restore::run(cluster, pool, run.journal_bytes, print).await,
+            Name::M1 => {
+                let beside = |name: Name| {
+                    self.appends(
+                        cluster,
+                        Run {
+                            name,
+                            shape: name.shape(),
+                            journal_bytes: 0,
+                        },
+                        pool,
+                    )
+                };
+                let sizes = (self.measure, run.journal_bytes);
+                return Box::pin(mounted::run(cluster, pool, beside, sizes, print)).await;
+            }
             Name::T1 => restart::run(cluster, pool, run.journal_bytes).await,
             Name::H1 => Line::of(&history::run(cluster, pool, shape, run.journal_bytes).await?),
             _ => Line::of(&self.appends(cluster, run, pool).await?),

@@ -23,10 +23,10 @@ pub(super) struct Record {
     journal_bytes: u64,
     conns: usize,
     secs: f64,
-    ops_s: f64,
-    mb_s: f64,
+    pub(super) ops_s: f64,
+    pub(super) mb_s: f64,
     #[serde(flatten)]
-    latency: Spread,
+    pub(super) latency: Spread,
     /// Resources of the servers, if this command started them.
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     servers: Option<ServerUse>,

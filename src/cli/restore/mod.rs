@@ -256,12 +256,16 @@ impl Restore {
     }
 }
 
-/// Names the retired workers, which a restore of their whole job leaves out.
+/// Names the workers that a restore of their whole job leaves out.
 async fn say_left_out(context: &Context, client: &Client, job: &JobName) {
     let listed = client.list_workers(Some(job), Floor::Linearizable).await;
     let Ok(listed) = listed else {
         return; // the restore itself will say why
     };
+    for stat in listed.workers.iter().filter(|stat| stat.lease.is_some()) {
+        let worker = worker_name(stat.worker.as_ref());
+        context.output.talk(&format!("note: {worker} is left out, because `dos-cluster run` restores it; `restore --worker` gives its files"));
+    }
     let (_, retired) = of_job(listed.workers);
     if let Some(first) = retired.first() {
         context.output.talk(&format!(
@@ -331,21 +335,21 @@ fn utf8_rule(rule: &PathRule) -> Result<(String, String), Failure> {
 }
 
 /// The progress bar of the current phase.
-struct Drawn {
+pub(super) struct Drawn {
     /// The worker, or the job.
     who: String,
     bar: Mutex<Option<(RestorePhase, Progress)>>,
 }
 
 impl Drawn {
-    fn new(who: &impl ToString) -> Self {
+    pub(super) fn new(who: &impl ToString) -> Self {
         Self {
             who: who.to_string(),
             bar: Mutex::default(),
         }
     }
 
-    fn draw(&self, progress: RestoreProgress) {
+    pub(super) fn draw(&self, progress: RestoreProgress) {
         let mut bar = self
             .bar
             .lock()

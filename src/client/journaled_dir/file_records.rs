@@ -5,7 +5,7 @@ use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::PathBuf, sync::Arc, vec
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    client::{ClientError, replay::PathMap},
+    client::{ClientError, files::next_data, replay::PathMap},
     codec::ops::{self, Op, OpRecord},
     env::{
         fs::{self, File},
@@ -42,7 +42,7 @@ impl FileRecords {
         };
         let from = file.clone();
         let block = task::blocking(move || read_block(&from, at)).await;
-        let block = block.map_err(|error| self.failed(&path, error))?;
+        let (at, block) = block.map_err(|error| self.failed(&path, error))?;
         for (offset, data) in written(&block) {
             let (offset, path) = (at + offset as u64, path.clone());
             encode(Op::WriteV { offset, path, data }, records)?;
@@ -121,11 +121,16 @@ pub(super) fn bytes_of(map: &PathMap, paths: &[Bytes]) -> u64 {
         .sum()
 }
 
-fn read_block(file: &File, at: u64) -> io::Result<Bytes> {
-    let mut block = BytesMut::zeroed(BLOCK_BYTES);
+/// Reads the next block that is no hole, with its offset.
+fn read_block(file: &File, at: u64) -> io::Result<(u64, Bytes)> {
+    let Some(at) = next_data(file, at) else {
+        return Ok((at, Bytes::new()));
+    };
+    let rest = usize::try_from(file.metadata()?.len().saturating_sub(at));
+    let mut block = BytesMut::zeroed(rest.map_or(BLOCK_BYTES, |rest| rest.min(BLOCK_BYTES)));
     let bytes = fs::read_at(file, &mut block, at)?;
     block.truncate(bytes);
-    Ok(block.freeze())
+    Ok((at, block.freeze()))
 }
 
 /// The parts of a block that are not zeros.

@@ -41,6 +41,11 @@ impl MadeFiles {
         }
     }
 
+    #[cfg(feature = "cli")]
+    pub(super) fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
     pub(super) fn extend(&mut self, more: Self) {
         self.0.extend(more.0);
     }

@@ -21,6 +21,10 @@ mod made;
 mod new_beginning;
 mod open;
 mod provenance;
+#[cfg(feature = "cli")]
+mod replica;
+#[cfg(feature = "cli")]
+mod store;
 mod went_back;
 
 use std::{
@@ -51,6 +55,8 @@ pub use fold::FoldOptions;
 pub(super) use made::{Beginning, MadeFiles};
 pub(super) use open::COMPARED_BYTES;
 pub(super) use provenance::Provenance;
+#[cfg(feature = "cli")]
+pub(crate) use {replica::LocalStore, store::StoreJournal};
 
 /// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.
 pub(super) const RESTORE: &str =

@@ -19,7 +19,7 @@ use super::{
     RESTORE,
     file_records::{BLOCK_BYTES, FileRecords, encode},
     made::{Beginning, MadeFiles},
-    open::{Opening, There, new_identity, open_local},
+    open::{Opening, There, new_identity, open_local, settle},
     provenance::Provenance,
     went_back::InCluster,
 };
@@ -158,7 +158,7 @@ impl Opening<'_> {
                 let (_, local, scan) = open_local(self.directory, name).await?;
                 is_empty &= scan.length == Offset::ZERO;
                 made.extend(match *name == self.journal.journal {
-                    true => self.settle(local, scan, Offset::ZERO, identity)?.made,
+                    true => settle(self.directory, local, scan, Offset::ZERO, identity)?.made,
                     false => scan.made,
                 });
             }

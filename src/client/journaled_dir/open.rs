@@ -21,6 +21,7 @@ use crate::{
         mirror::{self, JournalMirror},
         read::Floor,
         replay::{PathMap, ReplayError, Replayer},
+        tree::is_store,
     },
     codec::ops::OpRecord,
     domain::{
@@ -97,7 +98,7 @@ impl Opening<'_> {
         };
         let mut provenance = Provenance::read(directory)?;
         provenance.confirm(client).await;
-        let local = self.settle(local, scan, there.tail, &identity)?;
+        let local = settle(directory, local, scan, there.tail, &identity)?;
         let (length, options) = (local.journal.length(), append_options(&self.options));
         let stream = copy.open_stream(identity.epoch, there.tail, length, options);
         let stream = stream.await?;
@@ -106,7 +107,7 @@ impl Opening<'_> {
         let boot = identity::this_boot().unwrap_or_else(|| "unknown".into());
         let unclean = identity.in_use.replace(boot).is_some();
         identity.write_with(directory, &provenance)?;
-        let mirror = JournalMirror::start(stream, local.journal.file(), length);
+        let mirror = JournalMirror::start(stream, local.journal.file(), length, is_store(name));
         let (handle, local) = (mirror.handle(), Arc::new(Mutex::new(local)));
         let (checkpoints, map) = (Checkpoints::new(), PathMap::new(directory.to_owned()));
         let folder = Folder::start(Folding {
@@ -204,50 +205,6 @@ impl Opening<'_> {
         Ok(Some(others))
     }
 
-    /// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
-    /// out, and carries out those that may not have been.
-    pub(super) fn settle(
-        &self,
-        mut journal: LocalJournal,
-        scan: Scan,
-        tail: Offset,
-        identity: &WorkerIdentity,
-    ) -> Result<Local, ClientError> {
-        if scan.whole < scan.length {
-            journal.cut(scan.whole)?;
-        }
-        let map = PathMap::new(self.directory.to_owned());
-        let mut files = Replayer::new(map.clone());
-        let is_reserved = |record: &OpRecord| {
-            identity::is_reserved(&map, record.op.path(), identity.journals.keys())
-        };
-        if identity.in_use.is_some()
-            && let Some((offset, record)) = &scan.last
-            && !is_reserved(record)
-        {
-            // The record may be in the journal but not in the file.
-            match files.apply(*offset, record) {
-                Ok(_) => {}
-                // The change was refused when it was made, too, and the process ended before it could remove the record.
-                Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. })
-                    if tail.0 <= *offset =>
-                {
-                    journal.cut(Offset(*offset))?;
-                }
-                // A restore skipped it, too.
-                Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. }) => {}
-                Err(error) => return Err(replay_error(self.directory, error)),
-            }
-        }
-        Ok(Local {
-            journal,
-            files,
-            made: scan.made,
-            next_tag: 1,
-            broken: None,
-        })
-    }
-
     pub(super) fn refuse(&self, why: String, next: &str) -> ClientError {
         ClientError::LocalState {
             path: self.directory.to_owned(),
@@ -255,6 +212,49 @@ impl Opening<'_> {
             next: next.to_owned(),
         }
     }
+}
+
+/// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
+/// out, and carries out those that may not have been.
+pub(super) fn settle(
+    directory: &Path,
+    mut journal: LocalJournal,
+    scan: Scan,
+    tail: Offset,
+    identity: &WorkerIdentity,
+) -> Result<Local, ClientError> {
+    if scan.whole < scan.length {
+        journal.cut(scan.whole)?;
+    }
+    let map = PathMap::new(directory.to_owned());
+    let mut files = Replayer::new(map.clone());
+    let is_reserved =
+        |record: &OpRecord| identity::is_reserved(&map, record.op.path(), identity.journals.keys());
+    if identity.in_use.is_some()
+        && let Some((offset, record)) = &scan.last
+        && !is_reserved(record)
+    {
+        // The record may be in the journal but not in the file.
+        match files.apply(*offset, record) {
+            Ok(_) => {}
+            // The change was refused when it was made, too, and the process ended before it could remove the record.
+            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. })
+                if tail.0 <= *offset =>
+            {
+                journal.cut(Offset(*offset))?;
+            }
+            // A restore skipped it, too.
+            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. }) => {}
+            Err(error) => return Err(replay_error(directory, error)),
+        }
+    }
+    Ok(Local {
+        journal,
+        files,
+        made: scan.made,
+        next_tag: 1,
+        broken: None,
+    })
 }
 
 /// Opens the local journal; also returns where it begins, and what is in it.

@@ -28,6 +28,16 @@ pub(in crate::client) struct Provenance {
 }
 
 impl Provenance {
+    /// Of a directory that is current in this cluster.
+    #[cfg(feature = "cli")]
+    pub(in crate::client) fn now(cluster: Option<String>) -> Self {
+        Self {
+            cluster,
+            current_at_unix_ms: Some(time::unix_millis()),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn read(directory: &Path) -> Result<Self, ClientError> {
         Ok(Self::parse(&identity::text(directory)?.unwrap_or_default()))
     }

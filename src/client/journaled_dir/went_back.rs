@@ -13,7 +13,7 @@ use crate::{
 /// What a cluster knows of a worker.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InCluster {
-    cluster: String,
+    pub(super) cluster: String,
     /// The epoch of a new worker: above those of all removed ones, and far above after a recovery. 0 from an earlier release.
     first_epoch: u64,
     /// `None`: the worker is unknown.

@@ -28,6 +28,8 @@ pub(super) struct Feed<F = File> {
     sent: Sent,
     /// Bytes behind `sent` that were read, and of which the stream may have taken some already.
     block: Bytes,
+    /// Whether the task reads the file itself. That saves two thread switches, but may block a runtime, which must not be a user's.
+    pub(super) reads_inline: bool,
 }
 
 /// Why no more of a file can be sent.
@@ -53,6 +55,7 @@ impl<F: ReadAt> Feed<F> {
             path,
             sent,
             block: Bytes::new(),
+            reads_inline: false,
         }
     }
 
@@ -100,7 +103,12 @@ impl<F: ReadAt> Feed<F> {
         let next = usize::try_from(to.since(end).min(BLOCK_BYTES)).unwrap_or(0);
         let from = Offset(end.0.saturating_sub(before as u64));
         let file = self.file.clone();
-        let block = task::blocking(move || read_block(&file, from, before + next)).await;
+        let read = move || read_block(&file, from, before + next);
+        let block = if self.reads_inline {
+            read()
+        } else {
+            task::blocking(read).await
+        };
         let mut block = match block {
             Ok(block) => block,
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {

@@ -62,11 +62,12 @@ pub struct MirrorHandle {
 }
 
 impl JournalMirror {
-    /// Mirrors `file`, which has `local` bytes so far, over a stream whose tail is within them.
+    /// Mirrors `file`, which has `local` bytes so far, over a stream whose tail is within them. For `reads_inline` see [`Feed`].
     pub(in crate::client) fn start(
         stream: AppendStream,
         file: Arc<Segments>,
         local: Offset,
+        reads_inline: bool,
     ) -> Self {
         let (sender, receiver) = watch::channel(local);
         let handle = MirrorHandle {
@@ -77,7 +78,8 @@ impl JournalMirror {
         let failure = handle.failure.clone();
         let sent = Sent::up_to(stream.end());
         let path = file.path().to_owned();
-        let feed = Feed::new(stream, file, path.clone(), sent);
+        let mut feed = Feed::new(stream, file, path.clone(), sent);
+        feed.reads_inline = reads_inline;
         let task = task::spawn(async move {
             let result = run(feed, receiver).await.map_err(|error| match error {
                 FeedError::Client(error) => error,
@@ -137,6 +139,18 @@ impl MirrorHandle {
                 .failure()
                 .map_or_else(|| self.stream.phase(), AppendPhase::Failed),
         }
+    }
+
+    /// The length that the mirror was last told.
+    #[cfg(feature = "cli")]
+    pub(crate) fn announced(&self) -> Offset {
+        *self.local.borrow()
+    }
+
+    /// Everything before this offset is durable.
+    #[cfg(feature = "cli")]
+    pub(crate) fn durable(&self) -> Offset {
+        self.stream.progress().durable
     }
 
     /// The error that stopped the mirror for good, if any.

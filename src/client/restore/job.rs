@@ -212,6 +212,8 @@ impl Client {
 pub(crate) fn of_job(
     mut workers: Vec<pb::WorkerStat>,
 ) -> (Vec<pb::WorkerStat>, Vec<pb::WorkerStat>) {
+    // The workers of `run` are in neither part: they have no checkpoint in common with the others.
+    workers.retain(|stat| stat.lease.is_none());
     let is_there = |stat: &pb::WorkerStat| stat.retired_at_unix_ms.is_none();
     if workers.iter().any(is_there) {
         let begun: HashSet<_> = workers.iter().filter_map(Removal::named_by).collect();

@@ -25,7 +25,7 @@ mod fetch;
 mod job;
 mod legacy;
 mod listed;
-mod mounts;
+pub(crate) mod mounts;
 mod native;
 mod options;
 mod overwritten;
@@ -37,6 +37,8 @@ mod removal;
 mod report;
 mod room;
 mod staging;
+#[cfg(feature = "cli")]
+mod store_copy;
 mod strategy;
 mod suggest;
 mod takeover;
@@ -51,6 +53,8 @@ pub use rehearsal::Rehearsal;
 pub use report::{
     CutTail, LegacyReport, RefusalReason, RefusedPath, RestoreReport, RestoredJournal, TornTail,
 };
+#[cfg(feature = "cli")]
+pub(crate) use store_copy::StoreCopy;
 
 use super::{Client, ClientError};
 use options::Restore;

@@ -19,6 +19,20 @@ pub(super) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
     inside.filter(is_there).collect()
 }
 
+/// The source of the topmost mount at a directory, given without links.
+#[cfg(feature = "cli")]
+pub(crate) fn source_at(directory: &Path) -> Option<String> {
+    let listed = fs::read(Path::new("/proc/self/mountinfo")).ok()?;
+    listed.rsplit(|byte| *byte == b'\n').find_map(|line| {
+        let mut fields = line.split(|byte| *byte == b' ');
+        fields
+            .nth(4)
+            .filter(|point| unescaped(point) == directory)?;
+        let source = fields.skip_while(|field| *field != b"-").nth(2)?;
+        Some(String::from_utf8_lossy(source).into_owned())
+    })
+}
+
 /// Blanks and backslashes are written as three octal digits behind a backslash.
 fn unescaped(field: &[u8]) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), field);

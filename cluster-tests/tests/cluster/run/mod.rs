@@ -1,1 +1,6 @@
-//! Tests of run.
+//! `dos-cluster run`, on hosts that have a network and mounts of their own.
+
+mod command;
+mod file_system;
+mod rounds;
+mod site;

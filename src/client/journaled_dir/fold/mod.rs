@@ -32,6 +32,7 @@ use crate::{
         local_journal::Segments,
         mirror::{MirrorHandle, stat},
         replay::PathMap,
+        tree::is_store,
     },
     codec::wire::kind_to_pb,
     domain::{
@@ -59,6 +60,8 @@ pub struct FoldOptions {
     pub times: u64,
     /// But not before it has so many bytes.
     pub bytes_min: u64,
+    /// How long the old beginning stays for readers that follow the journal.
+    pub(crate) delay: Duration,
 }
 
 impl Default for FoldOptions {
@@ -66,6 +69,7 @@ impl Default for FoldOptions {
         Self {
             times: 2,
             bytes_min: 64 << 20,
+            delay: Duration::ZERO,
         }
     }
 }
@@ -216,14 +220,14 @@ impl Folding {
         if history / options.times < files || (history / 2 < files && !has_grown) {
             return Ok(());
         }
-        if self.fold().await? {
+        if self.fold(options.delay).await? {
             *measured = 0;
         }
         Ok(())
     }
 
     /// Returns false if that would not make the history shorter.
-    async fn fold(&mut self) -> Result<bool, ClientError> {
+    async fn fold(&mut self, delay: Duration) -> Result<bool, ClientError> {
         let base = self.name_of_copy()?;
         self.check_alone(&base).await?;
         let (own_from, paths) = {
@@ -243,6 +247,9 @@ impl Folding {
         let (base_end, cut_min) = copy.finish().await?;
         if own_from.0 < base_end.0.saturating_add(PADDING_BYTES_MIN) {
             return Ok(false);
+        }
+        if !delay.is_zero() {
+            time::sleep(delay).await;
         }
         self.checkpoints.all_from(cut_min).await;
         let fold = FoldJournal {
@@ -327,7 +334,7 @@ impl Folding {
         let (_, at) = self.folded;
         let made = lock(&self.local).made.clone();
         let beginning = Beginning { at, made };
-        if beginning.is_long() {
+        if self.releases(&beginning) {
             let (directory, journal) = (self.directory.clone(), self.journal.journal.clone());
             self.provenance.confirm(&self.client).await;
             let (identity, provenance) = (self.identity.clone(), self.provenance.clone());
@@ -344,13 +351,18 @@ impl Folding {
         Ok(())
     }
 
+    /// The journal of a store is trimmed by its writer, earlier and further.
+    fn releases(&self, beginning: &Beginning) -> bool {
+        beginning.is_long() && !is_store(&self.journal.journal)
+    }
+
     /// Does what a crash has left to do, that came before the beginning of the local journal was released.
     async fn release_left(&self) -> Result<(), ClientError> {
         let beginning = Beginning {
             at: self.begin,
             made: MadeFiles::default(),
         };
-        if !beginning.is_long() {
+        if !self.releases(&beginning) {
             return Ok(());
         }
         self.while_open(move |file| beginning.release(file)).await

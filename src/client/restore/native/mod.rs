@@ -20,6 +20,7 @@ use crate::{
     client::{
         ClientError, WorkerIdentity, identity,
         journaled_dir::{Beginning, Provenance},
+        tree::{self, Content, Tree},
     },
     domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
     env::{fs, task},
@@ -107,6 +108,15 @@ impl Native {
             }
         }
         self.begin = begin;
+        if taken.journals.keys().any(tree::is_store) {
+            let store = staging.files();
+            let loaded = task::blocking(move || Tree::load(&store).map(|tree| tree.files())).await;
+            replayed.files = loaded.map_err(|error| ClientError::NotStartable {
+                worker: restore.options.worker.clone(),
+                why: error.to_string(),
+                next: "export it from its last host, or restore it from a backup".into(),
+            })?;
+        }
         restore.report(RestorePhase::Replaying, total, total);
         for torn in &mut replayed.torn {
             torn.cut = restore.cut(taken, &torn.journal, torn.at).await?;
@@ -118,13 +128,37 @@ impl Native {
         Ok(Some(replayed))
     }
 
-    /// Makes the files what the directory is to be.
+    /// Makes the files what the directory is to be: for a worker of `run`, the plain files in its store.
     pub(super) fn complete(
         &self,
         options: &RestoreOptions,
         staging: &Staging,
         taken: &TakenOver,
         provenance: &Provenance,
+    ) -> Result<(), ClientError> {
+        let files = staging.files();
+        if taken.journals.keys().any(tree::is_store) {
+            let store = files.with_file_name("store");
+            let moved =
+                fs::rename(&files, &store).and_then(|()| fs::create_private_dir_all(&files));
+            moved.map_err(|e| ClientError::local("move", &files, e))?;
+            tree::export(&store, &files, Content::Move)?;
+            // They would be synced with the files.
+            fs::remove_dir_all(staging.journals().as_path()).ok();
+        } else {
+            self.add_journals(options, staging, taken, provenance, None)?;
+        }
+        self.target.give(&files)
+    }
+
+    /// Makes the files a directory that a worker can open. With `in_use`, they need no sync.
+    pub(super) fn add_journals(
+        &self,
+        options: &RestoreOptions,
+        staging: &Staging,
+        taken: &TakenOver,
+        provenance: &Provenance,
+        in_use: Option<String>,
     ) -> Result<(), ClientError> {
         let files = staging.files();
         for name in taken.journals.keys() {
@@ -142,13 +176,12 @@ impl Native {
         let identity = WorkerIdentity {
             worker: options.worker.clone(),
             epoch: taken.epoch,
-            in_use: None,
+            in_use,
             journals: journals
                 .map(|(name, (_, kind, _))| (name.clone(), *kind))
                 .collect(),
         };
-        identity.write_unsynced(&files, provenance)?;
-        self.target.give(&files)
+        identity.write_unsynced(&files, provenance)
     }
 
     pub(super) fn put_in_place(

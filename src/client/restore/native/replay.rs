@@ -16,6 +16,7 @@ use crate::{
             report::{REFUSED_MAX, RefusalReason, RefusedPath, Replayed, TornTail},
             staging::{Staging, around},
         },
+        tree::is_store,
     },
     codec::ops::{OpRecord, OpenGroup, Record, Tail},
     domain::{JournalId, JournalKind, JournalName, Offset, OffsetRange},
@@ -79,9 +80,11 @@ pub(super) fn replay(
         if let Some(from) = one.group.0 {
             open_groups.push((name.clone(), OffsetRange { from, to: *tail }));
         }
-        if let Some(padding) = padding {
+        if padding.is_some() || is_store(name) {
             // IMPORTANT: the padding may be longer than any disk.
-            its_begin.at = its_begin.at.max(padding.to);
+            its_begin.at = its_begin
+                .at
+                .max(padding.map_or(Offset::ZERO, |padding| padding.to));
             begin = Some((name.clone(), its_begin));
         }
         replayed.records.insert(name.clone(), counts);

@@ -1,0 +1,215 @@
+//! The command: exit codes and signals, mistakes, and the places where it runs.
+
+use dos_cluster_tests::{ClusterOptions, TestCluster, phase};
+use rustix::process::Signal;
+
+use super::site::{self, Host, WITHIN, two_hosts};
+
+#[tokio::test]
+async fn a_mistake_costs_nothing() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.fails(
+        "mkdir /srv/shop; echo old > /srv/shop/f; $RUN -- true",
+        4,
+        &["--import"],
+    )
+    .await;
+    assert_eq!(a.sh("ls -A /srv/shop").await, "f\n");
+    let mut first = a
+        .hold("--import --lease 2s --address http=a:80", "", "")
+        .await;
+
+    phase("nothing of this disturbs the holder");
+    a.fails("$RUN -- true", 4, &["host1", "--take-over"]).await;
+    a.fails("$BIN export --dir /srv/shop --to out", 1, &["is using it"])
+        .await;
+    b.fails("$RUN -- true", 4, &["host1", "--take-over"]).await;
+    b.fails(
+        "$RUN --take-over -- no-such-program",
+        1,
+        &["no-such-program"],
+    )
+    .await;
+    b.fails(
+        "unshare -m sh -c 'mount -t tmpfs none /dev; $RUN --take-over -- true'",
+        1,
+        &["modprobe", "Docker", "Kubernetes"],
+    )
+    .await;
+    b.fails(
+        "touch /srv/shop/g; $RUN --import --take-over -- true",
+        4,
+        &["has data already"],
+    )
+    .await;
+    b.sh("rm /srv/shop/g; echo x | $BIN journal append shop/other/log")
+        .await;
+    b.fails(
+        "$BIN run --job shop --worker other --dir /srv/shop -- true",
+        4,
+        &["not made by `run`"],
+    )
+    .await;
+    b.fails(
+        "$BIN checkpoint commit shop/other 1 --epoch 1 log=2; $BIN restore --job shop --all --to all",
+        0,
+        &["shop/db is left out"],
+    )
+    .await;
+    a.sh("echo new >> /srv/shop/f; sync /srv/shop/f").await;
+    first.assert_alive();
+
+    phase("takeovers: from another host, on the same one, and by a restore");
+    let second = b
+        .hold("--take-over --lease 2s --address http=b:80", "", "")
+        .await;
+    first.exits_with(4, "taken over by host2").await;
+    assert!(a.sh("$BIN endpoint list").await.contains("b:80"));
+    a.fails(
+        "$BIN run --job shop --worker typo --dir /srv/shop -- true",
+        4,
+        &["/srv/shop/.dos", "belongs to worker shop/db"],
+    )
+    .await;
+    let third = b.hold("--take-over", "", "").await;
+    second.exits_with(4, "taken over by host2").await;
+    a.sh("$BIN restore --job shop --worker db --to plain").await;
+    third
+        .exits_with(4, "taken over by dos-cluster restore")
+        .await;
+
+    phase("a dead mount is cleared");
+    drop(a.hold("--lease 2s", "", "").await);
+    a.fails("ls /srv/shop", 2, &["not connected"]).await;
+    assert_eq!(a.sh("$RUN/ -- cat /srv/shop/f").await, "old\nnew\n");
+
+    phase("a copy that was in use at a reboot is not trusted");
+    b.sh("cd /srv/shop/.dos/store; sed -i 's/^in-use .*/in-use earlier/' .dos-worker; rm data/*")
+        .await;
+    assert_eq!(b.sh("$RUN -- cat /srv/shop/f").await, "old\nnew\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
+    let Some((mut cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    cluster.allow("backup");
+    let write = |word| format!("$RUN -- sh -c 'echo {word} >> /srv/shop/f'");
+    a.sh(&write("saved")).await;
+    a.sh("$BIN backup create backup").await;
+    a.sh(&write("newer")).await;
+    let go_back = async |cluster: &mut TestCluster| {
+        cluster.kill9_all();
+        cluster.nodes[0].wipe();
+        a.sh("$BIN backup restore backup --data-dir node1").await;
+        cluster.start_all();
+        cluster.ready().await;
+    };
+
+    phase("it is sent to the restored cluster");
+    go_back(&mut cluster).await;
+    for host in [&a, &b] {
+        assert_eq!(host.sh("$RUN -- cat /srv/shop/f").await, "saved\nnewer\n");
+    }
+
+    phase("it is refused once the worker has gone on elsewhere, and by another cluster");
+    go_back(&mut cluster).await;
+    b.sh(&format!("rm -r /srv/shop; {}", write("other"))).await;
+    a.fails("$RUN -- true", 4, &["newer than the cluster's", "export"])
+        .await;
+    a.fails("$RUN --standby -- true", 4, &["newer than the cluster's"])
+        .await;
+    let other = cluster.beside(ClusterOptions::new(1)).await;
+    a.fails(
+        &format!("$RUN --endpoints {} -- true", other.endpoints()),
+        4,
+        &["was used with cluster"],
+    )
+    .await;
+    other.finish().await;
+    a.sh("touch /srv/shop/.dos/store/.dos-worker.adopt; $RUN -- true")
+        .await;
+    assert_eq!(b.sh("$RUN -- cat /srv/shop/f").await, "saved\nnewer\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn signals_and_exit_codes_pass_and_no_process_is_left() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.fails("$RUN -- sh -c 'exit 42'", 42, &[]).await;
+    a.fails("$RUN -- /srv/shop/missing", 127, &["missing"])
+        .await;
+    a.fails(
+        "unshare -pf --mount-proc $RUN -- sh -c 'trap \"exit 9\" TERM; kill 1; sleep 100 & wait'",
+        9,
+        &[],
+    )
+    .await;
+
+    let path = cluster.dir().join("notify");
+    let manager = tokio::net::UnixDatagram::bind(&path).unwrap();
+    let program =
+        "trap \"echo reload\" HUP; trap \"exit 3\" INT; echo up; while :; do sleep 0.1; done";
+    let mut run = a.start(&format!(
+        "env --default-signal NOTIFY_SOCKET={} $RUN -- sh -c '{program}'",
+        path.display()
+    ));
+    let mut told = [0; 7];
+    tokio::time::timeout(WITHIN, manager.recv(&mut told))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(&told, b"READY=1");
+    run.says("up").await;
+    run.signal(Signal::HUP);
+    run.says("reload").await;
+    run.signal(Signal::INT);
+    run.exits_with(3, "").await;
+
+    phase("a daemon ends with the program, with the guard, and with run");
+    let daemon = "exec 9> /srv/lock; flock 9; setsid -f sleep 1000";
+    for (end, code) in [("true", 0), ("kill -9 $PPID; sleep 1000", 137)] {
+        a.fails(&format!("$RUN -- sh -c '{daemon}; {end}'"), code, &[])
+            .await;
+        a.sh("flock -n /srv/lock true").await;
+    }
+    let run = a.hold("", daemon, "").await;
+    run.signal(Signal::KILL);
+    a.sh("flock /srv/lock true").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_user_who_is_not_root_runs_it_with_a_writers_certificate() {
+    if !site::is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start_with(ClusterOptions::new(1).secured()).await;
+    let identity = cluster.certs().issue("db", "writer --job shop --worker db");
+    let host = Host::new(&cluster, 1);
+    // The host gets a device of its own, with the mode that udev gives it.
+    host.sh(&format!(
+        "mount -t tmpfs -o mode=755,uid=65534 none /srv; install -o nobody -m 600 {} /srv/db.pem; cd /srv
+        mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse; touch binary; mount --bind $BIN binary", identity.display())).await;
+    let line = "env -C /srv setpriv --reuid 65534 --regid 65534 --clear-groups ./binary --identity db.pem run --job shop --worker db --lease 2s --address http=a:80";
+    let mut run = host.start(&format!(
+        "{line} --dir a -- sh -c 'echo mine > a/f; sync a/f; echo written; exec sleep 1000'"
+    ));
+    run.says("written").await;
+    drop(run);
+    assert_eq!(
+        host.sh(&format!(
+            "{line} --dir a -- cat a/f; {line} --standby --dir b -- cat b/f"
+        ))
+        .await,
+        "mine\nmine\n"
+    );
+    host.fails("grep ' /srv/[ab] ' /proc/mounts", 1, &[]).await;
+    cluster.finish().await;
+}

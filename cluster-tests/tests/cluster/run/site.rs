@@ -1,0 +1,282 @@
+//! A cluster on a private network, and hosts on it. Each has its own `/srv`, so the same line runs on all of them.
+
+use std::{
+    fs::{self, File},
+    io::Read,
+    os::fd::AsFd,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use dos_cluster_tests::{
+    CliOutput, TestCluster, TestNode, cli, eventually, mounts, skip, wait::check,
+};
+use rustix::{
+    process::{Pid, Signal, kill_process},
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
+
+pub(super) const WITHIN: Duration = Duration::from_secs(120);
+/// Exists in the test's namespaces only.
+const SUBNET: &str = "10.84.0";
+
+/// Whether this user may mount FUSE in namespaces; says so if not.
+pub(super) fn is_possible() -> bool {
+    let device = File::open("/dev/fuse").inspect_err(|error| skip(&format!("/dev/fuse: {error}")));
+    device.is_ok() && mounts::are_allowed()
+}
+
+/// The path of a tool that the Makefile installs; says so if it is not given.
+pub(super) fn tool(variable: &str) -> Option<String> {
+    let missing = |_: &_| skip(&format!("{variable} is not set: use `make cluster`"));
+    std::env::var(variable).inspect_err(missing).ok()
+}
+
+/// New namespaces, which end with this.
+struct Namespaces(Child);
+
+impl Namespaces {
+    fn new(kinds: &str, setup: &str) -> Self {
+        let mut command = Command::new("unshare");
+        command.args([kinds, "sh", "-ec", &format!("{setup}\necho; exec cat")]);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        Self(child)
+    }
+}
+
+impl Drop for Namespaces {
+    fn drop(&mut self) {
+        self.0.wait().ok();
+    }
+}
+
+/// Moves the test's thread into a new network, and starts a cluster there.
+pub(super) async fn cluster_on_network() -> TestCluster {
+    let switch = format!(
+        "ip link set lo up; ip link add switch up address 02:00:00:00:00:01 type bridge; ip addr add {SUBNET}.254/24 dev switch"
+    );
+    let network = Namespaces::new("-n", &switch);
+    let file = File::open(format!("/proc/{}/ns/net", network.0.id())).unwrap();
+    move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = ["n1", "n2", "n3"].map(|name| {
+        let mut node = TestNode::new(dir.path(), name, &[]);
+        node.addresses.client = node
+            .addresses
+            .client
+            .replace("127.0.0.1", &format!("{SUBNET}.254"));
+        node
+    });
+    let mut cluster = TestCluster::formed(dir, nodes.into()).await;
+    cluster.allow("--certs");
+    cluster
+}
+
+/// A machine named `hostN`. In its scripts `$RUN` is the line up to the program's `--`, `$BIN` the program under test, and `$PROGRAMS`
+/// the folder of the programs in Python. They start in the cluster's directory, which all hosts share.
+pub(super) struct Host {
+    namespaces: Namespaces,
+    name: String,
+    shared: PathBuf,
+    endpoints: String,
+}
+
+impl Host {
+    /// One that reaches the cluster over loopback.
+    pub(super) fn new(cluster: &TestCluster, number: usize) -> Self {
+        Self::with("-mui", cluster, number)
+    }
+
+    /// One with a cable to the switch of [`cluster_on_network`].
+    pub(super) async fn on_network(cluster: &TestCluster, number: usize) -> Self {
+        let host = Self::with("-muin", cluster, number);
+        let (name, pid) = (&host.name, host.namespaces.0.id());
+        ip(&format!(
+            "link add {name} up master switch type veth peer name eth0 netns {pid}"
+        ));
+        host.sh(&format!(
+            "ip addr add {SUBNET}.{number}/24 dev eth0; ip link set eth0 up"
+        ))
+        .await;
+        host
+    }
+
+    fn with(kinds: &str, cluster: &TestCluster, number: usize) -> Self {
+        let (name, shared) = (format!("host{number}"), cluster.dir().to_owned());
+        let disk = shared.join(&name).display().to_string();
+        let namespaces = Namespaces::new(
+            kinds,
+            &format!("hostname {name}; mkdir -m 755 {disk}; mount --bind {disk} /srv"),
+        );
+        Self {
+            namespaces,
+            name,
+            shared,
+            endpoints: cluster.endpoints(),
+        }
+    }
+
+    /// Without its cable, the host's packets are lost silently.
+    pub(super) fn plug(&self, is_plugged: bool) {
+        ip(&format!(
+            "link set {} {}",
+            self.name,
+            if is_plugged {
+                "master switch"
+            } else {
+                "nomaster"
+            }
+        ));
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let mut command = cli::command_of("nsenter".as_ref());
+        command.args([
+            "-t",
+            &self.namespaces.0.id().to_string(),
+            "-m",
+            "-u",
+            "-i",
+            "-n",
+            "sh",
+            "-ec",
+        ]);
+        command.arg(format!("cd $0\n{script}")).arg(&self.shared);
+        let line = format!(
+            "{} run --job shop --worker db --dir /srv/shop",
+            cli::binary().display()
+        );
+        command
+            .env("RUN", line)
+            .env("BIN", cli::binary())
+            .env("DOS_CLUSTER_ENDPOINTS", &self.endpoints);
+        command
+            .env(
+                "PROGRAMS",
+                Path::new(env!("CARGO_MANIFEST_DIR")).join("python/programs"),
+            )
+            .env("PYTHONDONTWRITEBYTECODE", "1");
+        command
+    }
+
+    async fn output(&self, script: &str) -> CliOutput {
+        cli::run_within(2 * WITHIN, self.command(script), &[]).await
+    }
+
+    /// Runs a script that must succeed; returns what it prints.
+    pub(super) async fn sh(&self, script: &str) -> String {
+        self.output(script).await.done().stdout
+    }
+
+    pub(super) async fn fails(&self, script: &str, code: i32, words: &[&str]) {
+        let _ = self.output(script).await.exits_with(code, words);
+    }
+
+    /// Starts one command in the background.
+    pub(super) fn start(&self, line: &str) -> Running {
+        let (file, log) = tempfile::NamedTempFile::new_in(&self.shared)
+            .unwrap()
+            .keep()
+            .unwrap();
+        let mut command = self.command(&format!("exec {line}"));
+        command
+            .stdin(Stdio::piped())
+            .stdout(file.try_clone().unwrap())
+            .stderr(file);
+        Running {
+            child: command.spawn().unwrap(),
+            log,
+        }
+    }
+
+    /// Starts `run` with a shell that runs `before`, waits for [`Running::go_on`], and runs `after`, in the mount.
+    pub(super) async fn hold(&self, flags: &str, before: &str, after: &str) -> Running {
+        let mut running = self.start(&format!(
+            "$RUN {flags} -- sh -ec 'cd /srv/shop\n{before}\necho holding; cat\n{after}'"
+        ));
+        running.says("holding").await;
+        running
+    }
+}
+
+fn ip(words: &str) {
+    assert!(
+        Command::new("ip")
+            .args(words.split(' '))
+            .status()
+            .unwrap()
+            .success(),
+        "ip {words}"
+    );
+}
+
+/// A process that is killed when this is dropped.
+pub(super) struct Running {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Running {
+    pub(super) fn said(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    pub(super) fn assert_alive(&mut self) {
+        assert_eq!(self.child.try_wait().unwrap(), None);
+    }
+
+    pub(super) async fn says(&mut self, words: &str) {
+        eventually(words, WITHIN, async || {
+            check(self.said().contains(words), String::new).inspect_err(|_| self.assert_alive())
+        })
+        .await;
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    /// Closes its input.
+    pub(super) fn go_on(&mut self) {
+        self.child.stdin = None;
+    }
+
+    pub(super) async fn exits_with(mut self, code: i32, words: &str) {
+        let status = eventually("it exits", WITHIN, async || {
+            self.child.try_wait().unwrap().ok_or_else(String::new)
+        })
+        .await;
+        assert_eq!(status.code(), Some(code));
+        assert!(self.said().contains(words), "{words:?} is missing");
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+        if std::thread::panicking() {
+            println!(
+                "process {} said:\n{}",
+                self.child.id(),
+                fs::read_to_string(&self.log).unwrap_or_default()
+            );
+        }
+    }
+}
+
+/// A cluster of one node, and two hosts; `None` where that is not possible.
+pub(super) async fn two_hosts() -> Option<(TestCluster, Host, Host)> {
+    if !is_possible() {
+        return None;
+    }
+    let cluster = TestCluster::start(1).await;
+    let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
+    Some((cluster, a, b))
+}

@@ -1,0 +1,228 @@
+//! `dos-cluster run` and `export`, and the hidden command of the guard.
+
+use std::{
+    ffi::OsString,
+    io,
+    path::PathBuf,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use clap::Args;
+use glob::Pattern;
+
+use super::{
+    Context, arguments,
+    exit::{Exit, Failure, cannot},
+    output::counted,
+    restore::Drawn,
+    service_manager, signals, threads_of_node,
+};
+use crate::{
+    client::FoldOptions,
+    domain::{JobName, WorkerName, WorkerRef},
+    run::{self, Event, Signals, guard},
+};
+
+/// How long a fold leaves standbys to read what it replaces.
+const FOLD_DELAY: Duration = Duration::from_secs(2);
+
+/// Run any program on a directory that the cluster keeps: what it has fsynced survives the loss of its host
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  dos-cluster run --job shop --worker db --dir /srv/shop -- python app.py
+  dos-cluster run --job shop --worker db --dir /srv/shop --import -- python app.py
+  dos-cluster run --job shop --worker db --dir /srv/shop --standby -- python app.py
+
+Restores the files if this host lacks them, mounts them at DIR with FUSE, and starts the program. An fsync there returns once a
+majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running is
+killed, and `run` exits with its code once all is durable.
+
+Exit code 4 if the worker has a live holder, the directory is refused, or another host has taken over.")]
+pub(super) struct Run {
+    /// Job of the worker
+    #[arg(long)]
+    job: JobName,
+    /// Name of the worker
+    #[arg(long)]
+    worker: WorkerName,
+    /// Directory to mount; the local copy is kept below the mount
+    #[arg(long)]
+    dir: PathBuf,
+    /// Take in the files that are in the directory, if the worker is new
+    #[arg(long)]
+    import: bool,
+    /// Take the worker from a live holder, whose program is ended
+    #[arg(long)]
+    take_over: bool,
+    /// Keep a copy while another host holds the worker, and start the program when that is lost; end it when the lease runs out
+    #[arg(long)]
+    standby: bool,
+    /// How long after its last contact with the cluster a holder counts as alive: 2s to 1h
+    #[arg(long, value_name = "DURATION", default_value = "3500ms", value_parser = lease)]
+    lease: Duration,
+    /// Address that becomes the worker's endpoint when this host takes it; may be repeated
+    #[arg(long = "address", value_name = "ROLE=HOST:PORT", value_parser = arguments::role_and_address)]
+    addresses: Vec<(String, String)>,
+    /// Make each write to files with this name, or this path below DIR, wait like an fsync; may be repeated
+    #[arg(long, value_name = "GLOB", value_parser = pattern)]
+    sync_writes: Vec<Pattern>,
+    /// Fail an fsync with EIO when the cluster has not answered for so long [default: wait]
+    #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration)]
+    sync_timeout: Option<Duration>,
+    /// For tests: fold the history from this size on, whenever that shortens it
+    #[arg(long, hide = true, value_parser = arguments::bytes)]
+    fold_from: Option<u64>,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    command: Vec<OsString>,
+}
+
+fn lease(text: &str) -> Result<Duration, String> {
+    let lease = arguments::positive_duration(text)?;
+    let is_allowed = (Duration::from_secs(2)..=Duration::from_hours(1)).contains(&lease);
+    is_allowed
+        .then_some(lease)
+        .ok_or_else(|| "it must be between 2s and 1h".into())
+}
+
+fn pattern(text: &str) -> Result<Pattern, String> {
+    if text.split('/').any(|part| ["", ".", ".."].contains(&part)) {
+        return Err(
+            "it must be a name or a path below the directory, such as '*-wal' or 'db/*.log'".into(),
+        );
+    }
+    Pattern::new(text).map_err(|error| error.to_string())
+}
+
+impl Run {
+    /// Returns the program's exit code.
+    pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
+        let signals =
+            Signals::install(signals::ignores_hangup()).context("cannot listen for signals")?;
+        let start = |threads| {
+            let mut runtime = tokio::runtime::Builder::new_multi_thread();
+            runtime
+                .worker_threads(threads)
+                .enable_all()
+                .build()
+                .context("cannot start the runtime")
+        };
+        let (runtime, renewals) = (start(threads_of_node().min(2))?, start(1)?);
+        let worker = WorkerRef {
+            job: self.job,
+            worker: self.worker,
+        };
+        let drawn = Mutex::new(None);
+        let report = |event| {
+            let mut drawn = drawn.lock().unwrap_or_else(PoisonError::into_inner);
+            match event {
+                Event::Note(text) => context.output.talk(&format!("note: {text}")),
+                Event::Ready(status) => service_manager::ready(status),
+                Event::Restoring(Some(progress)) => drawn
+                    .get_or_insert_with(|| Drawn::new(&worker))
+                    .draw(progress),
+                Event::Restoring(None) => *drawn = None,
+            }
+        };
+        let mut fold = FoldOptions::default();
+        if let Some(bytes) = self.fold_from {
+            (fold.bytes_min, fold.times) = (bytes, 1);
+        }
+        if self.standby {
+            fold.delay = FOLD_DELAY;
+        }
+        let addresses = Some(self.addresses).filter(|given| !given.is_empty());
+        let ended = runtime.block_on(async {
+            signals::survive_file_size_limit()?;
+            let run = run::Run {
+                client: context.client()?,
+                renewals: (context.client()?, renewals.handle().clone()),
+                report: &report,
+                worker: worker.clone(),
+                dir: self.dir,
+                command: self.command,
+                addresses: addresses.map(arguments::addresses).transpose()?,
+                import: self.import,
+                take_over: self.take_over,
+                standby: self.standby,
+                lease: self.lease,
+                sync_timeout: self.sync_timeout,
+                sync_writes: self.sync_writes,
+                fold,
+            };
+            Ok(Box::pin(run.run(signals)).await?)
+        });
+        runtime.shutdown_background();
+        renewals.shutdown_background();
+        ended
+    }
+}
+
+/// The parent of the program of `run`
+#[derive(Debug, Args)]
+#[command(hide = true)]
+pub(super) struct RunGuard {
+    /// The descriptor of the pipe from `run`
+    #[arg(long, required_unless_present = "parent")]
+    pipe: Option<u32>,
+    /// Become the program, as a child of this guard
+    #[arg(long)]
+    parent: Option<i32>,
+    /// The program and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl RunGuard {
+    pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
+        if let Some(pipe) = self.pipe {
+            return Ok(guard::guard(pipe, &self.command).context("cannot guard the program")?);
+        }
+        let error = guard::exec(self.parent.unwrap_or_default(), &self.command);
+        context
+            .output
+            .failure(&cannot("start", self.command[0].as_ref(), &error));
+        // As in a shell.
+        Ok(if error.kind() == io::ErrorKind::NotFound {
+            127
+        } else {
+            126
+        })
+    }
+}
+
+/// Copy the files out of a directory of `run`, without a cluster
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  dos-cluster export --dir /srv/shop --to /srv/shop-plain
+
+Gives the files as this host last had them, and leaves the directory as it is. Stop `run` first. `dos-cluster restore` gives the
+cluster's files instead.")]
+pub(super) struct Export {
+    /// The directory that `run` was given
+    #[arg(long)]
+    dir: PathBuf,
+    /// Directory for the files; it must be empty or missing
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+}
+
+impl Export {
+    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let (files, is_intact) = run::export(&self.dir, &self.to).await?;
+        if !is_intact {
+            context.output.warn("note: the directory was in use when its host went down, so the files may be damaged; `dos-cluster restore` gives the cluster's");
+        }
+        let directory = self.to.display().to_string();
+        let summary =
+            serde_json::json!({ "directory": directory, "files": files, "intact": is_intact });
+        context.output.show(&summary, |_| {
+            format!("exported {} to {directory}", counted(files, "file"))
+        })?;
+        Ok(Exit::Done)
+    }
+}

@@ -1,0 +1,221 @@
+//! A [`JournaledDir`] that holds a [store](crate::client::tree). It differs from others in three ways: a change that the disk refuses
+//! is undone, changes are sent only when the caller asks, and the local journal is freed as soon as it is durable.
+
+use std::{
+    collections::VecDeque,
+    io,
+    path::Path,
+    sync::{Mutex, PoisonError},
+};
+
+use super::{Beginning, COMPARED_BYTES, JournaledDir, JournaledDirOptions, Local};
+use crate::{
+    client::{Client, ClientError, MirrorHandle, local_journal::SEGMENT_BYTES, tree},
+    codec::ops::{Op, OpRecord},
+    domain::{JournalName, Offset, WorkerRef},
+    env::fs,
+};
+
+/// The local journal is trimmed in steps of at least this, and of at least [`STEP_BYTES_PER_FILE`]: each step lists all files.
+const STEP_BYTES: u64 = 16 << 20;
+const STEP_BYTES_PER_FILE: u64 = 1024;
+/// Unsent changes are sent at this size in any case.
+const GATHERED_BYTES_MAX: u64 = 256 << 10;
+
+pub(super) fn journal_name() -> JournalName {
+    JournalName::new(tree::JOURNAL).expect("a valid name")
+}
+
+/// Offsets at which records begin, about one a MiB: where the local journal can be made to begin.
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    begin: Offset,
+    later: VecDeque<Offset>,
+}
+
+impl Marks {
+    pub(super) fn note(&mut self, record: Offset) {
+        if record.since(*self.later.back().unwrap_or(&self.begin)) >= COMPARED_BYTES {
+            self.later.push_back(record);
+        }
+    }
+}
+
+/// Frees the local journal up to shortly before `durable`, if that is worth it.
+pub(super) fn trim(
+    directory: &Path,
+    local: &Mutex<Local>,
+    marks: &Mutex<Marks>,
+    durable: Offset,
+) -> Result<(), ClientError> {
+    let is_short = fs::available_bytes(directory).is_ok_and(|free| free < 4 * SEGMENT_BYTES);
+    let (beginning, journal) = {
+        let local = local.lock().unwrap_or_else(PoisonError::into_inner);
+        let marks = marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let step = STEP_BYTES.max(local.made.count() * STEP_BYTES_PER_FILE);
+        let at = marks
+            .later
+            .iter()
+            .rfind(|at| at.0 + COMPARED_BYTES <= durable.0);
+        let Some(&at) = at.filter(|at| is_short || at.since(marks.begin) >= step) else {
+            return Ok(());
+        };
+        (
+            Beginning {
+                at,
+                made: local.made.clone(),
+            },
+            local.journal.file(),
+        )
+    };
+    beginning.write(directory, &journal_name())?;
+    let at = beginning.at;
+    {
+        let mut marks = marks.lock().unwrap_or_else(PoisonError::into_inner);
+        marks.begin = at;
+        marks.later.retain(|later| *later > at);
+    }
+    // A segment that is removed whole need never reach the disk.
+    let to = if is_short {
+        at
+    } else {
+        Offset(at.0 - at.0 % SEGMENT_BYTES)
+    };
+    journal
+        .release(to)
+        .map_err(|e| ClientError::local("release a part of", journal.path(), e))
+}
+
+/// The journal of a store, open for writing.
+#[derive(Debug)]
+pub(crate) struct StoreJournal {
+    dir: JournaledDir,
+    marks: Mutex<Marks>,
+}
+
+impl StoreJournal {
+    /// As [`JournaledDir::open`].
+    pub(crate) async fn open(
+        client: &Client,
+        worker: &WorkerRef,
+        directory: &Path,
+    ) -> Result<Self, ClientError> {
+        let options = JournaledDirOptions {
+            journal: Some(journal_name()),
+            window_bytes: None,
+        };
+        let mut dir = Box::pin(JournaledDir::open(client, worker, directory, options)).await?;
+        // The caller writes the files, so closing must sync all of them.
+        dir.unclean = true;
+        // Records of two epochs always differ, so the end of a journal tells whose it is.
+        dir.local().next_tag = dir.epoch().0 << 32 | 1;
+        Ok(Self {
+            dir,
+            marks: Mutex::default(),
+        })
+    }
+
+    /// As [`JournaledDir::fold_when`].
+    pub(crate) fn fold_when(&self, options: super::FoldOptions) {
+        self.dir.fold_when(options);
+    }
+
+    pub(crate) fn mirror(&self) -> &MirrorHandle {
+        &self.dir.handle
+    }
+
+    /// The error after which nothing can be recorded any more.
+    pub(crate) fn failure(&self) -> Option<ClientError> {
+        self.dir
+            .handle
+            .failure()
+            .or_else(|| self.dir.local().broken.clone())
+    }
+
+    /// Journals a change, and has `apply` make it by one system call, which returns the bytes written. The journal keeps exactly what
+    /// was applied: nothing after an error, and a part after a short write.
+    pub(crate) fn record(
+        &self,
+        op: Op,
+        apply: &dyn Fn() -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        if let Some(failure) = self.failure() {
+            return Err(io::Error::other(failure));
+        }
+        let local = &mut *self.dir.local();
+        let (at, mut record) = (
+            local.journal.length(),
+            OpRecord {
+                tag: local.next_tag,
+                op,
+            },
+        );
+        let applied = local
+            .journal
+            .append(&record)
+            .map_err(os_error)
+            .and_then(|_| apply());
+        let corrected = match (&applied, &mut record.op) {
+            (Err(_), _) => local.journal.cut(at),
+            (Ok(written), Op::WriteV { data, .. }) if *written < data.len() => {
+                data.truncate(*written);
+                local
+                    .journal
+                    .cut(at)
+                    .and_then(|()| local.journal.append(&record).map(drop))
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = corrected {
+            local.broken = Some(error.clone());
+            return Err(io::Error::other(error));
+        }
+        let written = applied?;
+        local.made.note(&record.op);
+        self.marks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .note(at);
+        if local.journal.length().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
+            self.dir.mirror.grown(local.journal.length());
+        }
+        Ok(written)
+    }
+
+    /// The offset after the last change.
+    pub(crate) fn end(&self) -> Offset {
+        self.dir.local().journal.length()
+    }
+
+    /// Starts to send all changes so far; returns their end.
+    pub(crate) fn send(&self) -> Offset {
+        let local = self.dir.local();
+        if local.broken.is_none() {
+            self.dir.mirror.grown(local.journal.length());
+        }
+        local.journal.length()
+    }
+
+    /// Frees what is durable of the local journal. Blocks.
+    pub(crate) fn trim(&self) -> Result<(), ClientError> {
+        trim(
+            &self.dir.directory,
+            &self.dir.local,
+            &self.marks,
+            self.dir.durable(),
+        )
+    }
+
+    /// As [`JournaledDir::close`]. Only when all is durable: a closed store that differs from the cluster is never replaced.
+    pub(crate) async fn close(self) -> Result<(), ClientError> {
+        self.dir.close().await
+    }
+}
+
+fn os_error(error: ClientError) -> io::Error {
+    let code = match &error {
+        ClientError::Local { source, .. } => source.raw_os_error(),
+        _ => None,
+    };
+    code.map_or_else(|| io::Error::other(error), io::Error::from_raw_os_error)
+}

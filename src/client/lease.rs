@@ -1,0 +1,79 @@
+//! Calls about leases. They are hedged: a lease is too short to wait for a member whose host has vanished.
+
+use std::{future::Future, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+
+use super::{
+    Client, ClientError,
+    call::{NodeCall, Plan, stub},
+    calls::unary,
+};
+use crate::{
+    codec::wire::worker_to_pb,
+    domain::{ChangeLease, Rejected, WorkerRef},
+    env::time,
+    pb::{self, workers_client::WorkersClient},
+};
+
+/// How long an answer may take before the next member is asked, too.
+const HEDGE_AFTER: Duration = Duration::from_millis(200);
+/// Most attempts of one call.
+const ATTEMPTS_MAX: usize = 16;
+
+impl Client {
+    /// Changes a lease; returns whether the runner holds it now.
+    pub(crate) async fn change_lease(&self, change: ChangeLease) -> Result<bool, ClientError> {
+        let what = format!("change the lease of worker {}", change.worker);
+        let change = &pb::ChangeLease::from(change);
+        let call =
+            |plan| async move { unary!(self, plan, WorkersClient.change_lease(change.clone())) };
+        Ok(self.hedged(what, call).await?.holds)
+    }
+
+    /// A worker with its lease; `None` if it is not known.
+    pub(crate) async fn stat_worker(
+        &self,
+        worker: &WorkerRef,
+    ) -> Result<Option<pb::WorkerStat>, ClientError> {
+        let call =
+            |plan| async move { unary!(self, plan, WorkersClient.stat(worker_to_pb(worker))) };
+        let stat = self
+            .hedged(format!("read the lease of worker {worker}"), call)
+            .await;
+        match stat.as_ref().map_err(ClientError::rejected) {
+            Err(Some(Rejected::UnknownJob { .. } | Rejected::UnknownWorker { .. })) => Ok(None),
+            _ => stat.map(Some),
+        }
+    }
+
+    /// Finds the leader anew, so that the next call does not wait for one that has vanished.
+    pub(crate) async fn find_leader(&self) {
+        self.refresh().await;
+    }
+
+    /// Makes an ordinary call, and while it takes long the same at one member after the other. The first decision counts.
+    async fn hedged<T, A>(&self, what: String, call: impl Fn(Plan) -> A) -> Result<T, ClientError>
+    where
+        A: Future<Output = Result<(T, String), ClientError>>,
+    {
+        let plan = self.plan(what, true);
+        let members = self.directory().candidates();
+        let mut members = members.into_iter().cycle().take(ATTEMPTS_MAX).skip(1);
+        let (mut first, mut others) = (Box::pin(call(plan.clone())), FuturesUnordered::new());
+        loop {
+            tokio::select! {
+                answer = &mut first => return Ok(answer?.0),
+                Some(answer) = others.next() => match answer {
+                    Ok((answer, _)) => return Ok(answer),
+                    Err(error @ ClientError::Rejected { .. }) => return Err(error),
+                    Err(_) => {}
+                },
+                () = time::sleep(HEDGE_AFTER) => {
+                    let only = members.next().map(|member| vec![member]);
+                    others.extend(only.map(|only| call(Plan { only, timeout: plan.attempt_timeout, ..plan.clone() })));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Turns a store into plain files.
+
+use std::{
+    collections::HashMap,
+    ffi::OsStr,
+    io,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timestamps};
+
+use super::{Inode, ROOT, Tree, data_path};
+use crate::{
+    client::{ClientError, files::next_data},
+    env::fs::{self, File},
+};
+
+/// Longest target of a symbolic link.
+const TARGET_BYTES_MAX: usize = 4096;
+
+/// How the content of files gets out of the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// Destroys the store, and needs no space.
+    Move,
+    #[cfg(feature = "cli")]
+    Copy,
+}
+
+/// Creates the store's files in the empty directory `to`, and returns their number; syncs nothing. Leaves out sockets, and what the
+/// mount gave no effect: devices, and the set-id bits of files.
+pub(crate) fn export(store: &Path, to: &Path, content: Content) -> Result<u64, ClientError> {
+    let tree = Tree::load(store)?;
+    let mut made: HashMap<usize, PathBuf> = HashMap::new();
+    let (mut directories, mut next) = (vec![(ROOT, to.to_owned())], 0);
+    while let Some((parent, directory)) = directories.get(next).cloned() {
+        next += 1;
+        for name in tree.children(parent) {
+            let path = directory.join(OsStr::from_bytes(&name.name));
+            let inode = tree.inode(name.inode).expect("the tree was checked");
+            let created = match (inode.kind(), made.get(&name.inode)) {
+                (_, Some(first)) => fs::hard_link(first, &path),
+                (FileType::Directory, _) => {
+                    directories.push((name.inode, path.clone()));
+                    fs::create_dir(&path)
+                }
+                (FileType::RegularFile | FileType::Symlink | FileType::Fifo, _) => {
+                    made.insert(name.inode, path.clone());
+                    create(inode, &store.join(data_path(name.inode)), &path, content)
+                }
+                _ => Ok(()),
+            };
+            created.map_err(|e| ClientError::local("create", &path, e))?;
+        }
+    }
+    // Directories come last: they may be read-only, and new entries change their times.
+    for (number, path) in made.into_iter().chain(directories.into_iter().rev()) {
+        if let Some(inode) = tree.inode(number) {
+            set_attributes(inode, &path)
+                .map_err(|e| ClientError::local("set the attributes of", &path, e))?;
+        }
+    }
+    Ok(tree.files())
+}
+
+fn create(inode: &Inode, data: &Path, path: &Path, content: Content) -> io::Result<()> {
+    match inode.kind() {
+        FileType::Symlink => {
+            let mut target = [0; TARGET_BYTES_MAX];
+            let length = fs::read_at(&fs::open(data)?, &mut target, 0)?;
+            Ok(rustix::fs::symlink(&target[..length], path)?)
+        }
+        FileType::Fifo => Ok(rustix::fs::mknodat(
+            CWD,
+            path,
+            FileType::Fifo,
+            Mode::RUSR,
+            0,
+        )?),
+        _ if !fs::exists(data)? => fs::open_or_create(path).map(drop),
+        _ if content == Content::Move => fs::rename_unsynced(data, path),
+        _ => {
+            let (from, to) = (fs::open(data)?, fs::open_or_create(path)?);
+            to.set_len(from.metadata()?.len())?;
+            read_data(&from, |at, block| fs::write_all_at(&to, block, at))
+        }
+    }
+}
+
+/// Calls `each` with the blocks of a file and their offsets; skips holes.
+pub(crate) fn read_data(
+    file: &File,
+    mut each: impl FnMut(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let (mut block, mut end) = (vec![0; 128 << 10], 0);
+    while let Some(at) = next_data(file, end)
+        && let length @ 1.. = fs::read_at(file, &mut block, at)?
+    {
+        each(at, &block[..length])?;
+        end = at + length as u64;
+    }
+    Ok(())
+}
+
+fn set_attributes(inode: &Inode, path: &Path) -> io::Result<()> {
+    // Only root may give files away, and in a container not to every user.
+    match fs::give_to(path, inode.user, inode.group) {
+        Err(e)
+            if matches!(
+                e.kind(),
+                io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
+            ) => {}
+        given => given?,
+    }
+    match inode.kind() {
+        FileType::Symlink => {}
+        FileType::Directory => fs::set_mode(path, inode.mode & 0o7777)?,
+        _ => fs::set_mode(path, inode.mode & 0o1777)?,
+    }
+    let times = Timestamps {
+        last_access: inode.accessed,
+        last_modification: inode.modified,
+    };
+    Ok(rustix::fs::utimensat(
+        CWD,
+        path,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
+}

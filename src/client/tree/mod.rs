@@ -1,0 +1,141 @@
+//! The format of a *store*: the file system of `dos-cluster run`, kept in the files of a [`JournaledDir`](super::JournaledDir).
+//!
+//! ```text
+//! format    the version; written last when a store is created
+//! inodes    slot N: type, mode, owner and times of inode N
+//! names     slots: directory, name, inode, sequence number
+//! data/N    the content of inode N, or the target of a symbolic link; missing if it is empty
+//! ```
+//!
+//! Data never changes its path, so folds and restores need not know of renames. One write of a slot commits each change of the tree,
+//! so every prefix of the journal is a valid tree: of two equal names the higher sequence number counts, and an inode without a name
+//! does not exist.
+
+mod export;
+mod slots;
+
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+
+#[cfg(feature = "cli")]
+pub(crate) use export::read_data;
+pub(crate) use export::{Content, export};
+pub(crate) use slots::{Inode, Name, Slot};
+
+use super::{ClientError, small_file};
+use crate::domain::JournalName;
+
+/// The name of a store's journal, by which a store is recognised.
+pub(crate) const JOURNAL: &str = "dos-run.store";
+pub(crate) const FORMAT_FILE: &str = "format";
+/// The first line of that file.
+pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
+/// The inode of the top directory.
+pub(crate) const ROOT: usize = 1;
+
+pub(crate) fn is_store(journal: &JournalName) -> bool {
+    journal.as_str() == JOURNAL
+}
+
+pub(crate) fn data_path(inode: usize) -> String {
+    format!("data/{inode}")
+}
+
+/// The tables of a store.
+#[derive(Debug)]
+pub(crate) struct Tree {
+    /// What follows the version in `format`; `None` if the creation of the store was not finished.
+    pub(crate) origin: Option<String>,
+    pub(crate) inodes: Vec<Option<Inode>>,
+    /// By slot; also those that a rename has replaced.
+    pub(crate) names: Vec<Option<Name>>,
+    /// The slots of the names that count, by directory and name.
+    pub(crate) entries: BTreeMap<(usize, Arc<[u8]>), usize>,
+}
+
+impl Tree {
+    /// Reads and checks the tables. A store may come from anybody who may write the worker.
+    pub(crate) fn load(store: &Path) -> Result<Self, ClientError> {
+        let next = "use the version of dos-cluster that wrote it";
+        let format = small_file::read(&store.join(FORMAT_FILE), 4096, next)?;
+        let origin = format.filter(|text| !text.is_empty()).map(|text| {
+            let origin = text.strip_prefix(FORMAT).map(str::to_owned);
+            origin.ok_or_else(|| ClientError::LocalState {
+                path: store.to_owned(),
+                why: format!(
+                    "its format is {:?}",
+                    text.lines().next().unwrap_or_default()
+                ),
+                next: next.into(),
+            })
+        });
+        Self::read(store, origin.transpose()?)
+            .map_err(|e| ClientError::local("load the store", store, e))
+    }
+
+    fn read(store: &Path, origin: Option<String>) -> io::Result<Self> {
+        let mut tree = Self {
+            origin,
+            inodes: slots::read(store)?,
+            names: slots::read(store)?,
+            entries: BTreeMap::new(),
+        };
+        let sequence = |slot: usize| tree.names[slot].as_ref().map(|name| name.sequence);
+        for (slot, name) in tree.names.iter().enumerate() {
+            if let Some(name) = name {
+                let counts = tree.entries.entry(name.key()).or_insert(slot);
+                if sequence(*counts) < sequence(slot) {
+                    *counts = slot;
+                }
+            }
+        }
+        tree.check()?;
+        Ok(tree)
+    }
+
+    /// Checks that every name leads from a directory to an inode, and that no directory has two.
+    fn check(&self) -> io::Result<()> {
+        let is_dir = |inode| self.inode(inode).map(Inode::is_dir);
+        if self.origin.is_some() && is_dir(ROOT) != Some(true) {
+            return Err(slots::damaged::<Inode>(ROOT));
+        }
+        let mut is_named = vec![false; self.inodes.len()];
+        for slot in self.entries.values() {
+            let name = self.name(*slot);
+            let is_valid = is_dir(name.inode).is_some_and(|is_dir| {
+                !is_dir || !std::mem::replace(&mut is_named[name.inode], true)
+            });
+            if !is_valid || name.inode <= ROOT || is_dir(name.parent) != Some(true) {
+                return Err(slots::damaged::<Name>(*slot));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn inode(&self, number: usize) -> Option<&Inode> {
+        self.inodes.get(number)?.as_ref()
+    }
+
+    /// The name in one of the slots of `entries`.
+    pub(crate) fn name(&self, slot: usize) -> &Name {
+        self.names[slot]
+            .as_ref()
+            .expect("an entry's slot has its name")
+    }
+
+    /// The entries of a directory.
+    pub(crate) fn children(&self, parent: usize) -> impl Iterator<Item = &Name> {
+        let entries = self
+            .entries
+            .range((parent, Arc::default())..(parent + 1, Arc::default()));
+        entries.map(|(_, slot)| self.name(*slot))
+    }
+
+    /// How many names are not those of directories.
+    pub(crate) fn files(&self) -> u64 {
+        let inodes = self
+            .entries
+            .values()
+            .filter_map(|slot| self.inode(self.name(*slot).inode));
+        inodes.filter(|inode| !inode.is_dir()).count() as u64
+    }
+}

@@ -1,0 +1,235 @@
+//! The slots of a store's tables. All numbers are big-endian.
+//!
+//! ```text
+//! slot    crc32c u32 of the body | length u16 | body            a free slot has the length 0
+//! inode   mode u32 | user u32 | group u32 | device u32 | accessed, modified, changed: seconds i64, nanoseconds u32
+//! name    directory u64 | inode u64 | sequence u64 | the name
+//! ```
+//!
+//! No slot crosses a page, so neither a kill nor a full disk leaves half of one.
+
+use std::{io, path::Path, sync::Arc};
+
+use bytes::Buf;
+#[cfg(feature = "cli")]
+use bytes::BufMut;
+use rustix::fs::{FileType, Timespec};
+
+use crate::{client::local_journal::blocks, env::fs};
+
+/// The content of a slot.
+pub(crate) trait Slot: Sized {
+    /// The table's file.
+    const FILE: &str;
+    /// The distance between two slots.
+    const BYTES: usize;
+    /// Most slots of a table.
+    const COUNT_MAX: usize = 1 << 24;
+
+    fn decode(body: &[u8]) -> Option<Self>;
+
+    #[cfg(feature = "cli")]
+    fn body(&self) -> Vec<u8>;
+
+    /// The bytes that fill a slot, or free it.
+    #[cfg(feature = "cli")]
+    fn encode(content: Option<&Self>) -> Vec<u8> {
+        let body = content.map(Self::body).unwrap_or_default();
+        let length = u16::try_from(body.len()).expect("a body fits its slot");
+        [
+            &crc32c::crc32c(&body).to_be_bytes()[..],
+            &length.to_be_bytes(),
+            &body,
+        ]
+        .concat()
+    }
+}
+
+/// The attributes of a file, but for its size and its number of links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Inode {
+    /// Type and permissions, as in `st_mode`.
+    pub(crate) mode: u32,
+    pub(crate) user: u32,
+    pub(crate) group: u32,
+    pub(crate) device: u32,
+    pub(crate) accessed: Timespec,
+    pub(crate) modified: Timespec,
+    pub(crate) changed: Timespec,
+}
+
+impl Inode {
+    pub(crate) fn kind(&self) -> FileType {
+        FileType::from_raw_mode(self.mode)
+    }
+
+    pub(crate) fn is_dir(&self) -> bool {
+        self.kind() == FileType::Directory
+    }
+}
+
+impl Slot for Inode {
+    const FILE: &str = "inodes";
+    const BYTES: usize = 64;
+
+    fn decode(mut body: &[u8]) -> Option<Self> {
+        let time = |body: &mut &[u8]| {
+            let (tv_sec, tv_nsec) = (body.try_get_i64().ok()?, body.try_get_u32().ok()?.into());
+            (tv_nsec < 1_000_000_000).then_some(Timespec { tv_sec, tv_nsec })
+        };
+        Some(Self {
+            mode: body.try_get_u32().ok()?,
+            user: body.try_get_u32().ok()?,
+            group: body.try_get_u32().ok()?,
+            device: body.try_get_u32().ok()?,
+            accessed: time(&mut body)?,
+            modified: time(&mut body)?,
+            changed: time(&mut body)?,
+        })
+    }
+
+    #[cfg(feature = "cli")]
+    fn body(&self) -> Vec<u8> {
+        let mut body = [self.mode, self.user, self.group, self.device]
+            .map(u32::to_be_bytes)
+            .concat();
+        for time in [self.accessed, self.modified, self.changed] {
+            body.put_i64(time.tv_sec);
+            body.put_u32(time.tv_nsec.try_into().unwrap_or(0));
+        }
+        body
+    }
+}
+
+/// An entry of a directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Name {
+    pub(crate) parent: usize,
+    pub(crate) inode: usize,
+    /// Higher than that of the entry which this one replaced.
+    pub(crate) sequence: u64,
+    pub(crate) name: Arc<[u8]>,
+}
+
+impl Name {
+    pub(crate) const BYTES_MAX: usize = 255;
+
+    pub(crate) fn key(&self) -> (usize, Arc<[u8]>) {
+        (self.parent, self.name.clone())
+    }
+}
+
+impl Slot for Name {
+    const FILE: &str = "names";
+    const BYTES: usize = 512;
+
+    fn decode(mut body: &[u8]) -> Option<Self> {
+        let name = Self {
+            parent: body.try_get_u64().ok()?.try_into().ok()?,
+            inode: body.try_get_u64().ok()?.try_into().ok()?,
+            sequence: body.try_get_u64().ok()?,
+            name: body.into(),
+        };
+        // IMPORTANT: no name may lead an export out of its directory.
+        let is_special =
+            matches!(body, b"" | b"." | b"..") || body.contains(&b'/') || body.contains(&0);
+        (!is_special && body.len() <= Self::BYTES_MAX).then_some(name)
+    }
+
+    #[cfg(feature = "cli")]
+    fn body(&self) -> Vec<u8> {
+        let numbers = [self.parent as u64, self.inode as u64, self.sequence].map(u64::to_be_bytes);
+        [numbers.as_flattened(), &self.name].concat()
+    }
+}
+
+/// Reads a table; a missing one is empty.
+pub(super) fn read<S: Slot>(store: &Path) -> io::Result<Vec<Option<S>>> {
+    let (path, mut table) = (store.join(S::FILE), Vec::new());
+    if !fs::exists(&path)? {
+        return Ok(table);
+    }
+    let file = fs::open(&path)?;
+    let length = file.metadata()?.len();
+    if length / S::BYTES as u64 > S::COUNT_MAX as u64 {
+        return Err(damaged::<S>(S::COUNT_MAX));
+    }
+    for block in blocks(&file, length) {
+        for slot in block?.1.chunks(S::BYTES) {
+            table.push(match body(slot) {
+                Some([]) => None,
+                body => Some(
+                    body.and_then(S::decode)
+                        .ok_or_else(|| damaged::<S>(table.len()))?,
+                ),
+            });
+        }
+    }
+    Ok(table)
+}
+
+fn body(mut slot: &[u8]) -> Option<&[u8]> {
+    let (checksum, length) = (slot.try_get_u32().ok()?, slot.try_get_u16().ok()?);
+    slot.get(..length.into())
+        .filter(|body| crc32c::crc32c(body) == checksum)
+}
+
+pub(super) fn damaged<S: Slot>(slot: usize) -> io::Error {
+    let why = format!("slot {slot} of its table `{}` is damaged", S::FILE);
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+#[cfg(test)]
+#[cfg(feature = "cli")]
+mod tests {
+    use super::*;
+
+    fn name(name: &[u8]) -> Name {
+        Name {
+            parent: 1,
+            inode: 2,
+            sequence: 3,
+            name: name.into(),
+        }
+    }
+
+    #[test]
+    fn slots_keep_their_bytes() {
+        let hex = |bytes: Vec<u8>| {
+            bytes
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect::<String>()
+        };
+        let time = |tv_sec| Timespec { tv_sec, tv_nsec: 9 };
+        let inode = Inode {
+            mode: 0o100_644,
+            user: 1,
+            group: 2,
+            device: 3,
+            accessed: time(-1),
+            modified: time(5),
+            changed: time(6),
+        };
+        assert_eq!(
+            hex(Inode::encode(Some(&inode))),
+            "3ed4b6c20034000081a4000000010000000200000003ffffffffffffffff00000009000000000000000500000009000000000000000600000009"
+        );
+        assert_eq!(
+            hex(Name::encode(Some(&name(b"a\xff")))),
+            "96cf2251001a00000000000000010000000000000002000000000000000361ff"
+        );
+        assert_eq!(Name::encode(None), [0; 6]);
+        assert_eq!(Inode::decode(&inode.body()), Some(inode));
+    }
+
+    #[test]
+    fn names_that_are_paths_and_changed_bytes_are_damage() {
+        for bad in [&b""[..], b".", b"..", b"a/b", b"a\0", &[b'a'; 256]] {
+            assert_eq!(Name::decode(&name(bad).body()), None);
+        }
+        let mut slot = Name::encode(Some(&name(b"a")));
+        slot[9] ^= 1;
+        assert_eq!(body(&slot), None);
+    }
+}

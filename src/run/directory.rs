@@ -1,0 +1,155 @@
+//! The directory that is given to `run`, as it is below the mount.
+//!
+//! ```text
+//! DIR/.dos            locked by one process
+//! DIR/.dos/store      the store
+//! DIR/.dos/importing  the id of an import that is not finished
+//! DIR/.dos/imported   the originals of imported files
+//! ```
+
+use std::{
+    ffi::OsString,
+    io,
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
+
+use super::mount;
+use crate::{
+    client::{
+        ClientError, WorkerIdentity,
+        tree::{self, Content},
+    },
+    env::fs::{self, File, FileSystem},
+};
+
+const OWN: &str = ".dos";
+const STORE: &str = "store";
+
+/// A directory that this process has locked.
+#[derive(Debug)]
+pub(super) struct Directory {
+    /// Without links.
+    pub(super) path: PathBuf,
+    own: File,
+}
+
+/// A directory that another process has, with the source of its mount if it has one.
+#[derive(Debug)]
+pub(super) struct Busy(pub(super) Option<String>);
+
+impl Directory {
+    /// Creates the directory if it is missing, and clears a dead mount on it.
+    pub(super) async fn lock(given: &Path) -> Result<Result<Self, Busy>, ClientError> {
+        let lock = async {
+            // A slash at the end would make a dead mount fail this.
+            let plain: PathBuf = std::path::absolute(given)?.components().collect();
+            let path = fs::canonicalize(&plain).or_else(|_| {
+                fs::create_dir_all_synced(&plain)?;
+                fs::canonicalize(&plain)
+            })?;
+            if let Some(source) = mount::clear_dead(&path).await? {
+                return Ok(Err(Busy(Some(source))));
+            }
+            fs::create_private_dir_all(&path.join(OWN))?;
+            let own = fs::open(&path.join(OWN))?;
+            Ok(if fs::lock_exclusive(&own)? {
+                Ok(Self { path, own })
+            } else {
+                Err(Busy(None))
+            })
+        };
+        lock.await
+            .map_err(|e: io::Error| ClientError::local("use", given, e))
+    }
+
+    /// The path of `DIR/.dos`, which works below the mount, too.
+    pub(super) fn own(&self) -> PathBuf {
+        format!("/proc/self/fd/{}/", self.own.as_raw_fd()).into()
+    }
+
+    pub(super) fn store(&self) -> PathBuf {
+        self.own().join(STORE)
+    }
+
+    /// The files that a mount would hide.
+    pub(super) fn plain_files(&self) -> Result<Vec<OsString>, ClientError> {
+        let mut names =
+            fs::list_content(&self.path).map_err(|e| ClientError::local("list", &self.path, e))?;
+        names.retain(|name| name != OWN);
+        Ok(names)
+    }
+
+    /// Gives the paths in an error as the user knows them.
+    pub(super) fn explain(&self, mut error: ClientError) -> ClientError {
+        let (hidden, known) = (self.own(), self.path.join(OWN).join(""));
+        let (path, texts) = match &mut error {
+            ClientError::Local { path, .. } => (Some(path), Vec::new()),
+            ClientError::LocalState { path, why, next } => (Some(path), vec![why, next]),
+            ClientError::Refused { what, why } => (None, vec![what, why]),
+            ClientError::NoSuchWorker { there, .. } => (None, vec![there]),
+            _ => (None, Vec::new()),
+        };
+        if let Some(path) = path
+            && let Ok(rest) = path.strip_prefix(&hidden)
+        {
+            *path = known.join(rest);
+        }
+        for text in texts {
+            *text = text.replace(&*hidden.to_string_lossy(), &known.to_string_lossy());
+        }
+        error
+    }
+}
+
+impl Drop for Directory {
+    /// A command that was refused leaves nothing in the directory.
+    fn drop(&mut self) {
+        if fs::list_dir(&self.own()).is_ok_and(|names| names.is_empty()) {
+            fs::remove_dir(self.path.join(OWN)).ok();
+        }
+    }
+}
+
+/// Copies the files of a directory of `run`, or of a bare store, into the missing or empty directory `to`. Returns their number, and
+/// whether the store is known to be intact.
+pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientError> {
+    let refuse = |path: &Path, why: &str, next: &str| ClientError::LocalState {
+        path: path.to_owned(),
+        why: why.into(),
+        next: next.into(),
+    };
+    let no_store = || {
+        refuse(
+            dir,
+            "it holds no store of `dos-cluster run`",
+            "give the directory that was its --dir",
+        )
+    };
+    if !fs::exists(dir).unwrap_or(true) {
+        return Err(no_store());
+    }
+    let locked = Directory::lock(dir).await?;
+    let locked =
+        locked.map_err(|_| refuse(dir, "`dos-cluster run` is using it", "stop that first"))?;
+    let mut stores = [locked.path.join(OWN).join(STORE), locked.path.clone()].into_iter();
+    let store = stores
+        .find(|store| store.join(tree::JOURNAL).exists())
+        .ok_or_else(no_store)?;
+    let is_intact = WorkerIdentity::read(&store)?.is_some_and(|identity| identity.is_intact());
+    let failed = |e| ClientError::local("export to", to, e);
+    fs::create_private_dir_all(to).map_err(failed)?;
+    if !fs::list_content(to).map_err(failed)?.is_empty() {
+        return Err(refuse(to, "it is not empty", "choose another directory"));
+    }
+    let disk = FileSystem::of(to).map_err(failed)?;
+    let files = tree::export(
+        &store,
+        &fs::canonicalize(to).map_err(failed)?,
+        Content::Copy,
+    )?;
+    if !disk.sync().map_err(failed)? {
+        rustix::fs::sync();
+    }
+    Ok((files, is_intact))
+}

@@ -1,0 +1,555 @@
+//! Answers the kernel's requests from a [`Volume`].
+//!
+//! The kernel's cache is write-through, so changes arrive in the program's order. Nobody else changes the files, so nothing in that
+//! cache expires. Locks stay in the kernel. It also turns `O_SYNC` into an `fsync`, and the default answer ENOSYS into the usual errno.
+
+use std::{
+    ffi::OsStr,
+    io,
+    os::unix::ffi::OsStrExt,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use fuser::{
+    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs,
+    ReplyWrite, Request, TimeOrNow, WriteFlags,
+};
+use glob::{MatchOptions, Pattern};
+use rustix::fs::{FallocateFlags, FileType as Kind, SeekFrom, Timespec};
+
+use super::{
+    store::{RESERVE_BYTES, Stat, now},
+    volume::{Store, Volume},
+};
+use crate::{
+    client::tree::{Inode, ROOT},
+    env::fs,
+    planted::{self, Bug},
+};
+
+const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
+/// Less than what is compared of two journals, which so includes the head of a record.
+const WRITE_BYTES_MAX: u32 = 512 << 10;
+/// The handle of a file whose writes wait like an `fsync`. All others have 0.
+const SYNCED: FileHandle = FileHandle(1);
+const SET_GROUP_ID: u32 = 0o2000;
+const SEEK_DATA: i32 = 3;
+
+#[derive(Debug)]
+pub(super) struct Requests {
+    pub(super) volume: Arc<Volume>,
+    pub(super) sync_writes: Vec<Pattern>,
+    pub(super) is_unmounted: Arc<AtomicBool>,
+}
+
+/// Answers with the error, or with `$ok`.
+macro_rules! answer {
+    ($reply:ident, $result:expr, $value:pat => $ok:expr) => {
+        match $result {
+            Ok($value) => $ok,
+            Err(error) => $reply.error(Errno::from(error)),
+        }
+    };
+}
+
+/// Makes a change of the tree, and answers when the backlog has room. A wait that is given up is no error: the kernel's cache must
+/// learn of the change.
+macro_rules! change {
+    ($self:ident, $request:ident, $reply:ident, $work:expr, $value:pat => $ok:expr) => {
+        answer!($reply, $self.volume.change($work), ($value, room) => $self.volume.when_durable(room, $request.pid(), move |_| $ok))
+    };
+}
+
+impl Requests {
+    /// A file whose name is not known any more counts as matching.
+    fn handle(&self, store: &Store, number: usize) -> FileHandle {
+        let options = MatchOptions {
+            require_literal_separator: true,
+            ..MatchOptions::new()
+        };
+        let matches = |pattern: &Pattern| {
+            store.path_of(number).is_none_or(|path| {
+                let names = [path.as_os_str(), path.file_name().unwrap_or_default()];
+                names
+                    .iter()
+                    .any(|name| pattern.matches_with(&name.to_string_lossy(), options))
+            })
+        };
+        if self.sync_writes.iter().any(matches) {
+            SYNCED
+        } else {
+            FileHandle(0)
+        }
+    }
+}
+
+impl Filesystem for Requests {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        config
+            .set_max_write(WRITE_BYTES_MAX)
+            .map(drop)
+            .map_err(|_| io::ErrorKind::InvalidInput.into())
+    }
+
+    fn destroy(&self) {
+        self.is_unmounted.store(true, Ordering::Relaxed);
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let found = self.volume.with(|store| {
+            store
+                .lookup(number(parent), name)
+                .and_then(|found| store.hold(found))
+        });
+        answer!(reply, found, stat => entry(reply, &stat));
+    }
+
+    fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
+        let forget = |store: &mut Store| {
+            store.forget(number(inode), lookups);
+            Ok(())
+        };
+        self.volume.with(forget).ok();
+    }
+
+    fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let found = self.volume.with(|store| store.stat(number(inode)));
+        answer!(reply, found, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        mode: Option<u32>,
+        user: Option<u32>,
+        group: Option<u32>,
+        size: Option<u64>,
+        accessed: Option<TimeOrNow>,
+        modified: Option<TimeOrNow>,
+        _: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
+        reply: ReplyAttr,
+    ) {
+        let number = number(inode);
+        let set = |store: &mut Store| {
+            if let Some(size) = size {
+                store.set_len(number, size)?;
+            }
+            let (old, changed) = (store.inode(number)?, now());
+            let time = |time| match time {
+                TimeOrNow::Now => changed,
+                TimeOrNow::SpecificTime(time) => timespec(time),
+            };
+            let new = Inode {
+                mode: mode.map_or(old.mode, |mode| typed(old.kind(), mode)),
+                user: user.unwrap_or(old.user),
+                group: group.unwrap_or(old.group),
+                accessed: accessed.map_or(old.accessed, time),
+                modified: modified.map_or(old.modified, time),
+                ..old
+            };
+            // A plain truncation is done, and must not fail any more.
+            if size.is_none() || new != old {
+                store.set_inode(number, Inode { changed, ..new })?;
+            }
+            store.stat(number)
+        };
+        change!(self, request, reply, set, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
+    }
+
+    fn readlink(&self, request: &Request, inode: INodeNo, reply: ReplyData) {
+        self.read(
+            request,
+            inode,
+            FileHandle(0),
+            0,
+            4096,
+            OpenFlags(0),
+            None,
+            reply,
+        );
+    }
+
+    fn mknod(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        device: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let make = |store: &mut Store| create(store, parent, name, (mode, device), owner, &[]);
+        change!(self, request, reply, make, stat => entry(reply, &stat));
+    }
+
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let mode = typed(Kind::Directory, mode);
+        self.mknod(request, parent, name, mode, umask, 0, owner, reply);
+    }
+
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (mode, target) = (typed(Kind::Symlink, 0o777), target.as_os_str().as_bytes());
+        let make = |store: &mut Store| create(store, parent, name, (mode, 0), owner, target);
+        change!(self, request, reply, make, stat => entry(reply, &stat));
+    }
+
+    fn create(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _: u32,
+        _: i32,
+        _: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let make = |store: &mut Store| {
+            let stat = create(store, parent, name, (mode, 0), owner, &[])?;
+            Ok((attributes(&stat), self.handle(store, stat.number)))
+        };
+        let flags = FopenFlags::FOPEN_KEEP_CACHE;
+        change!(self, request, reply, make, (file, handle) => reply.created(&CACHED_FOR, &file, Generation(0), handle, flags));
+    }
+
+    fn link(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        parent: INodeNo,
+        name: &OsStr,
+        reply: ReplyEntry,
+    ) {
+        let link = |store: &mut Store| {
+            store.link(number(inode), number(parent), name)?;
+            store.hold(number(inode))
+        };
+        change!(self, request, reply, link, stat => entry(reply, &stat));
+    }
+
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        change!(self, request, reply, |store| store.unlink(number(parent), name), () => reply.ok());
+    }
+
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.unlink(request, parent, name, reply);
+    }
+
+    fn rename(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
+            return reply.error(Errno::EINVAL);
+        }
+        let (from, to) = ((number(parent), name), (number(new_parent), new_name));
+        change!(self, request, reply, |store| store.rename(from, to, flags.is_empty()), () => reply.ok());
+    }
+
+    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        let opened = self
+            .volume
+            .with(|store| Ok(self.handle(store, number(inode))));
+        answer!(reply, opened, handle => reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let (mut buffer, mut length) = (vec![0; size as usize], 0);
+        let file = self.volume.with(|store| store.content(number(inode)));
+        let read = file.and_then(|file| {
+            // The kernel takes a short answer for the end of the file.
+            while length < buffer.len()
+                && let more @ 1.. =
+                    fs::read_at(&file, &mut buffer[length..], offset + length as u64)?
+            {
+                length += more;
+            }
+            Ok(())
+        });
+        answer!(reply, read, () => reply.data(&buffer[..length]));
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        data: &[u8],
+        flags: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let written = self.volume.change(|store| {
+            let bytes = store.write(number(inode), offset, data)?;
+            // The kernel would not notice that mapped pages were written in part.
+            if bytes < data.len() && flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+                return Err(rustix::io::Errno::NOSPC.into());
+            }
+            Ok((
+                u32::try_from(bytes).unwrap_or(0),
+                (handle == SYNCED).then(|| store.journal().send()),
+            ))
+        });
+        answer!(reply, written, ((bytes, synced), room) => {
+            let answer = move |is_durable| if is_durable { reply.written(bytes) } else { reply.error(Errno::EIO) };
+            self.volume.when_durable(synced.unwrap_or(room), request.pid(), answer);
+        });
+    }
+
+    fn fsync(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        only_data: bool,
+        reply: ReplyEmpty,
+    ) {
+        let sent = self.volume.with(|store| {
+            if let Some(failure) = store.journal().failure() {
+                return Err(io::Error::other(failure));
+            }
+            if !only_data {
+                // On a full disk the times come later: the data matters more.
+                store.write_times(number(inode)).ok();
+            }
+            Ok(store.journal().send())
+        });
+        if planted::has(Bug::FsyncReturnsEarly) {
+            return reply.ok();
+        }
+        answer!(reply, sent, end => {
+            let answer = |is_durable| if is_durable { reply.ok() } else { reply.error(Errno::EIO) };
+            self.volume.when_durable(end, request.pid(), answer);
+        });
+    }
+
+    /// IMPORTANT: after the default answer the kernel would report success without asking.
+    fn fsyncdir(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
+        only_data: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.fsync(request, inode, handle, only_data, reply);
+    }
+
+    /// `.` and `..` have the positions 0 and 1, an entry has its slot plus 2.
+    fn readdir(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let (directory, from) = (number(inode), usize::try_from(offset).unwrap_or(usize::MAX));
+        let listed = self.volume.with(|store| {
+            let parent = store.name_of(directory).map_or(ROOT, |name| name.parent);
+            let dots = [(0, directory, &b"."[..]), (1, parent, b"..")]
+                .into_iter()
+                .skip(from);
+            let entries = store.list(directory, from.saturating_sub(2));
+            for (position, number, name) in
+                dots.chain(entries.map(|(slot, it)| (slot + 2, it.inode, &*it.name)))
+            {
+                let (kind, next) = (file_type(&store.inode(number)?), position as u64 + 1);
+                if reply.add(INodeNo(number as u64), next, kind, OsStr::from_bytes(name)) {
+                    break;
+                }
+            }
+            Ok(())
+        });
+        answer!(reply, listed, () => reply.ok());
+    }
+
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        answer!(reply, self.volume.with(|store| store.space()), disk => {
+            let block = u32::try_from(disk.f_frsize).unwrap_or(u32::MAX);
+            let available = disk.f_bavail.saturating_sub(RESERVE_BYTES / disk.f_frsize.max(1));
+            reply.statfs(disk.f_blocks, disk.f_bfree, available, disk.f_files, disk.f_ffree, block, 255, block);
+        });
+    }
+
+    fn fallocate(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        bytes: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        if mode.cast_unsigned() & !FallocateFlags::KEEP_SIZE.bits() != 0 {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
+        change!(self, request, reply, |store| store.allocate(number(inode), offset, bytes, mode != 0), () => reply.ok());
+    }
+
+    /// The kernel asks only for data and holes.
+    fn lseek(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        _: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        let sought = if whence == SEEK_DATA {
+            SeekFrom::Data
+        } else {
+            SeekFrom::Hole
+        };
+        let file = self.volume.with(|store| store.content(number(inode)));
+        let found =
+            file.and_then(|file| Ok(rustix::fs::seek(file, sought(offset.cast_unsigned()))?));
+        answer!(reply, found, at => reply.offset(at.cast_signed()));
+    }
+}
+
+fn create(
+    store: &mut Store,
+    parent: INodeNo,
+    name: &OsStr,
+    (mode, device): (u32, u32),
+    owner: Owner,
+    target: &[u8],
+) -> io::Result<Stat> {
+    let (directory, now) = (store.inode(number(parent))?, now());
+    let mut inode = Inode {
+        mode,
+        user: owner.uid,
+        group: owner.gid,
+        device,
+        accessed: now,
+        modified: now,
+        changed: now,
+    };
+    if directory.mode & SET_GROUP_ID != 0 {
+        inode.group = directory.group;
+        if inode.is_dir() {
+            inode.mode |= SET_GROUP_ID;
+        }
+    }
+    let created = store.create(number(parent), name, inode, target)?;
+    store.hold(created)
+}
+
+fn number(inode: INodeNo) -> usize {
+    usize::try_from(inode.0).unwrap_or(0)
+}
+
+fn typed(kind: Kind, permissions: u32) -> u32 {
+    kind.as_raw_mode() | permissions & 0o7777
+}
+
+/// No generation is needed, because a number is reused only after the kernel has forgotten it.
+fn entry(reply: ReplyEntry, stat: &Stat) {
+    reply.entry(&CACHED_FOR, &attributes(stat), Generation(0));
+}
+
+fn attributes(stat: &Stat) -> FileAttr {
+    let inode = &stat.inode;
+    FileAttr {
+        ino: INodeNo(stat.number as u64),
+        size: stat.bytes,
+        blocks: stat.blocks,
+        atime: system_time(inode.accessed),
+        mtime: system_time(inode.modified),
+        ctime: system_time(inode.changed),
+        crtime: UNIX_EPOCH,
+        kind: file_type(inode),
+        perm: (inode.mode & 0o7777) as u16,
+        nlink: stat.links,
+        uid: inode.user,
+        gid: inode.group,
+        rdev: inode.device,
+        blksize: 4096,
+        flags: 0,
+    }
+}
+
+fn file_type(inode: &Inode) -> FileType {
+    match inode.kind() {
+        Kind::RegularFile | Kind::Unknown => FileType::RegularFile,
+        Kind::Directory => FileType::Directory,
+        Kind::Symlink => FileType::Symlink,
+        Kind::Fifo => FileType::NamedPipe,
+        Kind::Socket => FileType::Socket,
+        Kind::CharacterDevice => FileType::CharDevice,
+        Kind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+fn system_time(time: Timespec) -> SystemTime {
+    let seconds = Duration::from_secs(time.tv_sec.unsigned_abs());
+    let whole = if time.tv_sec < 0 {
+        UNIX_EPOCH - seconds
+    } else {
+        UNIX_EPOCH + seconds
+    };
+    whole + Duration::from_nanos(time.tv_nsec.unsigned_abs())
+}
+
+fn timespec(time: SystemTime) -> Timespec {
+    match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.try_into().unwrap_or_default(),
+        Err(before) => -Timespec::try_from(before.duration()).unwrap_or_default(),
+    }
+}

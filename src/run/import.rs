@@ -1,0 +1,256 @@
+//! Creates a store: an empty one, or one with the files that are in the directory.
+//!
+//! An import notes a random id, copies the files, writes the id to `format`, waits until that is durable, and only then moves the
+//! originals away. After an interruption the id tells whether to copy again or to go on moving.
+
+use std::{
+    collections::HashMap,
+    ffi::{OsStr, OsString},
+    io,
+    os::unix::{
+        ffi::{OsStrExt, OsStringExt},
+        fs::MetadataExt,
+    },
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::Timespec;
+use tokio::runtime::Handle;
+
+use super::{
+    Run,
+    directory::Directory,
+    volume::{BACKLOG_BYTES_MAX, Store},
+};
+use crate::{
+    client::{
+        ClientError,
+        tree::{Inode, ROOT, read_data},
+    },
+    domain::Offset,
+    env::{fs, rng, task},
+};
+
+const IMPORTING: &str = "importing";
+const IMPORTED: &str = "imported";
+
+impl Run<'_> {
+    /// Refuses plain files that are not to be imported.
+    pub(super) fn check_plain_files(
+        &self,
+        directory: &Directory,
+        has_data: bool,
+    ) -> Result<(), ClientError> {
+        let Some(name) = directory.plain_files()?.into_iter().next() else {
+            return Ok(());
+        };
+        if (has_data || directory.store().exists()) && !directory.own().join(IMPORTING).exists() {
+            return Err(self.on_both_sides(&name));
+        }
+        if !self.import {
+            let (dir, name) = (self.dir.display(), name.display());
+            return Err(self.refuse(format!("{dir} has files, such as {name}; take them in with --import, or choose an empty directory")));
+        }
+        Ok(())
+    }
+
+    fn on_both_sides(&self, name: &OsStr) -> ClientError {
+        self.refuse(format!(
+            "it has data already, and {} has other files, such as {}; move those away, or import them as another worker",
+            self.dir.display(), name.display()
+        ))
+    }
+
+    /// Notes that an import begins, before the worker has any data.
+    pub(super) fn begin_import(&self, directory: &Directory) -> Result<(), ClientError> {
+        let path = directory.own().join(IMPORTING);
+        if !self.import || directory.plain_files()?.is_empty() || path.exists() {
+            return Ok(());
+        }
+        let id = format!("import {:x}\n", rng::u64());
+        let noted = fs::open_or_create(&path).and_then(|file| {
+            fs::write_all_at(&file, id.as_bytes(), 0)?;
+            file.sync_all()?;
+            fs::sync_dir(&directory.own())
+        });
+        noted.map_err(|e| ClientError::local("write", path, e))
+    }
+
+    /// Finishes the creation of a store, unless that is done.
+    pub(super) async fn complete(
+        &self,
+        directory: &Directory,
+        mut store: Store,
+    ) -> Result<Store, ClientError> {
+        let (names, own) = (directory.plain_files()?, directory.own());
+        let id = fs::read(own.join(IMPORTING))
+            .ok()
+            .map(|id| String::from_utf8_lossy(&id).into_owned());
+        if let Some(name) = names.first()
+            && id
+                .as_ref()
+                .is_none_or(|id| store.origin().is_some_and(|origin| origin != id))
+        {
+            return Err(self.on_both_sides(name));
+        }
+        if store.origin().is_none() {
+            if names.is_empty() && store.list(ROOT, 0).next().is_some() {
+                return Err(self.refuse("its import was interrupted; repeat it with --import on the host that has the files"));
+            }
+            let import = Import {
+                store,
+                linked: HashMap::new(),
+                runtime: Handle::current(),
+            };
+            let (top, names, origin) = (
+                directory.path.clone(),
+                names.clone(),
+                id.clone().unwrap_or_default(),
+            );
+            store = task::blocking(move || import.run(&top, names, &origin)).await?;
+        }
+        if !names.is_empty() {
+            let journal = store.journal();
+            journal.mirror().wait_durable(journal.send()).await?;
+            move_away(directory, &names)
+                .map_err(|e| ClientError::local("move the imported files out of", &self.dir, e))?;
+            let kept = self.dir.join(".dos").join(IMPORTED);
+            self.note(format!(
+                "imported; the originals are in {}, which the mount hides",
+                kept.display()
+            ));
+        }
+        if id.is_some() {
+            fs::remove_file(own.join(IMPORTING))
+                .map_err(|e| ClientError::local("remove", own.join(IMPORTING), e))?;
+        }
+        Ok(store)
+    }
+}
+
+fn move_away(directory: &Directory, names: &[OsString]) -> io::Result<()> {
+    let kept = directory.own().join(IMPORTED);
+    fs::create_dir_all_synced(&kept)?;
+    for name in names {
+        fs::rename(&directory.path.join(name), &kept.join(name))?;
+    }
+    fs::sync_dir(&kept)?;
+    fs::sync_dir(&directory.path)
+}
+
+struct Import {
+    store: Store,
+    /// The new inodes of files with several names, by their old ones.
+    linked: HashMap<(u64, u64), usize>,
+    runtime: Handle,
+}
+
+impl Import {
+    fn run(mut self, top: &Path, names: Vec<OsString>, origin: &str) -> Result<Store, ClientError> {
+        let failed = |e| ClientError::local("import", top, e);
+        let root = inode_of(&fs::metadata(top).map_err(failed)?);
+        self.store
+            .set_inode(ROOT, root)
+            .and_then(|()| self.clear(ROOT))
+            .map_err(failed)?;
+        self.copy_all(top, names, ROOT)?;
+        self.store.finish_creation(origin).map_err(failed)?;
+        Ok(self.store)
+    }
+
+    /// Removes what an interrupted import has copied.
+    fn clear(&mut self, directory: usize) -> io::Result<()> {
+        let entries: Vec<_> = self
+            .store
+            .list(directory, 0)
+            .map(|(_, name)| name.clone())
+            .collect();
+        entries.iter().try_for_each(|entry| {
+            self.clear(entry.inode)?;
+            self.store.unlink(directory, OsStr::from_bytes(&entry.name))
+        })
+    }
+
+    fn copy_all(
+        &mut self,
+        directory: &Path,
+        names: Vec<OsString>,
+        parent: usize,
+    ) -> Result<(), ClientError> {
+        for name in names {
+            let path = directory.join(&name);
+            let failed = |e| ClientError::local("import", &path, e);
+            let found = fs::symlink_metadata(&path).map_err(failed)?;
+            let number = self.copy(&path, &found, parent, &name).map_err(failed)?;
+            if found.is_dir() {
+                self.copy_all(&path, fs::list_dir(&path).map_err(failed)?, number)?;
+            }
+            self.store
+                .set_inode(number, inode_of(&found))
+                .map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    fn copy(
+        &mut self,
+        path: &Path,
+        found: &fs::Metadata,
+        parent: usize,
+        name: &OsStr,
+    ) -> io::Result<usize> {
+        if let Some(&number) = self.linked.get(&(found.dev(), found.ino())) {
+            return self.store.link(number, parent, name).map(|()| number);
+        }
+        let target = if found.is_symlink() {
+            fs::read_link(path)?
+        } else {
+            PathBuf::new()
+        };
+        let number = self.store.create(
+            parent,
+            name,
+            inode_of(found),
+            &target.into_os_string().into_vec(),
+        )?;
+        if !found.is_dir() && found.nlink() > 1 {
+            self.linked.insert((found.dev(), found.ino()), number);
+        }
+        if found.is_file() {
+            let file = fs::open(path)?;
+            self.store.set_len(number, found.len())?;
+            read_data(&file, |at, block| self.write(number, at, block))?;
+            if inode_of(&file.metadata()?).changed != inode_of(found).changed {
+                return Err(io::Error::other(
+                    "it changed meanwhile; stop the program that writes it",
+                ));
+            }
+        }
+        Ok(number)
+    }
+
+    fn write(&mut self, number: usize, at: u64, block: &[u8]) -> io::Result<()> {
+        if self.store.write(number, at, block)? < block.len() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let journal = self.store.journal();
+        let room = Offset(journal.end().0.saturating_sub(BACKLOG_BYTES_MAX));
+        let waited = self.runtime.block_on(journal.mirror().wait_durable(room));
+        waited
+            .and_then(|_| journal.trim())
+            .map_err(io::Error::other)
+    }
+}
+
+fn inode_of(found: &fs::Metadata) -> Inode {
+    let time = |tv_sec, tv_nsec| Timespec { tv_sec, tv_nsec };
+    Inode {
+        mode: found.mode(),
+        user: found.uid(),
+        group: found.gid(),
+        device: found.rdev().try_into().unwrap_or(0),
+        accessed: time(found.atime(), found.atime_nsec()),
+        modified: time(found.mtime(), found.mtime_nsec()),
+        changed: time(found.ctime(), found.ctime_nsec()),
+    }
+}

@@ -1,0 +1,93 @@
+//! `dos-cluster run`: any program on a directory that the cluster keeps.
+//!
+//! ```text
+//! supervisor   the steps: get the lease, promote the local copy, mount, run the program, hand over
+//! directory    what is in DIR below the mount          import   takes existing files in
+//! candidate    waits for the lease, as a standby too   lease    keeps it
+//! program      starts and ends the guard               guard    the program's parent, which ends it with the lease
+//! mount        mounts and unmounts                     fuse     the kernel's requests
+//! volume       when requests are answered              store    the file system itself
+//! ```
+//!
+//! The format of a store is in [`client::tree`](crate::client::tree), because restores read it, too. No simulation runs this module.
+
+mod candidate;
+mod directory;
+mod fuse;
+pub(crate) mod guard;
+mod import;
+mod lease;
+mod mount;
+mod program;
+mod signals;
+mod store;
+mod supervisor;
+mod volume;
+
+use std::{ffi::OsString, path::PathBuf, time::Duration};
+
+use tokio::runtime::Handle;
+
+use crate::{
+    client::{Client, ClientError, ErrorKind, FoldOptions, restore::RestoreProgress},
+    domain::{Addresses, WorkerRef},
+};
+pub(crate) use directory::export;
+pub(crate) use signals::Signals;
+
+/// What to run, and how. `dos-cluster run --help` explains the options.
+pub(crate) struct Run<'a> {
+    pub(crate) client: Client,
+    /// Renewals have connections and a thread of their own, so that neither appends nor a slow disk delay them.
+    pub(crate) renewals: (Client, Handle),
+    pub(crate) report: &'a (dyn Fn(Event) + Send + Sync),
+    pub(crate) worker: WorkerRef,
+    pub(crate) dir: PathBuf,
+    pub(crate) command: Vec<OsString>,
+    pub(crate) addresses: Option<Addresses>,
+    pub(crate) import: bool,
+    pub(crate) take_over: bool,
+    pub(crate) standby: bool,
+    pub(crate) lease: Duration,
+    pub(crate) sync_timeout: Option<Duration>,
+    pub(crate) sync_writes: Vec<glob::Pattern>,
+    pub(crate) fold: FoldOptions,
+}
+
+/// What the user or the service manager is told.
+#[derive(Debug)]
+pub(crate) enum Event {
+    Note(String),
+    /// The program runs, or this process stands by.
+    Ready(&'static str),
+    /// `None`: the restore is over.
+    Restoring(Option<RestoreProgress>),
+}
+
+impl Run<'_> {
+    fn note(&self, text: String) {
+        (self.report)(Event::Note(text));
+    }
+
+    fn refuse(&self, why: impl Into<String>) -> ClientError {
+        ClientError::Refused {
+            what: format!("run worker {}", self.worker),
+            why: why.into(),
+        }
+    }
+}
+
+/// Whether an error may go away by waiting.
+fn is_transient(error: &ClientError) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::CannotConnect | ErrorKind::Unhealthy | ErrorKind::Timeout
+    ) || matches!(
+        error,
+        ClientError::JournalCut { .. }
+            | ClientError::Failed {
+                effect: crate::client::Effect::Unknown,
+                ..
+            }
+    )
+}

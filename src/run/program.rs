@@ -1,0 +1,127 @@
+//! The program as `run` sees it: through its [guard](super::guard).
+
+use std::{
+    io::{self, PipeWriter, Write},
+    os::{fd::AsRawFd, unix::process::ExitStatusExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use rustix::{
+    io::{FdFlags, fcntl_setfd, ioctl_fionbio},
+    process::{self, Pid},
+};
+use tokio::process::{Child, Command};
+
+use super::{
+    Run,
+    guard::{self, EXPIRED, Message},
+    lease::Held,
+    signals::exit_code,
+};
+use crate::env::{fs, task::JoinSet, time};
+
+#[derive(Debug)]
+pub(super) struct Program {
+    guard: Child,
+    pipe: Arc<PipeWriter>,
+    /// Processes that are not the program's: a shell that became `run` may have left children.
+    others: Vec<Pid>,
+    _deadlines: JoinSet<()>,
+}
+
+impl Program {
+    /// Checks what can be known before the mount is there.
+    pub(super) fn check(name: &Path, mount: &Path) -> io::Result<()> {
+        if fs::read_link(Path::new("/proc/self"))? != Path::new(&std::process::id().to_string()) {
+            return Err(io::Error::other(
+                "/proc is that of another PID namespace; mount this one's",
+            ));
+        }
+        let places: Vec<PathBuf> = match std::env::var_os("PATH") {
+            _ if name.components().count() > 1 => vec![name.to_owned()],
+            Some(path) => std::env::split_paths(&path)
+                .map(|directory| directory.join(name))
+                .collect(),
+            None => return Ok(()),
+        };
+        let may_be_there = |place: &PathBuf| {
+            let place = std::path::absolute(place).unwrap_or_default();
+            let nearest = place
+                .ancestors()
+                .find_map(|path| fs::canonicalize(path).ok());
+            place.is_file() || nearest.is_some_and(|path| path.starts_with(mount))
+        };
+        match places.iter().any(may_be_there) {
+            true => Ok(()),
+            false => Err(rustix::io::Errno::NOENT.into()),
+        }
+    }
+
+    /// Starts the program; in `directory`, if the working directory must be entered anew.
+    pub(super) fn start(run: &Run<'_>, held: &Held, directory: Option<&Path>) -> io::Result<Self> {
+        process::set_child_subreaper(Some(process::getpid()))?;
+        let (inherited, pipe) = io::pipe()?;
+        fcntl_setfd(&inherited, FdFlags::empty())?;
+        ioctl_fionbio(&pipe, true)?;
+        let (pipe, mut deadlines) = (Arc::new(pipe), JoinSet::new());
+        if run.standby {
+            let (pipe, mut deadline) = (pipe.clone(), held.deadline.clone());
+            send(&pipe, Message::Deadline(*deadline.borrow()));
+            let passing = async move {
+                while deadline.changed().await.is_ok() {
+                    send(&pipe, Message::Deadline(*deadline.borrow()));
+                }
+            };
+            deadlines.spawn_on(passing, &run.renewals.1);
+        } else {
+            send(&pipe, Message::Deadline(Duration::MAX));
+        }
+        let mut command = Command::from(guard::command(
+            &format!("--pipe={}", inherited.as_raw_fd()),
+            &run.command,
+        ));
+        command.env_remove("NOTIFY_SOCKET");
+        if let Some(directory) = directory {
+            command.current_dir(directory);
+        }
+        Ok(Self {
+            others: guard::descendants(&[]),
+            guard: command.spawn()?,
+            pipe,
+            _deadlines: deadlines,
+        })
+    }
+
+    pub(super) fn signal(&self, number: i32) {
+        send(&self.pipe, Message::Signal(number));
+    }
+
+    /// The program's exit code; `None` if the guard has ended it. Cancelling this loses nothing.
+    pub(super) async fn wait(&mut self) -> Option<u8> {
+        let status = self.guard.wait().await.ok()?;
+        let signal = status.signal().filter(|signal| *signal != EXPIRED.as_raw());
+        status
+            .code()
+            .and_then(|code| code.try_into().ok())
+            .or(signal.map(exit_code))
+    }
+
+    /// Kills what is left of the program, without relying on the guard, and waits until it is gone.
+    pub(super) async fn end(mut self) {
+        // The guard goes last, in case this process is killed meanwhile.
+        for pid in guard::descendants(&self.others).into_iter().rev() {
+            process::kill_process(pid, process::Signal::KILL).ok();
+        }
+        self.wait().await;
+        while !guard::kill_descendants(&self.others).is_empty() {
+            time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+/// A guard that does not read is gone or stopped, which the supervisor handles.
+fn send(mut pipe: &PipeWriter, message: Message) {
+    pipe.write_all(&message.encode()).ok();
+}

@@ -1,0 +1,291 @@
+//! The file system on a [store](crate::client::tree), without FUSE. The kernel checks permissions and types, and that no directory is
+//! moved into itself.
+//!
+//! A change is committed by one write. What is left to do after it (freeing a replaced name, removing a nameless inode, writing times)
+//! may fail on a full disk, and is repeated by [`Store::tidy`].
+
+mod files;
+mod names;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, io, path::Path, sync::Arc};
+
+use rustix::{
+    fs::{FallocateFlags, Timespec},
+    io::Errno,
+    time::{ClockId, clock_gettime},
+};
+
+use crate::{
+    client::{
+        ClientError,
+        tree::{FORMAT, FORMAT_FILE, Inode, ROOT, Slot, Tree, data_path},
+    },
+    env::fs::File,
+};
+use files::Files;
+pub(super) use files::{Journal, RESERVE_BYTES};
+
+/// The longest file of ext4: every host must be able to restore it.
+const FILE_BYTES_MAX: u64 = (1 << 44) - 4096;
+
+pub(super) fn now() -> Timespec {
+    clock_gettime(ClockId::Realtime)
+}
+
+/// What refers to an inode.
+#[derive(Debug, Clone, Copy, Default)]
+struct References {
+    names: u32,
+    subdirectories: u32,
+    /// The kernel's count. The number is not reused before it is 0.
+    lookups: u64,
+    /// The slot of the name that was used last.
+    slot: usize,
+}
+
+/// The answer to `stat`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stat {
+    pub(super) number: usize,
+    pub(super) inode: Inode,
+    pub(super) links: u32,
+    pub(super) bytes: u64,
+    pub(super) blocks: u64,
+}
+
+/// A store that is being written.
+#[derive(Debug)]
+pub(super) struct Store<J> {
+    files: Files<J>,
+    tree: Tree,
+    /// By inode.
+    references: Vec<References>,
+    /// Directory and slot of each entry. A listing continues at a slot, whatever was added or removed meanwhile.
+    listing: BTreeSet<(usize, usize)>,
+    free_inodes: Vec<usize>,
+    free_names: Vec<usize>,
+    /// Slots of names that a rename has replaced.
+    replaced: Vec<usize>,
+    /// Inodes that nothing refers to.
+    orphans: Vec<usize>,
+    /// Inodes whose times are newer than their slots.
+    touched: BTreeSet<usize>,
+}
+
+impl<J: Journal> Store<J> {
+    pub(super) fn load(directory: &Path, journal: Arc<J>) -> Result<Self, ClientError> {
+        let mut tree = Tree::load(directory)?;
+        tree.inodes.resize(tree.inodes.len().max(ROOT + 1), None);
+        let mut store = Self {
+            files: Files::open(directory, journal)
+                .map_err(|e| ClientError::local("open", directory, e))?,
+            references: vec![References::default(); tree.inodes.len()],
+            tree,
+            listing: BTreeSet::new(),
+            free_inodes: Vec::new(),
+            free_names: Vec::new(),
+            replaced: Vec::new(),
+            orphans: Vec::new(),
+            touched: BTreeSet::new(),
+        };
+        store.references[ROOT].names = 1;
+        for slot in (0..store.tree.names.len()).rev() {
+            match &store.tree.names[slot] {
+                None => store.free_names.push(slot),
+                Some(name) if store.tree.entries[&name.key()] != slot => store.replaced.push(slot),
+                Some(_) => store.count(slot),
+            }
+        }
+        for number in (ROOT + 1..store.tree.inodes.len()).rev() {
+            match store.tree.inodes[number] {
+                None => store.free_inodes.push(number),
+                Some(_) if store.references[number].names == 0 => store.orphans.push(number),
+                Some(_) => {}
+            }
+        }
+        Ok(store)
+    }
+
+    pub(super) fn journal(&self) -> &Arc<J> {
+        &self.files.journal
+    }
+
+    /// What [`Store::finish_creation`] was given; `None` before that.
+    pub(super) fn origin(&self) -> Option<&str> {
+        self.tree.origin.as_deref()
+    }
+
+    pub(super) fn finish_creation(&mut self, origin: &str) -> io::Result<()> {
+        self.tidy()?;
+        self.files
+            .write_whole(FORMAT_FILE, 0, format!("{FORMAT}{origin}").as_bytes())?;
+        self.tree.origin = Some(origin.to_owned());
+        Ok(())
+    }
+
+    pub(super) fn inode(&self, number: usize) -> io::Result<Inode> {
+        Ok(*self.tree.inode(number).ok_or(Errno::STALE)?)
+    }
+
+    pub(super) fn set_inode(&mut self, number: usize, inode: Inode) -> io::Result<()> {
+        self.files.write_slot(number, Some(&inode))?;
+        self.tree.inodes[number] = Some(inode);
+        self.touched.remove(&number);
+        Ok(())
+    }
+
+    pub(super) fn stat(&self, number: usize) -> io::Result<Stat> {
+        let (inode, references) = (self.inode(number)?, self.references[number]);
+        let (links, (bytes, blocks)) = match inode.is_dir() {
+            true => (
+                references.names * (2 + references.subdirectories),
+                (4096, 0),
+            ),
+            false => (references.names, self.files.size(&data_path(number))?),
+        };
+        Ok(Stat {
+            number,
+            inode,
+            links,
+            bytes,
+            blocks,
+        })
+    }
+
+    /// Like [`Store::stat`], and keeps the inode until [`Store::forget`].
+    pub(super) fn hold(&mut self, number: usize) -> io::Result<Stat> {
+        let stat = self.stat(number)?;
+        self.references[number].lookups += 1;
+        Ok(stat)
+    }
+
+    pub(super) fn forget(&mut self, number: usize, lookups: u64) {
+        if let Some(references) = self.references.get_mut(number).filter(|it| it.lookups > 0) {
+            references.lookups = references.lookups.saturating_sub(lookups);
+            self.collect(number);
+        }
+    }
+
+    /// The content of a file, for reading.
+    pub(super) fn content(&mut self, number: usize) -> io::Result<Arc<File>> {
+        self.files.file(&data_path(number))
+    }
+
+    /// Returns the bytes written, which on a full disk may be fewer.
+    pub(super) fn write(&mut self, number: usize, at: u64, data: &[u8]) -> io::Result<usize> {
+        check_end(at, data.len() as u64)?;
+        self.files.check_space(2 * data.len() as u64)?;
+        let written = self.files.write(&data_path(number), at, data)?;
+        self.touch(number, true);
+        Ok(written)
+    }
+
+    pub(super) fn set_len(&mut self, number: usize, length: u64) -> io::Result<()> {
+        check_end(length, 0)?;
+        self.files.set_len(&data_path(number), length)?;
+        self.touch(number, true);
+        Ok(())
+    }
+
+    /// Reserves space on this host's disk. The journal has only the new length.
+    pub(super) fn allocate(
+        &mut self,
+        number: usize,
+        at: u64,
+        bytes: u64,
+        keep_size: bool,
+    ) -> io::Result<()> {
+        let (end, stat) = (check_end(at, bytes)?, self.stat(number)?);
+        self.files
+            .check_space(bytes.min(end.saturating_sub(stat.blocks * 512)))?;
+        rustix::fs::fallocate(self.content(number)?, FallocateFlags::KEEP_SIZE, at, bytes)?;
+        if !keep_size && end > stat.bytes {
+            self.set_len(number, end)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn space(&self) -> io::Result<rustix::fs::StatVfs> {
+        self.files.space()
+    }
+
+    /// Journals the times of an inode, if they have changed.
+    pub(super) fn write_times(&mut self, number: usize) -> io::Result<()> {
+        match self.touched.contains(&number) {
+            true => self.set_inode(number, self.inode(number)?),
+            false => Ok(()),
+        }
+    }
+
+    /// Does all that is left to do after earlier changes.
+    pub(super) fn tidy(&mut self) -> io::Result<()> {
+        self.remove_orphans()?;
+        while let Some(&number) = self.touched.first() {
+            self.write_times(number)?;
+        }
+        Ok(())
+    }
+
+    fn touch(&mut self, number: usize, is_modified: bool) {
+        if let Some(inode) = &mut self.tree.inodes[number] {
+            inode.changed = now();
+            if is_modified {
+                inode.modified = inode.changed;
+            }
+            self.touched.insert(number);
+        }
+    }
+
+    fn add_inode(&mut self, inode: Inode) -> io::Result<usize> {
+        let number = free_slot(&mut self.tree.inodes, &mut self.free_inodes)?;
+        self.references
+            .resize(self.tree.inodes.len(), References::default());
+        self.set_inode(number, inode)?;
+        self.free_inodes.pop();
+        Ok(number)
+    }
+
+    /// Removes an inode if nothing refers to it any more.
+    fn collect(&mut self, number: usize) {
+        if let References {
+            names: 0,
+            lookups: 0,
+            ..
+        } = self.references[number]
+        {
+            self.orphans.push(number);
+            self.remove_orphans().ok();
+        }
+    }
+
+    fn remove_orphans(&mut self) -> io::Result<()> {
+        self.free_replaced()?;
+        while let Some(&number) = self.orphans.last() {
+            // IMPORTANT: the content goes first, or the next file with this number would have it.
+            self.files.remove(&data_path(number))?;
+            self.files.write_slot::<Inode>(number, None)?;
+            self.tree.inodes[number] = None;
+            self.touched.remove(&number);
+            self.free_inodes.extend(self.orphans.pop());
+        }
+        Ok(())
+    }
+}
+
+/// The last of the `free` slots; adds one to the table if there is none.
+fn free_slot<S: Slot>(table: &mut Vec<Option<S>>, free: &mut Vec<usize>) -> io::Result<usize> {
+    if free.is_empty() && table.len() < S::COUNT_MAX {
+        free.push(table.len());
+        table.push(None);
+    }
+    Ok(*free.last().ok_or(Errno::NOSPC)?)
+}
+
+fn check_end(at: u64, bytes: u64) -> io::Result<u64> {
+    Ok(at
+        .checked_add(bytes)
+        .filter(|end| *end <= FILE_BYTES_MAX)
+        .ok_or(Errno::FBIG)?)
+}

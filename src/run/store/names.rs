@@ -1,0 +1,207 @@
+//! The directories of a store.
+
+use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::PathBuf};
+
+use rustix::io::Errno;
+
+use super::{Journal, Store, free_slot};
+use crate::client::tree::{Inode, Name, ROOT, data_path};
+
+/// Most names of one file, as in ext4.
+const LINKS_MAX: u32 = 65_000;
+
+impl<J: Journal> Store<J> {
+    pub(in crate::run) fn lookup(&mut self, parent: usize, name: &OsStr) -> io::Result<usize> {
+        let slot = self.find(parent, name)?.ok_or(Errno::NOENT)?;
+        let number = self.tree.name(slot).inode;
+        self.references[number].slot = slot;
+        Ok(number)
+    }
+
+    /// The entries of a directory with their slots, from the slot `from` on.
+    pub(in crate::run) fn list(
+        &self,
+        parent: usize,
+        from: usize,
+    ) -> impl Iterator<Item = (usize, &Name)> {
+        let slots = self.listing.range((parent, from)..(parent + 1, 0));
+        slots.map(|(_, slot)| (*slot, self.tree.name(*slot)))
+    }
+
+    /// The name by which an inode was last reached, if it still has it.
+    pub(in crate::run) fn name_of(&self, number: usize) -> Option<&Name> {
+        let name = self.tree.names.get(self.references.get(number)?.slot)?;
+        name.as_ref().filter(|name| name.inode == number)
+    }
+
+    /// The path of that name below the top directory.
+    pub(in crate::run) fn path_of(&self, number: usize) -> Option<PathBuf> {
+        let names: Vec<_> =
+            std::iter::successors(self.name_of(number), |name| self.name_of(name.parent)).collect();
+        let path = names.iter().rev().map(|name| OsStr::from_bytes(&name.name));
+        (names.last()?.parent == ROOT).then(|| path.collect())
+    }
+
+    /// Creates a file of any type. `target` is that of a symbolic link, and else empty.
+    pub(in crate::run) fn create(
+        &mut self,
+        parent: usize,
+        name: &OsStr,
+        inode: Inode,
+        target: &[u8],
+    ) -> io::Result<usize> {
+        self.files.check_space(0)?;
+        let number = self.add_inode(inode)?;
+        let filled = match target {
+            [] => Ok(()),
+            _ => self.files.write_whole(&data_path(number), 0, target),
+        };
+        let linked = filled.and_then(|()| self.add_name(number, parent, name));
+        self.collect(number);
+        linked.map(|()| number)
+    }
+
+    pub(in crate::run) fn link(
+        &mut self,
+        number: usize,
+        parent: usize,
+        name: &OsStr,
+    ) -> io::Result<()> {
+        if self.references[number].names >= LINKS_MAX {
+            return Err(Errno::MLINK.into());
+        }
+        self.add_name(number, parent, name)?;
+        self.touch(number, false);
+        Ok(())
+    }
+
+    /// Removes the name of a file, or an empty directory.
+    pub(in crate::run) fn unlink(&mut self, parent: usize, name: &OsStr) -> io::Result<()> {
+        let slot = self.find(parent, name)?.ok_or(Errno::NOENT)?;
+        self.check_empty(slot)?;
+        self.write_name(slot, None)?;
+        let number = self.leave(slot);
+        self.free_names.push(slot);
+        self.collect(number);
+        Ok(())
+    }
+
+    pub(in crate::run) fn rename(
+        &mut self,
+        from: (usize, &OsStr),
+        (parent, name): (usize, &OsStr),
+        may_replace: bool,
+    ) -> io::Result<()> {
+        let slot = self.find(from.0, from.1)?.ok_or(Errno::NOENT)?;
+        let (inode, old) = (self.tree.name(slot).inode, self.find(parent, name)?);
+        match old {
+            Some(_) if !may_replace => return Err(Errno::EXIST.into()),
+            Some(old) if self.tree.name(old).inode == inode => return Ok(()),
+            Some(old) => self.check_empty(old)?,
+            None => {}
+        }
+        let sequence = old.map_or(0, |old| self.tree.name(old).sequence + 1);
+        let name = Name {
+            parent,
+            inode,
+            sequence,
+            name: name.as_bytes().into(),
+        };
+        self.write_name(slot, Some(&name))?;
+        self.leave(slot);
+        if let Some(old) = old {
+            let number = self.leave(old);
+            self.replaced.push(old);
+            self.collect(number);
+        }
+        self.enter(slot, name);
+        Ok(())
+    }
+
+    pub(super) fn free_replaced(&mut self) -> io::Result<()> {
+        while let Some(&slot) = self.replaced.last() {
+            self.files.write_slot::<Name>(slot, None)?;
+            self.tree.names[slot] = None;
+            self.free_names.extend(self.replaced.pop());
+        }
+        Ok(())
+    }
+
+    fn find(&self, parent: usize, name: &OsStr) -> io::Result<Option<usize>> {
+        if name.len() > Name::BYTES_MAX {
+            return Err(Errno::NAMETOOLONG.into());
+        }
+        Ok(self
+            .tree
+            .entries
+            .get(&(parent, name.as_bytes().into()))
+            .copied())
+    }
+
+    fn check_empty(&self, slot: usize) -> io::Result<()> {
+        match self.list(self.tree.name(slot).inode, 0).next() {
+            Some(_) => Err(Errno::NOTEMPTY.into()),
+            None => Ok(()),
+        }
+    }
+
+    fn add_name(&mut self, inode: usize, parent: usize, name: &OsStr) -> io::Result<()> {
+        if self.find(parent, name)?.is_some() {
+            return Err(Errno::EXIST.into());
+        }
+        self.free_replaced()?;
+        let slot = free_slot(&mut self.tree.names, &mut self.free_names)?;
+        let name = Name {
+            parent,
+            inode,
+            sequence: 0,
+            name: name.as_bytes().into(),
+        };
+        self.files.write_slot(slot, Some(&name))?;
+        self.free_names.pop();
+        self.enter(slot, name);
+        Ok(())
+    }
+
+    fn write_name(&mut self, slot: usize, name: Option<&Name>) -> io::Result<()> {
+        // IMPORTANT: a replaced name would count again once its successor is gone.
+        self.free_replaced()?;
+        self.files.write_slot(slot, name)
+    }
+
+    fn enter(&mut self, slot: usize, name: Name) {
+        self.touch(name.parent, true);
+        self.tree.entries.insert(name.key(), slot);
+        self.tree.names[slot] = Some(name);
+        self.count(slot);
+    }
+
+    /// Adds an entry to what is derived from the entries.
+    pub(super) fn count(&mut self, slot: usize) {
+        let Name { parent, inode, .. } = *self.tree.name(slot);
+        self.listing.insert((parent, slot));
+        self.references[inode].names += 1;
+        self.references[inode].slot = slot;
+        self.references[parent].subdirectories +=
+            u32::from(self.tree.inode(inode).is_some_and(Inode::is_dir));
+    }
+
+    /// Undoes [`Store::enter`]; returns the entry's inode.
+    fn leave(&mut self, slot: usize) -> usize {
+        let Name {
+            parent,
+            inode,
+            name,
+            ..
+        } = self.tree.name(slot).clone();
+        self.tree.names[slot] = None;
+        self.tree.entries.remove(&(parent, name));
+        self.listing.remove(&(parent, slot));
+        self.references[inode].names -= 1;
+        self.references[parent].subdirectories -=
+            u32::from(self.tree.inode(inode).is_some_and(Inode::is_dir));
+        self.touch(parent, true);
+        self.touch(inode, false);
+        inode
+    }
+}

@@ -1,0 +1,157 @@
+//! Random changes of a store, on a disk that refuses some writes, beside the same changes of a plain directory.
+
+#![expect(clippy::disallowed_methods, reason = "the model is a real directory")]
+
+use std::{
+    collections::BTreeMap, ffi::OsStr, fs, os::unix::fs::MetadataExt, path::PathBuf, sync::Mutex,
+};
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    client::{
+        replay::{PathMap, Replayer},
+        tree::{Content, export},
+    },
+    codec::ops::{Op, OpRecord},
+};
+
+#[derive(Default)]
+struct Recorded {
+    ops: Mutex<Vec<Op>>,
+    /// How many more writes the disk takes.
+    room: Mutex<usize>,
+}
+
+impl Journal for Recorded {
+    fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize> {
+        let mut room = self.room.lock().unwrap();
+        *room = room.checked_sub(1).ok_or(Errno::NOSPC)?;
+        self.ops.lock().unwrap().push(op);
+        apply()
+    }
+}
+
+/// Each path; of a file, with its number of links and its content.
+type Picture = BTreeMap<PathBuf, Option<(u64, Vec<u8>)>>;
+
+fn picture(top: &Path) -> Picture {
+    let (mut found, mut left) = (Picture::new(), vec![top.to_owned()]);
+    while let Some(path) = left.pop() {
+        left.extend(
+            fs::read_dir(&path)
+                .into_iter()
+                .flatten()
+                .map(|entry| entry.unwrap().path()),
+        );
+        let file = fs::read(&path)
+            .ok()
+            .map(|content| (path.metadata().unwrap().nlink(), content));
+        found.insert(path.strip_prefix(top).unwrap().to_owned(), file);
+    }
+    found
+}
+
+fn exported(store: &Path) -> Picture {
+    let to = tempfile::tempdir().unwrap();
+    export(store, to.path(), Content::Copy).unwrap();
+    picture(to.path())
+}
+
+fn inode(mode: u32) -> Inode {
+    Inode {
+        mode,
+        user: 0,
+        group: 0,
+        device: 0,
+        accessed: now(),
+        modified: now(),
+        changed: now(),
+    }
+}
+
+fn entry<'a>(store: &mut Store<Recorded>, path: &'a str) -> io::Result<(usize, &'a OsStr)> {
+    Ok(match path.split_once('/') {
+        Some((directory, name)) => (store.lookup(ROOT, directory.as_ref())?, name.as_ref()),
+        None => (ROOT, path.as_ref()),
+    })
+}
+
+/// Changes the store, and if it agrees the model.
+fn change(
+    store: &mut Store<Recorded>,
+    model: &Path,
+    kind: u8,
+    one: usize,
+    other: usize,
+) -> io::Result<()> {
+    let paths: &[_] = if kind < 3 {
+        &["d", "e"]
+    } else {
+        &["a", "b", "d/a", "e/a"]
+    };
+    let (one, other) = (paths[one % paths.len()], paths[other % paths.len()]);
+    let ((parent, name), path) = (entry(store, one)?, model.join(one));
+    let done = match (kind, store.lookup(parent, name)) {
+        (0..3, Err(_)) => store
+            .create(parent, name, inode(0o40_755), &[])
+            .map(|_| fs::create_dir(path)),
+        (_, Err(_)) => store
+            .create(parent, name, inode(0o100_644), &[])
+            .map(|_| fs::write(path, "")),
+        (0, _) => store.unlink(parent, name).map(|()| fs::remove_dir(path)),
+        (1..5, _) => {
+            let to = entry(store, other)?;
+            store
+                .rename((parent, name), to, true)
+                .map(|()| fs::rename(path, model.join(other)))
+        }
+        (5, _) => store.unlink(parent, name).map(|()| fs::remove_file(path)),
+        (6, Ok(number)) => {
+            let (parent, name) = entry(store, other)?;
+            store
+                .link(number, parent, name)
+                .map(|()| fs::hard_link(path, model.join(other)))
+        }
+        (7, Ok(number)) => store.set_len(number, 0).map(|()| fs::write(path, "")),
+        (_, Ok(number)) => {
+            let old = fs::read_to_string(&path).unwrap();
+            store
+                .write(number, old.len() as u64, other.as_bytes())
+                .map(|_| fs::write(path, old + other))
+        }
+    };
+    done.map(Result::unwrap)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn every_prefix_of_the_journal_is_a_state_that_the_directory_had(
+        steps in prop::collection::vec((0..10_u8, 0..4_usize, 0..4_usize, 0..8_usize, prop::bool::weighted(0.1)), 80),
+    ) {
+        let [live, copy, model] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let journal = Arc::new(Recorded { room: 2.into(), ..Recorded::default() });
+        let mut store = Store::load(live.path(), journal.clone()).unwrap();
+        store.set_inode(ROOT, inode(0o40_755)).unwrap();
+        store.finish_creation("").unwrap();
+        let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
+        for (kind, one, other, room, restarts) in steps {
+            *journal.room.lock().unwrap() = room;
+            let mut state = picture(model.path());
+            change(&mut store, model.path(), kind, one, other).ok();
+            let after = picture(model.path());
+            for op in journal.ops.lock().unwrap().drain(..) {
+                replayer.apply(0, &OpRecord { tag: 0, op }).unwrap();
+                let before = std::mem::replace(&mut state, exported(copy.path()));
+                prop_assert!(state == before || state == after, "{state:?}");
+            }
+            prop_assert_eq!(state, after);
+            if restarts {
+                store = Store::load(live.path(), journal.clone()).unwrap();
+            }
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! The steps of `run`.
+//!
+//! ```text
+//! check       whatever can be known to fail: the directory, FUSE, the program, the worker
+//! acquire     the lease; a standby's copy follows meanwhile
+//! promote     take the worker over, and complete the local copy
+//! serve       mount, and run the program until it exits, is fenced, or its lease runs out
+//! hand over   unmount, wait until all is durable, release the lease; a standby that was ended begins again
+//! ```
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use super::{
+    Event, Run, Signals,
+    candidate::Candidate,
+    directory::{Busy, Directory},
+    fuse::Requests,
+    is_transient,
+    lease::{Held, uptime, whoami},
+    mount,
+    program::Program,
+    volume::{Store, Volume},
+};
+use crate::{
+    client::{
+        AppendPhase, ClientError, Effect, MirrorHandle, Tried,
+        restore::{RestoreOptions, StoreCopy},
+    },
+    domain::Offset,
+    env::{
+        task,
+        time::{self, Instant},
+    },
+};
+
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// How long a process that was just killed may keep its directory.
+const EXIT_WITHIN: Duration = Duration::from_secs(1);
+/// How long changes may wait for the cluster before the user is told.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// Why a turn as the holder ended before the program did.
+enum Ended {
+    /// A signal came while there was no program; with the exit code.
+    Stopped(u8),
+    Fenced,
+    Expired,
+    Failed(ClientError),
+}
+
+impl From<ClientError> for Ended {
+    fn from(error: ClientError) -> Self {
+        match error.rejected() {
+            Some(crate::domain::Rejected::EpochFenced { .. }) => Self::Fenced,
+            _ if matches!(error, ClientError::Superseded { held, newest, .. } if newest.writer.0 > held.writer.0) => {
+                Self::Fenced
+            }
+            _ => Self::Failed(error),
+        }
+    }
+}
+
+struct Supervisor<'a> {
+    run: &'a Run<'a>,
+    directory: Directory,
+    /// The working directory, if the mount hides it.
+    hidden: Option<PathBuf>,
+    signals: Signals,
+    /// Whether the program was asked to stop, and so must not be started again.
+    is_stopping: bool,
+}
+
+impl Run<'_> {
+    /// Returns the program's exit code, once all that it wrote is durable.
+    pub(crate) async fn run(&self, mut signals: Signals) -> Result<u8, ClientError> {
+        let working = std::env::current_dir().ok();
+        let (directory, held) = tokio::select! {
+            locked = self.lock_directory() => locked?,
+            code = signals.stop() => return Ok(code),
+        };
+        let hidden = working.filter(|path| path.starts_with(&directory.path));
+        let mut supervisor = Supervisor {
+            run: self,
+            directory,
+            hidden,
+            signals,
+            is_stopping: false,
+        };
+        let ended = Box::pin(supervisor.run(held)).await;
+        ended.map_err(|error| supervisor.directory.explain(error))
+    }
+
+    /// With `--take-over`, gets the directory from the worker's holder, by taking its lease.
+    async fn lock_directory(&self) -> Result<(Directory, Option<Held>), ClientError> {
+        let (mut held, mut deadline) = (None, time::deadline(EXIT_WITHIN));
+        loop {
+            let source = match Directory::lock(&self.dir).await? {
+                Ok(directory) => return Ok((directory, held)),
+                Err(Busy(source)) => source,
+            };
+            if Instant::now() < deadline {
+                time::sleep(CHECK_EVERY).await;
+                continue;
+            }
+            let is_ours = held.is_none() && source == Some(mount::source(&self.worker));
+            let stat = if is_ours { self.stat().await? } else { None };
+            match stat.and_then(|stat| stat.lease?.holder) {
+                Some(holder) if !self.take_over => return Err(self.held_by(&holder)),
+                // One with --standby would keep the directory.
+                Some(holder) if !holder.guarded => {
+                    self.check_program(&self.dir)?;
+                    held = Some(Candidate::new(self, true).acquire().await?);
+                }
+                _ => {
+                    let dir = self.dir.display();
+                    return Err(self.refuse(format!(
+                        "another `dos-cluster run` uses {dir}; stop it, or choose another directory"
+                    )));
+                }
+            }
+            deadline = time::deadline(self.client.options().timeout);
+        }
+    }
+
+    fn check_program(&self, mount: &Path) -> Result<(), ClientError> {
+        Program::check(Path::new(&self.command[0]), mount)
+            .map_err(|e| ClientError::local("start", &self.command[0], e))
+    }
+
+    async fn acquire(
+        &self,
+        directory: &Directory,
+        candidate: &mut Candidate<'_>,
+        copy: &mut StoreCopy,
+        is_first: bool,
+    ) -> Result<Held, ClientError> {
+        if is_first {
+            self.check_plain_files(
+                directory,
+                self.stat().await?.is_some_and(|stat| stat.bytes > 0),
+            )?;
+            // A fold at this moment only puts the comparison off.
+            if let Err(error) = copy.examine().await
+                && !is_transient(&error)
+            {
+                return Err(error);
+            }
+        }
+        if self.standby {
+            return candidate.stand_by(copy).await;
+        }
+        // The holder goes on while the files are fetched, and if they do not fit.
+        if self.take_over
+            && let Err(error) = self.refresh(copy).await
+            && !is_transient(&error)
+        {
+            return Err(error);
+        }
+        candidate.acquire().await
+    }
+
+    /// Makes the local copy the worker's store, and waits until the program may start.
+    async fn promote(
+        &self,
+        directory: &Directory,
+        copy: StoreCopy,
+        held: &mut Held,
+    ) -> Result<Store, Ended> {
+        self.begin_import(directory)?;
+        let promoted =
+            Box::pin(copy.promote(&|progress| (self.report)(Event::Restoring(Some(progress)))))
+                .await;
+        (self.report)(Event::Restoring(None));
+        let (journal, epoch) = promoted?;
+        held.bind_to(epoch);
+        journal.fold_when(self.fold);
+        let store = Store::load(&directory.store(), Arc::new(journal))?;
+        let store = self.complete(directory, store).await?;
+        held.await_start()
+            .await
+            .then_some(store)
+            .ok_or(Ended::Fenced)
+    }
+
+    /// Says who has the worker now.
+    async fn fenced(&self) -> ClientError {
+        let stat = time::timeout(STALLED_AFTER, self.stat()).await;
+        let stat = stat.ok().and_then(Result::ok).flatten().unwrap_or_default();
+        let holder = stat
+            .lease
+            .and_then(|lease| lease.holder)
+            .map(|holder| holder.host);
+        let by = holder
+            .filter(|host| *host != whoami())
+            .or(stat.succession.map(|takeover| takeover.by));
+        let why = by.map_or("it was taken over or removed".into(), |by| {
+            format!("it was taken over by {by}")
+        });
+        self.refuse(format!(
+            "{why}; this host is fenced, and the program was ended"
+        ))
+    }
+}
+
+impl Supervisor<'_> {
+    async fn run(&mut self, mut seized: Option<Held>) -> Result<u8, ClientError> {
+        let run = self.run;
+        run.check_program(&self.directory.path)?;
+        // Files that are not to be imported may be in use: they are refused below, without being hidden first.
+        let has_files = !self.directory.plain_files()?.is_empty();
+        if run.import || !has_files {
+            mount::rehearse(&run.worker, &self.directory.path)?;
+        }
+        let mut options = RestoreOptions::new(
+            run.worker.clone(),
+            self.directory.store(),
+            format!("dos-cluster run on {}", whoami()),
+        );
+        options.endpoint = run.addresses.clone();
+        let mut is_first = true;
+        loop {
+            let mut copy = StoreCopy::new(run.client.clone(), options.clone());
+            let mut candidate = Candidate::new(run, is_first);
+            let mut held = match seized.take() {
+                Some(held) => held,
+                None => tokio::select! {
+                    held = Box::pin(run.acquire(&self.directory, &mut candidate, &mut copy, is_first)) => held?,
+                    code = self.signals.stop() => {
+                        // A lease that may just have been seized must run out.
+                        if !run.take_over {
+                            candidate.claim.release().await;
+                        }
+                        return Ok(if run.standby { 0 } else { code });
+                    }
+                },
+            };
+            is_first = false;
+            let ended = Box::pin(self.hold(copy, &mut held)).await;
+            held.release().await;
+            let error = match ended {
+                Ok((code, store)) => {
+                    self.close(store).await;
+                    return Ok(code);
+                }
+                Err(Ended::Stopped(code)) => return Ok(code),
+                Err(Ended::Fenced) => run.fenced().await,
+                Err(Ended::Expired) => run.refuse("its lease ran out, and the program was ended"),
+                Err(Ended::Failed(error)) if is_transient(&error) => error,
+                Err(Ended::Failed(error)) => return Err(error),
+            };
+            if !run.standby || self.is_stopping {
+                return Err(error);
+            }
+            run.note(format!("{error}; standing by"));
+        }
+    }
+
+    /// One turn as the holder. Returns the program's exit code and the store, in which all is durable.
+    async fn hold(&mut self, copy: StoreCopy, held: &mut Held) -> Result<(u8, Store), Ended> {
+        let run = self.run;
+        let store = tokio::select! {
+            store = run.promote(&self.directory, copy, held) => store?,
+            code = self.signals.stop() => return Err(Ended::Stopped(code)),
+        };
+        let volume = Volume::start(store, run.sync_timeout)
+            .map_err(|e| ClientError::local("serve", &run.dir, e))?;
+        let is_unmounted = Arc::<AtomicBool>::default();
+        let requests = Requests {
+            volume: volume.clone(),
+            sync_writes: run.sync_writes.clone(),
+            is_unmounted: is_unmounted.clone(),
+        };
+        let mounted = mount::mount(requests, &run.worker, &self.directory.path)?;
+        let program = Program::start(run, held, self.hidden.as_deref());
+        let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
+        (run.report)(Event::Ready("running the program"));
+        let mut stall = Stall::new(run, volume.mirror());
+        let ended = self
+            .serve(&mut program, held, (&volume, &is_unmounted), &mut stall)
+            .await;
+        // The kill comes first. A process that is exiting may wait for the volume.
+        let stopped = volume.clone();
+        let ((), store) = futures::join!(program.end(), task::blocking(move || stopped.stop()));
+        drop(mounted);
+        let (code, mut store) = (ended?, store.expect("a volume is stopped once"));
+        self.is_stopping = true;
+        store.tidy().ok();
+        self.drain(store.journal().send(), stall).await?;
+        Ok((code, store))
+    }
+
+    async fn serve(
+        &mut self,
+        program: &mut Program,
+        held: &Held,
+        (volume, is_unmounted): (&Volume, &AtomicBool),
+        stall: &mut Stall<'_>,
+    ) -> Result<u8, Ended> {
+        loop {
+            let mut exited = None;
+            tokio::select! {
+                code = program.wait() => exited = Some(code.ok_or(Ended::Expired)),
+                signal = self.signals.next() => {
+                    self.is_stopping |= signal.asks_to_stop();
+                    if !signal.is_typed {
+                        program.signal(signal.number);
+                    }
+                }
+                () = time::sleep(CHECK_EVERY) => stall.check(),
+            }
+            // These come before the exit code, which may only be the program's reaction to EIO.
+            if held.is_lost() {
+                return Err(Ended::Fenced);
+            }
+            if let Some(failure) = volume.failure() {
+                return Err(failure.into());
+            }
+            if is_unmounted.load(Ordering::Relaxed) {
+                return Err(self
+                    .run
+                    .refuse("its directory was unmounted, so the program was ended")
+                    .into());
+            }
+            if let Some(exited) = exited {
+                return exited;
+            }
+            if self.run.standby && uptime() >= *held.deadline.borrow() {
+                return Err(Ended::Expired);
+            }
+        }
+    }
+
+    /// Waits until `end` is durable. `--sync-timeout` ends that wait, and so does a signal once the user was told of it.
+    async fn drain(&mut self, end: Offset, mut stall: Stall<'_>) -> Result<(), ClientError> {
+        let (began, mirror) = (Instant::now(), stall.mirror);
+        while self
+            .run
+            .sync_timeout
+            .is_none_or(|timeout| began.elapsed() < timeout)
+        {
+            tokio::select! {
+                durable = mirror.wait_durable(end) => return durable.map(drop),
+                _ = self.signals.stop(), if stall.is_reported => break,
+                () = time::sleep(CHECK_EVERY) => stall.check(),
+            }
+        }
+        let kept = "it has the changes, and the next run there sends them";
+        Err(ClientError::Timeout {
+            what: format!(
+                "make the last changes of worker {} durable",
+                self.run.worker
+            ),
+            after: began.elapsed(),
+            tried: Tried(vec![(self.run.dir.display().to_string(), kept.into())]),
+            effect: Effect::Unknown,
+        })
+    }
+
+    /// Syncs the local copy, which spares a restore after a reboot. The cluster has everything, so a failure is only reported.
+    async fn close(&self, store: Store) {
+        let journal = store.journal().clone();
+        drop(store);
+        if let Some(journal) = Arc::into_inner(journal)
+            && let Err(error @ ClientError::Local { .. }) = journal.close().await
+        {
+            self.run.note(self.directory.explain(error).to_string());
+        }
+    }
+}
+
+/// Tells the user when changes wait for the cluster, and when that is over.
+struct Stall<'a> {
+    run: &'a Run<'a>,
+    mirror: &'a MirrorHandle,
+    /// What is durable, and since when more is waiting.
+    progress: (Offset, Instant),
+    is_reported: bool,
+}
+
+impl<'a> Stall<'a> {
+    fn new(run: &'a Run<'a>, mirror: &'a MirrorHandle) -> Self {
+        Self {
+            run,
+            mirror,
+            progress: (mirror.durable(), Instant::now()),
+            is_reported: false,
+        }
+    }
+
+    fn check(&mut self) {
+        let status = self.mirror.status();
+        if status.lag_bytes() == 0 || status.progress.durable > self.progress.0 {
+            self.progress = (status.progress.durable, Instant::now());
+            if std::mem::take(&mut self.is_reported) {
+                self.run.note("the cluster takes changes again".into());
+            }
+        } else if self.progress.1.elapsed() >= STALLED_AFTER
+            && !std::mem::replace(&mut self.is_reported, true)
+        {
+            let why = match status.phase {
+                AppendPhase::Reconnecting { reason, .. } => reason,
+                _ => "see `dos-cluster status`".into(),
+            };
+            self.run
+                .note(format!("changes are waiting for the cluster: {why}"));
+        }
+    }
+}

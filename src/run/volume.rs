@@ -1,0 +1,193 @@
+//! A store in use: sends its changes to the cluster, and delays the answers that must wait for them.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use rustix::io::Errno;
+use tokio::{runtime::Handle, sync::watch};
+
+use super::store;
+use crate::{
+    client::{ClientError, MirrorHandle, StoreJournal},
+    domain::Offset,
+    env::{fs, time},
+};
+
+pub(super) type Store = store::Store<StoreJournal>;
+
+/// Changes wait while more than this is not durable. Twice as much, which only waits that were given up can add, is refused.
+pub(super) const BACKLOG_BYTES_MAX: u64 = 128 << 20;
+/// How long a change waits for an `fsync`, to be sent in one append with the others before it.
+const GATHER_FOR: Duration = Duration::from_millis(2);
+/// How often times are journaled and the local journal is trimmed.
+const TIDY_EVERY: Duration = Duration::from_millis(500);
+/// How often a waiting request checks whether its process was killed.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// What the threads of a mount share.
+#[derive(Debug)]
+pub(super) struct Volume {
+    /// `None` once it is stopped.
+    open: Mutex<Option<Open>>,
+    is_stopped: watch::Sender<bool>,
+    mirror: MirrorHandle,
+    runtime: Handle,
+    sync_timeout: Option<Duration>,
+}
+
+#[derive(Debug)]
+struct Open {
+    store: Store,
+    /// Each thread ends when its sender is dropped.
+    changed: SyncSender<()>,
+    tidying: SyncSender<()>,
+    threads: [JoinHandle<()>; 2],
+}
+
+impl Volume {
+    pub(super) fn start(store: Store, sync_timeout: Option<Duration>) -> io::Result<Arc<Self>> {
+        let journal = store.journal().clone();
+        let volume = Arc::new(Self {
+            open: Mutex::new(None),
+            is_stopped: watch::channel(false).0,
+            mirror: journal.mirror().clone(),
+            runtime: Handle::current(),
+            sync_timeout,
+        });
+        let ((changed, changes), (tidying, stop)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
+        let tidied = volume.clone();
+        let threads = [
+            thread::Builder::new().spawn(move || send_unsynced(&journal, &changes))?,
+            thread::Builder::new().spawn(move || tidied.tidy_until(&stop))?,
+        ];
+        *volume.lock() = Some(Open {
+            store,
+            changed,
+            tidying,
+            threads,
+        });
+        Ok(volume)
+    }
+
+    /// Makes all requests fail with EIO, also those that wait. Blocks.
+    pub(super) fn stop(&self) -> Option<Store> {
+        self.is_stopped.send_replace(true);
+        let open = self.lock().take()?;
+        drop((open.changed, open.tidying));
+        for thread in open.threads {
+            thread.join().ok();
+        }
+        Some(open.store)
+    }
+
+    pub(super) fn mirror(&self) -> &MirrorHandle {
+        &self.mirror
+    }
+
+    /// The error after which nothing becomes durable any more. Does not wait for a busy store.
+    pub(super) fn failure(&self) -> Option<ClientError> {
+        self.mirror.failure().or_else(|| {
+            self.open
+                .try_lock()
+                .ok()?
+                .as_ref()?
+                .store
+                .journal()
+                .failure()
+        })
+    }
+
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Store) -> io::Result<T>) -> io::Result<T> {
+        work(&mut self.lock().as_mut().ok_or(Errno::IO)?.store)
+    }
+
+    /// Makes a change; also returns what must be durable before the backlog has room for the next one.
+    pub(super) fn change<T>(
+        &self,
+        work: impl FnOnce(&mut Store) -> io::Result<T>,
+    ) -> io::Result<(T, Offset)> {
+        let mut open = self.lock();
+        let open = open.as_mut().ok_or(Errno::IO)?;
+        let end = open.store.journal().end();
+        if end.since(self.mirror.durable()) > 2 * BACKLOG_BYTES_MAX {
+            return Err(Errno::IO.into());
+        }
+        let done = work(&mut open.store);
+        open.changed.try_send(()).ok();
+        Ok((done?, Offset(end.0.saturating_sub(BACKLOG_BYTES_MAX))))
+    }
+
+    /// Calls `answer` with true once `end` is durable, or with false when the wait of the thread `caller` is given up. Returns at once.
+    pub(super) fn when_durable(
+        &self,
+        end: Offset,
+        caller: u32,
+        answer: impl FnOnce(bool) + Send + 'static,
+    ) {
+        if self.mirror.durable() >= end {
+            return answer(true);
+        }
+        let (mirror, mut is_stopped) = (self.mirror.clone(), self.is_stopped.subscribe());
+        let deadline = time::deadline(self.sync_timeout.unwrap_or(Duration::MAX));
+        let given_up = async move {
+            loop {
+                time::sleep_until(deadline.min(time::deadline(CHECK_EVERY))).await;
+                if time::Instant::now() >= deadline || is_killed(caller) {
+                    return;
+                }
+            }
+        };
+        self.runtime.spawn(async move {
+            answer(tokio::select! {
+                biased;
+                durable = mirror.wait_durable(end) => durable.is_ok(),
+                _ = is_stopped.wait_for(|is_stopped| *is_stopped) => false,
+                () = given_up => false,
+            });
+        });
+    }
+
+    /// What fails here, on a full disk, is repeated the next time.
+    fn tidy_until(&self, stop: &Receiver<()>) {
+        while stop.recv_timeout(TIDY_EVERY) == Err(RecvTimeoutError::Timeout) {
+            self.change(Store::tidy).ok();
+            if let Ok(journal) = self.with(|store| Ok(store.journal().clone())) {
+                journal.trim().ok();
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sends the changes that no `fsync` has sent in time.
+fn send_unsynced(journal: &StoreJournal, changes: &Receiver<()>) {
+    for () in changes {
+        let end = journal.end();
+        thread::park_timeout(GATHER_FOR);
+        if journal.mirror().announced() < end {
+            journal.send();
+        }
+    }
+}
+
+/// Whether a thread has a fatal signal pending. It cannot exit before its request is answered. Other signals interrupt no `fsync`,
+/// as on a disk.
+fn is_killed(thread: u32) -> bool {
+    const SIGKILL: u64 = 1 << 8;
+    let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let pending = status.lines().find_map(|line| line.strip_prefix("SigPnd:"));
+    pending
+        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & SIGKILL != 0)
+}
