@@ -18,6 +18,8 @@ INSTALL_TOOL = env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo install --locke
 CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.1
 RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --fuzz-dir cluster-tests/fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
+PROMETHEUS = $(TOOLS)/prometheus/usr/bin
+JS_TOOLS = $(TOOLS)/js/node_modules/.bin
 PYTHON = $(TOOLS)/python
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e
@@ -41,7 +43,7 @@ PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purg
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 .PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster python-test \
-	api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
+	monitoring-check api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
@@ -83,7 +85,7 @@ test: packages
 # The tools and the simulation are compiled meanwhile, in the time that the tests on real processes spend waiting.
 test-long: packages
 	@nice -n 19 $(MAKE) --keep-going cargo-tools sim-program >/dev/null 2>&1 & \
-		.ci/parts features doc cluster python-test jepsen-short tools api-check upgrade-test install-test sim fuzz-replay
+		.ci/parts features doc cluster monitoring-check python-test jepsen-short tools api-check upgrade-test install-test sim fuzz-replay
 
 # What is built once for a machine.
 tools: build $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API) cargo-tools
@@ -130,9 +132,17 @@ api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
 	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # All other tests on real processes.
-cluster: build
+cluster: export PATH := $(PROMETHEUS):$(PATH)
+cluster: build $(PROMETHEUS)
+	@NO_RECOMMENDS=1 .ci/packages chromium=chromium
 	@.ci/packages jq=jq curl=curl ip=iproute2 openssl=openssl
 	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
+
+# The alert rules, and the script of the status page.
+monitoring-check: $(PROMETHEUS) $(JS_TOOLS)
+	$(PROMETHEUS)/promtool test rules cluster-tests/monitoring/alerts-test.yml
+	$(JS_TOOLS)/oxlint --deny-warnings --warn suspicious src/node/http/page/page.js
+	$(JS_TOOLS)/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --target es2022 src/node/http/page/page.js
 
 # The contract as other languages get it: compiled by protoc itself, and spoken by the worker in Python that the pages show.
 python-test: build $(PYTHON)/installed
@@ -215,6 +225,16 @@ corpus: packages $(CARGO_FUZZ)
 			gzip -9n > cluster-tests/fuzz/corpus/$$target.tar.gz; \
 		rm -r $$minimised; \
 	done
+
+# Only unpacked: installed, Debian's package would start a service. From Debian 13 on, promtool is a package of its own.
+$(PROMETHEUS):
+	[ $$(id -u) != 0 ] || apt-get update -qq
+	mkdir -p $(TOOLS)/prometheus && cd $(TOOLS)/prometheus && apt-get download -qq prometheus $$(apt-cache pkgnames promtool) && \
+		for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done
+
+$(JS_TOOLS):
+	@NO_RECOMMENDS=1 .ci/packages npm=npm
+	npm install --prefix $(TOOLS)/js --ignore-scripts --no-audit --no-fund oxlint@1.99.0 typescript@5.9.3
 
 $(CARGO_FUZZ):
 	$(INSTALL_TOOL) cargo-fuzz --version 0.13.1
