@@ -35,8 +35,8 @@ use super::{
     snapshot::SnapshotHandle,
     transfers::{Transfers, purged_past},
     types::{
-        LeaderId, Peer, TypeConfig, Vote, entry_to_pb, log_id_from_pb, log_id_to_pb, vote_from_pb,
-        vote_to_pb,
+        LeaderId, LogId, Peer, TypeConfig, Vote, entry_to_pb, log_id_from_pb, log_id_to_pb,
+        vote_from_pb, vote_to_pb,
     },
 };
 use crate::{
@@ -186,18 +186,22 @@ impl PeerClient {
         result
     }
 
-    /// The answer to a request whose entries the member has already, without sending them. A new leader looks for the end of each
+    /// The answer for those entries of a request that the member has already, without sending them. A new leader looks for the end of each
     /// member's log by bisection, and each step would be megabytes over a new connection. Call it after [`compared`](Self::compared).
     async fn confirm_held(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Rpc<Option<StreamAppendResult<TypeConfig>>> {
-        let (last, end) = (
-            request.entries.last().map(RaftEntry::log_id),
-            self.pings.of(self.target).last,
-        );
-        if last > end || last.map(|id| id.index) > end.map(|id| id.index) {
+        let end = self.pings.of(self.target).last;
+        let may_have =
+            |id: &_| Some(*id) <= end && Some(LogId::index(id)) <= end.map(|end| end.index);
+        let last = request
+            .entries
+            .iter()
+            .map(RaftEntry::log_id)
+            .rfind(may_have);
+        if last.is_none() {
             return Ok(None);
         }
         let only_the_last = AppendEntriesRequest {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dos_cluster_tests::{TestCluster, cli_with_stdin, phase};
+use dos_cluster_tests::{Load, LoadOptions, TestCluster, cli_with_stdin, phase};
 
 use crate::append;
 
@@ -54,4 +54,22 @@ async fn round_trips_of_300_ms_only_make_it_slower() {
         .for_each(|link| link.delay(Duration::from_millis(300)));
     cluster.init().await;
     only_gets_slower(cluster, "the network is slow").await;
+}
+
+/// On a slow link, megabytes for each step of the search for the end of its log would stop all writes for many seconds.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_sends_a_member_nothing_that_it_has() {
+    let (mut cluster, links) = TestCluster::preloaded(3).await;
+    cluster.init().await;
+    let load = Load::start(&cluster.client(), "bulk/w/log", LoadOptions::default()).await;
+    load.advance(12 << 20).await;
+    load.stop().await;
+    cluster.converged().await;
+    let passed = || links.iter().map(|link| link.passed()).sum::<u64>();
+    let (leader, before) = (cluster.leader().await, passed());
+    cluster.nodes[leader].kill9();
+    append(&cluster, LOG, b"one").await;
+    assert!(passed() - before < 200_000, "{} bytes", passed() - before);
+    cluster.kill9_all();
+    cluster.finish().await;
 }
