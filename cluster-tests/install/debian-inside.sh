@@ -86,6 +86,16 @@ check 'the data are there' test -s /var/lib/dos-cluster/IDENTITY
 apt install /dos-cluster.deb
 check 'the service runs again' until_true status_has 'running as n1'
 
+step 'it takes its certificate as the manual says'
+cd /root
+check 'there are certificates' dos-cluster certs create --dir certs n1.example
+cp -rp certs/n1.example .
+install -D -o dos-cluster -m 600 -t /etc/dos-cluster/certs n1.example/*
+sed -i 's/^# certs = /certs = /' /etc/dos-cluster.toml
+check 'the service restarts' systemctl restart dos-cluster
+check 'it answers the admin' dos-cluster --endpoints 127.0.0.1:7420 --identity certs/admin.pem member list
+cd "$OLDPWD"
+
 step 'purged, it leaves nothing'
 apt purge dos-cluster
 for path in /etc/dos-cluster.toml /var/lib/dos-cluster /usr/share/doc/dos-cluster /etc/systemd/system/multi-user.target.wants/dos-cluster.service; do

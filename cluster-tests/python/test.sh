@@ -35,3 +35,15 @@ mypy --no-incremental --cache-dir=/dev/null --follow-imports=silent worker.py
 says 'hello from Python
 hello from Python' python worker.py "$DOS_CLUSTER_ENDPOINTS"
 says 'every worker of job python has checkpoint 0:36' "$program" checkpoint await python 36
+
+# The same node with certificates.
+kill "$node" && wait "$node"
+"$program" certs create n1.example >/dev/null 2>&1
+"$program" certs issue --role writer --job python --worker w1 --out w1.pem >/dev/null 2>&1
+"$program" serve --data-dir dev/n1 --certs certs/n1.example --listen "$DOS_CLUSTER_ENDPOINTS" \
+	--peer-listen 127.0.0.1:0 --http-listen 127.0.0.1:0 2>log &
+node=$!
+before=$("$program" --identity w1.pem --timeout 30s journal read python/w1/log)
+says "$before
+hello from Python" python worker.py "$DOS_CLUSTER_ENDPOINTS" w1.pem
+python worker.py "$DOS_CLUSTER_ENDPOINTS" 2>&1 | grep -q PERMISSION_DENIED

@@ -1,7 +1,8 @@
-"""A worker in Python: python worker.py HOST:PORT."""
+"""A worker in Python: python worker.py HOST:PORT [IDENTITY]."""
 
 import queue
 import sys
+from pathlib import Path
 
 import grpc
 from crc32c import crc32c
@@ -16,7 +17,13 @@ worker = WorkerRef(job="python", worker="w1")
 log = JournalRef(job="python", worker="w1", journal="log")
 data = b"hello from Python\n"
 
-with grpc.insecure_channel(sys.argv[1]) as node:
+if len(sys.argv) > 2:
+    pem = Path(sys.argv[2]).read_bytes()  # holds the CA, the key and the certificate
+    node = grpc.secure_channel(sys.argv[1], grpc.ssl_channel_credentials(pem, pem, pem))
+else:
+    node = grpc.insecure_channel(sys.argv[1])
+
+with node:
     epoch = WorkersStub(node).Open(OpenWorker(worker=worker)).epoch
 
     # An append stream: its first message opens the journal, and the answer says where that ends.

@@ -19,6 +19,7 @@ use crate::{
     env::{
         limits,
         net::{self, Dialer, TcpListener},
+        tls::Role,
     },
     gateway::{Gateway, client_options},
     node::config::LegacyListen,
@@ -179,6 +180,20 @@ pub(super) fn start(
     job: JobName,
     ask_first: bool,
 ) -> Result<Gateway, Failure> {
+    match dialer
+        .credentials
+        .as_ref()
+        .map(|own| own.in_use().subject.role)
+    {
+        None | Some(Role::Node | Role::Admin) => {}
+        Some(Role::Writer(own, _)) if own == job => {}
+        Some(role) => {
+            let message = format!(
+                "cannot serve legacy workers: the role writer of {job} is needed, and this certificate has the role {role}"
+            );
+            return Err(Failure::refused(message).try_next("another --job or --identity"));
+        }
+    }
     let client = Client::with_dialer(client_options(endpoints.iter().cloned()), dialer);
     // Only an invalid endpoint can fail here.
     let client = client.map_err(|error| Failure::usage(error.to_string()))?;
@@ -187,7 +202,7 @@ pub(super) fn start(
         gateway.map_err(|error| Failure::error(format!("cannot serve legacy workers: {error}")))?;
     tracing::info!(legacy_address = %gateway.address(), %job, "serving legacy workers");
     if gateway.is_exposed() {
-        tracing::info!(
+        tracing::warn!(
             legacy_address = %gateway.address(),
             "the legacy protocol has no authentication: whoever reaches this address can write any journal of the job"
         );

@@ -117,7 +117,7 @@ fn revocation(member: &pb::Member, serial: &str) -> String {
         serial => format!("--serial {serial}"),
     };
     format!(
-        "its certificate still allows everything; unless it is used again, run: dos-cluster certs revoke {which}"
+        "its certificate still allows everything; unless another node has it or will get it, run: dos-cluster certs revoke {which}"
     )
 }
 

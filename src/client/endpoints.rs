@@ -110,7 +110,7 @@ impl EndpointWatch {
     /// Also returns, possibly with no endpoints, when some are gone: [`EndpointWatch::known`] lacks them then.
     ///
     /// # Errors
-    /// `Rejected` with `UnknownJob` when the job does not exist any more; `BadAnswer` when every known node gives malformed
+    /// `Rejected` with `UnknownJob` when the job does not exist any more; `Refused` when the certificate is revoked; `BadAnswer` when every known node gives malformed
     /// answers.
     pub async fn next(&mut self) -> Result<BTreeMap<WorkerRef, Endpoint>, ClientError> {
         loop {
@@ -121,7 +121,7 @@ impl EndpointWatch {
                     Ok(()) => continue,
                     // This is the cluster's decision. Any other error is the fault of one node, because the request was accepted
                     // the first time.
-                    Err(error) if error.rejected().is_some() => {
+                    Err(error) if error.rejected().is_some() || error.is_denied() => {
                         if matches!(error.rejected(), Some(Rejected::UnknownJob { .. })) {
                             self.replace_all(BTreeMap::new());
                         }

@@ -3,7 +3,7 @@
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
-    codec::ops::OpError,
+    codec::{ops::OpError, wire::DENIED},
     domain::{Epoch, FencingToken, JournalName, JournalRef, Offset, Rejected, WorkerRef},
 };
 
@@ -344,6 +344,7 @@ impl ClientError {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
+            _ if self.is_denied() => ErrorKind::Rejected,
             Self::Rejected { .. }
             | Self::Refused { .. }
             | Self::NoSuchWorker { .. }
@@ -380,6 +381,11 @@ impl ClientError {
             Self::AfterTakeover { source, .. } => source.rejected(),
             _ => None,
         }
+    }
+
+    /// Whether the certificate does not allow the call, whatever earlier attempts may have done.
+    pub(crate) fn is_denied(&self) -> bool {
+        matches!(self, Self::Refused { why, .. } | Self::Failed { reason: why, .. } if why.starts_with(DENIED))
     }
 
     /// Makes the error of a local file operation.

@@ -132,12 +132,16 @@ impl Client {
     /// for its cause.
     pub(super) async fn explain(
         &self,
-        failure: Failure,
+        mut failure: Failure,
         what: String,
         mut tried: Tried,
         after: Duration,
         effect: Effect,
     ) -> ClientError {
+        // For a client that was at work this is an outage, which ends when somebody replaces a file.
+        if failure.kind == FailureKind::Untrusted && self.choice().cluster().is_some() {
+            failure.kind = FailureKind::Connect;
+        }
         let says_why = match failure.kind {
             FailureKind::Timeout | FailureKind::Lost | FailureKind::Connect => false,
             FailureKind::NoQuorum => true,

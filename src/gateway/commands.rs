@@ -21,6 +21,9 @@ const NO_ANSWER: &str = "the cluster does not answer";
 /// Converts an error to a reply. A refusal by the cluster keeps its own text; any other error only says that there was no answer,
 /// because its text would name nodes.
 pub(super) fn to_reply(error: &ClientError) -> Reply {
+    if error.is_denied() {
+        return Reply::Error(error.to_string());
+    }
     Reply::Error(
         error
             .rejected()

@@ -43,6 +43,11 @@ async fn outage(client: &Client, context: &GatewayContext) -> bool {
     let mut silent = false;
     // This read needs the consent of a majority.
     while let Err(error) = store::workers(client, &context.job).await {
+        if error.is_denied() {
+            tracing::error!(%error, "the cluster refuses this gateway: legacy workers cannot write");
+            time::sleep(SAY_EVERY).await;
+            continue;
+        }
         silent = true;
         let Waiting { requests, bytes } = context.metrics.waiting();
         tracing::warn!(

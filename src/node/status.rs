@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::{
     codec::{
         CodecError,
-        wire::{ErrorCode, attach_detail, detail_of},
+        wire::{DENIED, ErrorCode, attach_detail, detail_of},
     },
     domain::{
         Rejected,
@@ -175,7 +175,7 @@ pub enum NodeError {
     #[error("Raft has stopped on this node ({0}): see its log; ask another member")]
     RaftStopped(String),
     /// The caller lacks the role that the call needs.
-    #[error("permission denied: {0}")]
+    #[error("{DENIED}{0}")]
     Denied(String),
 }
 

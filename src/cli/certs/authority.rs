@@ -6,6 +6,7 @@
 //! | `ca.key` | the key that signs |
 //! | `ca-next.key` | the key of a CA that is trusted already, and does not sign yet |
 //! | `issued/SERIAL.crt` | each certificate that was issued, so that it can be revoked when its file is lost |
+//! | `issued/SERIAL.revoked` | nothing: `certs revoke` has revoked it from here |
 
 use std::{
     path::{Path, PathBuf},
@@ -284,6 +285,10 @@ pub(super) fn issued(dir: &Path) -> Result<Vec<Certificate>, Failure> {
         .collect::<Result<Vec<_>, Failure>>()?;
     all.sort_by_cached_key(|one| (one.name.clone(), one.expires_unix_s));
     Ok(all)
+}
+
+pub(super) fn revoked_mark(dir: &Path, serial: &str) -> PathBuf {
+    dir.join(ISSUED).join(format!("{serial}.revoked"))
 }
 
 /// The certificate in a file or folder, valid or not.

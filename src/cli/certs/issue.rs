@@ -274,7 +274,7 @@ fn shared_names(dir: &Path) -> Result<Vec<String>, Failure> {
     Ok(shared.unwrap_or_default())
 }
 
-/// The folders and files with certificates in a CA's directory.
+/// The folders and files with certificates in a CA's directory, but for revoked ones.
 fn within(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
     let names = fs::list_dir(dir).map_err(|error| cannot("read", dir, &error))?;
     let is_one = |path: &PathBuf| {
@@ -284,6 +284,10 @@ fn within(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
         .iter()
         .map(|name| dir.join(name))
         .filter(is_one)
+        .filter(|path| {
+            !authority::read(path)
+                .is_ok_and(|(one, _)| authority::revoked_mark(dir, &one.serial).exists())
+        })
         .collect())
 }
 
@@ -308,7 +312,7 @@ fn renewals(authority: &Authority, paths: Vec<PathBuf>) -> Result<Vec<Order>, Fa
 
 #[derive(Debug, Args)]
 pub(super) struct Renew {
-    /// Files of clients and folders of nodes [default: all in DIR]
+    /// Files of clients and folders of nodes [default: all in DIR that are not revoked]
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     #[command(flatten)]
@@ -328,7 +332,7 @@ impl Renew {
             false => self.paths.iter().map(find).collect(),
         };
         let orders = renewals(&authority, paths)?;
-        let next = "copy them to where they are used; nothing needs a restart".to_owned();
+        let next = "copy them to where they are used; nothing needs a restart. The old ones stay valid: `certs list` shows them, for `certs revoke --serial`".to_owned();
         Ok((self.terms.issue(&mut authority, orders)?, next))
     }
 }

@@ -68,12 +68,15 @@ struct Row {
     hosts: Vec<String>,
     serial: String,
     expires: String,
+    /// As far as this directory knows.
+    revoked: bool,
 }
 
 impl From<Certificate> for Row {
     fn from(certificate: Certificate) -> Self {
         Self {
             path: None,
+            revoked: false,
             name: certificate.name,
             role: certificate.subject.role.to_string(),
             uri: certificate.subject.to_string(),
@@ -94,7 +97,13 @@ impl Certs {
             Verb::ReplaceCa(verb) => verb.run(dir)?,
             Verb::Revoke(verb) => return verb.run(dir, context).await,
             Verb::List => (
-                authority::issued(dir)?.into_iter().map(Row::from).collect(),
+                authority::issued(dir)?
+                    .into_iter()
+                    .map(|one| Row {
+                        revoked: authority::revoked_mark(dir, &one.serial).exists(),
+                        ..one.into()
+                    })
+                    .collect(),
                 String::new(),
             ),
         };
@@ -103,14 +112,16 @@ impl Certs {
                 row.path.as_ref().unwrap_or(&row.name).clone()
             }),
             ("role", |row| row.role.clone()),
-            ("expires", |row| row.expires.clone()),
+            ("expires", |row| {
+                if row.revoked { "revoked" } else { &row.expires }.to_owned()
+            }),
             ("serial", |row| row.serial.clone()),
         ];
         output.show(&Shown { certificates }, |shown| {
             table(&shown.certificates, columns)
         })?;
         if let Some(warning) = tls::exposed_key(&dir.join(authority::CA_KEY)) {
-            output.warn(&warning);
+            output.warn(&format!("warning: {warning}"));
         }
         if !next.is_empty() {
             output.talk(&next);

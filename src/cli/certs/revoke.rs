@@ -11,7 +11,7 @@ use crate::{
         Context,
         exit::{Exit, Failure},
     },
-    env::time,
+    env::{fs, time},
 };
 
 /// Have the cluster refuse certificates from now on, and end their open streams
@@ -95,8 +95,29 @@ impl Revoke {
                 )),
             })?;
         }
+        note_in_directory(dir, &revoked, context);
         let text = |shown: &Revoked| format!("revoked {}", shown.revoked.join(", "));
         context.output.show(&Revoked { revoked }, text)?;
         Ok(Exit::Done)
+    }
+}
+
+/// Marks them in the CA's directory, if that is here, and names the valid certificates of the same names: a renewal leaves one.
+fn note_in_directory(dir: &Path, serials: &[String], context: &Context) {
+    let all = authority::issued(dir).unwrap_or_default();
+    let (revoked, others): (Vec<_>, Vec<_>) =
+        all.iter().partition(|one| serials.contains(&one.serial));
+    for one in &revoked {
+        let _ = fs::open_or_create(&authority::revoked_mark(dir, &one.serial)); // the cluster has it all the same
+    }
+    for other in others {
+        let is_valid = other.expires_unix_s >= time::unix_millis() / 1000
+            && !authority::revoked_mark(dir, &other.serial).exists();
+        if is_valid && revoked.iter().any(|one| one.name == other.name) {
+            let (name, serial) = (&other.name, &other.serial);
+            context.output.warn(&format!(
+                "note: {name:?} has another valid certificate: --serial {serial}"
+            ));
+        }
     }
 }

@@ -169,7 +169,9 @@ async fn open(context: &Context, client: &Client, job: &JobName) -> Result<Endpo
                 time::sleep(pauses.longer()).await;
             }
             // The cluster has answered before, so the addresses are right and this is an outage.
-            Err(error) if pauses.pause().is_some() && error.rejected().is_none() => {
+            Err(error)
+                if pauses.pause().is_some() && error.rejected().is_none() && !error.is_denied() =>
+            {
                 time::sleep(pauses.longer()).await
             }
             Err(error) => return Err(error.into()),

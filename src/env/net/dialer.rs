@@ -102,6 +102,9 @@ impl Dialer {
             None => io::Error::other(format!("the TLS handshake broke off ({error}): does the server run with --certs?")),
         })?;
         let mut socket = Socket::tls(stream);
+        if !credentials.is_of_running_node() {
+            socket.await_verdict().await?;
+        }
         let mut peer = socket.peer();
         verifier.identify(&mut peer).map_err(refused)?;
         let transport = Transport::new(peer, socket);

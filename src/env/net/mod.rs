@@ -262,7 +262,6 @@ impl Connection {
     }
 
     /// Looks at the first byte that the other side sends, without taking it; `None` when it sends none.
-    #[cfg(feature = "server")]
     pub async fn peek_first(&mut self) -> io::Result<Option<u8>> {
         let mut first = [0];
         let bytes = self.stream.peek(&mut first).await?;

@@ -7,16 +7,20 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::{CoalescedIo, Connection, dialer::untrusted};
-use crate::env::tls::{self, Peer};
+use crate::env::{
+    time,
+    tls::{self, Peer},
+};
 
 /// Bytes that are read at a time; rustls by itself asks for 4 KiB.
 const READ_BYTES: usize = 64 << 10;
 /// Encrypted bytes that are sent at a time.
 const WRITE_BYTES: usize = 256 << 10;
+const VERDICT_WITHIN: time::Duration = time::Duration::from_millis(50);
 /// What a stranger may send before it is told why it is refused.
 const STRANGER_BYTES_MAX: usize = 64 << 10;
 
@@ -61,10 +65,16 @@ impl Socket {
         }
     }
 
+    /// Gives a server a moment to refuse the certificate. HTTP/2 would lose a refusal that comes before its first call is sent.
+    pub(super) async fn await_verdict(&mut self) -> io::Result<()> {
+        match time::timeout(VERDICT_WITHIN, self.peek_first()).await {
+            Ok(Err(error)) => failed_read(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Looks at the first byte of what is spoken, without taking it.
-    #[cfg(feature = "server")]
     pub(crate) async fn peek_first(&mut self) -> io::Result<Option<u8>> {
-        use tokio::io::AsyncBufReadExt;
         match self {
             Self::Plain(connection) => connection.peek_first().await,
             Self::Tls(stream) => Ok(stream.fill_buf().await?.first().copied()),

@@ -84,6 +84,10 @@ impl Credentials {
         self.current().trust.clone()
     }
 
+    pub(crate) fn is_of_running_node(&self) -> bool {
+        self.0.hosts.is_some()
+    }
+
     /// The certificate in use, with the earliest expiry in its chain.
     pub(crate) fn in_use(&self) -> Certificate {
         let trust = self.trust();
@@ -141,7 +145,7 @@ impl Credentials {
 
     /// Begins a handshake.
     pub(crate) async fn verifier(&self) -> Verifier<'_> {
-        if self.0.hosts.is_none() {
+        if !self.is_of_running_node() {
             self.reload().await;
         }
         Verifier {
@@ -261,7 +265,7 @@ impl Verifier<'_> {
 
     /// Has a node end the connection once its certificate is no longer good.
     pub(crate) fn watch(self, peer: &Arc<Peer>) {
-        if self.credentials.0.hosts.is_some() && peer.certificate.is_some() {
+        if self.credentials.is_of_running_node() && peer.certificate.is_some() {
             self.credentials
                 .current()
                 .peers

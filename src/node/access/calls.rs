@@ -8,7 +8,7 @@ use axum::{
     middleware::{self, Next},
     response::Response,
 };
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
 use tonic::{Status, service::Routes};
@@ -35,7 +35,11 @@ pub(in crate::node) fn guard(routes: Routes, port: Port, context: &Arc<NodeConte
 
 /// The only job that the caller may learn of, if it is a writer.
 pub(in crate::node) fn confined_to<T>(request: &tonic::Request<T>) -> Option<&JobName> {
-    job_of(request.extensions().get::<Arc<Peer>>()?)
+    job_in(request.extensions())
+}
+
+pub(in crate::node) fn job_in(caller: &tonic::Extensions) -> Option<&JobName> {
+    job_of(caller.get::<Arc<Peer>>()?)
 }
 
 fn job_of(peer: &Peer) -> Option<&JobName> {
@@ -122,19 +126,8 @@ async fn read_object(body: &mut Body, rule: Rule, own_job: Option<&JobName>) -> 
             }
         }
     };
-    let (mut object, mut first) = (Object::default(), Vec::new());
-    if let (Some(end), Some(read)) = (end, rule.read)
-        && let Some((found, message)) = read(&bytes[PREFIX_BYTES..end], own_job)
-        && let Ok(length) = u32::try_from(message.len())
-    {
-        object = found;
-        bytes.advance(end);
-        first.put_u8(0);
-        first.put_u32(length);
-        first.extend(message);
-    }
-    first.extend_from_slice(&bytes);
-    let read = std::iter::once(Ok(Bytes::from(first))).chain(failed);
+    let object = end.and_then(|end| rule.read?(&bytes[PREFIX_BYTES..end], own_job));
+    let read = std::iter::once(Ok(bytes.freeze())).chain(failed);
     *body = Body::from_stream(stream::iter(read).chain(rest));
-    object
+    object.unwrap_or_default()
 }

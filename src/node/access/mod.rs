@@ -15,7 +15,7 @@ use std::{
 };
 
 pub(super) use accept::connections;
-pub(super) use calls::{confined_to, guard};
+pub(super) use calls::{confined_to, guard, job_in};
 pub(super) use http::serve_http;
 pub(super) use revocation::{check_revocation, serial_of};
 

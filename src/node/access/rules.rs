@@ -28,8 +28,8 @@ pub(super) enum Need {
     NoRule,
 }
 
-/// Reads what a request is about. Also returns the request, in which a writer's list of all jobs has become one of its own.
-type Read = fn(&[u8], Option<&JobName>) -> Option<(Object, Vec<u8>)>;
+/// Reads what a request is about, given the job of a caller who is a writer.
+type Read = fn(&[u8], Option<&JobName>) -> Option<Object>;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rule {
@@ -47,9 +47,9 @@ macro_rules! rules {
                     need: Need::$need,
                     is_audited: rules!(@is $($audited)?),
                     read: rules!(@some $(|bytes, _own| {
-                        let $request = &mut pb::$type::decode(bytes).ok()?;
+                        let $request = &pb::$type::decode(bytes).ok()?;
                         $(let $own = _own;)?
-                        Some(($object, $request.encode_to_vec()))
+                        Some($object)
                     })?),
                 },)*
                 _ => Rule { need: Need::NoRule, read: None, is_audited: false },
@@ -71,7 +71,7 @@ rules! {
     "Journals/Prune" => Write audited, |r: PruneJournal| journal(r.journal.as_ref()?);
     "Journals/Fold" => Write audited, |r: FoldJournal| journal(r.journal.as_ref()?);
     "Journals/Stat" => View, |r: StatRequest| journal(r.journal.as_ref()?);
-    "Journals/List" | "Journals/Scan" => View, |r: ListJournalsRequest, own| job(&mut r.job, own);
+    "Journals/List" | "Journals/Scan" => View, |r: ListJournalsRequest, own| job(&r.job, own);
 
     "Workers/Open" => Write, |r: OpenWorker| worker(r.worker.as_ref()?);
     "Workers/Takeover" => Write audited, |r: Takeover| worker(r.worker.as_ref()?);
@@ -79,16 +79,16 @@ rules! {
     "Workers/SetEndpoint" => Write, |r: SetEndpoint| worker(r.worker.as_ref()?);
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" => View, |r: WorkerRef| worker(r);
-    "Workers/List" | "Workers/Scan" => View, |r: ListWorkersRequest, own| job(&mut r.job, own);
-    "Workers/ListEndpoints" | "Workers/ScanEndpoints" => View, |r: ListEndpointsRequest, own| job(&mut r.job, own);
-    "Workers/WatchEndpoints" => View, |r: WatchEndpointsRequest| job(&mut r.job, None);
+    "Workers/List" | "Workers/Scan" => View, |r: ListWorkersRequest, own| job(&r.job, own);
+    "Workers/ListEndpoints" | "Workers/ScanEndpoints" => View, |r: ListEndpointsRequest, own| job(&r.job, own);
+    "Workers/WatchEndpoints" => View, |r: WatchEndpointsRequest| job(&r.job, None);
 
     "Checkpoints/Commit" => Write, |r: CommitCheckpoint| worker(r.worker.as_ref()?);
-    "Checkpoints/List" | "Checkpoints/Scan" => View, |r: ListCheckpointsRequest, own| job(&mut r.job, own);
-    "Checkpoints/Line" => View, |r: LineRequest| job(&mut r.job, None);
-    "Checkpoints/AwaitLine" => View, |r: AwaitLineRequest| job(&mut r.job, None);
+    "Checkpoints/List" | "Checkpoints/Scan" => View, |r: ListCheckpointsRequest| job(&r.job, None);
+    "Checkpoints/Line" => View, |r: LineRequest| job(&r.job, None);
+    "Checkpoints/AwaitLine" => View, |r: AwaitLineRequest| job(&r.job, None);
 
-    "Jobs/List" | "Jobs/Scan" => View, |r: ListJobsRequest, own| job(&mut r.job, own);
+    "Jobs/List" | "Jobs/Scan" => View, |r: ListJobsRequest, own| job(&r.job, own);
     "Jobs/SetRetention" => Admin audited, |r: SetRetention| other(r.job());
     "Jobs/ResetRetention" => Admin audited, |r: ResetRetention| other(&r.job);
 
@@ -175,12 +175,11 @@ fn other(name: impl fmt::Display) -> Object {
     Object::default().and(name)
 }
 
-fn job(job: &mut String, own: Option<&JobName>) -> Object {
-    if let Some(own) = own.filter(|_| job.is_empty()) {
-        *job = own.to_string();
-    }
+/// With `own`, a list of all jobs is about the writer's. Its handler must confine it to that, by `Scope::of`.
+fn job(job: &str, own: Option<&JobName>) -> Object {
+    let own = own.filter(|_| job.is_empty());
     Object {
-        job: job.clone(),
+        job: own.map_or(job, JobName::as_str).to_owned(),
         ..Object::default()
     }
 }

@@ -55,9 +55,9 @@ impl Checkpoints {
     ) -> Result<(List<pb::CheckpointStat>, ServedFrom), Status> {
         let (call, _, request) = request.into_parts();
         // Unlike the other lists, this one needs a job.
-        job_from_pb(&request.job).map_err(NodeError::from)?;
+        let job = job_from_pb(&request.job).map_err(NodeError::from)?;
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
-        let scope = Scope::new(&view.read(), &request.job, &request.worker)?;
+        let scope = Scope::of_job(&view.read(), &job, &request.worker)?;
         Ok((List::new(&view, scope, stats()), served))
     }
 }
@@ -117,7 +117,7 @@ fn workers_that(
     job: &JobName,
     are: impl Fn(&Worker) -> bool + Send + 'static,
 ) -> Result<List<pb::WorkerCheckpoint>, NodeError> {
-    let scope = Scope::new(&view.read(), job.as_str(), "")?;
+    let scope = Scope::of_job(&view.read(), job, "")?;
     Ok(List::new(view, scope, move |state, worker, workers| {
         if state.line_waits_for(worker)
             && are(worker)

@@ -32,9 +32,9 @@ impl Jobs {
         &self,
         request: Request<pb::ListJobsRequest>,
     ) -> Result<(List<pb::JobStat>, ServedFrom), Status> {
-        let (call, _, request) = request.into_parts();
+        let (call, caller, request) = request.into_parts();
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
-        let scope = Scope::new(&view.read(), &request.job, "")?;
+        let scope = Scope::of(&caller, &view.read(), &request.job, "")?;
         Ok((List::new(&view, scope, sums()), served))
     }
 }

@@ -246,9 +246,9 @@ impl Journals {
         &self,
         request: Request<pb::ListJournalsRequest>,
     ) -> Result<(List<pb::JournalStat>, ServedFrom), Status> {
-        let (call, _, request) = request.into_parts();
+        let (call, caller, request) = request.into_parts();
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
-        let scope = Scope::new(&view.read(), &request.job, &request.worker)?;
+        let scope = Scope::of(&caller, &view.read(), &request.job, &request.worker)?;
         let with_cuts = scope.is_one_worker();
         let list = List::new(&view, scope, move |state, worker, stats| {
             let cuts = with_cuts.then(|| state.restart_cuts(worker));

@@ -13,7 +13,7 @@ use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
     domain::{JobName, State, Worker, WorkerRef, limits::MESSAGE_BYTES_MAX},
     env::{task, time::Instant},
-    node::status::NodeError,
+    node::{access, status::NodeError},
     pb,
     raft::StateView,
 };
@@ -51,7 +51,7 @@ impl Scope {
     ///
     /// # Errors
     /// When the name is invalid or unknown: an empty list would look as if all was well.
-    pub(super) fn new(state: &State, job: &str, worker: &str) -> Result<Self, NodeError> {
+    fn new(state: &State, job: &str, worker: &str) -> Result<Self, NodeError> {
         let job = (!job.is_empty()).then(|| job_from_pb(job)).transpose()?;
         let first = match &job {
             None => state.workers().next(),
@@ -66,6 +66,30 @@ impl Scope {
         };
         Ok(Self {
             job,
+            worker: worker.to_owned(),
+            next: first.map(|worker| worker.name.clone()),
+        })
+    }
+
+    pub(super) fn of_job(state: &State, job: &JobName, worker: &str) -> Result<Self, NodeError> {
+        Self::new(state, job.as_str(), worker)
+    }
+
+    /// The same for a call that may name no job: then a writer gets its own, which need not exist yet.
+    pub(super) fn of(
+        caller: &tonic::Extensions,
+        state: &State,
+        job: &str,
+        worker: &str,
+    ) -> Result<Self, NodeError> {
+        let Some(own) = access::job_in(caller).filter(|_| job.is_empty()) else {
+            return Self::new(state, job, worker);
+        };
+        let first = state.job(own).ok().and_then(|mut all| {
+            all.find(|one| worker.is_empty() || one.name.worker.as_str() == worker)
+        });
+        Ok(Self {
+            job: Some(own.clone()),
             worker: worker.to_owned(),
             next: first.map(|worker| worker.name.clone()),
         })

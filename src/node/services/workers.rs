@@ -38,9 +38,9 @@ impl Workers {
         &self,
         request: Request<pb::ListWorkersRequest>,
     ) -> Result<(List<pb::WorkerStat>, pb::ListWorkersResponse), Status> {
-        let (call, _, request) = request.into_parts();
+        let (call, caller, request) = request.into_parts();
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
-        let scope = Scope::new(&view.read(), &request.job, "")?;
+        let scope = Scope::of(&caller, &view.read(), &request.job, "")?;
         let list = List::new(&view, scope, |state, worker, stats| {
             stats.push(worker_stat(state, worker));
             true
@@ -59,9 +59,9 @@ impl Workers {
         &self,
         request: Request<pb::ListEndpointsRequest>,
     ) -> Result<(List<pb::WorkerEndpoint>, ServedFrom), Status> {
-        let (call, _, request) = request.into_parts();
+        let (call, caller, request) = request.into_parts();
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
-        let scope = Scope::new(&view.read(), &request.job, &request.worker)?;
+        let scope = Scope::of(&caller, &view.read(), &request.job, &request.worker)?;
         let list = List::new(&view, scope, |_, worker, endpoints| {
             endpoints.extend(endpoints::of(worker));
             true

@@ -37,6 +37,8 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("make deb", INSTALL_TEST),
     ("cargo install", INSTALL_TEST),
     ("sudo apt install", INSTALL_TEST),
+    ("sudo install -D -o dos-cluster", INSTALL_TEST),
+    ("scp", "all nodes are on this machine"),
     ("sudoedit", "it waits for somebody who edits"),
     ("sudo systemctl restart", INSTALL_TEST),
     ("cargo bench", "it takes minutes"),
@@ -63,6 +65,7 @@ const FOLLOWED: &[&str] = &[
     "src/docs/cluster.md",
     "src/docs/mirrors_and_endpoints.md",
     "src/docs/recovery_line.md",
+    "src/docs/security.md",
     "src/docs/wallaroo.md",
     "src/docs/workers.md",
 ];
@@ -128,6 +131,7 @@ impl Reader {
                 "$HOME/.cache/dos-cluster/target/debug",
                 &format!("{dir}/bin"),
             )
+            .replace("--certs ~/", "--certs certs/")
             .replace("/tmp/", &format!("{dir}/"))
             .replace("/backups/", &format!("{dir}/backups/"))
             .replace("/var/lib/", &format!("{dir}/node{node}/"))
@@ -191,7 +195,7 @@ impl Reader {
         // What `n1.example` does, each node does.
         if script.contains("n1.example") {
             self.serve = Some((script.to_owned(), ready.to_owned()));
-            for node in 0..NODES {
+            for node in 0..NODES - 1 {
                 let terminal = self.start_server(node).await;
                 self.terminals.push(terminal);
             }
@@ -262,6 +266,10 @@ impl Reader {
                 if let Some(shown) = shown {
                     assert_shows(&printed, &self.put_in(&shown, 0));
                 }
+            }
+            if script.contains("--role node n4.example") {
+                let fourth = self.start_server(NODES - 1).await;
+                self.terminals.push(fourth);
             }
             let exports = script.lines().filter(|line| line.starts_with("export "));
             for export in exports {
@@ -427,6 +435,11 @@ async fn a_real_cluster_is_formed_and_changed_as_it_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let mut reader = Reader::new(dir.path());
     reader.follow("src/docs/cluster.md").await;
+    let _ = reader
+        .run("DOS_CLUSTER_IDENTITY= dos-cluster job list")
+        .await
+        .exits_with(4, &["no TLS"]);
+    reader.follow("src/docs/security.md").await;
     reader.follow("src/docs/backups.md").await;
     let listed = reader
         .run(&reader.put_in(
