@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Offsets only grow, so one file would reach the limit of its file system even if it were mostly a hole. Segments that hold nothing
-//! needed are missing. `NAME` always exists. Earlier releases, and the restore of a journal that was never folded, make it longer than a
-//! segment: then it keeps that length, and the segments take what follows.
+//! needed are missing. `NAME` always exists. Earlier releases make it longer than a segment:
+//! then it keeps that length, and the segments take what follows.
 
 use std::{
     io,
@@ -81,6 +81,20 @@ impl Segments {
             fs::remove_unsynced(&first)?;
         }
         Ok(())
+    }
+
+    /// Moves a journal to another directory.
+    pub(in crate::client) fn move_unsynced(
+        name: &JournalName,
+        from: &Path,
+        to: &Path,
+    ) -> io::Result<()> {
+        let later = later_dir(from, name);
+        if fs::exists(&later)? {
+            fs::create_dir_all(&to.join(SEGMENTS_DIR))?;
+            fs::rename_unsynced(&later, &later_dir(to, name))?;
+        }
+        fs::rename_unsynced(&from.join(name.as_str()), &to.join(name.as_str()))
     }
 
     /// The path of the first file, which names the journal in errors.

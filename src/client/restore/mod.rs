@@ -36,6 +36,7 @@ mod rehearsal;
 mod removal;
 mod report;
 mod room;
+mod segmented;
 mod staging;
 #[cfg(feature = "cli")]
 mod store_copy;

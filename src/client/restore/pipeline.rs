@@ -9,13 +9,14 @@ use super::{
     owner::Created,
     report::{Replayed, RestoreReport, RestoredJournal},
     room::{self, Needed},
+    segmented::Segmented,
     staging::Staging,
     strategy::{Found, Strategy},
     takeover,
 };
 use crate::{
     client::{Client, ClientError, journaled_dir::Provenance},
-    domain::{JournalName, TakenOver},
+    domain::TakenOver,
     env::task,
 };
 
@@ -24,7 +25,7 @@ pub(super) struct Checked<'a> {
     restore: Restore<'a>,
     strategy: Strategy,
     needed: Vec<Needed>,
-    in_segments: Option<JournalName>,
+    in_segments: Segmented,
     created: Created,
 }
 
@@ -32,7 +33,9 @@ impl<'a> Checked<'a> {
     /// Checks the target, and creates what is missing around it.
     pub(super) async fn new(mut restore: Restore<'a>, found: Found) -> Result<Self, ClientError> {
         let needed = found.needed();
-        let in_segments = found.in_segments();
+        let in_segments = found
+            .in_segments(restore.client, &restore.options.worker)
+            .await?;
         let mut strategy = found.strategy;
         restore.options.endpoint = strategy.endpoint();
         let checking = move || {
@@ -61,8 +64,7 @@ impl<'a> Checked<'a> {
         for one in restores {
             let (place, needed) = (one.strategy.staging(), one.needed.clone());
             let in_segments = one.in_segments.clone();
-            task::blocking(move || Staging::rehearse(&place, &needed, in_segments.as_ref()))
-                .await?;
+            task::blocking(move || Staging::rehearse(&place, &needed, &in_segments)).await?;
         }
         Ok(())
     }
@@ -124,9 +126,17 @@ impl Restore<'_> {
             None => fetch::healthy(client).await,
         };
         let folds = overwritten::folds(client, &options.worker, taken).await?;
+        let journals = taken
+            .journals
+            .iter()
+            .map(|(name, (_, kind, tail))| (name.clone(), *kind, *tail))
+            .collect();
+        let in_segments = strategy
+            .in_segments(client, &options.worker, journals, folds.keys().next())
+            .await?;
         // Every round but the last cuts a journal.
         loop {
-            staging.create_journals(taken, &folds, strategy.in_segments(folds.keys()))?;
+            staging.create_journals(taken, &folds, &in_segments)?;
             let gaps = overwritten::find(client, &options.worker, &members, taken, &folds).await;
             let told = |done, total| self.report(RestorePhase::Fetching, done, total);
             let (journals, members) = (staging.journals(), members.clone());

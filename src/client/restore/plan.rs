@@ -68,7 +68,7 @@ impl Client {
         }
         let (epoch, by) = takeover::current(self, &options.worker).await?;
         let needed = found.needed();
-        let in_segments = found.in_segments();
+        let in_segments = found.in_segments(self, &options.worker).await?;
         let Found {
             mut strategy,
             checkpoint,
@@ -82,7 +82,7 @@ impl Client {
         .await;
         let (place, replaces) = (strategy.staging(), replaces?);
         room::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
-        task::blocking(move || Staging::rehearse(&place, &needed, in_segments.as_ref())).await?;
+        task::blocking(move || Staging::rehearse(&place, &needed, &in_segments)).await?;
         let planned = match &strategy {
             Strategy::Native(_) => Planned::default(),
             Strategy::Legacy(legacy) => legacy.plan(),

@@ -2,7 +2,7 @@
 //! place.
 //!
 //! ```text
-//! STAGING-7/journals/NAME     as fetched; a folded one in segments, without its padding
+//! STAGING-7/journals/NAME     as fetched; those of this library in segments, without padding
 //! STAGING-7/files/...         as replayed
 //! STAGING-7/installing        there while files are put into a directory that others share
 //! ```
@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{overwritten::Folds, owner::nearest, room::Needed};
+use super::{overwritten::Folds, owner::nearest, room::Needed, segmented::Segmented};
 use crate::{
     client::{
         ClientError,
@@ -132,7 +132,7 @@ impl Staging {
     pub(super) fn rehearse(
         place: &Numbered,
         journals: &[Needed],
-        in_segments: Option<&JournalName>,
+        in_segments: &Segmented,
     ) -> Result<(), ClientError> {
         let there = Numbered {
             parent: nearest(&place.parent),
@@ -148,12 +148,12 @@ impl Staging {
             }
             other => other,
         })?;
-        for journal in journals {
+        for (number, journal) in journals.iter().enumerate() {
             let path = trial.journal(&journal.name);
             let made = fs::open_or_create(&path).and_then(|file| {
-                if in_segments == Some(&journal.name) {
+                if in_segments.contains(&journal.name) {
                     file.set_len(journal.end.0.min(SEGMENT_BYTES))?;
-                    return trial.reserve_segments(journal.bytes());
+                    return trial.reserve_segments(number, journal.bytes());
                 }
                 fs::reserve(&file, journal.bytes())?;
                 file.set_len(journal.end.0) // there is a limit for that, too
@@ -164,30 +164,36 @@ impl Staging {
     }
 
     /// Takes the space of so many bytes, in files no longer than a segment.
-    fn reserve_segments(&self, bytes: u64) -> io::Result<()> {
+    fn reserve_segments(&self, journal: usize, bytes: u64) -> io::Result<()> {
         (0..bytes.div_ceil(SEGMENT_BYTES)).try_for_each(|nth| {
-            let file = fs::open_or_create(&self.files().join(nth.to_string()))?;
+            let file = fs::open_or_create(&self.files().join(format!("{journal}-{nth}")))?;
             fs::reserve(&file, SEGMENT_BYTES.min(bytes - nth * SEGMENT_BYTES))
         })
     }
 
-    /// Creates the files into which the journals are fetched. Each journal gets one file, with its padding, but for the one `in_segments`.
+    /// Creates the files into which the journals are fetched. Each journal gets one file, with its padding, but for those `in_segments`.
     pub(super) fn create_journals(
         &self,
         taken: &TakenOver,
         folds: &Folds,
-        in_segments: Option<&JournalName>,
+        in_segments: &Segmented,
     ) -> Result<(), ClientError> {
         for (name, (_, _, tail)) in &taken.journals {
             let (path, padding) = (self.journal(name), folds.get(name).copied());
-            let made = match padding.filter(|_| in_segments == Some(name)) {
-                Some(padding) => Segments::open(&self.journals(), name).and_then(|file| {
-                    around(padding, *tail)
-                        .into_iter()
-                        .try_for_each(|part| file.extend(part))?;
+            let made = match in_segments.contains(name) {
+                true => Segments::open(&self.journals(), name).and_then(|file| {
+                    around(
+                        padding.unwrap_or(OffsetRange {
+                            from: *tail,
+                            to: *tail,
+                        }),
+                        *tail,
+                    )
+                    .into_iter()
+                    .try_for_each(|part| file.extend(part))?;
                     file.set_end(*tail)
                 }),
-                None => fs::open_or_create(&path).and_then(|file| {
+                false => fs::open_or_create(&path).and_then(|file| {
                     file.set_len(tail.0)?;
                     let mut heads = padding.into_iter().flat_map(padding_heads);
                     heads.try_for_each(|(at, head)| fs::write_all_at(&file, &head, at.0))

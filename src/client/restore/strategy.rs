@@ -12,13 +12,14 @@ use super::{
     owner::Created,
     report::Replayed,
     room::{Need, Needed},
+    segmented::{self, Segmented},
     staging::{Numbered, Staging},
     suggest::suggest_known,
 };
 use crate::{
     client::{Client, ClientError, Floor, journaled_dir::Provenance},
     codec::wire,
-    domain::{Addresses, CheckpointId, JournalName, TakenOver},
+    domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, TakenOver, WorkerRef},
 };
 
 /// A kind of worker.
@@ -80,11 +81,24 @@ impl Found {
         Needed::all(&self.journals, &self.listed)
     }
 
-    /// The journal that would be staged in segments.
-    pub(super) fn in_segments(&self) -> Option<JournalName> {
-        let listed = self.listed.iter();
-        let folded = listed.filter_map(|(name, listed)| listed.padding.map(|_| name));
-        self.strategy.in_segments(folded).cloned()
+    /// The journals that would be staged in segments.
+    pub(super) async fn in_segments(
+        &self,
+        client: &Client,
+        worker: &WorkerRef,
+    ) -> Result<Segmented, ClientError> {
+        let folded = self
+            .listed
+            .iter()
+            .find_map(|(name, listed)| listed.padding.map(|_| name));
+        let journals = self
+            .journals
+            .iter()
+            .map(|it| (it.name.clone(), it.kind, Offset(it.bytes_restored())))
+            .collect();
+        self.strategy
+            .in_segments(client, worker, journals, folded)
+            .await
     }
 
     /// Refuses to cut a legacy worker alone where the rest of its job would not find it again.
@@ -136,12 +150,18 @@ impl Strategy {
         }
     }
 
-    /// Which of the `folded` journals is staged in segments, of which only the end is kept. Legacy workers need theirs whole.
-    pub(super) fn in_segments<'a>(
+    /// Which journals are staged in segments. Legacy workers need theirs whole.
+    pub(super) async fn in_segments(
         &self,
-        mut folded: impl Iterator<Item = &'a JournalName>,
-    ) -> Option<&'a JournalName> {
-        folded.next().filter(|_| matches!(self, Self::Native(_)))
+        client: &Client,
+        worker: &WorkerRef,
+        journals: Vec<(JournalName, JournalKind, Offset)>,
+        folded: Option<&JournalName>,
+    ) -> Result<Segmented, ClientError> {
+        match self {
+            Self::Native(_) => segmented::find(client, worker, journals, folded).await,
+            Self::Legacy(_) => Ok(Segmented::new()),
+        }
     }
 
     /// The addresses for the takeover.

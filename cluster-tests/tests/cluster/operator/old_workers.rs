@@ -2,11 +2,11 @@
 
 use std::{os::unix::fs::FileExt, path::Path, process::Command};
 
-use dos_cluster::client::WorkerIdentity;
+use dos_cluster::client::{FoldOptions, WorkerIdentity};
 use dos_cluster_tests::{cli, cluster::SETTLE_WITHIN, eventually, phase, raw, wait::check};
 
 use super::site::{Site, assert_files, text};
-use crate::restore_places::files;
+use crate::{legacy_restore, restore_places::files};
 
 const SEGMENT_BYTES: u64 = 64 << 20;
 
@@ -86,6 +86,42 @@ async fn no_file_grows_with_the_age_of_a_worker() {
     site.open().await;
     site.work().await;
     moves_with_limited_files(&mut site).await;
+    site.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn journals_that_are_never_folded_are_restored_in_segments() {
+    let mut site = Site::at_work(1).await;
+    let mut never = FoldOptions::default();
+    never.times = 0;
+    site.dir().fold_when(never);
+    age(&mut site).await;
+
+    phase("a second journal, which begins with a removal");
+    site.journal = crate::journal("job/w/x.journal");
+    site.open().await;
+    site.remove("pages");
+    age(&mut site).await;
+    for _ in 0..2 {
+        moves_with_limited_files(&mut site).await;
+        assert_eq!(files(&site.home.join(".dos-worker.segments")).len(), 2);
+        site.work().await;
+    }
+
+    phase("another program's journal is its own file, and stays one");
+    let theirs = legacy_restore::write(0, "pages", &vec![7; 1 << 20]).repeat(65);
+    legacy_restore::append(&site.cluster, "job/other/other.journal", "ops", &theirs).await;
+    let to = site.new_path();
+    site.run(&[
+        "restore",
+        "--job=job",
+        "--worker=other",
+        "--map=/tmp=state",
+        "--to",
+        text(&to),
+    ])
+    .await;
+    assert_eq!(files(&to)["other.journal"], theirs.len() as u64);
     site.finish().await;
 }
 

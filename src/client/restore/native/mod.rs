@@ -20,6 +20,7 @@ use crate::{
     client::{
         ClientError, WorkerIdentity, identity,
         journaled_dir::{Beginning, Provenance},
+        local_journal::Segments,
         tree::{self, Content, Tree},
     },
     domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
@@ -162,15 +163,14 @@ impl Native {
     ) -> Result<(), ClientError> {
         let files = staging.files();
         for name in taken.journals.keys() {
-            let (from, to) = (staging.journal(name), files.join(name.as_str()));
             let moved = match &self.begin {
                 Some((folded, begin)) if folded == name => {
                     begin.write_unsynced(&files, name)?;
                     begin.move_rest(name, &staging.journals(), &files)
                 }
-                _ => fs::rename_unsynced(&from, &to),
+                _ => Segments::move_unsynced(name, &staging.journals(), &files),
             };
-            moved.map_err(|e| ClientError::local("move", from, e))?;
+            moved.map_err(|e| ClientError::local("move", staging.journal(name), e))?;
         }
         let journals = taken.journals.iter();
         let identity = WorkerIdentity {
