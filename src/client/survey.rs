@@ -42,7 +42,7 @@ impl Client {
     /// Asks all known nodes for their status, for at most `limit`, but no longer than `grace` after a leader is known. The answer of
     /// another cluster's node counts as a failure.
     pub(super) async fn ask_until(&self, limit: Duration, grace: Duration) -> Vec<StatusAnswer> {
-        let mut answers = Box::pin(self.survey(limit, grace, true)).await;
+        let mut answers = self.survey(limit, grace, true).await;
         for (address, answer) in &mut answers {
             if let Some(why) = self.choice().foreign(address) {
                 *answer = Err(Failure::new(FailureKind::OtherCluster, Effect::None, why));
@@ -156,7 +156,7 @@ impl Client {
         address: &str,
         limit: Duration,
     ) -> Result<pb::StatusResponse, Failure> {
-        let answer = Box::pin(self.status_from(address, limit)).await;
+        let answer = self.status_from(address, limit).await;
         match &answer {
             Ok(status) => {
                 self.directory().succeeded(address);

@@ -150,7 +150,7 @@ impl Connection {
 
     /// Carries out one request, replies, and counts it; returns `Some` when the request began an append.
     async fn carry_out(&mut self, payload: &Bytes) -> Result<Option<append::Opened>, Ended> {
-        let answered = self.answer(payload).await;
+        let answered = Box::pin(self.answer(payload)).await;
         let outcome = match &answered {
             Ok(Answered::Done | Answered::Appends(_)) => Outcome::Done,
             Ok(Answered::Refused) | Err(Ended::Refused(_)) => Outcome::Refused,

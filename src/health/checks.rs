@@ -373,8 +373,16 @@ fn restore_failed(report: &Report, found: &mut Finding) {
             format!("dos-cluster journal read {journal} | dos-cluster journal dump -n -v -"),
         );
         found.command(
-            "look for a checkpoint before it, which a restore can go back to",
+            "look for a checkpoint before it",
             format!("dos-cluster checkpoint list {worker}"),
+        );
+        found.command(
+            "restore it there, which drops all that came after",
+            format!(
+                "dos-cluster restore --job={} --worker={} --at CHECKPOINT --to DIR",
+                quoted(&first.job),
+                quoted(&first.worker)
+            ),
         );
     }
 }

@@ -98,11 +98,11 @@ pub(crate) struct Restores {
 }
 
 impl Restores {
-    /// What the node says that has rehearsed last.
+    /// What the node says that has rehearsed last, unless another knows of a failure.
     fn of<E>(asked: &[(String, Result<pb::StatusResponse, E>)]) -> Option<Self> {
         let found = answers(asked).filter_map(|status| status.rehearsals.as_ref());
         let skipped = found.clone().flat_map(|found| found.skipped.clone());
-        let found = found.max_by_key(|found| found.newest_unix_ms)?;
+        let found = found.max_by_key(|found| (found.failed_workers > 0, found.newest_unix_ms))?;
         Some(Self {
             verified_workers: found.verified_workers,
             workers: Some(found.workers).filter(|workers| *workers > 0),

@@ -93,9 +93,13 @@ impl Rehearsals {
         }
     }
 
-    /// Forgets what was skipped, because another node rehearses now.
+    /// Forgets what was skipped or has failed, because another node rehearses now: this one would never learn of a fix. If its turn
+    /// comes again, all workers are due.
     pub fn hand_over(&self) {
-        self.results().last.retain(|_, last| last.skipped.is_none());
+        self.results().last.retain(|_, last| {
+            last.tried_unix_ms = 0;
+            last.skipped.is_none() && last.failed.is_none()
+        });
     }
 
     /// Forgets workers that are there no more, and returns those that are due, the one tried longest ago first.
@@ -178,5 +182,9 @@ mod tests {
         assert!(rehearsals.due(&workers[..1], day).is_empty());
         let found = rehearsals.summary().unwrap();
         assert_eq!((found.workers, found.failed_workers), (1, 0), "one is gone");
+        rehearsals.note(&workers[1], Err("it is damaged".to_owned()));
+        rehearsals.hand_over();
+        assert_eq!(rehearsals.summary().unwrap().failed_workers, 0);
+        assert_eq!(rehearsals.due(&workers, day), workers);
     }
 }

@@ -279,7 +279,9 @@ impl Bench {
                 return Box::pin(mounted::run(cluster, pool, beside, sizes, print)).await;
             }
             Name::T1 => restart::run(cluster, pool, run.journal_bytes).await,
-            Name::H1 => Line::of(&history::run(cluster, pool, shape, run.journal_bytes).await?),
+            Name::H1 => {
+                Line::of(&Box::pin(history::run(cluster, pool, shape, run.journal_bytes)).await?)
+            }
             _ => Line::of(&self.appends(cluster, run, pool).await?),
         };
         print(line?)

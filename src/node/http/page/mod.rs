@@ -71,7 +71,10 @@ async fn page(
     let own = overview::detailed_status(&context, &jobs);
     let asked = ask_members(&context, &own).await;
     let mut report = Report::of(&asked);
-    report.nodes = report.shown(false);
+    // A server that was removed says so on its own page.
+    report
+        .nodes
+        .retain(|node| node.member || node.address == own.client_address);
     let findings = health::findings(&report);
     let worst = findings
         .iter()
