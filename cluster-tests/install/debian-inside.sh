@@ -12,7 +12,7 @@ check() { # WHAT COMMAND...
 	echo "FAILED: $what: $*"
 	cat /tmp/said
 	systemctl status --no-pager --full --lines 0 dos-cluster || true
-	journalctl --no-pager --unit dos-cluster | tail -n 40
+	journalctl --no-pager --unit 'dos-cluster*' | tail -n 40
 	exit 1
 }
 apt() { check "apt-get $1 asks nothing and succeeds" apt-get -o Dpkg::Use-Pty=0 "$@" --yes; }
@@ -28,12 +28,18 @@ until_true() { # within 20 s
 	"$@"
 }
 status_has() { has "$(of_unit StatusText)" "$1"; }
-journal_has() { journalctl --no-pager --unit dos-cluster | grep "$1"; }
+journal_has() { journalctl --no-pager --unit 'dos-cluster*' | grep "$1"; }
 leader() { dos-cluster status --output json | sed -n 's/.*"leader": "\(.*\)".*/\1/p'; }
 leads() { is "$(leader)" "$1"; }
 other_leads() { leader | grep --invert-match "^$1\$" | grep .; }
 holds_kept() { dos-cluster journal read install/test/journal | cmp - /tmp/kept; }
 listens_on_loopback_only() { ! awk '$4 == "0A" && $2 !~ /^0100007F/ && $2 !~ /^0+1000000:/' /proc/net/tcp /proc/net/tcp6 | grep .; }
+
+if [ -d /servers ]; then
+	mkdir s3
+	DOS_TEST_SERVERS=/servers /results/s3-server s3 127.0.0.1 9000 2>s3.log &
+	s3=$!
+fi
 
 step 'a fresh install starts, and waits'
 apt install /dos-cluster.deb
@@ -114,3 +120,20 @@ check 'it is the program that was put there' is "$(readlink "/proc/$(of_unit Mai
 check 'its data are on the disk' mountpoint /var/lib/dos-cluster
 check 'its data are its own' is "$(stat --format '%U %a' /var/lib/dos-cluster)" 'dos-cluster 700'
 check 'its data are there' test -e /var/lib/dos-cluster/LOCK
+
+[ -d /servers ] || { echo 'skipped: the backup timer, for there is no S3 server' && exit; }
+step 'the timer for backups is installed as its service says, and that backs up a secured node'
+check 'there are certificates' dos-cluster certs create --dir certs localhost
+dos-cluster serve --data-dir /root/secured --certs certs/localhost --listen 127.0.0.1:7450 --peer-listen 127.0.0.1:7451 \
+	--http-listen 127.0.0.1:7452 2>/root/secured.log &
+export DOS_CLUSTER_ENDPOINTS=127.0.0.1:7450 DOS_CLUSTER_IDENTITY=certs/admin.pem
+check 'a cluster is formed' until_true dos-cluster init
+check 'it has a worker' dos-cluster journal append install/test/journal /tmp/kept
+sed -n 's/^#   //p' deploy/dos-cluster-backup.service >/tmp/by-hand
+check 'the lines do' sh -ex /tmp/by-hand
+check 'the timer waits' systemctl is-active dos-cluster-backup.timer
+printf '%s\n' "DOS_CLUSTER_ENDPOINTS=$DOS_CLUSTER_ENDPOINTS" AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ACCESS_KEY_ID=test \
+	AWS_SECRET_ACCESS_KEY=secret >>/etc/dos-cluster-backup.env
+check 'the service succeeds' systemctl start dos-cluster-backup
+check 'it has restored and pruned' until_true journal_has 'keep: .*newest restored'
+kill -9 "$s3"

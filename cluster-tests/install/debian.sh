@@ -46,8 +46,11 @@ StandardOutput=append:/results/log
 StandardError=inherit
 TimeoutStopSec=5
 UNIT
+cp cluster-tests/s3-server "$results"
+set --
+[ ! -x "${DOS_TEST_SERVERS:-}/weed" ] || set -- --bind-ro="$DOS_TEST_SERVERS:/servers"
 exit=0
-timeout --kill-after=30 300 systemd-nspawn --quiet --settings=no --directory="$clean" --ephemeral --boot --register=no --keep-unit \
+timeout --kill-after=30 300 systemd-nspawn "$@" --quiet --settings=no --directory="$clean" --ephemeral --boot --register=no --keep-unit \
 	--private-network --resolv-conf=off --timezone=off --bind="$results:/results" --bind-ro="$PWD/cluster-tests/install:/test" --bind-ro="$PWD/deploy:/deploy" \
 	--bind-ro="$package:/dos-cluster.deb" --bind-ro="$results/install-test.service:/etc/systemd/system/install-test.service" \
 	systemd.wants=install-test.service </dev/null >"$results/console" 2>&1 || exit=$?

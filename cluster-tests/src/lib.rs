@@ -10,6 +10,7 @@
 //! legacy        the old workers' protocol, written from its specification alone
 //! cli           the command line, with its exit code and its words
 //! certs         a CA, and certificates from it
+//! s3            a real S3 server, behind a proxy that can fail
 //! mounts        volumes and small disks for one command
 //! preload       slow syncs and a wrong clock for one node
 //! processes     what a command has started, and that it is gone
@@ -39,6 +40,7 @@ pub mod ports;
 pub mod preload;
 pub mod processes;
 pub mod raw;
+pub mod s3;
 pub mod wait;
 
 pub use cli::{CliOutput, cli, cli_with_stdin};

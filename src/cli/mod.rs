@@ -281,6 +281,7 @@ fn run(context: Context, command: Command) -> Result<Exit, Failure> {
         _ => {}
     }
     let is_node = matches!(command, Command::Serve(_));
+    let opens_rocksdb = is_node || matches!(command, Command::Backup(_));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if is_node && std::env::var_os(THREADS_VARIABLE).is_none() {
         runtime.worker_threads(threads_of_node());
@@ -295,7 +296,7 @@ fn run(context: Context, command: Command) -> Result<Exit, Failure> {
             exit = signals::ends_first_process() => Ok(exit),
         }
     });
-    if is_node {
+    if opens_rocksdb {
         // RocksDB must be closed before the process ends: background work that is still running would meet destructors at exit,
         // and abort.
         runtime.shutdown_timeout(CLOSE_WITHIN);

@@ -58,6 +58,23 @@ fn failure(status: &Status) -> Failure {
 }
 
 impl Client {
+    /// A client of the node in this process that serves an opened backup.
+    #[cfg(feature = "cli")]
+    pub(crate) fn over(
+        address: &str,
+        channel: tonic::transport::Channel,
+    ) -> Result<Self, ClientError> {
+        // Only the local disk can be slow, and there is no other node to try.
+        let options = super::ClientOptions {
+            timeout: SILENCE_MAX,
+            attempt_timeout: SILENCE_MAX,
+            ..super::ClientOptions::new([address])
+        };
+        let client = Self::with_dialer(options, crate::env::net::Dialer::default())?;
+        client.connections().only.get_or_init(|| channel);
+        Ok(client)
+    }
+
     /// Has a member make an image of everything acknowledged before this call; a follower, if one answers. Goes on with an
     /// `earlier` image, given by its member's address and its id, if that is still there.
     ///

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
@@ -37,6 +37,8 @@ pub(super) struct Connections {
     pub(super) choice: Choice,
     options: ChannelOptions,
     pub(super) dialer: Dialer,
+    /// If set, all addresses lead here, and nothing is dialled.
+    pub(super) only: OnceLock<Channel>,
     calls: Mutex<BTreeMap<String, Channel>>,
     bulk: Arc<Mutex<Bulk>>,
 }
@@ -84,6 +86,7 @@ impl Connections {
         Self {
             options,
             dialer,
+            only: OnceLock::new(),
             choice: Choice::default(),
             calls: Mutex::default(),
             bulk: Arc::default(),
@@ -154,6 +157,9 @@ impl Connections {
     }
 
     fn open(&self, address: &str) -> Result<Channel, ClientError> {
+        if let Some(channel) = self.only.get() {
+            return Ok(channel.clone());
+        }
         self.dialer
             .channel(address, self.options)
             .map_err(|e| ClientError::BadRequest {

@@ -8,7 +8,7 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 10] = [
+const NO_JSON: [(&str, &str); 12] = [
     ("serve", "a node: it prints nothing"),
     ("gateway", "it runs until a signal: see gateway.rs"),
     ("bench", "a line of JSON for each run: see bench.rs"),
@@ -18,6 +18,8 @@ const NO_JSON: [(&str, &str); 10] = [
         "a story for people, as demo is: see demo_legacy.rs",
     ),
     ("completions", "a script for a shell"),
+    ("backup list", "needs S3: see backup/s3.rs"),
+    ("backup prune", "needs S3: see backup/s3.rs"),
     ("man-pages", "files for a package"),
     ("journal read", "the bytes of a journal"),
     ("endpoint watch", "a document a line: see endpoint.rs"),

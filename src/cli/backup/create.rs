@@ -1,4 +1,4 @@
-//! `dos-cluster backup create`: fetches an image of the cluster from one member, file by file.
+//! `dos-cluster backup create DIR`: fetches an image of the cluster from one member, file by file.
 
 use std::{
     io,
@@ -13,6 +13,7 @@ use super::super::{
 };
 use crate::{
     client::{BackupPart, BackupSource, Client},
+    domain::ClusterId,
     env::{fs, task, time},
     node::backup::{self, BackupError, FileEntry, Manifest, is_plain},
     raft::checksum,
@@ -22,8 +23,8 @@ use crate::{
 /// Names the image that an unfinished backup is made of.
 const UNFINISHED: &str = "UNFINISHED";
 /// How often fetching is tried again without any progress in between.
-const ATTEMPTS_MAX: u32 = 5;
-const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPTS_MAX: u32 = 5;
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// An image that a backup was begun with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,20 +90,14 @@ pub(super) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
     };
     drop(fetch.progress);
     let checking = Progress::spinner(format!("checking {}", dir.display()));
-    let cluster = source.image.cluster_id.parse().map_err(|_| {
-        let id = &source.image.cluster_id;
-        Failure::error(format!(
-            "{} answered with a bad cluster id, {id:?}",
-            source.address
-        ))
-    })?;
+    let cluster = check_image(&source)?;
     let at = dir.to_owned();
     let completed = task::blocking(move || backup::complete(&at, cluster, begun.at_unix_ms, files));
     let manifest = completed.await.map_err(|error| match error {
         // It has just been fetched: what is damaged is what the member has.
         BackupError::Damaged { .. } => Failure::new(Exit::Verification, error.to_string())
             .try_next("dos-cluster status, which tells what is damaged in the cluster"),
-        error => super::failure(&error),
+        error => error.into(),
     })?;
     drop(checking);
     let mark = dir.join(UNFINISHED);
@@ -110,6 +105,19 @@ pub(super) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
     // Otherwise the member does it by itself after a while.
     let _ = fetch.client.end_backup(&source).await;
     Ok(manifest)
+}
+
+/// Checks what a member says of its image; returns the cluster.
+pub(super) fn check_image(
+    BackupSource { address, image }: &BackupSource,
+) -> Result<ClusterId, Failure> {
+    if let Some(file) = image.files.iter().find(|file| !is_plain(&file.name)) {
+        let message = format!("{address} sent a bad file name, {:?}", file.name);
+        return Err(Failure::new(Exit::Verification, message));
+    }
+    let id = &image.cluster_id;
+    let bad = |_| Failure::error(format!("{address} answered with a bad cluster id, {id:?}"));
+    id.parse().map_err(bad)
 }
 
 /// Refuses a directory that holds anything but an unfinished backup; makes it if it is missing. Locks it until the file is dropped.
@@ -211,10 +219,7 @@ impl Fetch {
     fn remove_others(&self, source: &BackupSource) -> Result<(), Failure> {
         let dir = backup::image_dir(&self.dir);
         let files = &source.image.files;
-        if let Some(file) = files.iter().find(|file| !is_plain(&file.name)) {
-            let message = format!("{} sent a bad file name, {:?}", source.address, file.name);
-            return Err(Failure::new(Exit::Verification, message));
-        }
+        check_image(source)?;
         let mut missing: u64 = files.iter().map(|file| file.bytes).sum();
         for name in fs::list_dir(&dir).map_err(|error| cannot("list", &dir, &error))? {
             let path = dir.join(&name);
@@ -226,7 +231,7 @@ impl Fetch {
                 fs::remove_file(&path).map_err(|error| cannot("remove", &path, &error))?;
             }
         }
-        backup::check_space(&dir, missing).map_err(|error| super::failure(&error))
+        Ok(backup::check_space(&dir, missing)?)
     }
 
     /// Fetches a file, unless the same one is there; returns its checksum. Durable on return.

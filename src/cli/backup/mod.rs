@@ -1,84 +1,133 @@
 //! `dos-cluster backup`: copies of a whole cluster, for the day when no machine is left.
 
 mod create;
+mod s3;
+mod scratch;
+mod source;
+mod summary;
+mod workers;
 
 use std::{
     io,
     path::{Path, PathBuf},
 };
 
-use clap::{Args, Subcommand};
-use indicatif::HumanBytes;
-use serde::Serialize;
+use clap::{
+    ArgGroup, Args, Subcommand,
+    builder::{PathBufValueParser, TypedValueParser},
+};
 
 use super::{
     Context,
     exit::{Exit, Failure, cannot},
-    output::{fields, moment},
-    progress::Progress,
+    signals::stop_signal,
 };
 use crate::{
-    env::task,
-    node::backup::{self, BackupError, Manifest, OldCluster},
+    node::backup::{self, BackupError, OldCluster},
     storage::StorageError,
 };
+use s3::{Address, Bucket, Condition, Stored};
+use source::Source;
+use summary::Summary;
 
-/// Make a backup of the running cluster, check one, or begin a new cluster with one
+/// Back the running cluster up to a directory or to S3; check, restore and prune backups
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster backup create /backups/monday
-  dos-cluster backup verify /backups/monday
+  dos-cluster backup create s3://backups/prod
+  dos-cluster backup verify s3://backups/prod --restore
   dos-cluster backup restore /backups/monday --data-dir /var/lib/dos-cluster
 
-A backup holds all journals, checkpoints and epochs as of one moment. To get back one worker's files use `dos-cluster restore`,
-which needs no backup.")]
+A backup holds all journals, checkpoints and epochs as of one moment. To get back a worker's current files use `dos-cluster restore`,
+which needs no backup.
+
+S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or, for other stores than Amazon's, AWS_ENDPOINT_URL.")]
 pub(super) struct Backup {
     #[command(subcommand)]
     verb: Verb,
+    /// Without keys for S3, use the role of this machine or pod, which asks the cloud's metadata or token service
+    #[arg(long, global = true)]
+    instance_credentials: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Copy everything that the running cluster holds into a directory, as of one moment
+    /// Copy everything that the running cluster holds into a directory or a bucket, as of one moment
     #[command(after_help = "\
 Examples:
   dos-cluster backup create /backups/monday
-  dos-cluster --endpoints n1:7420 backup create /backups/2026-01-31
+  dos-cluster --endpoints n1:7420 backup create s3://backups/prod
 
-Has everything that was acknowledged before it began. Appends go on meanwhile. Reads every byte once more before it is complete. If it
-is interrupted, or the disk is full, the same command goes on where it stopped.")]
+Has everything that was acknowledged before it began. Appends go on meanwhile. If it is interrupted, or the disk is full, the same command goes
+on where it stopped. A directory holds one backup, which is read once more before it is complete. A prefix in a bucket holds many, and
+only data that it lacks is uploaded.")]
     Create {
-        /// Directory for the backup: new, empty, or that of an interrupted one
-        #[arg(value_name = "DIR")]
-        dir: PathBuf,
+        /// s3://BUCKET/PREFIX, or a directory: new, empty, or that of an interrupted backup
+        #[arg(value_name = "TARGET", value_parser = location())]
+        target: Location,
     },
     /// Read every byte of a backup, and compare it with its checksums; exit code 6 if it is damaged
-    #[command(after_help = "Example:\n  dos-cluster backup verify /backups/monday")]
+    #[command(after_help = "\
+Examples:
+  dos-cluster backup verify /backups/monday
+  dos-cluster backup verify s3://backups/prod --restore")]
     Verify {
-        /// Directory of the backup
-        #[arg(value_name = "DIR")]
-        dir: PathBuf,
+        #[command(flatten)]
+        from: Which,
+        /// Also restore every worker, in scratch space, and tell the cluster at --endpoints, whose status shows it
+        #[arg(long)]
+        restore: bool,
     },
-    /// Make the data directory of the first node of a new cluster from a backup
+    /// List the backups in a bucket
+    #[command(after_help = "Example:\n  dos-cluster backup list s3://backups/prod")]
+    List {
+        /// Where the backups are
+        #[arg(value_name = "s3://BUCKET/PREFIX")]
+        address: Address,
+    },
+    /// Remove old backups from a bucket, and the data that only they have
     #[command(after_help = "\
 Example:
+  dos-cluster backup prune s3://backups/prod --keep-daily 7 --keep-weekly 4 --dry-run
+
+The rules apply to each cluster's backups separately. Its newest good, newest verified and newest restored backup always stay. Safe
+while a backup is being made.")]
+    Prune {
+        /// Where the backups are
+        #[arg(value_name = "s3://BUCKET/PREFIX")]
+        address: Address,
+        #[command(flatten)]
+        keep: s3::Keep,
+        /// Show what would be removed, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Restore one worker's files from a backup, or the data directory of the first node of a new cluster
+    #[command(group(ArgGroup::new("target").required(true).args(["data_dir", "to"])))]
+    #[command(after_help = "\
+Examples:
+  dos-cluster backup restore s3://backups/prod --job shop --worker db --to ./db
   dos-cluster backup restore /backups/monday --data-dir /var/lib/dos-cluster
   dos-cluster serve --data-dir /var/lib/dos-cluster --listen 0.0.0.0:7420 --advertise n1:7420 ...
   dos-cluster join n2:7420
 
-The node that starts from the directory is the only member of a new cluster; the others join it with empty directories. Workers keep
+With --to no cluster is needed, and nobody is fenced.
+
+The node that starts from --data-dir is the only member of a new cluster; the others join it with empty directories. Workers keep
 the epochs that they had at the time of the backup. One whose own files are intact sends what the backup lacks when it is restarted.
+Revocations of certificates made after the backup are forgotten.
 
 Without --retire-old-cluster the cluster of the backup is left alone, so that a backup can be opened beside it. If its members come
 back there are two clusters, and clients that have endpoints of both refuse to work.")]
     Restore {
-        /// Directory of the backup
-        #[arg(value_name = "DIR")]
-        dir: PathBuf,
+        #[command(flatten)]
+        from: Which,
+        #[command(flatten)]
+        worker: Box<workers::OneWorker>,
         /// Data directory to make: new, empty, or that of a stopped server that was never admitted
         #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
+        data_dir: Option<PathBuf>,
         /// Give the cluster of the backup up, as `recover` does: its members stop serving when they find this node at the peer
         /// address of one of them
         #[arg(long)]
@@ -86,163 +135,189 @@ back there are two clusters, and clients that have endpoints of both refuse to w
     },
 }
 
-#[derive(Debug, Serialize)]
-struct Summary {
-    directory: String,
-    /// The cluster that the backup was made of.
-    cluster_id: String,
-    /// Term, leader and index of the last log entry in it.
-    last_entry: String,
-    made_at_unix_ms: u64,
-    /// The version of the program that made it.
-    made_by: String,
-    files: usize,
-    bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    restored: Option<Restored>,
+/// Where backups are.
+#[derive(Debug, Clone)]
+enum Location {
+    Directory(PathBuf),
+    Bucket(Address),
 }
 
-#[derive(Debug, Serialize)]
-struct Restored {
-    data_dir: String,
-    new_cluster_id: String,
-    node: String,
-    old_cluster_retired: bool,
+fn location() -> impl TypedValueParser<Value = Location> {
+    PathBufValueParser::new().try_map(|path| match path.to_str() {
+        // A mistyped URL must not become a backup on the local disk.
+        Some(text) if text.starts_with("s3:/") || text.contains("://") => {
+            text.parse().map(Location::Bucket)
+        }
+        _ => Ok(Location::Directory(path)),
+    })
 }
 
-impl Summary {
-    fn of(dir: &Path, manifest: &Manifest) -> Self {
-        Self {
-            directory: dir.display().to_string(),
-            cluster_id: manifest.cluster.to_string(),
-            last_entry: manifest.last.to_string(),
-            made_at_unix_ms: manifest.made_at_unix_ms,
-            made_by: manifest.made_by.clone(),
-            files: manifest.files.len(),
-            bytes: manifest.bytes(),
-            restored: None,
-        }
-    }
+/// The backup to read.
+#[derive(Debug, Args)]
+struct Which {
+    /// s3://BUCKET/PREFIX, or the directory of a backup
+    #[arg(value_name = "SOURCE", value_parser = location())]
+    source: Location,
+    /// Which backup of the bucket, as `backup list` names it [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+    /// Where a temporary copy of the backup may go [default: $TMPDIR, or /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+}
 
-    fn text(&self) -> String {
-        let size = format!("{} in {} files", HumanBytes(self.bytes), self.files);
-        let mut shown = vec![
-            ("backup", self.directory.clone()),
-            ("cluster", self.cluster_id.clone()),
-            ("last entry", self.last_entry.clone()),
-            ("made", moment(self.made_at_unix_ms)),
-            ("size", size),
-        ];
-        if let Some(restored) = &self.restored {
-            shown.push(("data directory", restored.data_dir.clone()));
-            shown.push(("new cluster", restored.new_cluster_id.clone()));
-            shown.push(("node", restored.node.clone()));
-        }
-        fields(&shown)
+impl Which {
+    /// Returns the backup, and the place for scratch space.
+    async fn find(
+        self,
+        open: impl Fn(Address) -> Result<Bucket, Failure>,
+    ) -> Result<(Source, PathBuf), Failure> {
+        let source = match self.source {
+            Location::Directory(_) if self.backup.is_some() => {
+                return Err(Failure::usage(
+                    "--backup is for S3: a directory holds one backup",
+                ));
+            }
+            Location::Directory(dir) => {
+                Source::Directory(dir.clone(), backup::read_manifest(&dir)?)
+            }
+            Location::Bucket(address) => {
+                let bucket = open(address)?;
+                let stored = Stored::find(&bucket, self.backup.as_deref()).await?;
+                Source::Bucket(bucket, stored)
+            }
+        };
+        // Not /tmp, which is often in memory.
+        let usual = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty());
+        let usual = usual.unwrap_or_else(|| "/var/tmp".into());
+        Ok((source, self.scratch.unwrap_or_else(|| usual.into())))
     }
 }
 
 impl Backup {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let summary = match self.verb {
-            Verb::Create { dir } => {
-                let manifest = create::create(context, &dir).await?;
-                Summary::of(&dir, &manifest)
+        let open = |address| Bucket::open(address, self.instance_credentials, context.timeout);
+        match self.verb {
+            Verb::Create { target } => Box::pin(create(context, target, open)).await?,
+            Verb::Verify { from, restore } => {
+                let (source, scratch) = from.find(open).await?;
+                let verified = Box::pin(verify(context, &source, &scratch, restore));
+                match source {
+                    // Needs no scratch space.
+                    Source::Directory(..) if !restore => verified.await?,
+                    _ => until_signal(verified).await?,
+                }
             }
-            Verb::Verify { dir } => {
-                let manifest = verify(dir.clone()).await.map_err(|error| failure(&error))?;
-                Summary::of(&dir, &manifest)
-            }
+            Verb::List { address } => s3::list(context, &open(address)?).await?,
+            Verb::Prune {
+                address,
+                keep,
+                dry_run,
+            } => s3::prune(context, &open(address)?, keep, dry_run).await?,
             Verb::Restore {
-                dir,
+                from,
+                worker,
                 data_dir,
                 retire_old_cluster,
-            } => restore(dir, data_dir, retire_old_cluster).await?,
-        };
-        context.output.show(&summary, Summary::text)?;
-        if let Some(restored) = &summary.restored {
-            let old = &summary.cluster_id;
-            context.output.talk(&if restored.old_cluster_retired {
-                format!("note: cluster {old} is retired: its members stop serving when they find this node at the peer address of one of them")
-            } else {
-                format!(
-                    "note: cluster {old} is left alone: if its members come back, there are two clusters. To give it up, empty \
-                     the data directory and restore again with --retire-old-cluster"
-                )
-            });
-            context.output.talk(
-                "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
-                 then restart the workers in their own directories, and restore only those whose directory is gone",
-            );
+            } => {
+                let (source, scratch) = from.find(open).await?;
+                let mut summary = Summary::of(&source);
+                if let Some(data_dir) = data_dir {
+                    let old = match retire_old_cluster {
+                        true => OldCluster::Retired,
+                        false => OldCluster::LeftAlone,
+                    };
+                    let new = source.restore(context, &data_dir, old).await?;
+                    summary.set_restored(&data_dir, new, retire_old_cluster);
+                } else {
+                    let restore = Box::pin(worker.restore(context, &source, &scratch));
+                    summary.workers = Some(vec![until_signal(restore).await?]);
+                }
+                summary.show(context)?;
+            }
         }
         Ok(Exit::Done)
     }
 }
 
-async fn verify(dir: PathBuf) -> Result<Manifest, BackupError> {
-    let total = backup::read_manifest(&dir)?.bytes();
-    let progress = Progress::bytes(total, format!("checking {}", dir.display()));
-    let checked = task::blocking(move || {
-        let mut done = 0;
-        backup::verify(&dir, |bytes| {
-            done += bytes;
-            progress.set(done);
-        })
-    });
-    checked.await
+async fn create(
+    context: &Context,
+    target: Location,
+    open: impl Fn(Address) -> Result<Bucket, Failure>,
+) -> Result<(), Failure> {
+    let (source, uploaded_bytes) = match target {
+        Location::Directory(dir) => {
+            let manifest = create::create(context, &dir).await?;
+            (Source::Directory(dir, manifest), None)
+        }
+        Location::Bucket(address) => {
+            let bucket = open(address)?;
+            let (stored, uploaded) = s3::create(context, &bucket).await?;
+            (Source::Bucket(bucket, stored), Some(uploaded))
+        }
+    };
+    source.record(context, false).await;
+    let mut summary = Summary::of(&source);
+    summary.uploaded_bytes = uploaded_bytes;
+    summary.show(context)
 }
 
-async fn restore(dir: PathBuf, data_dir: PathBuf, retires: bool) -> Result<Summary, Failure> {
-    let failed = |error: BackupError| failure(&error);
-    let manifest = backup::read_manifest(&dir).map_err(failed)?;
-    let progress = Progress::bytes(manifest.bytes(), format!("restoring {}", dir.display()));
-    let mut done = 0;
-    let count = move |bytes| {
-        done += bytes;
-        progress.set(done);
-    };
-    let old = if retires {
-        OldCluster::Retired
+async fn verify(
+    context: &Context,
+    source: &Source,
+    scratch: &Path,
+    restore: bool,
+) -> Result<(), Failure> {
+    let mut summary = Summary::of(source);
+    if restore {
+        let workers = workers::restore_all(context, source, scratch).await?;
+        if workers.iter().all(|row| row.problem.is_none()) {
+            source.note(context, Condition::Restored).await;
+            source.record(context, true).await;
+        }
+        summary.workers = Some(workers);
     } else {
-        OldCluster::LeftAlone
-    };
-    let restored = backup::restore_with(dir.clone(), data_dir.clone(), old, count).await;
-    let (cluster, node) = restored.map_err(failed)?;
-    let mut summary = Summary::of(&dir, &manifest);
-    summary.restored = Some(Restored {
-        data_dir: data_dir.display().to_string(),
-        new_cluster_id: cluster.to_string(),
-        node: node.to_string(),
-        old_cluster_retired: retires,
-    });
-    Ok(summary)
+        source.verify(context, scratch).await?;
+    }
+    summary.show(context)
 }
 
-fn failure(error: &BackupError) -> Failure {
-    let message = error.to_string();
-    match error {
-        BackupError::Incomplete(dir) if !dir.is_dir() => {
-            cannot("read", dir, &io::ErrorKind::NotFound.into())
+/// Drops `work` at a signal, so that locks and scratch space are removed.
+async fn until_signal<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let signal = stop_signal()?;
+    tokio::select! {
+        result = work => result,
+        () = signal => Err(Failure::new(Exit::Interrupted, "interrupted by a signal")),
+    }
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        let message = error.to_string();
+        match &error {
+            BackupError::Incomplete(dir) if !dir.is_dir() => {
+                cannot("read", dir, &io::ErrorKind::NotFound.into())
+            }
+            BackupError::Incomplete(dir) => {
+                Failure::new(Exit::Verification, message).try_next(format!(
+                    "dos-cluster backup create {}, which completes it",
+                    dir.display()
+                ))
+            }
+            BackupError::Damaged { .. } => {
+                Failure::new(Exit::Verification, message).try_next("an earlier backup")
+            }
+            BackupError::NotEmpty(_) => Failure::refused(message).try_next("another --data-dir"),
+            BackupError::NoSpace { .. } => Failure::error(message),
+            BackupError::Storage(StorageError::Io {
+                operation,
+                path,
+                source,
+            }) => cannot(operation, path, source),
+            BackupError::Storage(StorageError::InUse { .. }) => {
+                Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
+            }
+            BackupError::Storage(_) => Failure::error(message),
         }
-        BackupError::Incomplete(dir) => {
-            Failure::new(Exit::Verification, message).try_next(format!(
-                "dos-cluster backup create {}, which completes it",
-                dir.display()
-            ))
-        }
-        BackupError::Damaged { .. } => {
-            Failure::new(Exit::Verification, message).try_next("an earlier backup")
-        }
-        BackupError::NotEmpty(_) => Failure::refused(message).try_next("another --data-dir"),
-        BackupError::NoSpace { .. } => Failure::error(message),
-        BackupError::Storage(StorageError::Io {
-            operation,
-            path,
-            source,
-        }) => cannot(operation, path, source),
-        BackupError::Storage(StorageError::InUse { .. }) => {
-            Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
-        }
-        BackupError::Storage(_) => Failure::error(message),
     }
 }

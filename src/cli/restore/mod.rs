@@ -322,7 +322,7 @@ pub(super) fn is_unmapped(why: &RefusalReason) -> bool {
     matches!(why, RefusalReason::Path(Refusal::Unmapped))
 }
 
-fn utf8_rule(rule: &PathRule) -> Result<(String, String), Failure> {
+pub(super) fn utf8_rule(rule: &PathRule) -> Result<(String, String), Failure> {
     let text = |bytes: &[u8]| {
         String::from_utf8(bytes.to_vec()).map_err(|_| {
             let shown = bytes.escape_ascii();

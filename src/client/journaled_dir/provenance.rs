@@ -50,6 +50,25 @@ impl Provenance {
         }
     }
 
+    /// Gives a directory the time of the backup that it came from, so that it does not pass for newer than a live cluster.
+    #[cfg(feature = "cli")]
+    pub(in crate::client) fn backdate(directory: &Path, unix_ms: u64) -> Result<(), ClientError> {
+        use {crate::env::fs, std::os::unix::fs::MetadataExt};
+        let Some(identity) = identity::WorkerIdentity::read(directory)? else {
+            return Ok(());
+        };
+        let mut provenance = Self::read(directory)?;
+        provenance.current_at_unix_ms = Some(unix_ms);
+        identity.write_with(directory, &provenance)?;
+        // Root restores for the directory's owner.
+        let path = directory.join(identity::IDENTITY_FILE);
+        let owner = fs::metadata(directory)
+            .ok()
+            .filter(|_| rustix::process::geteuid().is_root());
+        let given = owner.map_or(Ok(()), |of| fs::give_to(&path, of.uid(), of.gid()));
+        given.map_err(|error| ClientError::local("change the owner of", path, error))
+    }
+
     fn parse(text: &str) -> Self {
         let value = |key: &str| {
             let mut notes = text.lines().filter_map(|line| line.strip_prefix("#: "));

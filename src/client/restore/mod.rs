@@ -85,6 +85,31 @@ impl Client {
         let restore = Restore::new(self, options, on_progress).await?;
         let found = Found::find(self, &restore.options).await?;
         found.refuse_lone_cut(self, &restore.options).await?;
+        self.restore_found(restore, found).await
+    }
+
+    /// Restores a worker from an opened backup, where no other worker depends on it and nobody is fenced.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn restore_from_backup(
+        &self,
+        options: RestoreOptions,
+        made_at_unix_ms: u64,
+    ) -> Result<RestoreReport, ClientError> {
+        let restore = Restore::new(self, options, &|_| {}).await?;
+        let found = Found::find(self, &restore.options).await?;
+        let report = match self.restore_found(restore, found).await {
+            Err(ClientError::AfterTakeover { source, .. }) => return Err(*source),
+            restored => restored?,
+        };
+        super::journaled_dir::Provenance::backdate(&report.directory, made_at_unix_ms)?;
+        Ok(report)
+    }
+
+    async fn restore_found(
+        &self,
+        restore: Restore<'_>,
+        found: Found,
+    ) -> Result<RestoreReport, ClientError> {
         let checked = Checked::new(restore, found).await?;
         Checked::rehearse(self, std::slice::from_ref(&checked)).await?;
         let taken = checked.take_over().await?;

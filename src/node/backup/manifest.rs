@@ -1,6 +1,6 @@
 //! The manifest of a backup: text, with a checksum, like a data directory's identity.
 
-use crate::{domain::ClusterId, node::recover::Position};
+use crate::{domain::ClusterId, node::recover::Position, storage::wal::LogId};
 
 /// The format version of backups: the one that this program writes, and the newest it reads.
 pub(super) const FORMAT_VERSION: u32 = 1;
@@ -35,7 +35,7 @@ pub struct FileEntry {
 
 /// Why a manifest cannot be used.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NotRead {
+pub(crate) enum NotRead {
     /// It is of this newer format.
     Newer(u32),
     /// It is not as it was written.
@@ -43,6 +43,21 @@ pub(super) enum NotRead {
 }
 
 impl Manifest {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        last: LogId,
+        made_at_unix_ms: u64,
+        files: Vec<FileEntry>,
+    ) -> Self {
+        Self {
+            cluster,
+            last: Position::of(last),
+            made_at_unix_ms,
+            made_by: env!("CARGO_PKG_VERSION").to_owned(),
+            files,
+        }
+    }
+
     /// The length of all files together.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -50,6 +65,11 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
+        self.encode_with("")
+    }
+
+    /// Encodes it with `more` lines, which the checksum covers and [`Manifest::decode`] skips.
+    pub(crate) fn encode_with(&self, more: &str) -> Vec<u8> {
         let Self {
             cluster,
             last,
@@ -70,12 +90,13 @@ impl Manifest {
             } = file;
             text.push_str(&format!("file = {crc32c:08x} {bytes} {name}\n"));
         }
+        text.push_str(more);
         let checksum = crc32c::crc32c(text.as_bytes());
         text.push_str(&format!("{CHECKSUM_KEY}{checksum:08x}\n"));
         text.into_bytes()
     }
 
-    pub(super) fn decode(raw: &[u8]) -> Result<Self, NotRead> {
+    pub(crate) fn decode(raw: &[u8]) -> Result<Self, NotRead> {
         let damaged = |what: &str| NotRead::Damaged(what.to_owned());
         let text = std::str::from_utf8(raw).map_err(|_| damaged("it is not text"))?;
         let fields = || text.lines().filter_map(|line| line.split_once(" = "));

@@ -26,8 +26,13 @@ use crate::{
 };
 
 mod manifest;
+#[cfg(feature = "cli")]
+mod offline;
 
+pub(crate) use manifest::NotRead;
 pub use manifest::{FileEntry, Manifest, is_plain};
+#[cfg(feature = "cli")]
+pub(crate) use offline::OfflineNode;
 
 /// The manifest's file name; a backup is complete once it is there.
 pub const MANIFEST: &str = "BACKUP";
@@ -84,13 +89,13 @@ pub fn read_manifest(backup: &Path) -> Result<Manifest, BackupError> {
     let raw = crashsafe::read(&path)?.ok_or_else(|| BackupError::Incomplete(backup.to_owned()))?;
     match Manifest::decode(&raw) {
         Ok(manifest) => Ok(manifest),
-        Err(manifest::NotRead::Newer(found)) => Err(StorageError::ForeignFormat {
+        Err(NotRead::Newer(found)) => Err(StorageError::ForeignFormat {
             path,
             found,
             supported: manifest::FORMAT_VERSION,
         }
         .into()),
-        Err(manifest::NotRead::Damaged(what)) => Err(BackupError::Damaged {
+        Err(NotRead::Damaged(what)) => Err(BackupError::Damaged {
             path: backup.to_owned(),
             what: format!("BACKUP: {what}"),
         }),
@@ -109,17 +114,11 @@ pub fn complete(
     files: Vec<FileEntry>,
 ) -> Result<Manifest, BackupError> {
     let image = image_dir(backup);
-    let last = verify_image(backup)?;
+    let last = verify_image(backup, &image)?;
     for dir in [&image, backup] {
         fs::sync_dir(dir).map_err(StorageError::io("sync directory", dir))?;
     }
-    let manifest = Manifest {
-        cluster,
-        last: Position::of(last),
-        made_at_unix_ms,
-        made_by: env!("CARGO_PKG_VERSION").to_owned(),
-        files,
-    };
+    let manifest = Manifest::new(cluster, last, made_at_unix_ms, files);
     crashsafe::replace(&backup.join(MANIFEST), &manifest.encode())?;
     Ok(manifest)
 }
@@ -144,16 +143,24 @@ pub fn verify(backup: &Path, mut progress: impl FnMut(u64)) -> Result<Manifest, 
         }
         progress(file.bytes);
     }
-    let last = verify_image(backup)?;
-    if Position::of(last) != manifest.last {
-        let what = format!(
-            "its image ends at {}, not at {}",
-            Position::of(last),
-            manifest.last
-        );
-        return Err(damaged(backup, what));
-    }
+    verify_content(backup, &image_dir(backup), manifest.last)?;
     Ok(manifest)
+}
+
+/// Reads all records and journals of an image, which must end at `last`. Errors name `backup`.
+pub(crate) fn verify_content(
+    backup: &Path,
+    image: &Path,
+    last: Position,
+) -> Result<(), BackupError> {
+    let found = Position::of(verify_image(backup, image)?);
+    if found != last {
+        return Err(damaged(
+            backup,
+            format!("its image ends at {found}, not at {last}"),
+        ));
+    }
+    Ok(())
 }
 
 fn damaged(backup: &Path, what: String) -> BackupError {
@@ -171,8 +178,8 @@ fn changed(backup: &Path, file: &FileEntry) -> BackupError {
 }
 
 /// Reads all records and all journals of the image; returns its last log entry.
-fn verify_image(backup: &Path) -> Result<LogId, BackupError> {
-    let mark = state::verify(&image_dir(backup)).map_err(|error| match error {
+fn verify_image(backup: &Path, image: &Path) -> Result<LogId, BackupError> {
+    let mark = state::verify(image).map_err(|error| match error {
         StorageError::StateDamaged { what, .. } => damaged(backup, what),
         StorageError::JournalDamaged {
             journal, at, why, ..
@@ -213,62 +220,107 @@ pub async fn restore_with(
     backup: PathBuf,
     data_dir: PathBuf,
     old: OldCluster,
-    mut progress: impl FnMut(u64) + Send + 'static,
+    progress: impl FnMut(u64) + Send + 'static,
 ) -> Result<(ClusterId, NodeId), BackupError> {
-    let (from, to) = (backup.clone(), data_dir.clone());
-    let copied = task::blocking(move || {
-        let manifest = read_manifest(&from)?;
-        let lock = prepare(&to, &manifest)?;
-        let copy = parts::snapshots_dir(&to).join("restoring");
-        fs::create_private_dir_all(&copy).map_err(StorageError::io("create", &copy))?;
-        for file in &manifest.files {
-            copy_file(&from, &copy, file, &mut progress)?;
-        }
-        fs::sync_dir(&copy).map_err(StorageError::io("sync directory", &copy))?;
-        let store = state::open(&to.join("state"), STATE_BYTES)?;
-        let state = store.install(&copy)?;
-        Ok::<_, BackupError>((lock, manifest, state))
-    });
-    let (_lock, manifest, state) = copied.await?;
-    let node = NodeId(state.counters().next_node);
-    let incarnation = rng::u64();
-    let (wal, _) = Wal::open(
-        &data_dir.join("log"),
-        WalOptions::default(),
-        WriteGate::new(),
-    )?;
-    // The node announces its addresses when it starts.
-    let member = Member {
-        node,
-        incarnation,
-        client_address: String::new(),
-        peer_address: String::new(),
-        http_address: String::new(),
-    };
-    let begun = begin_alone(&wal, manifest.last.log_id(), member).await;
-    begun.map_err(StorageError::io("write the log of", &data_dir))?;
-    drop(wal);
-    let cluster = ClusterId(rng::u128());
-    let identity = Identity {
-        cluster_id: cluster.0,
-        node_id: node.0,
-        incarnation,
-        recovery: (old == OldCluster::Retired).then_some(Recovery {
-            from_cluster: manifest.cluster.0,
-            finished: true,
-        }),
-    };
-    task::blocking(move || {
-        succession::note_restored(&data_dir, cluster, manifest.cluster)?;
-        give_to_owner(&data_dir)?;
-        // IMPORTANT: the identity comes last. A directory without one starts no node.
-        identity::write_new(&data_dir, identity)?;
-        give_to_owner(&data_dir)?;
-        let mark = data_dir.join(RESTORING);
-        fs::remove_file(&mark).map_err(StorageError::io("remove", &mark))
-    })
-    .await?;
-    Ok((cluster, node))
+    let from = backup.clone();
+    let manifest = task::blocking(move || read_manifest(&from)).await?;
+    let restoring = Restoring::begin(manifest.clone(), data_dir).await?;
+    copy_image(&backup, &manifest, &restoring.image, progress).await?;
+    restoring.finish(old).await
+}
+
+/// Copies the files of the image into `to`, and compares them with their checksums.
+pub(crate) async fn copy_image(
+    backup: &Path,
+    manifest: &Manifest,
+    to: &Path,
+    mut progress: impl FnMut(u64) + Send + 'static,
+) -> Result<(), BackupError> {
+    let (from, to, files) = (backup.to_owned(), to.to_owned(), manifest.files.clone());
+    let copy = move |file: &FileEntry| copy_file(&from, &to, file, &mut progress);
+    task::blocking(move || files.iter().try_for_each(copy)).await
+}
+
+/// A data directory that is being made of a backup.
+#[derive(Debug)]
+pub(crate) struct Restoring {
+    /// The empty directory into which the caller puts the files of the image, synced.
+    pub(crate) image: PathBuf,
+    manifest: Manifest,
+    data_dir: PathBuf,
+    lock: fs::File,
+}
+
+impl Restoring {
+    pub(crate) async fn begin(manifest: Manifest, data_dir: PathBuf) -> Result<Self, BackupError> {
+        task::blocking(move || {
+            let lock = prepare(&data_dir, &manifest)?;
+            let image = parts::snapshots_dir(&data_dir).join("restoring");
+            fs::create_private_dir_all(&image).map_err(StorageError::io("create", &image))?;
+            Ok(Self {
+                image,
+                manifest,
+                data_dir,
+                lock,
+            })
+        })
+        .await
+    }
+
+    /// Installs the image, and gives the directory a log and an identity.
+    pub(crate) async fn finish(self, old: OldCluster) -> Result<(ClusterId, NodeId), BackupError> {
+        let Self {
+            image,
+            manifest,
+            data_dir,
+            lock: _lock,
+        } = self;
+        let state_dir = data_dir.join("state");
+        let installed = task::blocking(move || {
+            fs::sync_dir(&image).map_err(StorageError::io("sync directory", &image))?;
+            state::open(&state_dir, STATE_BYTES)?.install(&image)
+        });
+        let state = installed.await?;
+        let node = NodeId(state.counters().next_node);
+        let incarnation = rng::u64();
+        let (wal, _) = Wal::open(
+            &data_dir.join("log"),
+            WalOptions::default(),
+            WriteGate::new(),
+        )?;
+        // The node announces its addresses when it starts.
+        let member = Member {
+            node,
+            incarnation,
+            client_address: String::new(),
+            peer_address: String::new(),
+            http_address: String::new(),
+        };
+        let begun = begin_alone(&wal, manifest.last.log_id(), member).await;
+        begun.map_err(StorageError::io("write the log of", &data_dir))?;
+        drop(wal);
+        let cluster = ClusterId(rng::u128());
+        let identity = Identity {
+            cluster_id: cluster.0,
+            node_id: node.0,
+            incarnation,
+            recovery: (old == OldCluster::Retired).then_some(Recovery {
+                from_cluster: manifest.cluster.0,
+                finished: true,
+            }),
+        };
+        task::blocking(move || {
+            succession::note_restored(&data_dir, cluster, manifest.cluster)?;
+            give_to_owner(&data_dir)?;
+            // IMPORTANT: the identity comes last. A directory without one starts no node.
+            identity::write_new(&data_dir, identity)?;
+            give_to_owner(&data_dir)?;
+            let mark = data_dir.join(RESTORING);
+            fs::remove_file(&mark).map_err(StorageError::io("remove", &mark))
+        })
+        .await?;
+        Ok((cluster, node))
+    }
 }
 
 /// Checks that a data directory can be made, makes it empty, and locks it.

@@ -1,6 +1,9 @@
 //! Backups of a running cluster, and a new cluster made of one.
 
+mod lifetime;
+mod s3;
 mod two_clusters;
+mod workers;
 
 use std::{
     os::unix::fs::FileExt,

@@ -30,7 +30,11 @@ const FAST: LoadOptions = LoadOptions {
 
 /// Three nodes, some of them with a disk of so many bytes for themselves.
 async fn with_disks(bytes: [Option<u64>; 3]) -> TestCluster {
-    let mut cluster = TestCluster::waiting(ClusterOptions::that_purges_soon(3)).await;
+    on_disks(ClusterOptions::that_purges_soon(3), bytes).await
+}
+
+pub(crate) async fn on_disks(options: ClusterOptions, bytes: [Option<u64>; 3]) -> TestCluster {
+    let mut cluster = TestCluster::waiting(options).await;
     for (place, bytes) in bytes.into_iter().enumerate() {
         let Some(bytes) = bytes else {
             continue;
@@ -50,7 +54,7 @@ async fn with_disks(bytes: [Option<u64>; 3]) -> TestCluster {
 }
 
 /// What nodes without room log.
-fn allow_full_disks(cluster: &mut TestCluster) {
+pub(crate) fn allow_full_disks(cluster: &mut TestCluster) {
     for words in [
         "the disk is nearly full",
         "the disk is full",
@@ -74,7 +78,7 @@ async fn room(cluster: &TestCluster, place: usize) -> Result<DiskRoom, String> {
 }
 
 /// Leaves so many bytes of each disk, and waits until the cluster takes no new data for that.
-async fn fill_up_to(cluster: &TestCluster, left: u64) {
+pub(crate) async fn fill_up_to(cluster: &TestCluster, left: u64) {
     for node in &cluster.nodes {
         let free = rustix::fs::statvfs(node.on_disk("")).unwrap();
         let free = free.f_bavail * free.f_frsize;

@@ -1,0 +1,235 @@
+//! A real S3 server on loopback, behind a proxy that can fail.
+
+use std::{
+    fmt, io,
+    process::{Child, Command, Stdio},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{CliOutput, cli, cluster::SETTLE_WITHIN, eventually, ports, wait::check};
+
+/// The prefix that tests use.
+pub const URL: &str = "s3://backups/prod";
+
+/// What the proxy does with a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// Passes it on.
+    None,
+    /// Answers with this status.
+    Status(u16),
+    /// Passes it on after a while.
+    Slow(Duration),
+    /// Keeps it until the rule says something else.
+    Hold,
+    /// Closes the connection without passing it on.
+    LoseRequest,
+    /// Passes it on, and closes the connection before the end of the answer.
+    CutAnswer,
+}
+
+struct Proxy {
+    rule: Box<dyn FnMut(&str) -> Fault + Send>,
+    /// The first line and the length of each request.
+    requests: Vec<(String, u64)>,
+}
+
+/// The server, which is killed when this is dropped.
+pub struct S3 {
+    server: Child,
+    port: u16,
+    endpoint: String,
+    proxy: Arc<Mutex<Proxy>>,
+    _dir: TempDir,
+}
+
+impl fmt::Debug for S3 {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.endpoint)
+    }
+}
+
+impl S3 {
+    /// Starts one with the bucket of [`URL`]; says so and returns `None` if it is not installed.
+    pub async fn start() -> Option<Self> {
+        let servers =
+            std::path::PathBuf::from(std::env::var_os("DOS_TEST_SERVERS").unwrap_or_default());
+        if !servers.join("weed").exists() {
+            crate::skip("no S3 server: `make cluster` installs one with micromamba");
+            return None;
+        }
+        let (dir, port) = (TempDir::with_prefix("dos-s3-").unwrap(), ports::free_run(8));
+        let log = dir.path().join("log");
+        let mut server = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/s3-server"));
+        server
+            .arg(dir.path())
+            .args(["127.0.0.1", &port.to_string()]);
+        server
+            .stdout(Stdio::null())
+            .stderr(std::fs::File::create(&log).unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Arc::new(Mutex::new(Proxy {
+            rule: Box::new(|_| Fault::None),
+            requests: Vec::new(),
+        }));
+        let s3 = Self {
+            server: server.spawn().unwrap(),
+            port,
+            endpoint: format!("http://{}", listener.local_addr().unwrap()),
+            proxy: proxy.clone(),
+            _dir: dir,
+        };
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, port, proxy.clone()));
+            }
+        });
+        eventually("the S3 server stores", 3 * SETTLE_WITHIN, async || {
+            let said = || std::fs::read_to_string(&log).unwrap();
+            TcpStream::connect(("127.0.0.1", port))
+                .await
+                .map_err(|_| said())?;
+            // The first write makes the bucket.
+            check(s3.request("PUT", "first", b"x").await.code == 0, said)
+        })
+        .await;
+        Some(s3)
+    }
+
+    /// Gives a command static keys for this server, and no way to any other.
+    pub fn configure(&self, command: &mut Command) {
+        for (name, _) in std::env::vars_os() {
+            let upper = name.to_string_lossy().to_uppercase();
+            if upper.starts_with("AWS_") || upper.ends_with("_PROXY") {
+                command.env_remove(name);
+            }
+        }
+        command.envs([
+            ("AWS_ACCESS_KEY_ID", "test"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_ENDPOINT_URL", &self.endpoint),
+            ("AWS_METADATA_ENDPOINT", &self.endpoint),
+        ]);
+    }
+
+    /// A request for a key below [`URL`], past the proxy. The key may have a range, such as `[1-9]`.
+    pub async fn request(&self, method: &str, key: &str, body: &[u8]) -> CliOutput {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-q",
+            "-fsS",
+            "--noproxy",
+            "*",
+            "-u",
+            "test:secret",
+            "-X",
+            method,
+        ]);
+        curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--data-binary", "@-"]);
+        curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+        curl.args(["-H", "content-type: application/octet-stream"]);
+        curl.arg(format!("http://127.0.0.1:{}/backups/prod/{key}", self.port));
+        cli::run(curl, body).await
+    }
+
+    /// From now on `rule` decides about each request, by its first line. Forgets the requests so far.
+    pub fn set_rule(&self, rule: impl FnMut(&str) -> Fault + Send + 'static) {
+        let (rule, requests) = (Box::new(rule), Vec::new());
+        *self.proxy.lock().unwrap() = Proxy { rule, requests };
+    }
+
+    /// From now on requests pass, except those with `words` in their first line.
+    pub fn fail(&self, words: &'static str, fault: Fault) {
+        self.set_rule(move |line| {
+            if line.contains(words) {
+                fault
+            } else {
+                Fault::None
+            }
+        });
+    }
+
+    /// From now on all requests pass.
+    pub fn heal(&self) {
+        self.set_rule(|_| Fault::None);
+    }
+
+    /// The first line and the length of the requests with `words` since the last rule.
+    #[must_use]
+    pub fn requests(&self, words: &str) -> Vec<(String, u64)> {
+        let mut requests = self.proxy.lock().unwrap().requests.clone();
+        requests.retain(|(line, _)| line.contains(words));
+        requests
+    }
+
+    /// Waits for so many of them.
+    pub async fn sees(&self, count: usize, words: &str) {
+        eventually(words, 2 * SETTLE_WITHIN, async || {
+            check(self.requests(words).len() >= count, || {
+                format!("{:?}", self.requests(""))
+            })
+        })
+        .await;
+    }
+}
+
+/// Handles one request, and closes the connection.
+async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Result<()> {
+    let (mut client, mut head) = (BufReader::new(client), String::new());
+    while client.read_line(&mut head).await? > 2 {}
+    let line = head.lines().next().unwrap_or_default();
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: "));
+    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+    client.read_exact(&mut body).await?;
+    proxy
+        .lock()
+        .unwrap()
+        .requests
+        .push((line.to_owned(), body.len() as u64));
+    let cut = loop {
+        let fault = (proxy.lock().unwrap().rule)(line);
+        match fault {
+            Fault::None => break 0,
+            Fault::CutAnswer => break 10,
+            Fault::LoseRequest => return Ok(()),
+            Fault::Hold => tokio::time::sleep(Duration::from_millis(20)).await,
+            Fault::Slow(wait) => {
+                tokio::time::sleep(wait).await;
+                break 0;
+            }
+            Fault::Status(status) => {
+                let answer = format!("HTTP/1.1 {status} No\r\nconnection: close\r\n\r\n");
+                return client.write_all(answer.as_bytes()).await;
+            }
+        }
+    };
+    let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
+    let head = format!("{}\r\nconnection: close\r\n\r\n", head.trim_end());
+    server.write_all(&[head.as_bytes(), &body].concat()).await?;
+    let mut answer = Vec::new();
+    server.read_to_end(&mut answer).await?;
+    client
+        .write_all(&answer[..answer.len().saturating_sub(cut)])
+        .await
+}
+
+impl Drop for S3 {
+    fn drop(&mut self) {
+        self.server.kill().ok();
+        self.server.wait().ok();
+        // SeaweedFS has no setting for where these go.
+        for (part, offset) in [("s3", 1), ("master", 3), ("volume", 5), ("filer", 7)] {
+            let port = self.port + offset;
+            std::fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{port}.sock")).ok();
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! What a bucket holds, and in which condition; `dos-cluster backup list`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use super::{
+    TRANSFERS_MAX,
+    bucket::{Bucket, Folder},
+    stored::{Hash, Stored},
+};
+use crate::cli::{
+    Context,
+    exit::{Exit, Failure},
+    output::{Column, moment, table},
+};
+
+/// What is known of a backup, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::cli::backup) enum Condition {
+    Damaged,
+    /// All its pieces are there.
+    Complete,
+    Verified,
+    Restored,
+}
+
+impl Condition {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Damaged => "damaged",
+            Self::Complete => "complete",
+            Self::Verified => "verified",
+            Self::Restored => "restored",
+        }
+    }
+
+    /// The name of the object that says this of a backup or a piece.
+    pub(super) fn of(self, what: &impl std::fmt::Display) -> String {
+        format!("{what}.{}", self.as_str())
+    }
+}
+
+/// Stores the result of a check. Keys that may only read cannot, which is no reason to fail.
+pub(in crate::cli::backup) async fn note(
+    context: &Context,
+    bucket: &Bucket,
+    what: &str,
+    found: Condition,
+) {
+    let name = found.of(&what);
+    if let Err(failure) = bucket.put(Folder::Checks, &name, Bytes::new()).await {
+        let note = format!("note: the result is not stored: {}", failure.message);
+        context.output.talk(&note);
+    }
+}
+
+/// The pieces of a bucket, and the results of checks.
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    /// The length of each.
+    pub(super) pieces: BTreeMap<Hash, u64>,
+    pub(super) checks: BTreeSet<String>,
+}
+
+impl Inventory {
+    pub(super) async fn read(bucket: &Bucket) -> Result<Self, Failure> {
+        let pieces = bucket.list(Folder::Data).await?.into_iter();
+        let pieces = pieces.filter_map(|piece| Some((Hash::parse(&piece.name)?, piece.bytes)));
+        let checks = bucket.list(Folder::Checks).await?.into_iter();
+        Ok(Self {
+            pieces: pieces.collect(),
+            checks: checks.map(|check| check.name).collect(),
+        })
+    }
+
+    pub(super) fn has(&self, hash: Hash, bytes: u64) -> bool {
+        self.pieces.get(&hash) == Some(&bytes)
+            && !self.checks.contains(&Condition::Damaged.of(&hash))
+    }
+
+    pub(super) fn condition(&self, backup: &Stored) -> Condition {
+        if !backup
+            .pieces()
+            .all(|piece| self.has(piece.hash, piece.bytes))
+        {
+            return Condition::Damaged;
+        }
+        [Condition::Damaged, Condition::Restored, Condition::Verified]
+            .into_iter()
+            .find(|condition| self.checks.contains(&condition.of(&backup.name)))
+            .unwrap_or(Condition::Complete)
+    }
+}
+
+/// Everything below a prefix.
+#[derive(Debug)]
+pub(super) struct Catalog {
+    /// The newest first.
+    pub(super) backups: Vec<Stored>,
+    /// Why other manifests cannot be used.
+    pub(super) unreadable: Vec<Failure>,
+    pub(super) inventory: Inventory,
+}
+
+impl Catalog {
+    pub(super) async fn read(bucket: &Bucket) -> Result<Self, Failure> {
+        // IMPORTANT: manifests before pieces, or a backup that is completed in between would look damaged.
+        let names = Stored::names(bucket).await?;
+        let reads = stream::iter(&names).map(|name| Stored::read(bucket, name));
+        let mut reads = reads.buffered(TRANSFERS_MAX);
+        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        while let Some(read) = reads.next().await {
+            match read {
+                Ok(backup) => backups.extend(backup),
+                Err(failure) if failure.exit == Exit::Verification => unreadable.push(failure),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(Self {
+            backups,
+            unreadable,
+            inventory: Inventory::read(bucket).await?,
+        })
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Listing {
+    backups: Vec<Row>,
+    /// What all of them take together.
+    stored_bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    name: String,
+    cluster_id: String,
+    member: String,
+    last_entry: String,
+    made_at_unix_ms: u64,
+    bytes: u64,
+    condition: &'static str,
+}
+
+/// Shows the backups, the oldest first.
+pub(in crate::cli::backup) async fn list(
+    context: &Context,
+    bucket: &Bucket,
+) -> Result<(), Failure> {
+    let catalog = Catalog::read(bucket).await?;
+    let rows = catalog.backups.iter().rev().map(|backup| Row {
+        name: backup.name.clone(),
+        cluster_id: backup.manifest.cluster.to_string(),
+        member: format!("n{}", backup.member),
+        last_entry: backup.manifest.last.to_string(),
+        made_at_unix_ms: backup.manifest.made_at_unix_ms,
+        bytes: backup.manifest.bytes(),
+        condition: catalog.inventory.condition(backup).as_str(),
+    });
+    let listing = Listing {
+        backups: rows.collect(),
+        stored_bytes: catalog.inventory.pieces.values().sum(),
+    };
+    let columns: &[Column<Row>] = &[
+        ("name", |row| row.name.clone()),
+        ("made", |row| moment(row.made_at_unix_ms)),
+        ("size", |row| HumanBytes(row.bytes).to_string()),
+        ("condition", |row| row.condition.to_owned()),
+        ("member", |row| row.member.clone()),
+        ("cluster", |row| row.cluster_id.clone()),
+    ];
+    let output = &context.output;
+    output.show(&listing, |listing| table(&listing.backups, columns))?;
+    for failure in &catalog.unreadable {
+        output.warn(&format!("warning: {}", failure.message));
+    }
+    Ok(())
+}

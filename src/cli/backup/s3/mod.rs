@@ -1,0 +1,29 @@
+//! Backups in an S3 bucket, which share the data that they have in common.
+//!
+//! ```text
+//! PREFIX/sha256/HASH         a piece of a file, named by its content
+//! PREFIX/backups/NAME        a manifest; written last, so that an interrupted backup is none
+//! PREFIX/checks/WHAT.RESULT  empty: what a check found out about a backup or a piece
+//! PREFIX/locks/VERB-ID       empty: a running `create` or `prune`
+//! ```
+
+mod address;
+mod bucket;
+mod catalog;
+mod download;
+mod lock;
+mod prune;
+mod settings;
+mod stored;
+mod upload;
+
+pub(super) use address::Address;
+pub(super) use bucket::Bucket;
+pub(super) use catalog::{Condition, list, note};
+pub(super) use download::download;
+pub(super) use prune::{Keep, prune};
+pub(super) use stored::Stored;
+pub(super) use upload::create;
+
+/// Pieces under way at a time. With their size this bounds the memory.
+const TRANSFERS_MAX: usize = 4;

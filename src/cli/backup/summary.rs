@@ -1,0 +1,153 @@
+//! What `backup create`, `verify` and `restore` print.
+
+use std::path::Path;
+
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use super::{source::Source, workers::WorkerRow};
+use crate::{
+    cli::{
+        Context,
+        exit::{Exit, Failure},
+        output::{Column, counted, fields, moment, or_dash, table},
+    },
+    domain::{ClusterId, NodeId},
+};
+
+#[derive(Debug, Serialize)]
+pub(super) struct Summary {
+    /// Or the prefix in a bucket.
+    directory: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    /// The cluster that the backup was made of.
+    cluster_id: String,
+    /// Term, leader and index of the last log entry in it.
+    last_entry: String,
+    made_at_unix_ms: u64,
+    /// The version of the program that made it.
+    made_by: String,
+    files: usize,
+    bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored: Option<Restored>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) uploaded_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) workers: Option<Vec<WorkerRow>>,
+}
+
+#[derive(Debug, Serialize)]
+struct Restored {
+    data_dir: String,
+    new_cluster_id: String,
+    node: String,
+    old_cluster_retired: bool,
+}
+
+impl Summary {
+    pub(super) fn of(source: &Source) -> Self {
+        let (directory, name) = match source {
+            Source::Directory(dir, _) => (dir.display().to_string(), None),
+            Source::Bucket(bucket, stored) => {
+                (bucket.address.to_string(), Some(stored.name.clone()))
+            }
+        };
+        let manifest = source.manifest();
+        Self {
+            directory,
+            name,
+            cluster_id: manifest.cluster.to_string(),
+            last_entry: manifest.last.to_string(),
+            made_at_unix_ms: manifest.made_at_unix_ms,
+            made_by: manifest.made_by.clone(),
+            files: manifest.files.len(),
+            bytes: manifest.bytes(),
+            restored: None,
+            uploaded_bytes: None,
+            workers: None,
+        }
+    }
+
+    pub(super) fn set_restored(
+        &mut self,
+        data_dir: &Path,
+        (cluster, node): (ClusterId, NodeId),
+        retires: bool,
+    ) {
+        self.restored = Some(Restored {
+            data_dir: data_dir.display().to_string(),
+            new_cluster_id: cluster.to_string(),
+            node: node.to_string(),
+            old_cluster_retired: retires,
+        });
+    }
+
+    /// Prints it, and what to do next. Fails if a worker was not restored whole.
+    pub(super) fn show(&self, context: &Context) -> Result<(), Failure> {
+        context.output.show(self, Self::text)?;
+        if let Some(restored) = &self.restored {
+            let old = &self.cluster_id;
+            context.output.talk(&if restored.old_cluster_retired {
+                format!("note: cluster {old} is retired: its members stop serving when they find this node at the peer address of one of them")
+            } else {
+                format!(
+                    "note: cluster {old} is left alone: if its members come back, there are two clusters. To give it up, empty \
+                     the data directory and restore again with --retire-old-cluster"
+                )
+            });
+            context.output.talk(
+                "note: revocations of certificates made after the backup are forgotten: repeat them with `dos-cluster certs revoke`",
+            );
+            context.output.talk(
+                "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
+                 then restart the workers in their own directories, and restore only those whose directory is gone",
+            );
+        }
+
+        let rows = self.workers.iter().flatten();
+        let mut failed = rows.filter_map(|row| Some((&row.worker, row.problem.as_ref()?)));
+        let Some((worker, problem)) = failed.next() else {
+            return Ok(());
+        };
+        let workers = counted(1 + failed.count() as u64, "worker");
+        let message = format!("{workers} could not be restored whole; {worker}: {problem}");
+        Err(Failure::new(Exit::Verification, message))
+    }
+
+    fn text(&self) -> String {
+        let size = format!("{} in {} files", HumanBytes(self.bytes), self.files);
+        let mut shown = vec![
+            ("backup", self.directory.clone()),
+            ("cluster", self.cluster_id.clone()),
+            ("last entry", self.last_entry.clone()),
+            ("made", moment(self.made_at_unix_ms)),
+            ("size", size),
+        ];
+        if let Some(restored) = &self.restored {
+            shown.push(("data directory", restored.data_dir.clone()));
+            shown.push(("new cluster", restored.new_cluster_id.clone()));
+            shown.push(("node", restored.node.clone()));
+        }
+        if let Some(name) = &self.name {
+            shown.insert(1, ("name", name.clone()));
+        }
+        if let Some(bytes) = self.uploaded_bytes {
+            shown.push(("uploaded", HumanBytes(bytes).to_string()));
+        }
+        let columns: &[Column<WorkerRow>] = &[
+            ("worker", |row| row.worker.clone()),
+            ("checkpoint", |row| or_dash(row.checkpoint.as_ref())),
+            ("files", |row| row.files.to_string()),
+            ("bytes", |row| row.bytes.to_string()),
+            ("result", |row| {
+                row.problem.as_deref().unwrap_or("restored").to_owned()
+            }),
+        ];
+        match &self.workers {
+            Some(workers) => format!("{}\n{}", fields(&shown), table(workers, columns)),
+            None => fields(&shown),
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Restores workers from a backup, without a cluster. The backup is opened in scratch space, and the usual restore runs against it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use clap::Args;
+use serde::Serialize;
+
+use super::{
+    scratch::{self, Scratch},
+    source::Source,
+};
+use crate::{
+    cli::{
+        Context,
+        arguments::{self, PathRule},
+        exit::{Failure, cannot, or_what_is_there},
+        progress::Progress,
+        restore::{is_unmapped, refusal, utf8_rule},
+    },
+    client::{
+        Client, ClientError, ErrorKind, Floor,
+        restore::{RestoreOptions, RestoreReport},
+    },
+    codec::wire,
+    domain::{JobName, JournalKind, RestorePoint, WorkerName, WorkerRef},
+    env::fs,
+    node::backup::{OfflineNode, OldCluster, Restoring},
+};
+
+/// The worker to restore.
+#[derive(Debug, Args)]
+#[group(conflicts_with_all = ["data_dir", "retire_old_cluster"], requires_all = ["job", "worker", "to"])]
+pub(super) struct OneWorker {
+    /// Job of the worker whose files are wanted
+    #[arg(long)]
+    job: Option<JobName>,
+    /// Name of that worker
+    #[arg(long)]
+    worker: Option<WorkerName>,
+    /// Directory for its files; it must be empty or missing
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// State to restore: everything in the backup, the job's recovery line, or a checkpoint [default: latest]
+    #[arg(long, value_name = "latest|line|ID", value_parser = arguments::restore_point)]
+    at: Option<RestorePoint>,
+    /// Treat paths in the journals that begin with OLD as if they began with NEW, below the directory; may be repeated
+    #[arg(long, value_name = "OLD=NEW", value_parser = arguments::path_rule_parser())]
+    map: Vec<PathRule>,
+    /// Application to restore, if a legacy worker has journals of several
+    #[arg(long, value_name = "APP")]
+    prefix: Option<String>,
+    /// Restore it as a native worker, even if its journals are named like a legacy worker's
+    #[arg(long, conflicts_with = "prefix")]
+    native: bool,
+}
+
+/// The result for one worker.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct WorkerRow {
+    pub(super) worker: String,
+    pub(super) checkpoint: Option<String>,
+    pub(super) files: u64,
+    /// Of its journals.
+    pub(super) bytes: u64,
+    /// Why it was not restored whole.
+    pub(super) problem: Option<String>,
+}
+
+impl WorkerRow {
+    fn of(worker: &WorkerRef, report: &RestoreReport) -> Self {
+        let journals = || report.journals.iter();
+        let raw = journals().filter(|journal| journal.kind == JournalKind::Raw);
+        let first = report.refused.first();
+        Self {
+            worker: worker.to_string(),
+            checkpoint: report.checkpoint.map(|id| id.to_string()),
+            files: report.files + raw.count() as u64,
+            bytes: journals().map(|journal| journal.bytes).sum(),
+            problem: first.map(|first| refusal(report.refused.len(), &first.path, &first.why)),
+        }
+    }
+}
+
+fn options(worker: &WorkerRef, to: PathBuf) -> RestoreOptions {
+    RestoreOptions {
+        ranges_at_once: 2,
+        ..RestoreOptions::new(worker.clone(), to, "dos-cluster backup")
+    }
+}
+
+/// Opens the image that `fetch` brings, and runs `work` with a client of it and a scratch directory.
+async fn with_client<T>(
+    source: &Source,
+    scratch: &Path,
+    fetch: impl AsyncFnOnce(&Path) -> Result<(), Failure>,
+    work: impl AsyncFnOnce(&Client, &Path) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let manifest = source.manifest().clone();
+    let scratch = Scratch::new(scratch, manifest.bytes())?;
+    let data_dir = scratch.dir.join("node");
+    let restoring = Restoring::begin(manifest, data_dir.clone()).await?;
+    fetch(&restoring.image).await?;
+    restoring.finish(OldCluster::LeftAlone).await?;
+    let node = OfflineNode::start(data_dir).await;
+    let node = node.context("cannot open the backup")?;
+    let client = Client::over(OfflineNode::ADDRESS, node.channel())?;
+    let result = Box::pin(work(&client, &scratch.dir)).await;
+    node.stop().await;
+    result
+}
+
+impl OneWorker {
+    pub(super) async fn restore(
+        self,
+        context: &Context,
+        source: &Source,
+        scratch: &Path,
+    ) -> Result<WorkerRow, Failure> {
+        let (Some(job), Some(worker), Some(to)) = (self.job, self.worker, self.to) else {
+            return Err(Failure::usage("--job, --worker and --to belong together"));
+        };
+        // Before the backup is fetched, which may take hours.
+        match fs::list_content(&to) {
+            Ok(names) if !names.is_empty() => {
+                let message = format!("{} is not empty", to.display());
+                return Err(Failure::refused(message).try_next("another --to"));
+            }
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(cannot("restore into", &to, &error));
+            }
+            _ => {}
+        }
+        let worker = WorkerRef { job, worker };
+        let options = RestoreOptions {
+            point: self.at.unwrap_or(RestorePoint::Latest),
+            map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
+            prefix: self.prefix,
+            native: self.native,
+            ..options(&worker, to)
+        };
+        let fetch = async |image: &Path| source.fetch(context, image).await;
+        let restore = async |client: &Client, _: &Path| match extract(client, source, options).await
+        {
+            Ok(report) => Ok(WorkerRow::of(&worker, &report)),
+            Err(error) => Err(or_what_is_there(client, error).await),
+        };
+        with_client(source, scratch, fetch, restore).await
+    }
+}
+
+async fn extract(
+    client: &Client,
+    source: &Source,
+    options: RestoreOptions,
+) -> Result<RestoreReport, ClientError> {
+    let _restoring = Progress::spinner(format!("restoring {}", options.worker));
+    let made_at_unix_ms = source.manifest().made_at_unix_ms;
+    client.restore_from_backup(options, made_at_unix_ms).await
+}
+
+/// Verifies the backup, and restores one worker after the other into scratch space.
+pub(super) async fn restore_all(
+    context: &Context,
+    source: &Source,
+    scratch: &Path,
+) -> Result<Vec<WorkerRow>, Failure> {
+    let fetch = async |image: &Path| {
+        source.fetch(context, image).await?;
+        source.verify_copy(context, image).await
+    };
+    let restore = async |client: &Client, scratch: &Path| {
+        let (to, mut rows) = (scratch.join("worker"), Vec::new());
+        for stat in client
+            .list_workers(None, Floor::Linearizable)
+            .await?
+            .workers
+        {
+            let worker = wire::worker_from_pb(stat.worker).context("cannot list the workers")?;
+            if stat.retired_at_unix_ms.is_none() {
+                rows.push(try_worker(client, source, &worker, &to).await?);
+                let _ = scratch::remove(&to);
+            }
+        }
+        Ok(rows)
+    };
+    with_client(source, scratch, fetch, restore).await
+}
+
+async fn try_worker(
+    client: &Client,
+    source: &Source,
+    worker: &WorkerRef,
+    to: &Path,
+) -> Result<WorkerRow, Failure> {
+    let mut options = options(worker, to.to_owned());
+    let mut restored = extract(client, source, options.clone()).await;
+    // A legacy worker with several applications, or a part of one, needs a choice. Its journals can be replayed without it.
+    if let Err(ClientError::Refused { .. }) = restored {
+        options.native = true;
+        restored = extract(client, source, options).await;
+    }
+    match restored {
+        Ok(mut report) => {
+            report.refused.retain(|path| !is_unmapped(&path.why));
+            Ok(WorkerRow::of(worker, &report))
+        }
+        Err(error) if matches!(error.kind(), ErrorKind::Verification | ErrorKind::Rejected) => {
+            Ok(WorkerRow {
+                worker: worker.to_string(),
+                problem: Some(error.to_string()),
+                ..WorkerRow::default()
+            })
+        }
+        Err(error) => Err(Failure::from(error).try_next("another --scratch DIR")),
+    }
+}
