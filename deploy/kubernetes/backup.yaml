@@ -1,0 +1,66 @@
+# Makes a backup in S3, proves that it restores, and only then removes old ones.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: dos-backup
+spec:
+  schedule: 15 3 * * *
+  timeZone: Etc/UTC
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: 72000
+      # The scratch volume goes with the pod.
+      ttlSecondsAfterFinished: 43200
+      template:
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 999
+            runAsGroup: 999
+            fsGroup: 999
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: dos-cluster
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              command:
+                - sh
+                - -ec
+                - |
+                  dos-cluster --timeout 1m backup create "$BACKUP_URL" $OPTIONS
+                  dos-cluster --timeout 1m backup verify "$BACKUP_URL" --restore --scratch /var/tmp $OPTIONS
+                  dos-cluster --timeout 1m backup prune "$BACKUP_URL" --keep-daily 7 --keep-weekly 4 $OPTIONS
+              envFrom:
+                - secretRef: {name: dos-s3}
+              env:
+                - name: NAMESPACE
+                  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+                - name: DOS_CLUSTER_ENDPOINTS
+                  value: dos.$(NAMESPACE).svc
+                - {name: DOS_CLUSTER_IDENTITY, value: /run/certs/backup.pem}
+              resources:
+                requests: {cpu: 200m, memory: 256Mi}
+                limits: {memory: 1Gi}
+              volumeMounts:
+                - {name: certs, mountPath: /run/certs, readOnly: true}
+                - {name: scratch, mountPath: /var/tmp}
+          volumes:
+            - name: certs
+              secret: {secretName: dos-backup, defaultMode: 0440}
+            # For the backup, and twice the largest worker.
+            - name: scratch
+              ephemeral:
+                volumeClaimTemplate:
+                  spec:
+                    accessModes: [ReadWriteOnce]
+                    resources:
+                      requests: {storage: 60Gi}
