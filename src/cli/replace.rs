@@ -393,7 +393,7 @@ mod tests {
         assert_eq!(names(dir.path()).len(), 1);
         // The path to replace is a directory.
         std::fs::create_dir(dir.path().join("taken")).unwrap();
-        assert!(beside.complete(&dir.path(, b"").join("taken")).is_err());
+        assert!(beside.complete(&dir.path().join("taken"), b"").is_err());
         assert_eq!(names(dir.path()), ["taken"]);
     }
 }
