@@ -123,6 +123,7 @@ check 'its data are there' test -e /var/lib/dos-cluster/LOCK
 
 [ -d /servers ] || { echo 'skipped: the backup timer, for there is no S3 server' && exit; }
 step 'the timer for backups is installed as its service says, and that backs up a secured node'
+rm -rf certs
 check 'there are certificates' dos-cluster certs create --dir certs localhost
 dos-cluster serve --data-dir /root/secured --certs certs/localhost --listen 127.0.0.1:7450 --peer-listen 127.0.0.1:7451 \
 	--http-listen 127.0.0.1:7452 2>/root/secured.log &
