@@ -100,6 +100,31 @@ async fn every_command_answers_in_json() {
     let left = told.done("member remove", &["n4"], b"").await;
     assert_eq!(left["members"].as_array().unwrap().len(), 3, "{left}");
 
+    phase("certificates");
+    let certs = format!("--dir={}", cluster.certs().0.display());
+    for (verb, arguments, count) in [
+        ("create", &["n1"][..], 2),
+        ("issue", &["--role=node", "n2"], 1),
+        ("renew", &[], 3),
+        ("replace-ca", &["add"], 3),
+        ("list", &[], 9),
+    ] {
+        let shown = told
+            .done(
+                &format!("certs {verb}"),
+                &[arguments, &[&certs]].concat(),
+                b"",
+            )
+            .await;
+        assert_eq!(
+            shown["certificates"].as_array().unwrap().len(),
+            count,
+            "{shown}"
+        );
+    }
+    let revoked = told.done("certs revoke", &["--name=n2", &certs], b"").await;
+    assert_eq!(revoked["revoked"].as_array().unwrap().len(), 3, "{revoked}");
+
     phase("journals");
     for worker in ["w1", "w2"] {
         let name = format!("job/{worker}/log");

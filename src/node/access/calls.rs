@@ -19,6 +19,7 @@ use super::{
     rules::{self, Need, Object, Rule},
 };
 use crate::{
+    codec::CodecError,
     domain::{JobName, limits::REQUEST_BYTES_MAX},
     env::tls::{Peer, Role},
     node::{context::NodeContext, status::NodeError},
@@ -64,7 +65,15 @@ async fn authorise(
     let mut object = Object::default();
     if peer.refusal.is_none() && rule.read.is_some() && (rule.is_audited || job_of(&peer).is_some())
     {
-        object = read_object(request.body_mut(), rule, job_of(&peer)).await;
+        let Some(read) = read_object(request.body_mut(), rule, job_of(&peer)).await else {
+            // As a rule its caller has cancelled it, which is no refusal.
+            return Status::from(NodeError::from(CodecError::field(
+                "request",
+                "it is incomplete",
+            )))
+            .into_http();
+        };
+        object = read;
     }
     let what = || {
         format!("{} {object}", uri.path().trim_start_matches("/dos.v1."))
@@ -106,9 +115,10 @@ async fn authorise(
 }
 
 /// Reads what the first message is about, and puts it back for the service. One that cannot be read is about nothing, which no writer has.
-async fn read_object(body: &mut Body, rule: Rule, own_job: Option<&JobName>) -> Object {
-    let mut rest = StreamExt::fuse(std::mem::take(body).into_data_stream());
-    let (mut bytes, mut failed) = (BytesMut::new(), None);
+/// `None` if the call ends before it.
+async fn read_object(body: &mut Body, rule: Rule, own_job: Option<&JobName>) -> Option<Object> {
+    let mut rest = std::mem::take(body).into_data_stream();
+    let mut bytes = BytesMut::new();
     let end = loop {
         if let Some(mut prefix) = bytes.get(..PREFIX_BYTES) {
             let (is_compressed, length) = (prefix.get_u8() != 0, prefix.get_u32() as usize);
@@ -118,16 +128,9 @@ async fn read_object(body: &mut Body, rule: Rule, own_job: Option<&JobName>) -> 
                 break Some(PREFIX_BYTES + length);
             }
         }
-        match rest.next().await {
-            Some(Ok(more)) => bytes.extend_from_slice(&more),
-            other => {
-                failed = other;
-                break None;
-            }
-        }
+        bytes.extend_from_slice(&rest.next().await?.ok()?);
     };
     let object = end.and_then(|end| rule.read?(&bytes[PREFIX_BYTES..end], own_job));
-    let read = std::iter::once(Ok(bytes.freeze())).chain(failed);
-    *body = Body::from_stream(stream::iter(read).chain(rest));
-    object.unwrap_or_default()
+    *body = Body::from_stream(stream::iter([Ok(bytes.freeze())]).chain(rest));
+    Some(object.unwrap_or_default())
 }
