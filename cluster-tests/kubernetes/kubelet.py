@@ -44,12 +44,13 @@ class Pod:
         self.ip = f"{NETWORK}.{self.number}"
         self.root = root = Path(f"root{self.number}").resolve()
         self.mounts = [f"-r /usr {root}/usr", f"-r {program} {root}/opt/dos-cluster"]
+        self.mounts.append(f"/dev/null {root}/dev/null")
         for mount in self.container["volumeMounts"]:
             Path(f"{root}{mount['mountPath']}").mkdir(parents=True)
             self.mounts.append(f"{volumes[mount['name']]} {root}{mount['mountPath']}")
         link = f"pod{self.number}"
         sh(f"""
-            cd {root}; mkdir usr opt etc proc; touch opt/dos-cluster
+            cd {root}; mkdir usr opt etc proc dev; touch opt/dos-cluster dev/null
             ln -s usr/bin usr/lib usr/lib64 .
             echo 'hosts: files' >etc/nsswitch.conf; echo 'multi on' >etc/host.conf
             ip netns add {link}

@@ -28,11 +28,11 @@ def follow(heading: str) -> None:
     """Runs the commands of a section."""
     print(f"--- {time.strftime('%X')} {heading}", flush=True)
     page = (ROOT / "src/docs/kubernetes.md").read_text()
-    block = re.search(
-        rf"^## {heading}\n.*?```bash\n(.*?)```", page, re.DOTALL | re.MULTILINE
-    )
-    assert block, heading
-    print(sh(KUBECTL + block[1]), flush=True)
+    section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    blocks = re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
+    assert blocks, heading
+    for block in blocks:
+        print(sh(KUBECTL + block), flush=True)
 
 
 def settle(kubelet: Kubelet, count: int) -> set[str]:

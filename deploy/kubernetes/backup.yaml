@@ -36,9 +36,11 @@ spec:
                 - sh
                 - -ec
                 - |
-                  dos-cluster --timeout 1m backup create "$BACKUP_URL" $OPTIONS
-                  dos-cluster --timeout 1m backup verify "$BACKUP_URL" --restore --scratch /var/tmp $OPTIONS
-                  dos-cluster --timeout 1m backup prune "$BACKUP_URL" --keep-daily 7 --keep-weekly 4 $OPTIONS
+                  trap 'kill $!; wait; exit 143' TERM
+                  backup() { dos-cluster --timeout 1m backup "$@" "$BACKUP_URL" $OPTIONS & wait $!; }
+                  backup create
+                  backup verify --restore --scratch /var/tmp
+                  backup prune --keep-daily 7 --keep-weekly 4
               envFrom:
                 - secretRef: {name: dos-s3}
               env:

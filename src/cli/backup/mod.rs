@@ -220,9 +220,13 @@ impl Backup {
                 data_dir,
                 retire_old_cluster,
             } => {
+                let is_named = from.backup.is_some();
                 let (source, scratch) = from.find(open).await?;
                 let mut summary = Summary::of(&source);
                 if let Some(data_dir) = data_dir {
+                    if let (Source::Bucket(bucket, _), false) = (&source, is_named) {
+                        s3::require_one_cluster(bucket).await?;
+                    }
                     let old = match retire_old_cluster {
                         true => OldCluster::Retired,
                         false => OldCluster::LeftAlone,

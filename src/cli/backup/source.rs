@@ -40,7 +40,9 @@ impl Source {
             Self::Bucket(..) => {
                 let scratch = Scratch::new(scratch, self.manifest().bytes())?;
                 self.fetch(context, &scratch.dir).await?;
-                self.verify_copy(context, &scratch.dir).await
+                self.verify_copy(context, &scratch.dir).await?;
+                self.note(context, Condition::Verified).await;
+                Ok(())
             }
         }
     }
@@ -65,10 +67,8 @@ impl Source {
         let _checking = Progress::spinner(format!("checking {}", shown.display()));
         let (image, last) = (image.to_owned(), self.manifest().last);
         let checked = task::blocking(move || backup::verify_content(&shown, &image, last)).await;
-        match &checked {
-            Ok(()) => self.note(context, Condition::Verified).await,
-            Err(BackupError::Damaged { .. }) => self.note(context, Condition::Damaged).await,
-            Err(_) => {}
+        if let Err(BackupError::Damaged { .. }) = checked {
+            self.note(context, Condition::Damaged).await;
         }
         Ok(checked?)
     }
@@ -82,6 +82,10 @@ impl Source {
     ) -> Result<(ClusterId, NodeId), Failure> {
         let restoring = Restoring::begin(self.manifest().clone(), data_dir.to_owned()).await?;
         self.fetch(context, &restoring.image).await?;
+        // The image in a directory was read when it was made.
+        if let Self::Bucket(..) = self {
+            self.verify_copy(context, &restoring.image).await?;
+        }
         Ok(restoring.finish(old).await?)
     }
 

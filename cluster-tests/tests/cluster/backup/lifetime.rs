@@ -179,6 +179,11 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
     }
     let again = format!("{RUN} --dir new -- sqlite3 \"$PWD/new/shop.db\" {check}");
     assert_eq!(run(&again).await.stdout, expected);
+
+    phase("with backups of two clusters, a restore does not guess");
+    run(&format!("dos-cluster backup create {URL}")).await;
+    let refused = cli::run(shell(&restore), &[]).await;
+    let _ = refused.exits_with(4, &["2 clusters", "--backup 2"]);
     cluster.converged().await;
     cluster.finish().await;
 }

@@ -128,6 +128,26 @@ impl Catalog {
     }
 }
 
+/// Refuses a prefix with backups of several clusters: after a disaster, the newest may be that of a new, empty one.
+pub(in crate::cli::backup) async fn require_one_cluster(bucket: &Bucket) -> Result<(), Failure> {
+    let mut newest = Catalog::read(bucket).await?.backups;
+    let mut clusters = BTreeSet::new();
+    newest.retain(|backup| clusters.insert(backup.manifest.cluster));
+    if newest.len() < 2 {
+        return Ok(());
+    }
+    let message = format!(
+        "{} has backups of {} clusters: choose one",
+        bucket.address,
+        newest.len()
+    );
+    let choices = newest.iter().map(|Stored { name, manifest, .. }| {
+        let (cluster, size) = (manifest.cluster, HumanBytes(manifest.bytes()));
+        format!("--backup {name}, the newest of cluster {cluster} ({size})")
+    });
+    Err(choices.fold(Failure::refused(message), Failure::try_next))
+}
+
 #[derive(Debug, Serialize)]
 struct Listing {
     backups: Vec<Row>,

@@ -19,7 +19,7 @@ mod upload;
 
 pub(super) use address::Address;
 pub(super) use bucket::Bucket;
-pub(super) use catalog::{Condition, list, note};
+pub(super) use catalog::{Condition, list, note, require_one_cluster};
 pub(super) use download::download;
 pub(super) use prune::{Keep, prune};
 pub(super) use stored::Stored;

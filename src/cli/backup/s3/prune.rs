@@ -117,6 +117,14 @@ pub(in crate::cli::backup) async fn prune(
             HumanBytes(pruned.freed_bytes)
         )
     })?;
+    let checked = [Condition::Verified, Condition::Restored].map(Condition::as_str);
+    if !pruned
+        .backups
+        .iter()
+        .any(|row| checked.contains(&row.condition))
+    {
+        context.output.talk("note: no backup here is verified; only `backup verify` finds what was damaged before the upload");
+    }
     if pruned.deferred {
         let note = "note: a backup is being made, so unused data stays until the next prune";
         context.output.talk(note);
