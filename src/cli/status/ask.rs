@@ -161,10 +161,11 @@ fn innermost(status: &Status) -> String {
         reason = error.to_string();
         source = error.source();
     }
-    match reason.find(" (os error ") {
-        Some(at) => reason[..at].to_owned(),
-        None => reason,
-    }
+    let Some((before, number)) = reason.split_once(" (os error ") else {
+        return reason;
+    };
+    let (_, after) = number.split_once(')').unwrap_or_default();
+    format!("{before}{after}")
 }
 
 #[cfg(test)]

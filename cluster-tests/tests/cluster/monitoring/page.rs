@@ -102,13 +102,24 @@ async fn the_page_follows_a_cluster_from_no_worker_to_3000() {
     load.stop().await;
 
     phase("3,000 workers make a short page and few labels, and each can be found");
+    // Not by the library: on a busy machine each of its calls would search for the leader.
+    let leader = raw::channel(cluster.nodes[cluster.leader().await].address());
     let mut tasks = JoinSet::new();
     for job in 0..150 {
-        let client = client.clone();
+        let mut workers = WorkersClient::new(leader.clone());
         tasks.spawn(async move {
             for worker in job * 20..(job + 1) * 20 {
-                let worker = format!("job{job}/w{worker}").parse().unwrap();
-                client.open_worker(&worker, None).await.unwrap();
+                let worker = Some(pb::WorkerRef {
+                    job: format!("job{job}"),
+                    worker: format!("w{worker}"),
+                });
+                workers
+                    .open(pb::OpenWorker {
+                        worker,
+                        ..Default::default()
+                    })
+                    .await
+                    .unwrap();
             }
         });
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use dos_cluster::{
     client::{AppendOptions, AppendStream},
-    domain::JournalKind,
+    domain::{Epoch, JournalKind},
     pb::{self, backups_client::BackupsClient},
 };
 use dos_cluster_tests::{
@@ -204,12 +204,20 @@ async fn a_failing_restore_a_late_worker_and_an_old_backup() {
         })
         .await
         .unwrap();
-    finds(&mut browser, &cluster, "backup_old", &["3 days old"]).await;
+    let card = finds(&mut browser, &cluster, "backup_old", &["3 days old"]).await;
+    let _ = types(
+        &cluster,
+        &card.replace("s3://BUCKET/PREFIX", "backup"),
+        "backup create",
+    )
+    .await
+    .done();
+    ends(&mut browser, "backup_old").await;
 
     phase("a journal has a malformed record");
     let (files, options) = (journal("orders/w1/files"), AppendOptions::of(&client));
-    let (epoch, _) = client.open_worker(&files.owner, None).await.unwrap();
-    let stream = AppendStream::open(&client, &files, JournalKind::Ops, epoch, None, options);
+    checkpoint(&client, "orders/w1", 1).await;
+    let stream = AppendStream::open(&client, &files, JournalKind::Ops, Epoch(1), None, options);
     let mut stream = stream.await.unwrap();
     stream
         .append(Bytes::from_static(b"\0\0\0\x08no record"))
@@ -227,10 +235,13 @@ async fn a_failing_restore_a_late_worker_and_an_old_backup() {
         .await
         .exits_with(6, &[]);
     let _ = types(&cluster, &card, "checkpoint list").await.done();
-    let _ = cluster
-        .cli(&["worker", "rm", "--now", "--yes", "orders/w1"])
-        .await
-        .done();
+    let _ = types(
+        &cluster,
+        &card.replace("CHECKPOINT --to DIR", "1 --to w1"),
+        "restore",
+    )
+    .await
+    .done();
 
     phase("three days later, one worker still lacks the second checkpoint");
     cluster.nodes[0].shift_clock(3 * 86_400);
