@@ -21,6 +21,11 @@ CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 PROMETHEUS = $(TOOLS)/prometheus/usr/bin
 JS_TOOLS = $(TOOLS)/js/node_modules/.bin
 PYTHON = $(TOOLS)/python
+PJDFSTEST = $(TOOLS)/pjdfstest-0.2.2
+FSX = $(TOOLS)/fsx-0.3.2
+# For the tests of `run`.
+RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2
+ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e
 RELEASED = $(HOME)/.cache/dos-cluster/released
@@ -39,10 +44,10 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
-PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far
+PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
-.PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster python-test \
+.PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster soak programs python-test \
 	monitoring-check api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
@@ -108,6 +113,7 @@ unit: build
 
 # A story on real processes for each feature.
 stories: build
+	@.ci/packages $(RUN_PACKAGES)
 	@listed=$$($(TEST) --test cluster -- --list) && for story in $(STORIES); do \
 		echo "$$listed" | grep -qx "$$story: test" || { echo "cluster-tests/stories.txt: there is no test $$story" >&2; exit 1; }; \
 	done
@@ -133,10 +139,21 @@ api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
 
 # All other tests on real processes.
 cluster: export PATH := $(PROMETHEUS):$(PATH)
-cluster: build $(PROMETHEUS)
+cluster: export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
+cluster: export DOS_TEST_FSX = $(FSX)/bin/fsx
+cluster soak: export DOS_TEST_PYTHON = $(PYTHON)/bin/python
+cluster: build programs $(PJDFSTEST) $(FSX) $(PROMETHEUS)
 	@NO_RECOMMENDS=1 .ci/packages chromium=chromium
 	@.ci/packages jq=jq curl=curl ip=iproute2 openssl=openssl
 	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
+
+# SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. As root.
+soak: build programs
+	DOS_TEST_ROUNDS=$(ROUNDS) $(TEST) --test cluster -- run::rounds --nocapture
+
+programs: $(PYTHON)/installed
+	@.ci/packages $(RUN_PACKAGES) fusermount3=fuse3
+	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || .ci/packages initdb=postgresql
 
 # The alert rules, and the script of the status page.
 monitoring-check: $(PROMETHEUS) $(JS_TOOLS)
@@ -238,6 +255,13 @@ $(JS_TOOLS):
 
 $(CARGO_FUZZ):
 	$(INSTALL_TOOL) cargo-fuzz --version 0.13.1
+
+$(PJDFSTEST):
+	@[ -e /usr/include/sys/acl.h ] || .ci/packages acl.h=libacl1-dev
+	$(INSTALL_TOOL) pjdfstest --version 0.2.2
+
+$(FSX):
+	$(INSTALL_TOOL) fsx --version 0.3.2
 
 $(CARGO_DEB):
 	$(INSTALL_TOOL) cargo-deb --version 3.8.0

@@ -8,6 +8,7 @@ page=../../src/docs/workers.md
 
 ruff format --no-cache --check .
 ruff check --no-cache .
+mypy --no-incremental --cache-dir=/dev/null --disallow-untyped-defs programs
 
 work=$(mktemp -d)
 node=

@@ -218,7 +218,7 @@ impl Context {
         let credentials = self.credentials.get_or_init(|| {
             let credentials = Credentials::load(path, None)?;
             if let Some(warning) = tls::exposed_key(path) {
-                self.output.warn(&warning);
+                self.output.warn(&format!("warning: {warning}"));
             }
             Ok(credentials)
         });

@@ -35,7 +35,7 @@ const IMPORTING: &str = "importing";
 const IMPORTED: &str = "imported";
 
 impl Run<'_> {
-    /// Refuses plain files that are not to be imported.
+    /// Refuses plain files, or notes that they are to be imported.
     pub(super) fn check_plain_files(
         &self,
         directory: &Directory,
@@ -51,7 +51,7 @@ impl Run<'_> {
             let (dir, name) = (self.dir.display(), name.display());
             return Err(self.refuse(format!("{dir} has files, such as {name}; take them in with --import, or choose an empty directory")));
         }
-        Ok(())
+        begin_import(directory)
     }
 
     fn on_both_sides(&self, name: &OsStr) -> ClientError {
@@ -61,37 +61,31 @@ impl Run<'_> {
         ))
     }
 
-    /// Notes that an import begins, before the worker has any data.
-    pub(super) fn begin_import(&self, directory: &Directory) -> Result<(), ClientError> {
-        let path = directory.own().join(IMPORTING);
-        if !self.import || directory.plain_files()?.is_empty() || path.exists() {
-            return Ok(());
-        }
-        let id = format!("import {:x}\n", rng::u64());
-        let noted = fs::open_or_create(&path).and_then(|file| {
-            fs::write_all_at(&file, id.as_bytes(), 0)?;
-            file.sync_all()?;
-            fs::sync_dir(&directory.own())
-        });
-        noted.map_err(|e| ClientError::local("write", path, e))
-    }
-
     /// Finishes the creation of a store, unless that is done.
     pub(super) async fn complete(
         &self,
         directory: &Directory,
         mut store: Store,
     ) -> Result<Store, ClientError> {
-        let (names, own) = (directory.plain_files()?, directory.own());
+        let (mut names, own) = (directory.plain_files()?, directory.own());
         let id = fs::read(own.join(IMPORTING))
             .ok()
             .map(|id| String::from_utf8_lossy(&id).into_owned());
-        if let Some(name) = names.first()
-            && id
-                .as_ref()
-                .is_none_or(|id| store.origin().is_some_and(|origin| origin != id))
-        {
-            return Err(self.on_both_sides(name));
+        match (names.first(), &id) {
+            // They have appeared while this host stood by, which must not keep it from taking over.
+            (Some(name), None) => {
+                let stray = self.dir.join(name);
+                self.note(format!(
+                    "the mount hides files that are not the worker's, such as {}",
+                    stray.display()
+                ));
+                names.clear();
+            }
+            (Some(name), Some(id)) if store.origin().is_some_and(|origin| origin != id) => {
+                fs::remove_file(own.join(IMPORTING)).ok();
+                return Err(self.on_both_sides(name));
+            }
+            _ => {}
         }
         if store.origin().is_none() {
             if names.is_empty() && store.list(ROOT, 0).next().is_some() {
@@ -126,6 +120,19 @@ impl Run<'_> {
         }
         Ok(store)
     }
+}
+
+fn begin_import(directory: &Directory) -> Result<(), ClientError> {
+    let path = directory.own().join(IMPORTING);
+    if path.exists() {
+        return Ok(());
+    }
+    let noted = fs::open_or_create(&path).and_then(|file| {
+        fs::write_all_at(&file, format!("import {:x}\n", rng::u64()).as_bytes(), 0)?;
+        file.sync_all()?;
+        fs::sync_dir(&directory.own())
+    });
+    noted.map_err(|e| ClientError::local("write", path, e))
 }
 
 fn move_away(directory: &Directory, names: &[OsString]) -> io::Result<()> {

@@ -173,7 +173,6 @@ impl Run<'_> {
         copy: StoreCopy,
         held: &mut Held,
     ) -> Result<Store, Ended> {
-        self.begin_import(directory)?;
         let promoted =
             Box::pin(copy.promote(&|progress| (self.report)(Event::Restoring(Some(progress)))))
                 .await;

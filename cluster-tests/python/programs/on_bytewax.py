@@ -36,7 +36,9 @@ class Numbers(FixedPartitionedSource[int, int]):
     def list_parts(self) -> list[str]:
         return ["all"]
 
-    def build_part(self, step_id: str, for_part: str, resume_state: int | None) -> Counter:
+    def build_part(
+        self, step_id: str, for_part: str, resume_state: int | None
+    ) -> Counter:
         verify(resume_state or 0)
         return Counter(resume_state or 0)
 
@@ -55,4 +57,6 @@ with closing(sqlite3.connect(partition)) as db:
 flow = Dataflow("sum")
 numbers = op.key_on("key", op.input("numbers", flow, Numbers()), lambda _: "all")
 op.inspect("drop", op.stateful_map("add", numbers, add), lambda _step, _sum: None)
-run_main(flow, epoch_interval=timedelta(milliseconds=10), recovery_config=RecoveryConfig(DIR))
+run_main(
+    flow, epoch_interval=timedelta(milliseconds=10), recovery_config=RecoveryConfig(DIR)
+)

@@ -11,11 +11,15 @@ from witness import DIR, log, verify
 BIN = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
 DATA = DIR / "postgres"
 USER = "nobody"
-os.environ.update(PGDATA=str(DATA), PGHOST=str(DATA), PGUSER=USER, PGDATABASE="postgres")
+os.environ.update(
+    PGDATA=str(DATA), PGHOST=str(DATA), PGUSER=USER, PGDATABASE="postgres"
+)
 os.chdir("/")
 if not DATA.exists():
     DIR.chmod(0o777)
-    check_call([BIN / "initdb", "-k", "-Atrust", "--no-locale", "--wal-segsize=1"], user=USER)
+    check_call(
+        [BIN / "initdb", "-k", "-Atrust", "--no-locale", "--wal-segsize=1"], user=USER
+    )
 SETTINGS = [
     "--listen_addresses=",
     "--max_wal_size=4MB",
@@ -28,7 +32,9 @@ while call([BIN / "pg_isready", "-q"]):
     assert server.poll() is None
     time.sleep(0.1)
 check_call([BIN / "pg_amcheck", "--install-missing", "--heapallindexed"])
-psql = Popen([BIN / "psql", "-XAtq", "-vON_ERROR_STOP=1"], stdin=PIPE, stdout=PIPE, text=True)
+psql = Popen(
+    [BIN / "psql", "-XAtq", "-vON_ERROR_STOP=1"], stdin=PIPE, stdout=PIPE, text=True
+)
 
 
 def ask(sql: str) -> int:
@@ -38,7 +44,9 @@ def ask(sql: str) -> int:
 
 
 VALUE = "repeat(md5(n::text), 30)"
-newest = ask("CREATE TABLE IF NOT EXISTS t(n int PRIMARY KEY, v text); SELECT count(*) FROM t;")
+newest = ask(
+    "CREATE TABLE IF NOT EXISTS t(n int PRIMARY KEY, v text); SELECT count(*) FROM t;"
+)
 assert ask(f"SELECT count(*) FROM t WHERE n <= {newest} AND v = {VALUE};") == newest
 verify(newest)
 for number in itertools.count(newest + 1):

@@ -27,7 +27,9 @@ def verify(newest: int) -> None:
     """Fails if more was acknowledged than the files have."""
     lines = [line.split() for line in LOG.read_text().splitlines()]
     acknowledged = max((int(n[-1]) for n in lines if n[-2:-1] == ["ack"]), default=0)
-    assert newest >= acknowledged, f"{acknowledged} were acknowledged, {newest} are here"
+    assert newest >= acknowledged, (
+        f"{acknowledged} were acknowledged, {newest} are here"
+    )
     log("verified", newest)
 
 

@@ -123,7 +123,7 @@ impl LocalStore {
             cluster,
             seen,
         };
-        replica.set_epoch(found.epoch.unwrap_or_default())?;
+        replica.mark(found.epoch.unwrap_or_default())?;
         Ok(Self::Follows(Box::new(replica)))
     }
 }
@@ -202,12 +202,7 @@ impl Replica {
         if !self.continues(&now, from) {
             return Ok(None);
         }
-        if let Some(token) = now
-            .token
-            .filter(|token| token.epoch > self.identity.epoch.0)
-        {
-            self.set_epoch(Epoch(token.epoch))?;
-        }
+        self.set_epoch(Epoch(now.token.unwrap_or_default().epoch))?;
         if now.tail == from.0 {
             return Ok(Some(from));
         }
@@ -260,8 +255,16 @@ impl Replica {
             && self.seen.goes_on(now, end.0)
     }
 
-    /// Records the epoch whose changes the copy has, and marks it as in use: from now on it counts only during this boot.
+    /// Records a newer epoch whose changes the copy has.
     pub(crate) fn set_epoch(&mut self, epoch: Epoch) -> Result<(), ClientError> {
+        if epoch > self.identity.epoch {
+            self.mark(epoch)?;
+        }
+        Ok(())
+    }
+
+    /// Marks the copy as in use: from now on it counts only during this boot.
+    fn mark(&mut self, epoch: Epoch) -> Result<(), ClientError> {
         (self.identity.epoch, self.identity.in_use) = (epoch, identity::this_boot());
         self.identity
             .write_with(&self.directory, &Provenance::now(self.cluster.clone()))

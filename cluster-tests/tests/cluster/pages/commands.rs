@@ -66,6 +66,7 @@ const FOLLOWED: &[&str] = &[
     "src/docs/mirrors_and_endpoints.md",
     "src/docs/recovery_line.md",
     "src/docs/security.md",
+    "src/docs/run.md",
     "src/docs/wallaroo.md",
     "src/docs/workers.md",
 ];
@@ -481,6 +482,10 @@ async fn what_the_pages_say_of_workers_works_as_it_is_written() {
     assert_eq!(restored, b"41");
     reader.follow("src/docs/recovery_line.md").await;
     reader.follow("src/docs/mirrors_and_endpoints.md").await;
+
+    if crate::run::site::is_possible() {
+        reader.follow("src/docs/run.md").await;
+    }
 
     phase("a worker of Wallaroo, whose host is gone");
     let ops = [

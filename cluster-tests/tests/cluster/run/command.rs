@@ -213,3 +213,19 @@ async fn a_user_who_is_not_root_runs_it_with_a_writers_certificate() {
     host.fails("grep ' /srv/[ab] ' /proc/mounts", 1, &[]).await;
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn m1_measures_a_mount_and_leaves_nothing() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let printed = a
+        .sh("TMPDIR=/srv $BIN bench M1 --bytes 2MiB --warm-up 200ms --measure 1s; ls -A /srv")
+        .await;
+    assert_eq!(printed.lines().count(), 7, "{printed}");
+    for line in printed.lines() {
+        let figure: serde_json::Value = serde_json::from_str(line).unwrap();
+        assert!(figure["mounted"].as_f64() > Some(0.0), "{line}");
+    }
+    cluster.finish().await;
+}

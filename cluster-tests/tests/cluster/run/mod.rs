@@ -3,4 +3,4 @@
 mod command;
 mod file_system;
 mod rounds;
-mod site;
+pub(crate) mod site;

@@ -25,7 +25,7 @@ struct Rounds {
 impl Rounds {
     fn start(&self, host: usize, flags: &str) -> Running {
         self.hosts[host % 2].start(&format!(
-            "$RUN --fold-from 100KiB {flags} -- {} /srv/shop $PWD/log",
+            "$RUN --fold-from 100KiB {flags} -- sh -c 'echo $$ started 0 >> log; exec {} /srv/shop $PWD/log'",
             self.program
         ))
     }
@@ -131,7 +131,7 @@ impl Rounds {
                 began.elapsed()
             ));
             // Far above the goal, for a busy machine; but less than any timeout of TCP.
-            assert!(began.elapsed() < Duration::from_secs(25));
+            assert!(began.elapsed() < Duration::from_secs(15));
             self.commits(&mut standby, COMMITS).await;
             match fault {
                 "stop" => holder.signal(Signal::CONT),

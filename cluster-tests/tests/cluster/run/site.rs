@@ -22,7 +22,7 @@ pub(super) const WITHIN: Duration = Duration::from_secs(120);
 const SUBNET: &str = "10.84.0";
 
 /// Whether this user may mount FUSE in namespaces; says so if not.
-pub(super) fn is_possible() -> bool {
+pub(crate) fn is_possible() -> bool {
     let device = File::open("/dev/fuse").inspect_err(|error| skip(&format!("/dev/fuse: {error}")));
     device.is_ok() && mounts::are_allowed()
 }
@@ -56,7 +56,7 @@ impl Drop for Namespaces {
     }
 }
 
-/// Moves the test's thread into a new network, and starts a cluster there.
+/// Moves the test's thread into a new network, and starts a cluster there. No other test runs meanwhile.
 pub(super) async fn cluster_on_network() -> TestCluster {
     let switch = format!(
         "ip link set lo up; ip link add switch up address 02:00:00:00:00:01 type bridge; ip addr add {SUBNET}.254/24 dev switch"
