@@ -20,6 +20,8 @@ RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 PROMETHEUS = $(TOOLS)/prometheus/usr/bin
 JS_TOOLS = $(TOOLS)/js/node_modules/.bin
+# An S3 server and the control plane of Kubernetes.
+export DOS_TEST_SERVERS = $(TOOLS)/servers/bin
 PYTHON = $(TOOLS)/python
 PJDFSTEST = $(TOOLS)/pjdfstest-0.2.2
 FSX = $(TOOLS)/fsx-0.3.2
@@ -48,7 +50,7 @@ PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purg
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 .PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster soak programs python-test \
-	monitoring-check api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
+	monitoring-check kubernetes-test backup-soak api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
@@ -90,7 +92,7 @@ test: packages
 # The tools and the simulation are compiled meanwhile, in the time that the tests on real processes spend waiting.
 test-long: packages
 	@nice -n 19 $(MAKE) --keep-going cargo-tools sim-program >/dev/null 2>&1 & \
-		.ci/parts features doc cluster monitoring-check python-test jepsen-short tools api-check upgrade-test install-test sim fuzz-replay
+		.ci/parts features doc cluster monitoring-check python-test kubernetes-test jepsen-short tools api-check upgrade-test install-test sim fuzz-replay
 
 # What is built once for a machine.
 tools: build $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API) cargo-tools
@@ -142,9 +144,9 @@ cluster: export PATH := $(PROMETHEUS):$(PATH)
 cluster: export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 cluster: export DOS_TEST_FSX = $(FSX)/bin/fsx
 cluster soak: export DOS_TEST_PYTHON = $(PYTHON)/bin/python
-cluster: build programs $(PJDFSTEST) $(FSX) $(PROMETHEUS)
+cluster: build $(DOS_TEST_SERVERS) programs $(PJDFSTEST) $(FSX) $(PROMETHEUS)
 	@NO_RECOMMENDS=1 .ci/packages chromium=chromium
-	@.ci/packages jq=jq curl=curl ip=iproute2 openssl=openssl
+	@.ci/packages jq=jq /usr/bin/time=time curl=curl ip=iproute2 openssl=openssl
 	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
 
 # SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. As root.
@@ -165,6 +167,15 @@ monitoring-check: $(PROMETHEUS) $(JS_TOOLS)
 python-test: build $(PYTHON)/installed
 	cluster-tests/python/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster
 
+# The commands of kubernetes.md, against a real API server.
+kubernetes-test: build $(PYTHON)/installed $(DOS_TEST_SERVERS)
+	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster
+
+# What backups of 4 GiB upload, and their memory. Needs 14 GB of temporary space.
+backup-soak: build $(DOS_TEST_SERVERS)
+	@.ci/packages curl=curl /usr/bin/time=time
+	DOS_TEST_BACKUP_MIB=4096 $(TEST) --test cluster -- --nocapture backup::s3::the_next_backup
+
 # Nodes of each release and of this build in one cluster.
 upgrade-test: build $(RELEASED_PROGRAMS)
 	@set -e; for program in $(RELEASED_PROGRAMS); do \
@@ -173,7 +184,7 @@ upgrade-test: build $(RELEASED_PROGRAMS)
 	done
 
 # As strangers install it: by cargo, from a package and from a repository, and by apt on a clean Debian.
-install-test: build $(CARGO_DEB)
+install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 	cluster-tests/install/cargo.sh
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
@@ -252,6 +263,11 @@ $(PROMETHEUS):
 $(JS_TOOLS):
 	@NO_RECOMMENDS=1 .ci/packages npm=npm
 	npm install --prefix $(TOOLS)/js --ignore-scripts --no-audit --no-fund oxlint@1.99.0 typescript@5.9.3
+
+# Without micromamba, the tests that need them say that they are skipped.
+$(DOS_TEST_SERVERS):
+	! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $(@D) --channel conda-forge \
+		seaweedfs=4.18 kubernetes-server=1.34 kubernetes-client=1.34 etcd
 
 $(CARGO_FUZZ):
 	$(INSTALL_TOOL) cargo-fuzz --version 0.13.1
