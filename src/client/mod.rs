@@ -65,9 +65,9 @@ pub use calls::*;
 pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
 pub use identity::{IDENTITY_FILE, WorkerIdentity};
-#[cfg(feature = "cli")]
-pub(crate) use journaled_dir::StoreJournal;
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
+#[cfg(feature = "cli")]
+pub(crate) use journaled_dir::{LocalStore, StoreJournal};
 pub use leader::DEFAULT_PORT;
 pub use lists::ListedEndpoints;
 #[cfg(feature = "cli")]

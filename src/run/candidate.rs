@@ -28,6 +28,8 @@ pub(super) struct Candidate<'a> {
     pub(super) claim: Claim,
     /// Whether the lease is taken from a live holder.
     seizes: bool,
+    /// Whether a live holder is waited for.
+    stands_by: bool,
     /// Whether the worker was seen in its job. If it is removed then, this process must not bring it back.
     was_active: bool,
     /// The uptime at the first answer.
@@ -42,6 +44,7 @@ impl<'a> Candidate<'a> {
             run,
             claim: Claim::new(run),
             seizes: run.take_over && is_first,
+            stands_by: false,
             was_active: !is_first,
             began: None,
             seen: Default::default(),
@@ -62,6 +65,7 @@ impl<'a> Candidate<'a> {
     pub(super) async fn stand_by(&mut self, copy: &mut StoreCopy) -> Result<Held, ClientError> {
         let run = self.run;
         let ((caught_up, reported), mut reporting) = (watch::channel(false), JoinSet::new());
+        self.stands_by = true;
         reporting.spawn(report(self.claim.clone(), reported));
         (run.report)(Event::Ready("standing by"));
         loop {
@@ -118,7 +122,7 @@ impl<'a> Candidate<'a> {
                 return Ok(());
             }
             // An earlier change may be the last renewal of a holder that has just died.
-            if !run.standby && since - began >= 2 * RENEW_EVERY {
+            if !self.stands_by && since - began >= 2 * RENEW_EVERY {
                 return Err(run.held_by(holder));
             }
             time::sleep(POLL_EVERY).await;
@@ -136,14 +140,18 @@ impl<'a> Candidate<'a> {
             return;
         };
         let worker = &self.run.worker;
-        self.run.note(match (self.seizes, self.run.standby, guarded) {
-            (true, ..) => format!("taking worker {worker} over from {host}; the program starts when that lease has run out"),
-            (_, false, _) => format!("worker {worker} was last held by {host}; checking whether that is alive"),
-            (_, true, true) => format!("standing by for worker {worker}, which {host} holds"),
-            (_, true, false) => format!(
-                "standing by for worker {worker}; {host} holds it without --standby, so its program is not ended when it is cut off, and both may run"
-            ),
-        });
+        let step = match (self.seizes, self.stands_by) {
+            (true, _) => {
+                format!("taking worker {worker} over from {host}, once its lease has run out")
+            }
+            (_, false) => {
+                format!("worker {worker} was last held by {host}; checking whether that is alive")
+            }
+            (_, true) => format!("standing by for worker {worker}, which {host} holds"),
+        };
+        let warning =
+            " (it has no --standby: if it is cut off, its program goes on, but cannot sync)";
+        self.run.note(step + if *guarded { "" } else { warning });
     }
 
     async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {

@@ -42,6 +42,11 @@ impl Run<'_> {
         has_data: bool,
     ) -> Result<(), ClientError> {
         let Some(name) = directory.plain_files()?.into_iter().next() else {
+            if self.import && self.standby && !has_data && !directory.store().exists() {
+                return Err(self.refuse(
+                    "there is nothing to import here; start the host that has the files first",
+                ));
+            }
             return Ok(());
         };
         if (has_data || directory.store().exists()) && !directory.own().join(IMPORTING).exists() {
@@ -59,6 +64,47 @@ impl Run<'_> {
             "it has data already, and {} has other files, such as {}; move those away, or import them as another worker",
             self.dir.display(), name.display()
         ))
+    }
+
+    /// Refuses originals that have changed since they were copied, and names links whose targets were not copied.
+    fn verify(
+        &self,
+        store: &mut Store,
+        (top, directory): (&Path, &Path),
+        names: &[OsString],
+        parent: usize,
+    ) -> Result<(), ClientError> {
+        for name in names {
+            let path = directory.join(name);
+            let failed = |e| ClientError::local("import", &path, e);
+            let found = fs::symlink_metadata(&path).map_err(failed)?;
+            let copy = store
+                .lookup(parent, name)
+                .and_then(|number| store.stat(number))
+                .ok();
+            let copy = copy.filter(|copy| copy.inode.modified == inode_of(&found).modified);
+            let Some(copy) = copy.filter(|copy| !found.is_file() || copy.bytes == found.len())
+            else {
+                let (path, own) = (path.display(), top.join(".dos"));
+                return Err(self.refuse(format!("{path} differs from what was imported; move back what is in {0}/{IMPORTED}, remove {0}, and import the files as another worker", own.display())));
+            };
+            if found.is_dir() {
+                self.verify(
+                    store,
+                    (top, &path),
+                    &fs::list_dir(&path).map_err(failed)?,
+                    copy.number,
+                )?;
+            } else if found.is_symlink()
+                && fs::canonicalize(&path).is_ok_and(|to| !to.starts_with(top))
+            {
+                self.note(format!(
+                    "{} leads out of the directory: the cluster keeps only the link",
+                    path.display()
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Finishes the creation of a store, unless that is done.
@@ -106,6 +152,8 @@ impl Run<'_> {
         if !names.is_empty() {
             let journal = store.journal();
             journal.mirror().wait_durable(journal.send()).await?;
+            let top = &directory.path;
+            self.verify(&mut store, (top, top), &names, ROOT)?;
             move_away(directory, &names)
                 .map_err(|e| ClientError::local("move the imported files out of", &self.dir, e))?;
             let kept = self.dir.join(".dos").join(IMPORTED);

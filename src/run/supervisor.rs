@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     client::{
-        AppendPhase, ClientError, Effect, MirrorHandle, Tried,
+        AppendPhase, ClientError, Effect, LocalStore, MirrorHandle, Tried,
         restore::{RestoreOptions, StoreCopy},
     },
     domain::Offset,
@@ -94,6 +94,8 @@ impl Run<'_> {
             is_stopping: false,
         };
         let ended = Box::pin(supervisor.run(held)).await;
+        // The cluster may be gone, and this copy the only one. If it cannot be synced, it counts until the next reboot.
+        LocalStore::park(&supervisor.directory.store()).await.ok();
         ended.map_err(|error| supervisor.directory.explain(error))
     }
 
@@ -153,7 +155,8 @@ impl Run<'_> {
                 return Err(error);
             }
         }
-        if self.standby {
+        // Files that replace the cluster's must do so now or never: not after another holder has worked for weeks.
+        if self.standby && !LocalStore::begins_anew(&directory.store())? {
             return candidate.stand_by(copy).await;
         }
         // The holder goes on while the files are fetched, and if they do not fit.

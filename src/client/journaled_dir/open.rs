@@ -97,7 +97,10 @@ impl Opening<'_> {
             return Ok(None);
         };
         let mut provenance = Provenance::read(directory)?;
-        provenance.confirm(client).await;
+        // IMPORTANT: a store keeps the id of a cluster that went back until the new one has all its changes.
+        if !is_store(name) {
+            provenance.confirm(client).await;
+        }
         let local = settle(directory, local, scan, there.tail, &identity)?;
         let (length, options) = (local.journal.length(), append_options(&self.options));
         let stream = copy.open_stream(identity.epoch, there.tail, length, options);

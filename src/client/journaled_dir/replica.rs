@@ -16,19 +16,25 @@ use super::{
     Beginning, COMPARED_BYTES, Local, Provenance, new_beginning,
     open::{open_local, settle},
     replay_error,
-    store::{Marks, journal_name, trim},
+    store::{Marks, StoreJournal, journal_name, trim},
     went_back::{InCluster, how_to_adopt},
 };
 use crate::{
     client::{
-        Client, ClientError, Floor, WorkerIdentity, identity,
+        Client, ClientError, Floor, WorkerIdentity,
+        files::sync_tree,
+        identity,
         local_journal::{LocalJournal, Scan},
-        mirror,
+        mirror, small_file,
     },
     codec::ops::{OpReader, Record},
     domain::{Epoch, JournalRef, Offset, WorkerRef},
+    env::fs,
     pb,
 };
+
+/// Exists in a store that was synced and closed although the cluster may lack its last changes.
+const PARKED_FILE: &str = "parked";
 
 /// What a directory holds.
 #[derive(Debug)]
@@ -55,6 +61,45 @@ pub(crate) struct Replica {
 }
 
 impl LocalStore {
+    /// Whether opening the store replaces the cluster's files by its own.
+    pub(crate) fn begins_anew(directory: &Path) -> Result<bool, ClientError> {
+        new_beginning::is_due(directory)
+    }
+
+    /// Opens a store that is ahead, until the cluster has all of it.
+    pub(crate) async fn send(
+        client: &Client,
+        worker: &WorkerRef,
+        directory: &Path,
+    ) -> Result<(), ClientError> {
+        match StoreJournal::open(client, worker, directory).await {
+            Ok(journal) => journal
+                .mirror()
+                .wait_durable(journal.send())
+                .await
+                .map(drop),
+            Err(ClientError::Rejected { .. }) if Self::begins_anew(directory)? => {
+                Err(newer(worker, directory, true))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Syncs a store that was left in use, so that it still counts after a reboot. Blocks.
+    pub(crate) async fn park(directory: &Path) -> Result<(), ClientError> {
+        let identity = WorkerIdentity::read(directory)?;
+        let Some(mut identity) = identity.filter(|it| it.in_use.is_some() && it.is_intact()) else {
+            return Ok(());
+        };
+        let _lock = identity::DirectoryLock::take(directory)?;
+        let (_, local, scan) = open_local(directory, &journal_name()).await?;
+        settle(directory, local, scan, Offset::ZERO, &identity)?;
+        small_file::write_unsynced(&directory.join(PARKED_FILE), &[])?;
+        sync_tree(directory).map_err(|(path, e)| ClientError::local("sync", path, e))?;
+        identity.in_use = None;
+        identity.write_with(directory, &Provenance::read(directory)?)
+    }
+
     /// Compares a directory with the cluster, which is not changed.
     pub(crate) async fn examine(
         client: &Client,
@@ -71,26 +116,20 @@ impl LocalStore {
         }
         let (journal, provenance) = (worker.journal(journal_name()), Provenance::read(directory)?);
         let found = InCluster::ask(client, worker, "").await?;
-        let seen = match found.epoch {
-            Some(_) => mirror::stat(client, &journal)
-                .await?
-                .stat
-                .unwrap_or_default(),
-            None => pb::JournalStat::default(),
-        };
-        let cluster = client.choice().cluster();
+        let mut seen = pb::JournalStat::default();
+        if found.epoch.is_some() {
+            let answer = mirror::stat(client, &journal).await?;
+            seen = answer.stat.unwrap_or_default();
+        }
         let went_back = provenance
             .cluster
             .as_ref()
             .is_some_and(|id| *id != found.cluster)
             || found.epoch < Some(identity.epoch)
             || Beginning::read(directory, &journal.journal)?.at.0 > seen.tail;
-        let stale_unless = |is_needed| {
-            if is_needed {
-                Err(newer(worker, directory, is_intact))
-            } else {
-                Ok(Self::Stale)
-            }
+        let stale_unless = |is_needed| match is_needed {
+            true => Err(newer(worker, directory, is_intact)),
+            false => Ok(Self::Stale),
         };
         if !is_intact {
             return stale_unless(went_back);
@@ -100,16 +139,21 @@ impl LocalStore {
         let is_current = found.epoch <= Some(identity.epoch);
         if end > tail && (is_current || tail == Offset::ZERO && went_back) {
             if went_back {
-                found
+                match found
                     .check(client, worker, directory, identity.epoch, &provenance)
-                    .await?;
+                    .await
+                {
+                    Err(ClientError::LocalState { .. }) => return stale_unless(true),
+                    checked => checked?,
+                }
             }
             return Ok(Self::Ahead);
         }
+        let was_durable = identity.in_use.is_none() && !directory.join(PARKED_FILE).exists();
         match is_prefix(client, (&journal, &seen), (&local, &scan), is_current).await? {
             Some(true) => {}
             Some(false) => {
-                return stale_unless(went_back || is_current || identity.in_use.is_none());
+                return stale_unless(went_back || is_current || was_durable);
             }
             None => return stale_unless(went_back),
         }
@@ -120,7 +164,7 @@ impl LocalStore {
             marks: Mutex::default(),
             journal,
             identity,
-            cluster,
+            cluster: Some(found.cluster),
             seen,
         };
         replica.mark(found.epoch.unwrap_or_default())?;
@@ -267,7 +311,9 @@ impl Replica {
     fn mark(&mut self, epoch: Epoch) -> Result<(), ClientError> {
         (self.identity.epoch, self.identity.in_use) = (epoch, identity::this_boot());
         self.identity
-            .write_with(&self.directory, &Provenance::now(self.cluster.clone()))
+            .write_with(&self.directory, &Provenance::now(self.cluster.clone()))?;
+        fs::remove_file(self.directory.join(PARKED_FILE)).ok();
+        Ok(())
     }
 
     fn local(&mut self) -> &mut Local {

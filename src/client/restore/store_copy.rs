@@ -18,7 +18,7 @@ use crate::{
         tree,
     },
     domain::{Epoch, JournalId, JournalKind, JournalName, JournalRef, Offset, TakenOver},
-    env::{fs, task},
+    env::fs,
     pb,
 };
 
@@ -93,9 +93,7 @@ impl StoreCopy {
         self.known
             .take_if(|known| matches!(known, LocalStore::Ahead));
         if let LocalStore::Ahead = self.examine().await? {
-            let rest = StoreJournal::open(&client, &options.worker, &options.to).await?;
-            rest.mirror().wait_durable(rest.send()).await?;
-            drop(rest);
+            LocalStore::send(&client, &options.worker, &options.to).await?;
             self.known = None;
             self.examine().await?;
         }
@@ -170,12 +168,10 @@ impl StoreCopy {
         let Strategy::Native(native) = strategy else {
             unreachable!("the options ask for a native worker");
         };
-        let (options, provenance) = (options.clone(), Provenance::now(client.choice().cluster()));
-        task::blocking(move || {
-            native.add_journals(&options, &staging, &taken, &provenance, this_boot())?;
-            replace(&staging, options.to)
-        })
-        .await
+        // Not on another thread, which would go on after this is cancelled.
+        let provenance = Provenance::now(client.choice().cluster());
+        native.add_journals(options, &staging, &taken, &provenance, this_boot())?;
+        replace(&staging, options.to.clone())
     }
 
     /// The journal as a takeover would leave it now.

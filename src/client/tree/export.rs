@@ -32,6 +32,12 @@ pub(crate) enum Content {
 /// mount gave no effect: devices, and the set-id bits of files.
 pub(crate) fn export(store: &Path, to: &Path, content: Content) -> Result<u64, ClientError> {
     let tree = Tree::load(store)?;
+    if tree.origin.is_none() && !tree.entries.is_empty() {
+        return Err(ClientError::Refused {
+            what: "make the worker's files".into(),
+            why: "its import was not finished; the originals are on the host that began it".into(),
+        });
+    }
     let mut made: HashMap<usize, PathBuf> = HashMap::new();
     let (mut directories, mut next) = (vec![(ROOT, to.to_owned())], 0);
     while let Some((parent, directory)) = directories.get(next).cloned() {

@@ -86,7 +86,7 @@ async fn a_mistake_costs_nothing() {
     assert_eq!(a.sh("$RUN/ -- cat /srv/shop/f").await, "old\nnew\n");
 
     phase("a copy that was in use at a reboot is not trusted");
-    b.sh("cd /srv/shop/.dos/store; sed -i 's/^in-use .*/in-use earlier/' .dos-worker; rm data/*")
+    b.sh("cd /srv/shop/.dos/store; sed -i '$a in-use earlier' .dos-worker; rm data/*")
         .await;
     assert_eq!(b.sh("$RUN -- cat /srv/shop/f").await, "old\nnew\n");
     cluster.finish().await;
@@ -131,8 +131,15 @@ async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
     )
     .await;
     other.finish().await;
-    a.sh("touch /srv/shop/.dos/store/.dos-worker.adopt; $RUN -- true")
-        .await;
+    let holder = b.hold("--lease 2s", "", "").await;
+    a.fails(
+        "touch /srv/shop/.dos/store/.dos-worker.adopt; $RUN --standby -- true",
+        4,
+        &["host2"],
+    )
+    .await;
+    a.sh("$RUN --take-over -- true").await;
+    holder.exits_with(4, "host1").await;
     assert_eq!(b.sh("$RUN -- cat /srv/shop/f").await, "saved\nnewer\n");
     cluster.finish().await;
 }
@@ -227,5 +234,41 @@ async fn m1_measures_a_mount_and_leaves_nothing() {
         let figure: serde_json::Value = serde_json::from_str(line).unwrap();
         assert!(figure["mounted"].as_f64() > Some(0.0), "{line}");
     }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn an_interrupted_import_goes_on_unless_its_files_have_changed() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    b.fails("$RUN --import --standby -- true", 4, &["nothing to import"])
+        .await;
+    a.sh("mkdir /srv/shop; mount -t tmpfs -o size=20M none /srv/shop; cd /srv/shop; head -c 8M /dev/zero > f; ln -s /tmp link").await;
+    a.fails("$RUN --import -- true", 1, &["No space"]).await;
+    b.fails("$RUN -- true", 4, &["import was interrupted"])
+        .await;
+    b.fails(
+        "$BIN restore --job shop --worker db --to half",
+        4,
+        &["import was not finished"],
+    )
+    .await;
+    a.sh("mount -o remount,size=80M /srv/shop; cd /srv/shop; touch -d 2020-01-01 f .dos/imported")
+        .await;
+    a.fails(
+        "$RUN --import -- true",
+        1,
+        &["cannot move", "only the link"],
+    )
+    .await;
+    a.fails(
+        "cd /srv/shop; rm .dos/imported; touch f; $RUN --import -- true",
+        4,
+        &["f differs"],
+    )
+    .await;
+    a.sh("touch -d 2020-01-01 /srv/shop/f; $RUN --import -- cmp -n 8M /srv/shop/f /dev/zero")
+        .await;
     cluster.finish().await;
 }

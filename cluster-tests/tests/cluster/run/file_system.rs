@@ -51,7 +51,7 @@ async fn every_kind_of_file_survives_a_move_an_export_a_restore_and_an_import() 
         "mkdir /srv/imported; cd /srv/imported; {import} {CALLS} check"
     ))
     .await;
-    a.sh(&format!("DOS_CLUSTER_ENDPOINTS= $BIN export --dir /srv/shop --to exported; cd exported; {CALLS} check")).await;
+    a.sh(&format!("DOS_CLUSTER_ENDPOINTS= $BIN export --dir /srv/shop --to exported -o json | python3 -m json.tool; cd exported; {CALLS} check")).await;
     a.fails(
         "$BIN export --dir /srv/shop --to exported",
         1,
@@ -80,6 +80,8 @@ async fn without_a_majority_every_sync_waits_and_nothing_is_lost() {
     run.go_on();
     run.says("refused").await;
     run.exits_with(8, "the next run there sends them").await;
+    // The copy was synced, so it would outlast a reboot.
+    a.sh("! grep in-use /srv/shop/.dos/store/.dos-worker").await;
     cluster.start_all();
     cluster.ready().await;
 
