@@ -59,6 +59,12 @@ enum Command {
     Faults,
     #[command(hide = true)]
     Worker(clients::file_process::Arguments),
+    /// The program under `dos-cluster run`.
+    #[command(hide = true)]
+    Mounted {
+        dir: PathBuf,
+        seed: u64,
+    },
     /// Waits until stdin closes, then removes what the run has made.
     #[command(hide = true)]
     CleanUp {
@@ -72,6 +78,7 @@ fn main() -> ExitCode {
         Command::Check { history } => verdict::of_file(&history).map(|findings| findings.print()),
         Command::Faults => Ok(faults::list()),
         Command::Worker(arguments) => clients::file_process::work(arguments),
+        Command::Mounted { dir, seed } => clients::mounted::work(&dir, seed),
         Command::CleanUp { run } => hosts::leftovers::clean_up_after(run),
     };
     match ended {

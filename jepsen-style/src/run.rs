@@ -274,6 +274,7 @@ impl Run {
             cluster: cluster.clone(),
             dir: self.dir.clone(),
             program: self.program.clone(),
+            planted_bug: self.planted_bug.clone(),
             phase: Cell::new(Phase::Faults),
         });
         let load = spawn_local(clients.clone().run(job.clone(), self.seed));

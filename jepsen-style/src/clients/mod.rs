@@ -3,12 +3,14 @@
 //! | module | does |
 //! | --- | --- |
 //! | `file_process` | runs each life of a worker with files as a process, and kills it |
+//! | `mounted` | a program under `dos-cluster run`, which is killed |
 //! | `bulk` | large journals, which come and go |
 //! | `legacy` | a worker of Wallaroo, behind a gateway that is killed |
 
 mod bulk;
 pub mod file_process;
 mod legacy;
+pub mod mounted;
 
 use std::{cell::Cell, fs::File, io, path::PathBuf, rc::Rc};
 
@@ -45,7 +47,10 @@ pub fn journals() -> Vec<Name> {
 
 /// All jobs of a round.
 pub fn jobs(round: &str) -> Vec<String> {
-    let of_files = FILE_WORKERS.iter().map(|worker| files::job(round, worker));
+    let of_files = FILE_WORKERS
+        .iter()
+        .chain([&mounted::NAME])
+        .map(|worker| files::job(round, worker));
     std::iter::once(round.to_owned()).chain(of_files).collect()
 }
 
@@ -56,8 +61,9 @@ pub struct Clients {
     pub cluster: Cluster,
     /// For the files of workers.
     pub dir: PathBuf,
-    /// The dos-cluster program, for gateways.
+    /// The dos-cluster program, for gateways and `run`.
     pub program: PathBuf,
+    pub planted_bug: Option<String>,
     pub phase: Cell<Phase>,
 }
 
@@ -79,6 +85,7 @@ impl Clients {
         for name in FILE_WORKERS {
             tasks.spawn_local(file_process::run(self.clone(), load.clone(), name));
         }
+        tasks.spawn_local(mounted::run(self.clone(), load.clone()));
         tasks.spawn_local(legacy::run(self, load.clone()));
         tasks.spawn_local(bulk::run(load));
         while let Some(ended) = tasks.join_next().await {

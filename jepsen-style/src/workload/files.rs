@@ -273,7 +273,7 @@ impl FileWorker<'_> {
 }
 
 /// The worker's files, without its own journal and identity.
-fn files_in(dir: &Path) -> Result<Files> {
+pub fn files_in(dir: &Path) -> Result<Files> {
     let mut files = Files::new();
     for name in fs::list_dir(dir)? {
         let path = dir.join(&name);

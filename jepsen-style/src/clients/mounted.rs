@@ -1,0 +1,151 @@
+//! A program under `dos-cluster run`, which is killed, and mostly loses its directory too.
+//!
+//! The program prints the files that it finds, and then its changes as a worker with files does. An `fsync` that returns is the
+//! acknowledgement.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    process::Stdio,
+    rc::Rc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use dos_jepsen::{
+    Name,
+    dice::Dice,
+    files::{Change, FileEvent},
+    workload::{Load, files},
+};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+    time::{Instant, sleep, timeout_at},
+};
+
+use super::Clients;
+use crate::{hosts::leftovers, shell::sh, verdict::Verdict};
+
+pub(super) const NAME: &str = "m1";
+/// A `run` that has not started its program by then is killed all the same.
+const START_WITHIN: Duration = Duration::from_secs(15);
+/// The kernel may split a write at the end of a page, which would make two changes of it.
+const PAGE_BYTES: u64 = 4096;
+
+/// Works until the round drains, and a last program has shown its files.
+pub(super) async fn run(clients: Rc<Clients>, load: Load) -> Result<()> {
+    File::open("/dev/fuse").context("`dos-cluster run` needs /dev/fuse")?;
+    let (job, mut dice) = (files::job(&load.job, NAME), load.dice(NAME));
+    let dir = place().join(&job);
+    loop {
+        fs::create_dir_all(&dir)?;
+        let drains = load.drains();
+        let is_last = live(&clients, &load, &job, &mut dice).await? && drains;
+        if is_last || dice.percent(70) {
+            // It was not mounted if `run` did not get that far.
+            let _ = sh(&format!("umount --lazy {}", dir.display()));
+            fs::remove_dir_all(&dir)?;
+        }
+        if is_last {
+            return Ok(());
+        }
+        sleep(dice.millis(50, 200)).await;
+    }
+}
+
+/// Where a mount is removed however the run ends.
+fn place() -> PathBuf {
+    leftovers::dir_of(std::process::id())
+}
+
+/// Returns whether the program has started.
+async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Result<bool> {
+    let mut process = Command::new(&clients.program)
+        .args(["run", "--endpoints", &clients.endpoints()])
+        .args(["--job", job, "--worker", NAME, "--dir", job])
+        .args(["--lease", "2s", "--fold-from", "20000", "--"])
+        .arg(std::env::current_exe()?)
+        .args(["mounted", job, &dice.number().to_string()])
+        .envs(clients.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
+        .current_dir(place())
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(clients.log(NAME)?)
+        .kill_on_drop(true)
+        .spawn()
+        .context("cannot start `dos-cluster run`")?;
+    let mut lines = BufReader::new(process.stdout.take().context("a program's output")?).lines();
+    let (mut end, mut has_started) = (Instant::now() + START_WITHIN, false);
+    loop {
+        let Ok(line) = timeout_at(end, lines.next_line()).await else {
+            process.start_kill()?;
+            end += START_WITHIN;
+            continue;
+        };
+        let Some(line) = line? else { break };
+        // The last line may be cut.
+        if let Ok(event) = serde_json::from_str(&line) {
+            if let FileEvent::Restored { .. } = event {
+                (end, has_started) = (Instant::now() + dice.millis(300, 4_000), true);
+            }
+            load.run.push_files(event);
+        }
+    }
+    process.wait().await?;
+    Ok(has_started)
+}
+
+/// The program: works until it is killed.
+pub fn work(dir: &Path, seed: u64) -> Result<Verdict> {
+    let print = |event: FileEvent| println!("{}", serde_json::json!(event));
+    let (worker, mut dice) = (|| Name::from(NAME), Dice::new(seed, NAME));
+    print(FileEvent::Restoring {
+        worker: worker(),
+        checkpoint: None,
+    });
+    print(FileEvent::Restored {
+        worker: worker(),
+        files: files::files_in(dir)?,
+    });
+    for number in 1.. {
+        let (path, mut change) = Change::random(&mut dice, seed, number, 20_000);
+        let there = dir.join(&*path);
+        // Creating a file is a change by itself.
+        if !there.try_exists()? {
+            change = Change::SetLength(0);
+        }
+        if let Change::Write { at, bytes } = &mut change {
+            bytes
+                .0
+                .truncate(usize::try_from(PAGE_BYTES - *at % PAGE_BYTES)?);
+        }
+        print(FileEvent::Changing {
+            worker: worker(),
+            number,
+            path,
+            change: change.clone(),
+        });
+        let file = dos_cluster::env::fs::open_or_create(&there)?;
+        match change {
+            Change::Write { at, bytes } => file.write_all_at(&bytes.0, at)?,
+            Change::SetLength(length) => file.set_len(length)?,
+            Change::Remove => fs::remove_file(there)?,
+        }
+        if dice.percent(30) {
+            let synced = if dice.percent(50) {
+                file
+            } else {
+                File::open(dir)?
+            };
+            synced.sync_all()?;
+            print(FileEvent::Durable {
+                worker: worker(),
+                number,
+            });
+        }
+        std::thread::sleep(dice.millis(0, 15));
+    }
+    Ok(Verdict::Valid)
+}
