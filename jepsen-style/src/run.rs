@@ -101,11 +101,8 @@ pub fn run(options: Options) -> Result<Verdict> {
     let program = program(options.program.as_deref())?;
     let now = SystemTime::now();
     let seed = options.seed.unwrap_or_else(|| seed_of(now));
-    let dir = options.dir.join(
-        humantime::format_rfc3339_seconds(now)
-            .to_string()
-            .replace(':', ""),
-    );
+    let began = humantime::format_rfc3339_seconds(now).to_string();
+    let dir = options.dir.join(began.replace(':', ""));
     fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let dir = dir.canonicalize()?;
     let history = dir.join("history.jsonl");

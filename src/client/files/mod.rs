@@ -414,6 +414,18 @@ fn look(path: &Path) -> Result<Option<fs::Metadata>, AccessError> {
     }
 }
 
+/// Skips a hole of a sparse file at `at`; `None` if no data follows.
+pub(super) fn next_data(file: &File, at: u64) -> Option<u64> {
+    #[cfg(not(sim))]
+    return match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
+        Err(rustix::io::Errno::NXIO) => None,
+        found => Some(found.unwrap_or(at)),
+    };
+    #[cfg(sim)]
+    file.metadata()
+        .map_or(Some(at), |found| (at < found.len()).then_some(at))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -429,16 +441,4 @@ mod tests {
         sync_tree(dir.path()).unwrap();
         drop(socket);
     }
-}
-
-/// Skips a hole of a sparse file at `at`; `None` if no data follows.
-pub(super) fn next_data(file: &File, at: u64) -> Option<u64> {
-    #[cfg(not(sim))]
-    return match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
-        Err(rustix::io::Errno::NXIO) => None,
-        found => Some(found.unwrap_or(at)),
-    };
-    #[cfg(sim)]
-    file.metadata()
-        .map_or(Some(at), |found| (at < found.len()).then_some(at))
 }

@@ -18,7 +18,8 @@ async fn pjdfstest_and_fsx_pass() {
         return;
     };
     let here = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/run");
-    let said = a.sh(&format!("mkdir /srv/other; $RUN -- {pjdfstest} -c {here}/pjdfstest.toml -p /srv/shop -s /srv/other")).await;
+    // With /srv/shop itself, pjdfstest overflows when it computes a path that is too long.
+    let said = a.sh(&format!("mkdir -p /srv/other /srv/shop/pjdfstests; $RUN --import -- {pjdfstest} -c {here}/pjdfstest.toml -p /srv/shop/pjdfstests -s /srv/other")).await;
     phase(&said);
     assert!(said.contains(" 0 failed"));
     let sum = "sha256sum /srv/shop/file";
