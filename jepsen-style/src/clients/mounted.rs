@@ -40,13 +40,14 @@ pub(super) async fn run(clients: Rc<Clients>, load: Load) -> Result<()> {
     let (job, mut dice) = (files::job(&load.job, NAME), load.dice(NAME));
     let dir = place().join(&job);
     loop {
-        fs::create_dir_all(&dir)?;
         let drains = load.drains();
         let is_last = live(&clients, &load, &job, &mut dice).await? && drains;
         if is_last || dice.percent(70) {
             // It was not mounted if `run` did not get that far.
             let _ = sh(&format!("umount --lazy {}", dir.display()));
-            fs::remove_dir_all(&dir)?;
+            if dir.exists() {
+                fs::remove_dir_all(&dir)?;
+            }
         }
         if is_last {
             return Ok(());
