@@ -6,7 +6,7 @@
 //! dead leader. A leader that is only cut off, or hung, or already restarted refuses nobody, and the election timeout decides as
 //! usual. A firewall may refuse in its place, so nobody stands while another voter finds the leader there. Safety does not depend
 //! on any of this, for a candidate needs a majority of votes in any case. The survivors stand one after the other, so that they do
-//! not split the votes.
+//! not split the votes; one whose log is too short to win has another stand in its place.
 
 use std::{io, time::Duration};
 
@@ -14,7 +14,11 @@ use futures::future::join_all;
 use openraft::{async_runtime::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::sync::mpsc;
 
-use super::{peers::PeerBook, timers::Timers, types::vote_from_wal};
+use super::{
+    peers::PeerBook,
+    timers::Timers,
+    types::{Vote, log_id_from_wal, vote_from_wal, vote_to_pb},
+};
 use crate::{
     domain::NodeId,
     env::{net, task, time},
@@ -134,7 +138,9 @@ async fn stand_if_gone(
         .map(|known| STAGGER + (known.sync + known.round_trip).min(timers.election_timeout) * 3)
         .sum();
     let others = survivors.into_iter().map(NodeId).filter(|node| *node != me);
-    if is_gone(peers, leader).await != Some(true) || is_there_for(others, peers, leader).await {
+    if is_gone(peers, leader).await != Some(true)
+        || is_there_for(others.clone(), timers, leader).await
+    {
         return Ok(());
     }
     time::sleep(turn).await;
@@ -142,9 +148,32 @@ async fn stand_if_gone(
     let Some((_, _, vote)) = candidacy() else {
         return Ok(());
     };
+    let (last, own) = (
+        |node: &NodeId| pings.of(*node).last,
+        wal.last_log_id().map(log_id_from_wal),
+    );
+    if let Some(ahead) = others.max_by_key(last).filter(|node| last(node) > own)
+        && ask_to_stand(peers, ahead, vote).await == Some(true)
+    {
+        tracing::info!(%leader, %ahead, "the leader's process is gone; a member with a longer log stands for election");
+        return Ok(());
+    }
     tracing::info!(%leader, "the leader's process is gone; standing for election");
     let handed_over = TransferLeaderRequest::new(vote, me.0, None);
     raft.handle_transfer_leader(handed_over).await.map(|_| ())
+}
+
+/// Whether a member has agreed to stand for election at once.
+async fn ask_to_stand(peers: &PeerBook, member: NodeId, vote: Vote) -> Option<bool> {
+    let mut client = peers.client(&peers.peer_address(member)?)?;
+    let request = pb::RaftTransferLeaderRequest {
+        header: Some(peers.header(member)),
+        from_leader: Some(vote_to_pb(&vote)),
+        to_node_id: member.0,
+        last_log_id: None,
+    };
+    let answer = time::timeout(CONFIRMED_WITHIN, client.transfer_leader(request)).await;
+    Some(answer.ok()?.ok()?.into_inner().accepted)
 }
 
 /// Whether a member's host refuses connections to its port, because no process listens there any more; `None` if its address is not
@@ -155,9 +184,10 @@ pub(super) async fn is_gone(peers: &PeerBook, member: NodeId) -> Option<bool> {
 }
 
 /// Whether one of the other voters still reaches the leader. Those that do not answer do not count: they do not vote either.
+/// Also learns how long their logs are.
 async fn is_there_for(
     others: impl Iterator<Item = NodeId>,
-    peers: &PeerBook,
+    Timers { peers, pings, .. }: &Timers,
     leader: NodeId,
 ) -> bool {
     let answers = join_all(others.map(async |other| {
@@ -166,7 +196,11 @@ async fn is_there_for(
             header: Some(peers.header(other)),
             leader_id: leader.0,
         };
-        let answer = time::timeout(CONFIRMED_WITHIN, client.look_for_leader(request)).await;
+        let mut pinged = client.clone();
+        let (answer, _) = tokio::join!(
+            time::timeout(CONFIRMED_WITHIN, client.look_for_leader(request)),
+            time::timeout(CONFIRMED_WITHIN, pings.exchange(&mut pinged, other, false)),
+        );
         Some(answer.ok()?.ok()?.into_inner().gone)
     }))
     .await;
