@@ -367,7 +367,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 (self.promises.clone(), self.target, first.vote.leader_id);
             let has = first.prev_log_id.map_or(0, |id| id.index);
             let requests = stream::once(std::future::ready(first)).chain(input);
-            let answers = replicate(connection, requests, target);
+            let answers = replicate(connection, requests, target, self.peers.watch_applied());
             let answers =
                 answers.inspect(move |answer| note_log(&promises, target, leader, answer));
             Ok(until_purged(answers, has, self.transfers.watch_purged(), target).boxed())

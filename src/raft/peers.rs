@@ -97,6 +97,10 @@ impl PeerBook {
         }
     }
 
+    pub(super) fn watch_applied(&self) -> tokio::sync::watch::Receiver<u64> {
+        self.view.watch_applied()
+    }
+
     pub(super) fn dialer(&self) -> &Dialer {
         &self.channels.dialer
     }

@@ -1,6 +1,9 @@
 //! Replication to one follower: requests out, answers in, both by the task that waits for them.
 //!
 //! At most [`IN_FLIGHT_MAX`] requests are unanswered: while all are out, the next request grows, so batches form by themselves.
+//!
+//! A follower whose last answer came after the commit was not needed for it. Such a *spare* one gets small entries a moment later,
+//! several with one sync, and leaves processors and disks to those that are waited for. Once it is needed, it is spare no more.
 
 use std::{
     io,
@@ -9,9 +12,12 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, stream::FusedStream};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use futures::{FutureExt, Stream, StreamExt, stream::FusedStream};
+use openraft::{
+    EntryPayload,
+    raft::{AppendEntriesRequest, StreamAppendResult},
+};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use super::{
     connection::{Incoming, Outgoing},
@@ -32,6 +38,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// longer than a writer takes that appends as soon as its previous append is acknowledged. A read at a follower may wait this
 /// long for what was acknowledged just before.
 const COMMIT_WITHIN: Duration = Duration::from_millis(1);
+/// How long entries of at most so many bytes wait for a spare follower; so long is a commit delayed when another member fails.
+const SPARE_WITHIN: Duration = Duration::from_millis(2);
+const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// Sends requests while the stream is read, and gives their answers, in order. Ends when all are answered: a follower that vanishes
 /// after its last answer would not close the connection.
@@ -39,6 +48,7 @@ pub(super) fn replicate<S>(
     (mut incoming, outgoing): (Incoming, Outgoing),
     requests: S,
     target: NodeId,
+    applied: watch::Receiver<u64>,
 ) -> impl Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
@@ -46,7 +56,7 @@ where
     async_stream::stream! {
         let window = Window::new();
         let mut sending = pin!(send(outgoing, requests, &window));
-        let mut has_ended = false;
+        let (mut has_ended, mut matched) = (false, 0);
         while !has_ended || window.is_out() {
             let answer = tokio::select! {
                 biased;
@@ -60,7 +70,13 @@ where
             match answer {
                 Ok(Some(answer)) => {
                     window.answered();
-                    yield append_result(answer);
+                    let result = append_result(answer);
+                    let is_late = matches!(&result, Ok(Ok(Some(last))) if last.index <= *applied.borrow());
+                    // An answer to a mere commit tells nothing.
+                    if let Ok(Ok(Some(last))) = &result && std::mem::replace(&mut matched, last.index) < last.index {
+                        window.is_spare.send_if_modified(|is| std::mem::replace(is, is_late) != is_late);
+                    }
+                    yield result;
                 }
                 Ok(None) => return,
                 Err(error) => {
@@ -76,6 +92,7 @@ where
 struct Window {
     free: Semaphore,
     unanswered: AtomicUsize,
+    is_spare: watch::Sender<bool>,
 }
 
 impl Window {
@@ -83,6 +100,7 @@ impl Window {
         Self {
             free: Semaphore::new(IN_FLIGHT_MAX),
             unanswered: AtomicUsize::new(0),
+            is_spare: watch::Sender::new(false),
         }
     }
 
@@ -110,14 +128,32 @@ where
     let mut requests = requests.fuse();
     // The permit comes before the next request is taken: while none is free, openraft gathers entries.
     while let Ok(permit) = window.free.acquire().await {
-        let Some(request) = next_request(&mut requests).await else {
+        let Some(mut request) = next_request(&mut requests).await else {
             break;
         };
+        let mut is_spare = window.is_spare.subscribe();
+        if *is_spare.borrow() && is_small(&request) {
+            let _ = time::timeout(SPARE_WITHIN, is_spare.changed()).await;
+            // The requests of one stream follow each other without a gap.
+            if let Some(Some(later)) = requests.next().now_or_never() {
+                request.entries.extend(later.entries);
+                request.leader_commit = later.leader_commit;
+            }
+        }
         window.sent(permit);
         let (message, payloads) = append_to_pb(request);
         outgoing.send(&message, payloads).await?;
     }
     Ok(())
+}
+
+/// Whether a request has entries, and sending them costs more than their bytes do.
+fn is_small(request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let bytes = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.len(),
+        _ => 0,
+    });
+    (1..=SMALL_BYTES_MAX).contains(&bytes.sum())
 }
 
 /// The next request to send. One without entries tells a follower how far the log is committed, and so does the one after it:
@@ -250,7 +286,12 @@ mod tests {
         let dialer = net::Dialer::default();
         let connection = connection::connect(&dialer, &address, pb::PeerHeader::default());
         let requests = futures::stream::iter([request(1, 0..2), request(1, 2..4)]);
-        let answers = replicate(connection.await.unwrap(), requests, NodeId(2));
+        let answers = replicate(
+            connection.await.unwrap(),
+            requests,
+            NodeId(2),
+            watch::channel(0).1,
+        );
         let answers = time::timeout(Duration::from_secs(4), answers.collect::<Vec<_>>());
         let answers = answers.await.expect("it ends");
         assert!(
