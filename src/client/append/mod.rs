@@ -25,7 +25,7 @@ use crate::{
 use driver::Driver;
 
 /// Longest message that a stream sends: a server may have to hold one for each of its streams.
-const PIECE_BYTES_MAX: usize = 256 << 10;
+const PIECE_BYTES_MAX: usize = 128 << 10;
 
 /// Options of an [`AppendStream`].
 #[derive(Debug, Clone)]

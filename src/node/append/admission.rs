@@ -1,9 +1,13 @@
 //! Limits how many payload bytes are under way at once, per stream and on the node. What does not fit waits in the socket.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::pacer::{Paced, Pacer};
 use crate::{
     domain::{Rejected, limits::APPEND_STREAMS_MAX, rejected::what},
     node::status::NodeError,
@@ -12,6 +16,11 @@ use crate::{
 /// Most bytes of one stream that are under way, if the node has memory for as much.
 const STREAM_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// A stream with more bytes under way writes in bulk, and is [paced](Pacer).
+const SMALL_BYTES_MAX: usize = 32 << 10;
+/// After so many small appends in a row, a stream is not just a bulk writer that begins again.
+const SMALL_IN_A_ROW: usize = 2;
+
 /// The node's budget. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(in crate::node) struct Admission {
@@ -19,6 +28,7 @@ pub(in crate::node) struct Admission {
     /// Most bytes of one stream.
     stream_bytes_max: u32,
     streams: Arc<Semaphore>,
+    pacer: Arc<Pacer>,
 }
 
 /// One stream's budget within the node's.
@@ -28,6 +38,9 @@ pub(in crate::node) struct StreamAdmission {
     /// More than this is never asked for.
     stream_bytes_max: u32,
     node: Arc<Semaphore>,
+    pacer: Arc<Pacer>,
+    /// How many of its last appends were small, with nothing else under way.
+    small_in_a_row: Arc<AtomicUsize>,
     _place: Arc<OwnedSemaphorePermit>,
 }
 
@@ -36,6 +49,7 @@ pub(in crate::node) struct StreamAdmission {
 pub(super) struct Permit {
     _stream: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
+    _paced: Option<Paced>,
 }
 
 impl Admission {
@@ -45,6 +59,7 @@ impl Admission {
         Self {
             node: Arc::new(Semaphore::new(bytes_max)),
             stream_bytes_max: u32::try_from(stream_bytes_max).unwrap_or(u32::MAX),
+            pacer: Arc::default(),
             streams: Arc::new(Semaphore::new(APPEND_STREAMS_MAX)),
         }
     }
@@ -63,6 +78,8 @@ impl Admission {
             stream: Arc::new(Semaphore::new(self.stream_bytes_max as usize)),
             stream_bytes_max: self.stream_bytes_max,
             node: self.node.clone(),
+            pacer: self.pacer.clone(),
+            small_in_a_row: Arc::default(),
             _place: Arc::new(place),
         })
     }
@@ -77,11 +94,22 @@ impl StreamAdmission {
             .saturating_add(128)
             .min(self.stream_bytes_max);
         let closed = "the budget is never closed";
+        let ahead = self.stream_bytes_max as usize - self.stream.available_permits();
         let stream = self.stream.acquire_many_owned(bytes).await.expect(closed);
+        let mut paced = None;
+        if ahead + bytes as usize > SMALL_BYTES_MAX {
+            self.small_in_a_row.store(0, Ordering::Relaxed);
+            paced = Some(self.pacer.admit(bytes as usize).await);
+        } else if ahead == 0
+            && self.small_in_a_row.fetch_add(1, Ordering::Relaxed) >= SMALL_IN_A_ROW
+        {
+            self.pacer.note_small();
+        }
         let node = self.node.acquire_many_owned(bytes).await.expect(closed);
         Permit {
             _stream: stream,
             _node: node,
+            _paced: paced,
         }
     }
 }

@@ -11,6 +11,7 @@
 mod admission;
 mod batcher;
 mod forwarder;
+mod pacer;
 mod room;
 mod stream;
 mod writers;

@@ -28,11 +28,11 @@ const MARKER_EVERY: Duration = IDLE_AFTER;
 /// On a slow disk, so many syncs are left to appends between two markers.
 const SYNCS_PER_MARKER: u32 = 8;
 
-/// A write of at most this many bytes that makes a file longer makes it longer by [`AHEAD_BYTES`] more: a sync that makes a file
+/// A write of at most this many bytes that makes a file longer adds zeros, the more the longer writes have been small: a sync that makes a file
 /// longer takes the file system several times as long as one that overwrites, and small appends would make it longer each time.
 /// Large ones pay for it anyhow.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
-const AHEAD_BYTES: usize = 128 << 10;
+const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// A call that waits for the disk.
 pub(super) enum Request {
@@ -106,6 +106,8 @@ pub(super) struct Writer {
     buffer: BlockBuffer,
     /// How long the writes took since the last sync.
     unsynced_writing: Duration,
+    /// Bytes of the small writes since the last large one.
+    small_bytes: usize,
     outcomes: Vec<Outcome>,
     /// Whether a request is waiting for a sync.
     sync_wanted: bool,
@@ -171,6 +173,7 @@ impl Writer {
             direct,
             buffer,
             unsynced_writing: Duration::ZERO,
+            small_bytes: 0,
             outcomes: Vec::new(),
             sync_wanted: is_new,
             marker,
@@ -350,8 +353,16 @@ impl Writer {
         } = &mut self.active;
         let end = *written as usize + bytes;
         let grows = segment.file_bytes.load(Ordering::Relaxed) < end as u64;
+        self.small_bytes = if bytes <= SMALL_WRITE_BYTES {
+            self.small_bytes.saturating_add(bytes)
+        } else {
+            0
+        };
         let ahead = if grows && bytes <= SMALL_WRITE_BYTES {
-            AHEAD_BYTES.min(self.options.segment_bytes.saturating_sub(end))
+            self.small_bytes
+                .saturating_mul(8)
+                .min(AHEAD_BYTES_MAX)
+                .min(self.options.segment_bytes.saturating_sub(end))
         } else {
             0
         };

@@ -1,0 +1,144 @@
+//! Bounds the bulk bytes that a small append finds ahead of it in the log, by the time that they take.
+//!
+//! Bulk appends beyond those that keep disks and links busy only queue. So while somebody makes small appends, they are admitted in
+//! turn, within a window. That grows while they take little longer than one of them takes alone, and shrinks when they take longer.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::sync::Notify;
+
+use crate::env::time::{self, Instant};
+
+/// How long after a small append the next one is expected.
+const EXPECTED_FOR: Duration = Duration::from_secs(2);
+/// After so many times its own duration, one append goes alone again: disks and links change.
+const PROBE_AFTER: u32 = 100;
+const WINDOW_BYTES_MIN: usize = 128 << 10;
+/// Longest wait. Where commits take seconds, taking turns would make bulk writers time out.
+const WAIT_MAX: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default)]
+pub(super) struct Pacer {
+    state: Mutex<State>,
+    /// Held by the next append to go. Tokio's lock is fair, and each stream waits with one append only.
+    turn: tokio::sync::Mutex<()>,
+    settled: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    small_at: Option<Instant>,
+    under_way: usize,
+    window: usize,
+    /// How long a bulk append takes with none ahead of it, and when that was last seen.
+    alone: Option<(Duration, Instant)>,
+}
+
+/// A bulk append that is under way, until this is dropped.
+#[derive(Debug)]
+pub(super) struct Paced {
+    pacer: Arc<Pacer>,
+    bytes: usize,
+    /// The bytes that were under way before it.
+    ahead: usize,
+    since: Instant,
+}
+
+impl Pacer {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_small(&self) {
+        self.state().small_at = Some(Instant::now());
+    }
+
+    /// Waits until a bulk append may go.
+    pub(super) async fn admit(self: Arc<Self>, bytes: usize) -> Paced {
+        let turn = async {
+            let turn = self.turn.lock().await;
+            while !self.state().admits(bytes) {
+                self.settled.notified().await;
+            }
+            turn
+        };
+        let _turn = time::timeout(WAIT_MAX, turn).await;
+        let mut state = self.state();
+        let ahead = state.under_way;
+        state.under_way += bytes;
+        Paced {
+            pacer: self.clone(),
+            bytes,
+            ahead,
+            since: Instant::now(),
+        }
+    }
+}
+
+impl State {
+    fn admits(&self, bytes: usize) -> bool {
+        let now = Instant::now();
+        let is_free = self.small_at.is_none_or(|at| now > at + EXPECTED_FOR);
+        let is_known = self
+            .alone
+            .is_some_and(|(took, at)| now < at + took * PROBE_AFTER);
+        is_free
+            || self.under_way == 0
+            || is_known && self.under_way + bytes <= self.window.max(WINDOW_BYTES_MIN)
+    }
+}
+
+impl Drop for Paced {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.pacer.state(), Instant::now());
+        let took = now - self.since;
+        state.under_way -= self.bytes;
+        let mut alone = state.alone.map_or(took, |(alone, _)| alone);
+        if self.ahead == 0 {
+            // One slow sync does not make a slow disk.
+            alone = (alone * 3 + took.min(alone * 2)) / 4;
+            state.alone = Some((alone, now));
+        }
+        if took > alone * 3 / 2 {
+            state.window = state.window.saturating_sub(self.bytes / 2);
+        } else if state.window < 2 * (self.ahead + self.bytes) {
+            state.window += self.bytes / 4;
+        }
+        self.pacer.settled.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::task;
+
+    /// How many bulk appends are ahead of the last one of many, behind a disk that takes `each` and a link that adds `way`.
+    async fn ahead(beside_small: bool, each: u64, way: u64) -> usize {
+        let (pacer, mut free_at, mut ahead) = (Arc::<Pacer>::default(), Instant::now(), 0);
+        for _ in 0..80 {
+            if beside_small {
+                pacer.note_small();
+            }
+            let paced = pacer.clone().admit(WINDOW_BYTES_MIN).await;
+            ahead = paced.ahead / WINDOW_BYTES_MIN;
+            free_at = free_at.max(Instant::now()) + Duration::from_millis(each);
+            task::spawn(async move {
+                time::sleep_until(free_at + Duration::from_millis(way)).await;
+                drop(paced);
+            });
+        }
+        ahead
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn beside_small_appends_bulk_keeps_the_way_busy_and_forms_no_queue() {
+        assert_eq!(ahead(false, 5, 0).await, 79, "nobody to wait for");
+        assert!(ahead(true, 5, 0).await <= 2, "a near disk");
+        assert!(ahead(true, 1, 30).await >= 8, "a long way");
+        assert!(ahead(true, 1, 1500).await >= 25, "slow syncs");
+    }
+}
