@@ -248,6 +248,7 @@ impl Report {
     }
 
     /// The nodes to show: the members; with `all`, or while there are none, every node.
+    #[cfg(feature = "cli")]
     pub(crate) fn shown(&self, all: bool) -> Vec<NodeRow> {
         let any_member = self.nodes.iter().any(|node| node.member);
         let nodes = self.nodes.iter();

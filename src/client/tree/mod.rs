@@ -19,7 +19,9 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 #[cfg(feature = "cli")]
 pub(crate) use export::read_data;
 pub(crate) use export::{Content, export};
-pub(crate) use slots::{Inode, Name, Slot};
+#[cfg(feature = "cli")]
+pub(crate) use slots::Slot;
+pub(crate) use slots::{Inode, Name};
 
 use super::{ClientError, small_file};
 use crate::domain::JournalName;

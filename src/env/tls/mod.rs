@@ -4,7 +4,7 @@
 
 #![cfg_attr(
     not(feature = "cli"),
-    expect(
+    allow(
         dead_code,
         unused_imports,
         reason = "parts are for servers and the command line"

@@ -258,6 +258,7 @@ impl Running {
 }
 
 impl Drop for Running {
+    #[expect(clippy::print_stdout, reason = "shown when the test has failed")]
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
