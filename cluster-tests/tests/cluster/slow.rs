@@ -73,3 +73,29 @@ async fn a_new_leader_sends_a_member_nothing_that_it_has() {
     cluster.kill9_all();
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_writer_goes_on_after_an_election_with_round_trips_of_300_ms() {
+    let (mut cluster, links) = TestCluster::preloaded(3).await;
+    cluster.init().await;
+    let load = Load::start(&cluster.client(), "bulk/w/log", LoadOptions::default()).await;
+    load.advance(8 << 20).await;
+    links
+        .iter()
+        .for_each(|link| link.delay(Duration::from_millis(300)));
+    load.advance(2 << 20).await;
+    let leader = cluster.leader().await;
+    cluster.nodes[leader].kill9();
+    cluster.leader().await;
+    load.advance(1).await;
+    load.advance(1).await;
+    phase(&format!(
+        "nothing was acknowledged for {:?}",
+        load.longest_gap()
+    ));
+    assert!(load.longest_gap() < Duration::from_secs(15));
+    links.iter().for_each(|link| link.delay(Duration::ZERO));
+    load.stop().await;
+    cluster.kill9_all();
+    cluster.finish().await;
+}
