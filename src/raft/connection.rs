@@ -324,7 +324,7 @@ mod tests {
         let handshake = Handshake::read(listener.accept().await).await.unwrap();
         assert_eq!(*handshake.header(), header());
         let (mut there, _outgoing) = handshake.accept().await.unwrap();
-        let (_incoming, mut here) = opened.await.unwrap();
+        let (_, mut here) = opened.await.unwrap();
         let lengths = [0, 1, READ_BYTES - 3, 1 << 20, 7, MESSAGE_BYTES_MAX];
         let sending = task::spawn(async move {
             for (nth, bytes) in lengths.into_iter().enumerate() {
