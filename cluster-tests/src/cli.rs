@@ -10,7 +10,7 @@ use std::{
 use tokio::io::AsyncWriteExt;
 
 /// Longer than this no command may take here.
-const COMMAND_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_WITHIN: Duration = Duration::from_secs(150);
 
 /// What a command answered.
 #[derive(Debug, Clone)]

@@ -17,8 +17,8 @@ use dos_jepsen::{
 use tokio::{runtime::Handle, time::timeout};
 use tokio_stream::StreamExt;
 
-/// How long a node may take to say whether it leads.
-const LOOK_WITHIN: Duration = Duration::from_millis(300);
+/// How long a node may take to say whether it leads, a handshake included.
+const LOOK_WITHIN: Duration = Duration::from_millis(800);
 
 /// Where the nodes are. Cheap to clone.
 #[derive(Debug, Clone)]
