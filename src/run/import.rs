@@ -28,11 +28,12 @@ use crate::{
         tree::{Inode, ROOT, read_data},
     },
     domain::Offset,
-    env::{fs, rng, task},
+    env::{fs, rng, task, time},
 };
 
 const IMPORTING: &str = "importing";
 const IMPORTED: &str = "imported";
+const FAILURE_SENT_WITHIN: time::Duration = time::Duration::from_secs(10);
 
 impl Run<'_> {
     /// Refuses plain files, or notes that they are to be imported.
@@ -137,6 +138,7 @@ impl Run<'_> {
             if names.is_empty() && store.list(ROOT, 0).next().is_some() {
                 return Err(self.refuse("its import was interrupted; repeat it with --import on the host that has the files"));
             }
+            let journal = store.journal().clone();
             let import = Import {
                 store,
                 linked: HashMap::new(),
@@ -147,7 +149,13 @@ impl Run<'_> {
                 names.clone(),
                 id.clone().unwrap_or_default(),
             );
-            store = task::blocking(move || import.run(&top, names, &origin)).await?;
+            let imported = task::blocking(move || import.run(&top, names, &origin)).await;
+            if imported.is_err() {
+                // By what was copied, other hosts know that this worker is not an empty one.
+                let sent = journal.mirror().wait_durable(journal.send());
+                time::timeout(FAILURE_SENT_WITHIN, sent).await.ok();
+            }
+            store = imported?;
         }
         if !names.is_empty() {
             let journal = store.journal();
