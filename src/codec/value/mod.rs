@@ -205,9 +205,10 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
         succession: Some(succession_to_pb(&worker.succession)),
         endpoint: worker.endpoint.as_ref().map(endpoint_to_pb),
         retired_at_unix_ms: worker.retired_at_unix_ms,
-        lease: lease.cloned().map(Into::into),
     };
-    seal(&stored.encode_to_vec())
+    let lease = lease.cloned().map(Into::into);
+    let lease = pb::StoredLease { lease };
+    seal(&[stored.encode_to_vec(), lease.encode_to_vec()].concat())
 }
 
 /// Reads a worker's record.
@@ -240,7 +241,7 @@ pub fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
 /// Reads the lease in a worker's record.
 #[cfg(feature = "server")]
 pub(crate) fn decode_lease(raw: Bytes) -> Result<Option<Lease>, CodecError> {
-    let stored: pb::StoredWorker = parse(WORKER, raw)?;
+    let stored: pb::StoredLease = parse(WORKER, raw)?;
     stored.lease.map(TryInto::try_into).transpose()
 }
 
