@@ -17,6 +17,7 @@ use crate::{FinalNode, Floor, Name};
 
 /// How long a node may take for one call.
 const WITHIN: Duration = Duration::from_secs(3);
+const FINAL_READS_MAX: usize = 10;
 const POLL: Duration = Duration::from_millis(50);
 
 /// The client address of each node.
@@ -87,8 +88,8 @@ impl NodeClient {
     }
 }
 
-/// Waits until all nodes have applied the same log, all of it, and have the same state.
-pub async fn agree(nodes: &Addresses, within: Duration) -> Result<()> {
+/// Waits until all nodes have applied the same log, all of it, and have the same state. Returns the log index.
+pub async fn agree(nodes: &Addresses, within: Duration) -> Result<u64> {
     let mut client = NodeClient::default();
     let mut seen = BTreeMap::new();
     let agreeing = async {
@@ -102,7 +103,7 @@ pub async fn agree(nodes: &Addresses, within: Duration) -> Result<()> {
                 && applied == last
                 && seen.values().all(|other| other == first)
             {
-                return;
+                return *applied;
             }
             sleep(POLL).await;
         }
@@ -111,8 +112,25 @@ pub async fn agree(nodes: &Addresses, within: Duration) -> Result<()> {
     agreed.map_err(|_| anyhow!("{within:?} after the last repair the nodes differ: {seen:?}"))
 }
 
-/// Everything that a node has of some jobs.
-pub async fn held_by(node: &Name, address: &str, jobs: &[String]) -> Result<FinalNode> {
+/// What each node has of some jobs, at one log index: retention may drop checkpoints while they are read one after the other.
+pub async fn held_by_all(
+    nodes: &Addresses,
+    jobs: &[String],
+    within: Duration,
+) -> Result<Vec<FinalNode>> {
+    for _ in 0..FINAL_READS_MAX {
+        let (index, mut held) = (agree(nodes, within).await?, Vec::new());
+        for (node, address) in nodes {
+            held.push(held_by(node, address, jobs).await?);
+        }
+        if agree(nodes, within).await? == index {
+            return Ok(held);
+        }
+    }
+    bail!("the log keeps growing although all clients have ended")
+}
+
+async fn held_by(node: &Name, address: &str, jobs: &[String]) -> Result<FinalNode> {
     let channel = connect(address)?;
     let mut held = FinalNode {
         node: node.clone(),

@@ -17,7 +17,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use dos_jepsen::{
     Event, Name,
-    nodes::{agree, held_by},
+    nodes::{agree, held_by_all},
     workload::Phase,
 };
 use tokio::{
@@ -304,8 +304,8 @@ impl Run {
             return self.broken(differences.to_string());
         }
         let jobs = clients::jobs(&job);
-        for (node, address) in &nodes {
-            recorder.push(Event::Final(held_by(node, address, &jobs).await?));
+        for held in held_by_all(&nodes, &jobs, AGREED_WITHIN).await? {
+            recorder.push(Event::Final(held));
         }
         recorder.push(Entry::Done {});
         Ok(nemesis)

@@ -8,7 +8,7 @@ use dos_cluster::{
 };
 use dos_jepsen::{
     Event,
-    nodes::{NodeClient, agree, held_by},
+    nodes::{NodeClient, held_by_all},
     workload::{Phase, Surroundings, files, worker},
 };
 use tokio::{task::spawn_local, time::sleep};
@@ -40,10 +40,9 @@ pub async fn run(recorder: Shared) -> turmoil::Result {
         return Err(format!("workers do not end within {AGREED_WITHIN:?} after the repair").into());
     }
     let nodes = recorder.nodes();
-    agree(&nodes, AGREED_WITHIN).await?;
     let jobs = [JOB.to_owned(), files::job(JOB, FILE_WORKER)];
-    for (node, address) in &nodes {
-        recorder.push(Event::Final(held_by(node, address, &jobs).await?));
+    for held in held_by_all(&nodes, &jobs, AGREED_WITHIN).await? {
+        recorder.push(Event::Final(held));
     }
     Ok(())
 }
