@@ -15,7 +15,7 @@ check() { # WHAT COMMAND...
 	journalctl --no-pager --unit 'dos-cluster*' | tail -n 40
 	exit 1
 }
-apt() { check "apt-get $1 asks nothing and succeeds" apt-get -o Dpkg::Use-Pty=0 "$@" --yes; }
+apt() { check "apt-get $1 asks nothing and succeeds" apt-get -o Dpkg::Use-Pty=0 --no-install-recommends "$@" --yes; }
 is() { [ "$1" = "$2" ] || { echo "$1 is not $2"; return 1; }; }
 is_other() { [ "$1" != "$2" ]; }
 has() { case "$1" in *"$2"*) ;; *) echo "no $2 in: $1"; return 1 ;; esac }
