@@ -117,6 +117,7 @@ sed -n 's/^#   //p' deploy/dos-cluster.service >/tmp/by-hand
 check 'the lines do' sh -ex /tmp/by-hand
 check 'the service waits' until_true status_has waiting
 check 'it is the program that was put there' is "$(readlink "/proc/$(of_unit MainPID)/exe")" /usr/local/bin/dos-cluster
+hash -r # The shell remembers where the package had the program.
 check 'its data are on the disk' mountpoint /var/lib/dos-cluster
 check 'its data are its own' is "$(stat --format '%U %a' /var/lib/dos-cluster)" 'dos-cluster 700'
 check 'its data are there' test -e /var/lib/dos-cluster/LOCK
