@@ -154,7 +154,7 @@ fn node_problem(report: &Report, found: &mut Finding) {
     }
     for (node, tls) in secured(report) {
         if let Some(why) = &tls.unusable {
-            found.fact(format!("{} keeps its old certificate: {why}", node.named()));
+            found.fact(format!("{} {why}", node.named()));
         }
     }
     for warning in &report.warnings {

@@ -76,6 +76,9 @@ pub(super) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
             (attempts, before, moved_at) = (0, fetch.fetched, time::Instant::now());
         }
         let is_over = attempts >= ATTEMPTS_MAX || moved_at.elapsed() >= context.timeout;
+        if !failure.is_passing && failure.why.exit == Exit::Refused {
+            return Err(failure.why);
+        }
         if !failure.is_passing || is_over {
             let step = format!(
                 "dos-cluster backup create {}, which goes on from there",

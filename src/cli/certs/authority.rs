@@ -241,7 +241,7 @@ impl Authority {
         self.save()
     }
 
-    /// Takes one step, which may be repeated but not skipped.
+    /// Takes one step, which cannot be skipped. The first two may be repeated.
     pub(super) fn replace(&mut self, step: Step) -> Result<(), Failure> {
         let next = self.dir.join(NEXT_KEY);
         let is_added = next.exists() && self.ca_of(&read_key(&next)?).is_ok();
@@ -263,11 +263,11 @@ impl Authority {
                     .and_then(|()| fs::sync_dir(&self.dir));
                 renamed.map_err(|error| cannot("rename", &next, &error))?;
             }
-            (Step::Drop, false, _) => {
+            (Step::Drop, false, 2..) => {
                 self.trusted = vec![self.trusted[self.ca_of(&self.key)?.0].clone()]
             }
             (Step::Add, false, _) => return first("drop"),
-            (Step::Switch, false, 1) => return first("add"),
+            (Step::Switch, false, 1) | (Step::Drop, false, _) => return first("add"),
             (Step::Drop, true, _) => return first("switch"),
             (Step::Add, true, _) | (Step::Switch, false, _) => {}
         }
@@ -292,16 +292,16 @@ pub(super) fn revoked_mark(dir: &Path, serial: &str) -> PathBuf {
 }
 
 /// The certificate in a file or folder, valid or not.
-pub(super) fn read(path: &Path) -> Result<(Certificate, CertificateDer<'static>), Failure> {
+pub(super) fn read(path: &Path) -> Result<(Certificate, Vec<CertificateDer<'static>>), Failure> {
     let file = if path.is_dir() {
         &path.join(CERTIFICATE_FILE)
     } else {
         path
     };
-    let der = certificates(file)?.swap_remove(0);
-    let certificate = Certificate::parse(&der)
+    let chain = certificates(file)?;
+    let certificate = Certificate::parse(&chain[0])
         .map_err(|why| Failure::usage(format!("cannot use {}: {why}", file.display())))?;
-    Ok((certificate, der))
+    Ok((certificate, chain))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {

@@ -17,6 +17,7 @@ use crate::{
     cli::{
         arguments,
         exit::{Failure, cannot},
+        output::Output,
     },
     domain::{JobName, WorkerName},
     env::{
@@ -292,13 +293,25 @@ fn within(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// The orders that renew certificates, once all of them are known to be this CA's.
-fn renewals(authority: &Authority, paths: Vec<PathBuf>) -> Result<Vec<Order>, Failure> {
+fn renewals(
+    authority: &Authority,
+    dir: &Path,
+    paths: Vec<PathBuf>,
+    output: &Output,
+) -> Result<Vec<Order>, Failure> {
     let renewal = |mut path: PathBuf| {
         if path.ends_with(CERTIFICATE_FILE) {
             path.set_file_name(".");
         }
-        let (old, der) = authority::read(&path)?;
-        authority.check_own(&path, &der, &old.serial)?;
+        let (old, chain) = authority::read(&path)?;
+        authority.check_own(&path, &chain[0], &old.serial)?;
+        // Not refused: so a host gets back in whose key was stolen.
+        if authority::revoked_mark(dir, &old.serial).exists() {
+            output.warn(&format!(
+                "warning: {} was revoked; whoever gets the new file has access again",
+                path.display()
+            ));
+        }
         Ok(Order {
             role: old.subject.role,
             name: old.name,
@@ -320,7 +333,7 @@ pub(super) struct Renew {
 }
 
 impl Renew {
-    pub(super) fn run(self, dir: &Path) -> Written {
+    pub(super) fn run(self, dir: &Path, output: &Output) -> Written {
         let mut authority = Authority::open(dir)?;
         let find = |path: &PathBuf| {
             Some(dir.join(path))
@@ -331,7 +344,7 @@ impl Renew {
             true => within(dir)?,
             false => self.paths.iter().map(find).collect(),
         };
-        let orders = renewals(&authority, paths)?;
+        let orders = renewals(&authority, dir, paths, output)?;
         let next = "copy them to where they are used; nothing needs a restart. The old ones stay valid: `certs list` shows them, for `certs revoke --serial`".to_owned();
         Ok((self.terms.issue(&mut authority, orders)?, next))
     }
@@ -358,9 +371,9 @@ pub(super) struct ReplaceCa {
 }
 
 impl ReplaceCa {
-    pub(super) fn run(self, dir: &Path) -> Written {
+    pub(super) fn run(self, dir: &Path, output: &Output) -> Written {
         let mut authority = Authority::open(dir)?;
-        let orders = renewals(&authority, [within(dir)?, self.paths].concat())?;
+        let orders = renewals(&authority, dir, [within(dir)?, self.paths].concat(), output)?;
         authority.replace(self.step)?;
         let then = match self.step {
             Step::Add => "take the step `switch`",

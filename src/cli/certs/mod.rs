@@ -93,8 +93,8 @@ impl Certs {
         let (certificates, next) = match self.verb {
             Verb::Create(verb) => verb.run(dir)?,
             Verb::Issue(verb) => verb.run(dir)?,
-            Verb::Renew(verb) => verb.run(dir)?,
-            Verb::ReplaceCa(verb) => verb.run(dir)?,
+            Verb::Renew(verb) => verb.run(dir, output)?,
+            Verb::ReplaceCa(verb) => verb.run(dir, output)?,
             Verb::Revoke(verb) => return verb.run(dir, context).await,
             Verb::List => (
                 authority::issued(dir)?

@@ -55,12 +55,22 @@ fn serial(text: &str) -> Result<String, String> {
 
 impl Revoke {
     pub(super) async fn run(self, dir: &Path, context: &Context) -> Result<Exit, Failure> {
+        let client = context.client()?;
+        let own = client.dialer().credentials.as_ref();
         let mut revoked = self.serial;
         for path in &self.paths {
             let read = authority::read(path).map_err(|failure| {
                 failure.try_next("--serial HEX or --name NAME, if the file is lost")
             });
-            revoked.push(read?.0.serial);
+            let (certificate, chain) = read?;
+            if let Some(Err(why)) = own.map(|own| own.verify(&chain)) {
+                let failure = Failure::refused(format!(
+                    "{} is not valid in this cluster: {why}",
+                    path.display()
+                ));
+                return Err(failure.try_next(format!("the --endpoints and --identity of its cluster, or --serial {} to revoke it here", certificate.serial)));
+            }
+            revoked.push(certificate.serial);
         }
         for name in &self.name {
             let mut named = authority::issued(dir)?;
@@ -76,13 +86,7 @@ impl Revoke {
             }
             revoked.extend(named.into_iter().map(|one| one.serial));
         }
-        let client = context.client()?;
-        let own = client
-            .dialer()
-            .credentials
-            .as_ref()
-            .map(|own| own.in_use().serial);
-        if own.is_some_and(|own| revoked.contains(&own)) {
+        if own.is_some_and(|own| revoked.contains(&own.in_use().serial)) {
             let failure = Failure::refused("cannot revoke the certificate that this command uses");
             return Err(failure.try_next("dos-cluster certs issue --role admin --out FILE, and the same with --identity FILE"));
         }

@@ -22,6 +22,7 @@ use crate::{
         CheckpointId, JobName, Rejected, RestorePoint, TakenOver, WorkerName, WorkerRef,
         limits::LATE_WORKERS_NAMED_MAX,
     },
+    env::tls::Role,
     pb,
 };
 
@@ -170,6 +171,18 @@ impl Client {
         let workers = workers.into_iter();
         let workers = workers.filter_map(|stat| wire::worker_from_pb(stat.worker).ok());
         let workers: Vec<_> = workers.collect();
+        // The servers would refuse only after this client's own worker is fenced.
+        if let Some(own) = &self.dialer().credentials
+            && let Role::Writer(_, Some(only)) = own.in_use().subject.role
+            && workers.iter().any(|worker| worker.worker != only)
+        {
+            return Err(ClientError::Refused {
+                what: format!("restore job {job}"),
+                why: format!(
+                    "the certificate is for worker {only} alone; this needs the role writer of {job} or admin"
+                ),
+            });
+        }
         if is_removed && options.point == RestorePoint::Line {
             let common = self.newest_of_all(job, &workers).await?;
             options.point = RestorePoint::Checkpoint(common);

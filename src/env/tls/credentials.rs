@@ -97,9 +97,25 @@ impl Credentials {
         }
     }
 
-    /// Why the files on the disk are not the ones in use.
+    /// Why the files on the disk cannot be used.
     pub(crate) fn unusable(&self) -> Option<String> {
-        self.current().unusable.clone()
+        let why = self.current().unusable.clone();
+        let path = self.0.path.display();
+        why.or_else(|| {
+            self.is_revoked()
+                .then(|| format!("cannot use the certificate in {path}: it is revoked"))
+        })
+    }
+
+    fn is_revoked(&self) -> bool {
+        let current = self.current();
+        current.revoked.contains(&current.trust.own.serial)
+    }
+
+    /// Verifies another's chain, as a handshake would.
+    #[cfg(feature = "cli")]
+    pub(crate) fn verify(&self, chain: &super::files::Certificates) -> Result<(), String> {
+        self.trust().verify(chain)
     }
 
     /// Takes changed files for new connections, if they can work.
@@ -213,6 +229,11 @@ impl Credentials {
                     .all(|ca| trust.files.authorities.contains(ca))
             {
                 checked = checked.and_then(|()| trust.verify(&peer.chain));
+            }
+            let mut checked = checked.map_err(|why| format!("its certificate is refused: {why}"));
+            // The others may know this node by a certificate from before a renewal.
+            if self.is_revoked() && peer.role() == Some(&super::Role::Node) {
+                checked = Err("the certificate of this node is revoked".to_owned());
             }
             let Err(why) = checked else { return true };
             peer.cut.now();

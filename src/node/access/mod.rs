@@ -117,11 +117,7 @@ impl Security {
 
     fn cut_untrusted(&self) {
         for (peer, why) in self.credentials.iter().flat_map(Credentials::cut_untrusted) {
-            self.refusals.log(
-                &peer,
-                "an open connection",
-                &format!("its certificate is refused: {why}"),
-            );
+            self.refusals.log(&peer, "an open connection", &why);
         }
     }
 }

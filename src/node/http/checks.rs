@@ -35,6 +35,12 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
         "storage takes writes",
         context.gate.check().err().map(|error| error.to_string()),
     )];
+    if let Some(own) = &context.security.credentials {
+        checks.push(check(
+            "its certificate is valid",
+            own.check(&own.in_use()).err(),
+        ));
+    }
     let active = match context.active() {
         Ok(active) => active,
         Err(error) => {

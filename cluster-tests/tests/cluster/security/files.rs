@@ -150,9 +150,12 @@ async fn mistakes_with_files_are_named_and_cost_nothing() {
     let _ = admin(&cluster, "certs renew other/admin.pem")
         .await
         .exits_with(4, &["not issued in certs"]);
-    let _ = admin(&cluster, "certs replace-ca switch")
+    for line in ["certs replace-ca switch", "certs replace-ca drop"] {
+        let _ = admin(&cluster, line).await.exits_with(4, &["`add` first"]);
+    }
+    let _ = admin(&cluster, "certs revoke other/admin.pem")
         .await
-        .exits_with(4, &["`add` first"]);
+        .exits_with(4, &["not valid in this cluster"]);
     let _ = admin(&cluster, "certs revoke certs/node1")
         .await
         .exits_with(4, &["in use by n1"]);

@@ -114,6 +114,10 @@ async fn each_role_does_its_work_and_is_told_which_role_the_rest_needs() {
             .exits_with(4, &[&needed]);
         audited(&cluster, &[journal, "outcome=\"refused\""]).await;
     }
+    let all = run_as(&cluster, &w1, "restore --job orders --all --to all")
+        .await
+        .exits_with(4, &["writer of orders or admin"]);
+    assert!(!all.stderr.contains("taken over"), "{}", all.stderr);
     for line in ["status", "job list", "journal append orders/w1/log"] {
         let _ = run_as(&cluster, "", line)
             .await

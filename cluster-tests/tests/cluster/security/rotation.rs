@@ -61,13 +61,13 @@ async fn broken(mut stream: Streaming<pb::WatchEndpointsResponse>) {
     while let Ok(Some(_)) = stream.message().await {}
 }
 
-/// Runs a command that renews all certificates, and waits until the nodes use them.
+/// Runs a command that renews all certificates, and waits until the first three nodes use them.
 async fn renew(cluster: &TestCluster, line: &str) {
     let written = admin(cluster, &format!("{line} -o json"))
         .await
         .done()
         .json();
-    for node in &cluster.nodes {
+    for node in &cluster.nodes[..3] {
         let own = written["certificates"]
             .as_array()
             .unwrap()
@@ -218,12 +218,19 @@ async fn a_revocation_ends_streams_on_all_members_and_reaches_later_ones() {
         .await
         .exits_with(4, &["revoked"]);
 
-    phase("a leader whose certificate is revoked is replaced");
+    let _ = admin(&cluster, "certs renew orders.pem")
+        .await
+        .exits_with(0, &["was revoked"]);
+
+    phase(
+        "a leader whose certificate is revoked is replaced, though its connections have an earlier one",
+    );
+    renew(&cluster, "certs renew").await;
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
     let _ = admin(
         &cluster,
-        &format!("certs revoke --name {}", cluster.nodes[leader].name),
+        &format!("certs revoke certs/{}", cluster.nodes[leader].name),
     )
     .await
     .done();
@@ -233,6 +240,8 @@ async fn a_revocation_ends_streams_on_all_members_and_reaches_later_ones() {
     })
     .await;
     let _ = admin(&cluster, "journal append after/w/log").await.done();
+    let status = admin(&cluster, "status").await;
+    assert!((status.stdout + &status.stderr).contains("it is revoked"));
     cluster.kill9_all();
     cluster.finish().await;
 }
