@@ -94,6 +94,9 @@ fn pattern(text: &str) -> Result<Pattern, String> {
             "it must be a name or a path below the directory, such as '*-wal' or 'db/*.log'".into(),
         );
     }
+    if text.contains('{') {
+        return Err("braces are not expanded: repeat the flag for each pattern".into());
+    }
     Pattern::new(text).map_err(|error| error.to_string())
 }
 

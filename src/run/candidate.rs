@@ -101,7 +101,7 @@ impl<'a> Candidate<'a> {
                 .as_ref()
                 .is_some_and(|stat| stat.retired_at_unix_ms.is_none());
             if std::mem::replace(&mut self.was_active, is_active) && !is_active {
-                return Err(run.refuse("it was removed"));
+                return Err(run.refuse("it was removed, or the cluster was restored from an older backup; in that case keep the directory, and start again"));
             }
             let (lease, now) = (
                 stat.and_then(|stat| stat.lease).unwrap_or_default(),

@@ -138,6 +138,17 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         .ok_or_else(no_store)?;
     let is_intact = WorkerIdentity::read(&store)?.is_some_and(|identity| identity.is_intact());
     let failed = |e| ClientError::local("export to", to, e);
+    let absolute = std::path::absolute(to).map_err(failed)?;
+    let nearest = absolute
+        .ancestors()
+        .find_map(|path| fs::canonicalize(path).ok());
+    if nearest.is_some_and(|path| path.starts_with(&locked.path)) {
+        return Err(refuse(
+            to,
+            "it is inside the exported directory",
+            "choose another directory",
+        ));
+    }
     fs::create_private_dir_all(to).map_err(failed)?;
     if !fs::list_content(to).map_err(failed)?.is_empty() {
         return Err(refuse(to, "it is not empty", "choose another directory"));
@@ -147,7 +158,16 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         &store,
         &fs::canonicalize(to).map_err(failed)?,
         Content::Copy,
-    )?;
+    )
+    .inspect_err(|_| {
+        // A file that was copied in part has its full length, and would pass for whole.
+        for name in fs::list_content(to).unwrap_or_default() {
+            let path = to.join(name);
+            fs::remove_unsynced(&path)
+                .or_else(|_| fs::remove_dir_all(&path))
+                .ok();
+        }
+    })?;
     if !disk.sync().map_err(failed)? {
         rustix::fs::sync();
     }

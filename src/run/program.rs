@@ -51,10 +51,14 @@ impl Program {
             let nearest = place
                 .ancestors()
                 .find_map(|path| fs::canonicalize(path).ok());
-            place.is_file() || nearest.is_some_and(|path| path.starts_with(mount))
+            place.is_file() && rustix::fs::access(&place, rustix::fs::Access::EXEC_OK).is_ok()
+                || nearest.is_some_and(|path| path.starts_with(mount))
         };
         match places.iter().any(may_be_there) {
             true => Ok(()),
+            false if places.iter().any(|place| place.is_file()) => {
+                Err(rustix::io::Errno::ACCESS.into())
+            }
             false => Err(rustix::io::Errno::NOENT.into()),
         }
     }

@@ -90,8 +90,8 @@ impl StoreCopy {
         let (client, options, journal) =
             (self.client.clone(), self.options.clone(), self.journal());
         client.find_leader().await;
-        self.known
-            .take_if(|known| matches!(known, LocalStore::Ahead));
+        // IMPORTANT: before the takeover. What is known may be of a cluster that was restored since.
+        self.catch_up().await?;
         if let LocalStore::Ahead = self.examine().await? {
             LocalStore::send(&client, &options.worker, &options.to).await?;
             self.known = None;
