@@ -33,6 +33,18 @@ async fn a_mistake_costs_nothing() {
     )
     .await;
     b.fails(
+        "touch text; $RUN --take-over -- ./text",
+        1,
+        &["Permission denied"],
+    )
+    .await;
+    b.fails(
+        "$RUN --take-over --sync-writes '*.{a,b}' -- true",
+        2,
+        &["repeat the flag"],
+    )
+    .await;
+    b.fails(
         "unshare -m sh -c 'mount -t tmpfs none /dev; $RUN --take-over -- true'",
         1,
         &["modprobe", "Docker", "Kubernetes"],
@@ -115,6 +127,14 @@ async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
     for host in [&a, &b] {
         assert_eq!(host.sh("$RUN -- cat /srv/shop/f").await, "saved\nnewer\n");
     }
+
+    phase("also by a standby that has followed the lost cluster, and finds the lease free");
+    let holder = a.hold("--lease 1m", "", "").await;
+    let mut standby = b.start("$RUN --standby -- cat /srv/shop/f");
+    standby.says("has caught up").await;
+    drop(holder);
+    go_back(&mut cluster).await;
+    standby.exits_with(0, "saved\nnewer\n").await;
 
     phase("it is refused once the worker has gone on elsewhere, and by another cluster");
     go_back(&mut cluster).await;

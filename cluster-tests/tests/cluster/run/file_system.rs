@@ -138,5 +138,18 @@ async fn a_full_local_disk_is_enospc_until_there_is_room() {
         b.sh("$RUN -- sh -c 'cd /srv/shop; sha256sum *'").await,
         sums
     );
+    b.fails(
+        "mkdir small; mount -t tmpfs -o size=1M none small; $BIN export --dir /srv/shop --to small",
+        1,
+        &["No space"],
+    )
+    .await;
+    assert_eq!(b.sh("ls -A small").await, "");
+    b.fails(
+        "$BIN export --dir /srv/shop --to /srv/shop/out",
+        1,
+        &["inside"],
+    )
+    .await;
     cluster.finish().await;
 }
