@@ -2,8 +2,8 @@
 //!
 //! At most [`IN_FLIGHT_MAX`] requests are unanswered: while all are out, the next request grows, so batches form by themselves.
 //!
-//! A follower whose last answer came after the commit was not needed for it. Such a *spare* one gets small entries a moment later,
-//! several with one sync, and leaves processors and disks to those that are waited for. Once it is needed, it is spare no more.
+//! A follower whose last answer came after the commit was not needed for it. Such a *spare* one gets small entries in batches, many
+//! with one sync, and leaves processors and disks to those that are waited for. When commits pause, it gets them at once.
 
 use std::{
     io,
@@ -38,9 +38,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// longer than a writer takes that appends as soon as its previous append is acknowledged. A read at a follower may wait this
 /// long for what was acknowledged just before.
 const COMMIT_WITHIN: Duration = Duration::from_millis(1);
-/// How long entries of at most so many bytes wait for a spare follower; so long is a commit delayed when another member fails.
+/// Entries for a spare follower are sent after this time without a commit; so long is one delayed when another member fails.
 const SPARE_WITHIN: Duration = Duration::from_millis(2);
-const SMALL_BYTES_MAX: usize = 16 << 10;
+/// While commits go on, they are sent after so many of these times, or at this size. A read at that follower may wait as long.
+const SPARE_WAITS_MAX: usize = 6;
+const SPARE_BYTES_MAX: usize = 64 << 10;
 
 /// Sends requests while the stream is read, and gives their answers, in order. Ends when all are answered: a follower that vanishes
 /// after its last answer would not close the connection.
@@ -55,7 +57,7 @@ where
 {
     async_stream::stream! {
         let window = Window::new();
-        let mut sending = pin!(send(outgoing, requests, &window));
+        let mut sending = pin!(send(outgoing, requests, &window, &applied));
         let (mut has_ended, mut matched) = (false, 0);
         while !has_ended || window.is_out() {
             let answer = tokio::select! {
@@ -121,7 +123,12 @@ impl Window {
 }
 
 /// Sends requests until there are no more.
-async fn send<S>(mut outgoing: Outgoing, requests: S, window: &Window) -> io::Result<()>
+async fn send<S>(
+    mut outgoing: Outgoing,
+    requests: S,
+    window: &Window,
+    applied: &watch::Receiver<u64>,
+) -> io::Result<()>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
@@ -131,20 +138,44 @@ where
         let Some(mut request) = next_request(&mut requests).await else {
             break;
         };
-        let mut is_spare = window.is_spare.subscribe();
-        if *is_spare.borrow() && is_small(&request) {
-            let _ = time::timeout(SPARE_WITHIN, is_spare.changed()).await;
-            // The requests of one stream follow each other without a gap.
-            if let Some(Some(later)) = requests.next().now_or_never() {
-                request.entries.extend(later.entries);
-                request.leader_commit = later.leader_commit;
-            }
-        }
+        gather_while_spare(
+            &mut request,
+            &mut requests,
+            window.is_spare.subscribe(),
+            applied,
+        )
+        .await;
         window.sent(permit);
         let (message, payloads) = append_to_pb(request);
         outgoing.send(&message, payloads).await?;
     }
     Ok(())
+}
+
+/// Adds later requests to a small one, for as long as the others commit without its follower.
+async fn gather_while_spare(
+    request: &mut AppendEntriesRequest<TypeConfig>,
+    later: &mut (impl FusedStream<Item = AppendEntriesRequest<TypeConfig>> + Unpin),
+    mut is_spare: watch::Receiver<bool>,
+    applied: &watch::Receiver<u64>,
+) {
+    for _ in 0..SPARE_WAITS_MAX {
+        if !*is_spare.borrow_and_update() || !is_small(request) {
+            return;
+        }
+        let before = *applied.borrow();
+        let _ = time::timeout(SPARE_WITHIN, is_spare.changed()).await;
+        let Some(Some(later)) = later.next().now_or_never() else {
+            return;
+        };
+        // The requests of one stream follow each other without a gap.
+        let has_more = !later.entries.is_empty();
+        request.entries.extend(later.entries);
+        request.leader_commit = later.leader_commit;
+        if !has_more || *applied.borrow() == before {
+            return;
+        }
+    }
 }
 
 /// Whether a request has entries, and sending them costs more than their bytes do.
@@ -153,7 +184,7 @@ fn is_small(request: &AppendEntriesRequest<TypeConfig>) -> bool {
         EntryPayload::Normal(proposal) => proposal.0.len(),
         _ => 0,
     });
-    (1..=SMALL_BYTES_MAX).contains(&bytes.sum())
+    (1..=SPARE_BYTES_MAX).contains(&bytes.sum())
 }
 
 /// The next request to send. One without entries tells a follower how far the log is committed, and so does the one after it:
@@ -200,7 +231,7 @@ mod tests {
         env::{net, task},
         raft::{
             connection::{self, Handshake},
-            types::{Entry, LogId, Vote},
+            types::{Entry, LogId, Proposal, Vote},
         },
     };
     use openraft::EntryPayload;
@@ -260,6 +291,41 @@ mod tests {
         assert_eq!(apart, [(4, 0, 1), (5, 2, 5)]);
         let last = sent(vec![(0, entries), (0, commit)]).await;
         assert_eq!(last, [(5, 2, 0), (4, 0, 0)], "the stream has ended");
+    }
+
+    /// After how many milliseconds a follower is sent an entry. For `commits_ms` others follow, and are committed without it.
+    async fn held_ms(is_spare: bool, bytes: usize, commits_ms: u64) -> u128 {
+        let mut first = request(0, 1..2);
+        first.entries[0].payload =
+            EntryPayload::Normal(Proposal(bytes::Bytes::from(vec![0; bytes]).into()));
+        let mut later = futures::stream::iter((2..).map(|at| request(at, at..at + 1))).fuse();
+        let ((commit, applied), (_sender, is_spare)) =
+            (watch::channel(0), watch::channel(is_spare));
+        task::spawn(async move {
+            for index in 1..=commits_ms {
+                time::sleep(Duration::from_millis(1)).await;
+                commit.send_replace(index);
+            }
+        });
+        let began = Instant::now();
+        gather_while_spare(&mut first, &mut later, is_spare, &applied).await;
+        assert!(
+            first
+                .entries
+                .iter()
+                .zip(1..)
+                .all(|(entry, index)| entry.log_id.index == index)
+        );
+        began.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_entries_wait_for_a_spare_follower_only_while_commits_go_on() {
+        assert_eq!(held_ms(false, 100, 99).await, 0, "it is needed");
+        assert_eq!(held_ms(true, 1 << 20, 99).await, 0, "bulk");
+        assert_eq!(held_ms(true, 100, 0).await, 2, "the other has failed");
+        assert_eq!(held_ms(true, 100, 3).await, 6, "it fails meanwhile");
+        assert_eq!(held_ms(true, 100, 99).await, 12, "at most");
     }
 
     /// Its machine died, or the link to it: it closes nothing.
