@@ -2,6 +2,7 @@
 //!
 //! Bulk appends beyond those that keep disks and links busy only queue. So while somebody makes small appends, they are admitted in
 //! turn, within a window. That grows while they take little longer than one of them takes alone, and shrinks when they take longer.
+//! A writer of one small append after the other would still wait behind bulk each time, so it gets a share of the time for itself.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,6 +20,10 @@ const PROBE_AFTER: u32 = 100;
 const WINDOW_BYTES_MIN: usize = 128 << 10;
 /// Longest wait. Where commits take seconds, taking turns would make bulk writers time out.
 const WAIT_MAX: Duration = Duration::from_millis(50);
+/// Bulk appends pause after each period in which at least so many small ones found them ahead.
+const DELAYED_MIN: usize = 3;
+const PERIOD: Duration = Duration::from_millis(30);
+const PAUSE: Duration = Duration::from_millis(12);
 
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
@@ -31,6 +36,8 @@ pub(super) struct Pacer {
 #[derive(Debug, Default)]
 struct State {
     small_at: Option<Instant>,
+    /// When the period began, and how many small appends were delayed in it.
+    period: Option<(Instant, usize)>,
     under_way: usize,
     window: usize,
     /// How long a bulk append takes with none ahead of it, and when that was last seen.
@@ -53,13 +60,21 @@ impl Pacer {
     }
 
     pub(super) fn note_small(&self) {
-        self.state().small_at = Some(Instant::now());
+        let (mut state, now) = (self.state(), Instant::now());
+        state.small_at = Some(now);
+        if state.under_way > 0 {
+            state.period.get_or_insert((now, 0)).1 += 1;
+        }
     }
 
     /// Waits until a bulk append may go.
     pub(super) async fn admit(self: Arc<Self>, bytes: usize) -> Paced {
         let turn = async {
             let turn = self.turn.lock().await;
+            if self.state().ends_busy_period() {
+                time::sleep(PAUSE).await;
+                self.state().period = None;
+            }
             while !self.state().admits(bytes) {
                 self.settled.notified().await;
             }
@@ -79,6 +94,11 @@ impl Pacer {
 }
 
 impl State {
+    fn ends_busy_period(&mut self) -> bool {
+        let ended = self.period.take_if(|(began, _)| began.elapsed() >= PERIOD);
+        ended.is_some_and(|(began, delayed)| delayed >= DELAYED_MIN && began.elapsed() < 2 * PERIOD)
+    }
+
     fn admits(&self, bytes: usize) -> bool {
         let now = Instant::now();
         let is_free = self.small_at.is_none_or(|at| now > at + EXPECTED_FOR);
@@ -132,6 +152,25 @@ mod tests {
             });
         }
         ahead
+    }
+
+    /// The percentage of the time in which a bulk writer is admitted, if a small append meets each `nth` of its appends.
+    async fn share(nth: u128) -> u128 {
+        let (pacer, began) = (Arc::<Pacer>::default(), Instant::now());
+        for number in 0..500 {
+            let _paced = pacer.clone().admit(WINDOW_BYTES_MIN).await;
+            if number % nth == 0 {
+                pacer.note_small();
+            }
+            time::sleep(Duration::from_millis(2)).await;
+        }
+        100_000 / began.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bulk_pauses_only_for_a_writer_that_would_use_the_time() {
+        assert!((70..=85).contains(&share(1).await));
+        assert_eq!(share(20).await, 100);
     }
 
     #[tokio::test(start_paused = true)]
