@@ -19,6 +19,8 @@ use crate::storage::{StorageError, WriteGate};
 /// How many payload bytes, and entries, may be appended but not durable before [`SharedLog::room`] makes callers wait.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 const BACKLOG_ENTRIES_MAX: u64 = 4096;
+/// Most durable entries in the cache: a member that is further behind gets many small ones with one read of the disk.
+const CACHED_ENTRIES_MAX: usize = 1024;
 
 /// The part of the log that all its handles and the writer share.
 #[derive(Debug)]
@@ -143,7 +145,7 @@ impl SharedLog {
 
     /// Drops durable entries from the front of the tail until it is within its bound.
     pub(super) fn evict(&self, memory: &mut Memory) {
-        while memory.tail_bytes > self.cache_bytes_max
+        while (memory.tail_bytes > self.cache_bytes_max || memory.tail.len() > CACHED_ENTRIES_MAX)
             && memory
                 .tail
                 .front()
