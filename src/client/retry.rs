@@ -27,9 +27,9 @@ impl Backoff {
         Self::new(Duration::from_millis(25), Duration::from_secs(1))
     }
 
-    /// The pauses of a stream, which reconnects for ever.
+    /// The pauses of a stream, which reconnects for ever. A killed leader is replaced within tens of milliseconds.
     pub(super) fn of_streams() -> Self {
-        Self::new(Duration::from_millis(25), Duration::from_secs(2))
+        Self::new(Duration::from_millis(8), Duration::from_secs(2))
     }
 
     /// Returns the next pause; the one after that is longer.

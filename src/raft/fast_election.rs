@@ -25,10 +25,9 @@ use crate::{
     pb,
 };
 
-/// How many times a port is probed, and with which pause, before its process counts as alive: the sockets of a process that is
-/// killed do not all close at the same instant.
-const PROBES_MAX: u32 = 5;
-const PROBE_PAUSE: Duration = Duration::from_millis(10);
+/// The pauses after the probes of a port, before its process counts as alive: the sockets of a process that is killed do not all close
+/// at the same instant.
+const PROBE_PAUSES_MS: [u64; 7] = [1, 2, 4, 8, 12, 12, 0];
 /// How long a probe waits for the port to refuse or accept; on the way to a host that is gone nobody answers.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long another voter may take to look for the leader too: its probe, and the way there and back.
@@ -208,10 +207,10 @@ async fn is_there_for(
 }
 
 async fn refuses(address: &str) -> bool {
-    for _ in 0..PROBES_MAX {
+    for pause_ms in PROBE_PAUSES_MS {
         match time::timeout(PROBE_TIMEOUT, net::connect(address)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
-            Ok(_) => time::sleep(PROBE_PAUSE).await,
+            Ok(_) => time::sleep(Duration::from_millis(pause_ms)).await,
             Err(_) => return false,
         }
     }
