@@ -157,7 +157,7 @@ impl SnapshotBuilder {
         let older = self.current().replace((meta.clone(), handle.clone()));
         if let Some((_, older)) = older.filter(|(_, older)| older.dir() != handle.dir()) {
             handle.inherit(&older);
-            older.replaced();
+            older.recycle_into(self.wal.dir());
         }
         Ok((meta, handle))
     }

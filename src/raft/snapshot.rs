@@ -15,7 +15,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -26,6 +26,7 @@ use super::types::SnapshotMeta;
 use crate::{
     env::{fs, rng},
     pb,
+    storage::state::give_back_segments,
 };
 
 const BUILDING: &str = "building";
@@ -43,6 +44,8 @@ pub struct SnapshotHandle {
 struct Inner {
     dir: PathBuf,
     replaced: AtomicBool,
+    /// The directory of the log that gets its segments back when it is removed.
+    log: OnceLock<PathBuf>,
     verified: bool,
     /// How often the image was refused as damaged although it is whole.
     refusals: AtomicU64,
@@ -69,6 +72,7 @@ impl SnapshotHandle {
         let inner = Inner {
             dir,
             replaced: AtomicBool::new(false),
+            log: OnceLock::new(),
             verified,
             refusals: AtomicU64::new(0),
             known: Mutex::default(),
@@ -93,6 +97,12 @@ impl SnapshotHandle {
     /// Marks the image as replaced: the directory is removed once nobody uses it.
     pub fn replaced(&self) {
         self.inner.replaced.store(true, Ordering::Release);
+    }
+
+    /// The same for an image of this node's own state. It is the last to hold the segments of folded and removed journals.
+    pub(super) fn recycle_into(&self, log: &Path) {
+        self.inner.log.get_or_init(|| log.to_owned());
+        self.replaced();
     }
 
     /// Name, size and checksum of each file. Reads them once, which takes long: call it off the async threads.
@@ -165,6 +175,9 @@ impl SnapshotHandle {
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.replaced.load(Ordering::Acquire) {
+            if let Some(log) = self.log.get() {
+                give_back_segments(&self.dir, log);
+            }
             remove_dir_all(&self.dir);
         }
     }

@@ -37,6 +37,7 @@ use crate::domain::{GroupId, JournalId, Offset, OffsetRange, State};
 pub use batch::StateBatch;
 #[cfg(test)]
 pub(crate) use mem::MemStore;
+pub(crate) use rocks::give_back_segments;
 pub use rocks::{RocksOptions, RocksStore};
 pub use writer::StateWriter;
 

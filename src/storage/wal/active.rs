@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::GroupId;
 use super::block_buffer::BlockBuffer;
 use super::record::{Generation, LogState, Record, encode};
-use super::segment::{FIRST_RECORD, Segment, encode_header, segment_path};
+use super::segment::{FIRST_RECORD, Segment, encode_header, is_reusable, segment_path};
 use crate::env::{fs, rng};
 use crate::storage::{StorageError, crashsafe};
 
@@ -44,13 +44,16 @@ impl Active {
 pub(super) fn begin_segment(
     dir: &Path,
     sequence: u64,
-    spare: Option<(PathBuf, u64)>,
+    mut spare: Option<(PathBuf, u64)>,
     head: &LogState,
     direct: bool,
     buffer: &mut BlockBuffer,
 ) -> Result<Active, StorageError> {
     let path = segment_path(dir, sequence);
     let mut file_bytes = 0;
+    if let Some((spare, _)) = spare.take_if(|(spare, _)| !is_reusable(spare, sequence)) {
+        fs::remove_file(&spare).map_err(StorageError::io("remove", &spare))?;
+    }
     if let Some((spare, bytes)) = spare {
         fs::rename(&spare, &path).map_err(StorageError::io("rename", &spare))?;
         // IMPORTANT: the name is durable before anything in the file is acknowledged.

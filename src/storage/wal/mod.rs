@@ -268,6 +268,7 @@ pub struct WalStats {
 /// The writer ends when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Wal {
+    dir: Arc<Path>,
     shared: Arc<SharedLog>,
     queue: WorkerQueue<Request>,
 }
@@ -308,11 +309,19 @@ impl Wal {
         let writer = Writer::start(dir, log, shared.clone(), options)?;
         let queue = spawn_worker("log-writer", queue_len, limits, writer)
             .map_err(StorageError::io("start", dir))?;
-        let this = Self { shared, queue };
+        let this = Self {
+            dir: dir.into(),
+            shared,
+            queue,
+        };
         if let Some(through) = absent_through {
             this.purge(through)?;
         }
         Ok((this, recovered))
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// The gate that the first failed write closes, whether of this log or of anything else that shares the gate.

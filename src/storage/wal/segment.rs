@@ -114,6 +114,16 @@ pub(super) fn spare_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{SPARE_PREFIX}{sequence:016x}"))
 }
 
+/// Whether a spare may become the segment `sequence`. Not if it was linked again while it was given back. Nor if it came with another
+/// node's snapshot and had that number there: after a crash its records would pass for this log's.
+pub(super) fn is_reusable(spare: &Path, sequence: u64) -> bool {
+    let mut header = [0; FIRST_RECORD as usize];
+    let read = fs::open(spare).and_then(|file| fs::read_at(&file, &mut header, 0));
+    read.is_ok()
+        && matches!(decode_header(spare, &header, sequence), Ok(None))
+        && matches!(fs::has_other_names(spare), Ok(false))
+}
+
 /// Gives a file that was a segment back to the log, which writes over it. That takes half the time of making a new file longer. Returns
 /// false if the file has another name, and so is still needed; or if there are enough of them, or little room.
 pub fn give_back(dir: &Path, file: &Path, sequence: u64) -> io::Result<bool> {

@@ -49,6 +49,7 @@ pub(super) use self::layout::noted_damage;
 use self::layout::{
     database_path, forget_damage, left_overs, note_damage, read_pointer, write_pointer,
 };
+pub(crate) use self::segments::give_back_segments;
 use self::usage::{Counts, Usage};
 use super::batch::{chunk_key, seal_chunks};
 use super::quarantine::Quarantine;

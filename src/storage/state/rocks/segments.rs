@@ -295,6 +295,18 @@ impl Segments {
     }
 }
 
+/// Gives the log those segments of an obsolete image that nothing else has. The others go with the image.
+pub(crate) fn give_back_segments(image: &Path, log: &Path) {
+    for segment in Segments::list(image).into_iter().flatten() {
+        let path = image.join(file_name(segment));
+        if matches!(fs::has_other_names(&path), Ok(false))
+            && !matches!(give_back(log, &path, segment), Ok(true))
+        {
+            return;
+        }
+    }
+}
+
 fn end_of(place: &Place) -> u64 {
     u64::from(place.offset) + u64::from(place.bytes)
 }

@@ -316,6 +316,23 @@ fn the_place_of_an_entry_is_where_its_payload_is_and_never_that_of_another() {
 }
 
 #[test]
+fn a_spare_is_not_used_if_it_was_linked_again_or_had_the_same_number_in_another_log() {
+    let dir = scratch();
+    let [log, other, name] = ["log", "other", "name"].map(|name| dir.path().join(name));
+    close(open(&other).0);
+    let foreign = segment_path(&other, 1);
+    assert!(!segment::is_reusable(&foreign, 1) && segment::is_reusable(&foreign, 2));
+
+    let (wal, _) = open(&log);
+    let before = fs::read(&foreign).unwrap();
+    assert!(give_back(&log, &foreign, 70).unwrap());
+    fs::hard_link(&list(&log).unwrap().spares[0], &name).unwrap();
+    append(&wal, (0..30).map(|index| entry(1, index, 500)).collect());
+    assert!(list(&log).unwrap().spares.is_empty());
+    assert!(fs::read(&name).unwrap() == before);
+}
+
+#[test]
 fn a_segment_that_the_state_store_gives_back_is_written_over() {
     let dir = scratch();
     let (log, file, name) = (
