@@ -91,7 +91,9 @@ impl StoreCopy {
             (self.client.clone(), self.options.clone(), self.journal());
         client.find_leader().await;
         // IMPORTANT: before the takeover. What is known may be of a cluster that was restored since.
-        self.catch_up().await?;
+        if self.catch_up().await?.is_none() {
+            self.known = None;
+        }
         if let LocalStore::Ahead = self.examine().await? {
             LocalStore::send(&client, &options.worker, &options.to).await?;
             self.known = None;

@@ -71,6 +71,24 @@ pub(super) async fn build(
 }
 
 #[tokio::test]
+async fn a_replaced_snapshot_gives_the_log_the_segments_that_nothing_else_has() {
+    let dir = TempDir::new().unwrap();
+    let mut state = open_state(dir.path(), memory(dir.path()));
+    apply(&mut state, vec![blank(1, 0), membership(1, 1)]).await;
+    let old = build(&mut state).await.snapshot;
+    let [used, unused] = [1, 2].map(|number| old.dir().join(format!("log-{number:016x}.blob")));
+    std::fs::write(&used, "used").unwrap();
+    std::fs::hard_link(&used, dir.path().join("in the store")).unwrap();
+    std::fs::write(&unused, "unused").unwrap();
+    apply(&mut state, vec![blank(1, 2)]).await;
+    build(&mut state).await;
+    assert!(unused.exists(), "it may be on its way to a member");
+    drop(old);
+    let is_spare = |number| dir.path().join(format!("log/spare-{number:016x}")).exists();
+    assert_eq!([1, 2].map(is_spare), [false, true]);
+}
+
+#[tokio::test]
 async fn a_snapshot_survives_a_restart_and_an_install_replaces_everything() {
     let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let mut source = open_state(one.path(), memory(one.path()));
