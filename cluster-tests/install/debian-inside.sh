@@ -122,8 +122,7 @@ check 'its data are on the disk' mountpoint /var/lib/dos-cluster
 check 'its data are its own' is "$(stat --format '%U %a' /var/lib/dos-cluster)" 'dos-cluster 700'
 check 'its data are there' test -e /var/lib/dos-cluster/LOCK
 
-[ -d /servers ] || { echo 'skipped: the backup timer, for there is no S3 server' && exit; }
-step 'the timer for backups is installed as its service says, and that backs up a secured node'
+step 'a secured node, for the other units'
 rm -rf certs
 check 'there are certificates' dos-cluster certs create --dir certs localhost
 dos-cluster serve --data-dir /root/secured --certs certs/localhost --listen 127.0.0.1:7450 --peer-listen 127.0.0.1:7451 \
@@ -131,6 +130,31 @@ dos-cluster serve --data-dir /root/secured --certs certs/localhost --listen 127.
 export DOS_CLUSTER_ENDPOINTS=127.0.0.1:7450 DOS_CLUSTER_IDENTITY=certs/admin.pem
 check 'a cluster is formed' until_true dos-cluster init
 check 'it has a worker' dos-cluster journal append install/test/journal /tmp/kept
+
+if [ -e /results/fusermount3 ] && { [ -c /dev/fuse ] || mknod -m 666 /dev/fuse c 10 229; } && true </dev/fuse; then
+	step 'the example unit runs a program as a user, which goes on after a kill and after the loss of its directory'
+	install -m 4755 /results/fusermount3 /usr/bin
+	useradd --system shop
+	check 'there is a writer' dos-cluster certs issue --dir certs --role writer --job shop --worker db --out db.pem
+	install -D -o shop -m 600 -t /etc/shop db.pem
+	echo 'cd /var/lib/shop/data; echo >>starts; sync starts; wc -l starts; exec sleep 1h' >/etc/shop/app
+	sed "s/n1.example.*/$DOS_CLUSTER_ENDPOINTS/; s|python3 .*|sh -e /etc/shop/app|" deploy/dos-cluster-run.service >/etc/systemd/system/dos-cluster-run.service
+	check 'it starts' systemctl start dos-cluster-run
+	check 'the program runs' until_true journal_has ' 1 starts'
+	kill -9 "$(systemctl show --value --property MainPID dos-cluster-run)"
+	check 'it runs again' until_true journal_has ' 2 starts'
+	systemctl stop dos-cluster-run
+	check 'it stops cleanly' is "$(systemctl show --value --property Result dos-cluster-run)" success
+	rm -r /var/lib/shop
+	check 'it starts without its files' systemctl start dos-cluster-run
+	check 'it has them' until_true journal_has ' 3 starts'
+	systemctl stop dos-cluster-run
+else
+	echo 'skipped: the unit for `run`, for there is no FUSE'
+fi
+
+[ -d /servers ] || { echo 'skipped: the backup timer, for there is no S3 server' && exit; }
+step 'the timer for backups is installed as its service says, and that backs up a secured node'
 sed -n 's/^#   //p' deploy/dos-cluster-backup.service >/tmp/by-hand
 check 'the lines do' sh -ex /tmp/by-hand
 check 'the timer waits' systemctl is-active dos-cluster-backup.timer

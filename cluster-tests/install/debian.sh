@@ -9,7 +9,7 @@ if ! command -v apt-get >/dev/null || ! unshare --mount --pid --fork true 2>/dev
 	echo 'skipped: whether apt installs the package in a clean Debian is tried by root, on a Debian that lets it boot another' >&2
 	exit
 fi
-.ci/packages dpkg-shlibdeps=dpkg-dev lintian=lintian debootstrap=debootstrap systemd-nspawn=systemd-container
+.ci/packages dpkg-shlibdeps=dpkg-dev lintian=lintian debootstrap=debootstrap systemd-nspawn=systemd-container fusermount3=fuse3
 
 results=$(mktemp -d)
 trap 'rm -rf "$results"' EXIT
@@ -49,6 +49,7 @@ UNIT
 cp cluster-tests/s3-server "$results"
 set --
 [ ! -x "${DOS_TEST_SERVERS:-}/weed" ] || set -- --bind-ro="$DOS_TEST_SERVERS:/servers"
+[ ! -c /dev/fuse ] || cp "$(command -v fusermount3)" "$results"
 exit=0
 timeout --kill-after=30 300 systemd-nspawn "$@" --quiet --settings=no --directory="$clean" --ephemeral --boot --register=no --keep-unit \
 	--private-network --resolv-conf=off --timezone=off --bind="$results:/results" --bind-ro="$PWD/cluster-tests/install:/test" --bind-ro="$PWD/deploy:/deploy" \
