@@ -77,9 +77,9 @@ async fn a_replaced_snapshot_gives_the_log_the_segments_that_nothing_else_has() 
     apply(&mut state, vec![blank(1, 0), membership(1, 1)]).await;
     let old = build(&mut state).await.snapshot;
     let [used, unused] = [1, 2].map(|number| old.dir().join(format!("log-{number:016x}.blob")));
-    std::fs::write(&used, "used").unwrap();
+    crate::storage::crashsafe::replace(&used, b"used").unwrap();
     std::fs::hard_link(&used, dir.path().join("in the store")).unwrap();
-    std::fs::write(&unused, "unused").unwrap();
+    crate::storage::crashsafe::replace(&unused, b"unused").unwrap();
     apply(&mut state, vec![blank(1, 2)]).await;
     build(&mut state).await;
     assert!(unused.exists(), "it may be on its way to a member");
