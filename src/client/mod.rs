@@ -220,7 +220,6 @@ impl Client {
     }
 
     /// How it connects: for another client with the same identity.
-    #[cfg(feature = "server")]
     pub(crate) fn dialer(&self) -> &Dialer {
         &self.inner.connections.dialer
     }
