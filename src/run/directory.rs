@@ -138,11 +138,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         .ok_or_else(no_store)?;
     let is_intact = WorkerIdentity::read(&store)?.is_some_and(|identity| identity.is_intact());
     let failed = |e| ClientError::local("export to", to, e);
-    let absolute = std::path::absolute(to).map_err(failed)?;
-    let nearest = absolute
-        .ancestors()
-        .find_map(|path| fs::canonicalize(path).ok());
-    if nearest.is_some_and(|path| path.starts_with(&locked.path)) {
+    if is_inside(to, &locked.path) {
         return Err(refuse(
             to,
             "it is inside the exported directory",
@@ -172,4 +168,13 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         rustix::fs::sync();
     }
     Ok((files, is_intact))
+}
+
+/// Whether `path`, which need not exist yet, leads into the canonical `directory`.
+pub(super) fn is_inside(path: &Path, directory: &Path) -> bool {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let nearest = path
+        .ancestors()
+        .find_map(|path| fs::canonicalize(path).ok());
+    nearest.is_some_and(|nearest| nearest.starts_with(directory))
 }

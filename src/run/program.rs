@@ -16,6 +16,7 @@ use tokio::process::{Child, Command};
 
 use super::{
     Run,
+    directory::is_inside,
     guard::{self, EXPIRED, Message},
     lease::Held,
     signals::exit_code,
@@ -47,12 +48,8 @@ impl Program {
             None => return Ok(()),
         };
         let may_be_there = |place: &PathBuf| {
-            let place = std::path::absolute(place).unwrap_or_default();
-            let nearest = place
-                .ancestors()
-                .find_map(|path| fs::canonicalize(path).ok());
-            place.is_file() && rustix::fs::access(&place, rustix::fs::Access::EXEC_OK).is_ok()
-                || nearest.is_some_and(|path| path.starts_with(mount))
+            place.is_file() && rustix::fs::access(place, rustix::fs::Access::EXEC_OK).is_ok()
+                || is_inside(place, mount)
         };
         match places.iter().any(may_be_there) {
             true => Ok(()),
