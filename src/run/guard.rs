@@ -1,7 +1,7 @@
 //! The guard: a process between `run` and the program. It kills the program with all its descendants when the lease runs out or the
 //! pipe from `run` closes, so also when `run` is stopped or killed.
 //!
-//! It is a subreaper, so no descendant escapes. It has a name and a process group of its own, so what is sent to `run` by name or by
+//! It is a subreaper, so no descendant escapes. It has a name and a session of its own, so what is sent to `run` by name or by
 //! group does not reach it. The program stays in the group of `run`, and with it at the terminal.
 
 use std::{
@@ -97,7 +97,9 @@ pub(crate) fn guard(pipe: u32, program: &[OsString]) -> io::Result<u8> {
 
 /// Returns the exit code of the child, or `None` at the deadline.
 fn watch(pipe: &File, child: Pid, mut deadline: Duration) -> io::Result<Option<u8>> {
-    process::setpgid(None, None)?;
+    // A process group is not enough: the program's exit would then orphan the group of `run`, and the kernel hangs up such a group if a
+    // member is stopped.
+    process::setsid()?;
     // Signals only wake the guard: a service manager may send them to all processes.
     let (mut woken, waker) = UnixStream::pair()?;
     for signal in PASSED_ON.into_iter().chain([SIGCHLD]) {

@@ -74,8 +74,6 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(clients.log(NAME)?)
-        // When its program exits, the kernel may hang up the whole group if that has paused nodes.
-        .process_group(0)
         .kill_on_drop(true)
         .spawn()
         .context("cannot start `dos-cluster run`")?;
