@@ -36,6 +36,8 @@ pub(super) struct Candidate<'a> {
     began: Option<Duration>,
     /// The lease as it was last read, and since when it is known to have that revision.
     seen: (pb::Lease, Duration),
+    /// The uptime until which the last holder may go first, after the cluster went back.
+    yields_until: Duration,
 }
 
 impl<'a> Candidate<'a> {
@@ -48,6 +50,7 @@ impl<'a> Candidate<'a> {
             was_active: !is_first,
             began: None,
             seen: Default::default(),
+            yields_until: Duration::ZERO,
         }
     }
 
@@ -110,7 +113,12 @@ impl<'a> Candidate<'a> {
             let began = *self.began.get_or_insert(now);
             if lease.revision != self.seen.0.revision {
                 self.announce(lease.holder.as_ref());
+                self.yields_until = now + self.head_start(&lease);
                 self.seen = (lease, now);
+            }
+            if now < self.yields_until {
+                time::sleep(POLL_EVERY).await;
+                continue;
             }
             let (Some(holder), since) = (&self.seen.0.holder, self.seen.1) else {
                 return Ok(());
@@ -127,6 +135,20 @@ impl<'a> Candidate<'a> {
             }
             time::sleep(POLL_EVERY).await;
         }
+    }
+
+    /// How long a standby leaves the changed `lease` to its last holder, whose copy is the newest if the cluster was restored.
+    fn head_start(&self, lease: &pb::Lease) -> Duration {
+        if !self.stands_by || self.seizes || lease.revision > self.seen.0.revision {
+            return Duration::ZERO;
+        }
+        // That host must reconnect, and wait out the lease in the backup.
+        let wait = 3 * wait_for(self.claim.runner.lease_ms);
+        self.run.note(format!(
+            "the cluster went back; waiting {} s for the last holder, whose copy may be newer",
+            wait.as_secs()
+        ));
+        wait
     }
 
     fn announce(&self, holder: Option<&pb::Runner>) {

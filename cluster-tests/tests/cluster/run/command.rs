@@ -130,11 +130,24 @@ async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
 
     phase("also by a standby that has followed the lost cluster, and finds the lease free");
     let holder = a.hold("--lease 1m", "", "").await;
-    let mut standby = b.start("$RUN --standby -- cat /srv/shop/f");
+    let mut standby = b.start("$RUN --standby --lease 2s -- cat /srv/shop/f");
     standby.says("has caught up").await;
     drop(holder);
     go_back(&mut cluster).await;
     standby.exits_with(0, "saved\nnewer\n").await;
+
+    phase("a standby that is behind lets the last holder go first");
+    let mut holder = a.hold("--lease 1m", "", "echo newest > g").await;
+    let mut standby = b.start("$RUN --standby --lease 1m -- cat /srv/shop/g");
+    standby.says("has caught up").await;
+    standby.signal(Signal::STOP);
+    holder.go_on();
+    holder.exits_with(0, "").await;
+    go_back(&mut cluster).await;
+    standby.signal(Signal::CONT);
+    standby.says("the cluster went back").await;
+    a.sh("$RUN -- true").await;
+    standby.exits_with(0, "newest\n").await;
 
     phase("it is refused once the worker has gone on elsewhere, and by another cluster");
     go_back(&mut cluster).await;
@@ -198,6 +211,10 @@ async fn signals_and_exit_codes_pass_and_no_process_is_left() {
     run.says("reload").await;
     run.signal(Signal::INT);
     run.exits_with(3, "").await;
+
+    phase("a stopped process of a script without a terminal is not hung up");
+    a.sh("setsid --wait sh -c 'sleep 1000 & kill -STOP $!; $RUN -- sleep 0.3 && grep stopped /proc/$!/status; code=$?; kill -9 $!; exit $code'")
+        .await;
 
     phase("a daemon ends with the program, with the guard, and with run");
     let daemon = "exec 9> /srv/lock; flock 9; setsid -f sleep 1000";
