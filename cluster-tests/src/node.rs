@@ -7,7 +7,9 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, WaitId, WaitIdOptions, kill_process, prlimit, waitid,
+};
 
 use crate::{cli, ports, wait::eventually};
 
@@ -287,9 +289,15 @@ impl TestNode {
         status.code().unwrap_or(-1)
     }
 
-    /// SIGSTOP: alive, and silent.
+    /// SIGSTOP: alive, and silent. Returns when all its threads have stopped.
+    ///
+    /// # Panics
+    /// When it does not run.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        let pid = Pid::from_child(self.process.as_ref().unwrap());
+        let until = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), until)).unwrap();
     }
 
     /// SIGCONT.

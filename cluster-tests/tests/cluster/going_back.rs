@@ -41,13 +41,24 @@ fn segment(node: &TestNode) -> (PathBuf, usize) {
 
 /// Kills a node under load, and undoes what its disk has written in the last moments, as one does that answers a sync too early.
 async fn lose_the_last_writes(cluster: &mut TestCluster, load: &Load, place: usize) {
+    let leader = cluster.leader().await;
     load.advance(100_000).await;
     cluster.nodes[place].pause();
     let marker_path = cluster.nodes[place].data_dir.join("log/MARKER");
     let marker = std::fs::read(&marker_path).unwrap();
     let (_, kept) = segment(&cluster.nodes[place]);
+    let had = cluster.status(leader).await.unwrap().last_log_index;
     cluster.nodes[place].resume();
-    load.advance(500_000).await;
+    eventually("it has acknowledged more", SETTLE_WITHIN, async || {
+        let members = cluster.status(leader).await?.members;
+        let peer = &cluster.nodes[place].addresses.peer;
+        let it = members
+            .iter()
+            .find(|it| it.member.as_ref().unwrap().peer_address == *peer);
+        let matched = it.unwrap().matched_index;
+        check(matched > Some(had + 10), || format!("{matched:?} of {had}"))
+    })
+    .await;
     cluster.nodes[place].kill9();
     let (segment, written) = segment(&cluster.nodes[place]);
     let file = std::fs::OpenOptions::new()
@@ -98,8 +109,8 @@ async fn await_promises(cluster: &TestCluster, place: usize) {
     let worker = "job/w".parse().unwrap();
     eventually("promises are written", SETTLE_WITHIN, async || {
         client.open_worker(&worker, None).await.unwrap();
-        let written = path.metadata().unwrap().modified().unwrap();
-        check(written > now, || format!("{written:?}"))
+        let written = path.metadata().and_then(|file| file.modified()).ok();
+        check(written > Some(now), || format!("{written:?}"))
     })
     .await;
 }
@@ -107,11 +118,16 @@ async fn await_promises(cluster: &TestCluster, place: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_lost_synced_writes_follows_again() {
     let mut cluster = TestCluster::start(3).await;
-    let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     let leader = cluster.leader().await;
     let victim = cluster.follower().await;
     cluster.allow(LOST);
     let term = cluster.status(leader).await.unwrap().term;
+    // Slow enough to stay in the first segment.
+    let gentle = LoadOptions {
+        piece: 2 << 10,
+        ..LoadOptions::default()
+    };
+    let load = Load::start(&cluster.client(), "job/w/log", gentle).await;
 
     phase("a follower loses the end of its log");
     lose_the_last_writes(&mut cluster, &load, victim).await;

@@ -29,7 +29,10 @@ async fn two_of_three_machines_are_lost_and_the_third_ones_data_become_a_new_clu
     load.advance(2 << 20).await;
     let (journal, seed) = (load.journal().clone(), load.seed());
     let total = load.stop().await;
-    cluster.converged().await;
+    assert_eq!(
+        verify_everywhere(&cluster, &journal, seed, total).await,
+        total
+    );
 
     phase("two machines are gone, in the middle of the worker's writes");
     let survivor = cluster.follower().await;

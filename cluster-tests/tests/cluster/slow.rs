@@ -89,11 +89,9 @@ async fn a_bulk_writer_goes_on_after_an_election_with_round_trips_of_300_ms() {
     cluster.leader().await;
     load.advance(1).await;
     load.advance(1).await;
-    phase(&format!(
-        "nothing was acknowledged for {:?}",
-        load.longest_gap()
-    ));
-    assert!(load.longest_gap() < Duration::from_secs(15));
+    let gap = load.longest_gap();
+    phase(&format!("nothing was acknowledged for {gap:?}"));
+    assert!(gap < Duration::from_secs(15));
     links.iter().for_each(|link| link.delay(Duration::ZERO));
     load.stop().await;
     cluster.kill9_all();

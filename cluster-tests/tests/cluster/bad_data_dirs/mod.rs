@@ -321,7 +321,6 @@ async fn a_node_whose_state_is_damaged_gets_it_anew_from_the_others() {
     cluster.nodes[victim].addresses = Addresses::free();
     cluster.nodes[victim].start();
     cluster.ready().await;
-    cluster.converged().await;
     let removed = async {
         while aside.exists() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -331,6 +330,7 @@ async fn a_node_whose_state_is_damaged_gets_it_anew_from_the_others() {
         .await
         .expect("the damaged data goes once it is not needed");
     stop_and_verify(&cluster, load).await;
+    cluster.converged().await;
     cluster.finish().await;
 }
 

@@ -117,7 +117,10 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
     cluster.nodes[leader].kill9();
     cluster.nodes[leader].start_after(full);
     cluster.ready().await;
-    assert_ne!(cluster.leader().await, leader);
+    eventually("another node leads", WITHIN, async || {
+        check(cluster.leader().await != leader, String::new)
+    })
+    .await;
     load.advance(MIB).await;
 
     phase("with two of them a writer waits, and is told why");

@@ -573,8 +573,14 @@ async fn a_watch_waits_for_what_is_missing_and_runs_its_command_only_behind_a_wr
     );
     std::fs::create_dir(&dir).unwrap();
     watcher.wrote(&out, &lines("a:1")).await;
-    let mut told = format!("w1 1\n{0}w2 1\n{0}", lines("a:1"));
-    watcher.wrote(&seen, &told).await;
+    // The watcher may hear of w2 before or after its next attempt to write.
+    let either = [lines("a:1"), "DOS_ENDPOINT_W1_CONTROL='a:1'\n".to_owned()]
+        .map(|first| format!("w1 1\n{first}w2 1\n{}", lines("a:1")));
+    let mut told = eventually("both commands have run", SETTLE_WITHIN, async || {
+        let found = std::fs::read_to_string(&seen).unwrap_or_default();
+        check(either.contains(&found), || found.clone()).map(|()| found)
+    })
+    .await;
     let failed = |name: &str, generation: u64| {
         format!("the command for {name} generation {generation} failed: exit status: 3")
     };

@@ -281,6 +281,7 @@ async fn an_expiring_certificate_and_a_plaintext_client() {
         return;
     };
     browser.open(&cluster.nodes[0]).await;
+    cluster.allow("keeps the one in use"); // between the files of a folder
     let certs = cluster.certs();
     for (node, valid_for) in [("node2", "29d"), ("node3", "31d")] {
         certs.run(&[
