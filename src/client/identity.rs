@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{ClientError, journaled_dir::Provenance, replay::PathMap, small_file};
+use super::{ClientError, journaled_dir::Provenance, replay::PathMap, small_file, tree};
 use crate::{
     domain::{Epoch, JournalKind, JournalName, WorkerRef, journal::is_fold_copy},
     env::fs::{self, File},
@@ -223,8 +223,17 @@ impl DirectoryLock {
         Ok(Self { _file: file })
     }
 
-    /// Locks a directory that a worker has used before; returns `None` if there is none, or no worker ever used it.
+    /// Locks a directory that a worker or `run` has used before; returns `None` if there is none, or neither ever used it.
     pub(super) fn take_if_used(directory: &Path) -> Result<Option<Self>, ClientError> {
+        if tree::store_in(directory).is_some() {
+            let path = directory.join(tree::RUN_DIR);
+            let failed = |error| ClientError::local("lock", &path, error);
+            let file = fs::open(&path).map_err(failed)?;
+            return match fs::lock_exclusive(&file).map_err(failed)? {
+                true => Ok(Some(Self { _file: file })),
+                false => Err(in_use(directory)),
+            };
+        }
         let path = directory.join(LOCK_FILE);
         match fs::exists(&path) {
             Ok(true) => Self::take(directory).map(Some),

@@ -196,7 +196,7 @@ pub enum Rejected {
         id: CheckpointId,
     },
     /// The workers of the job have no checkpoint in common yet.
-    #[error("job {job} has no recovery line yet: these workers hold it back: {}", names(.late))]
+    #[error("job {job} has no recovery line yet: {}", held_back_by(.late))]
     NoRecoveryLine {
         /// The job.
         job: JobName,
@@ -272,9 +272,12 @@ fn moment(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()
 }
 
-fn names(workers: &[WorkerName]) -> String {
+fn held_back_by(workers: &[WorkerName]) -> String {
     let names: Vec<_> = workers.iter().map(WorkerName::as_str).collect();
-    names.join(", ")
+    match names.is_empty() {
+        true => "it has no worker that makes checkpoints".to_owned(),
+        false => format!("these workers hold it back: {}", names.join(", ")),
+    }
 }
 
 #[cfg(test)]

@@ -18,13 +18,10 @@ use super::mount;
 use crate::{
     client::{
         ClientError, WorkerIdentity,
-        tree::{self, Content},
+        tree::{self, Content, RUN_DIR, STORE_DIR},
     },
     env::fs::{self, File, FileSystem},
 };
-
-const OWN: &str = ".dos";
-const STORE: &str = "store";
 
 /// A directory that this process has locked.
 #[derive(Debug)]
@@ -51,8 +48,8 @@ impl Directory {
             if let Some(source) = mount::clear_dead(&path).await? {
                 return Ok(Err(Busy(Some(source))));
             }
-            fs::create_private_dir_all(&path.join(OWN))?;
-            let own = fs::open(&path.join(OWN))?;
+            fs::create_private_dir_all(&path.join(RUN_DIR))?;
+            let own = fs::open(&path.join(RUN_DIR))?;
             Ok(if fs::lock_exclusive(&own)? {
                 Ok(Self { path, own })
             } else {
@@ -69,20 +66,20 @@ impl Directory {
     }
 
     pub(super) fn store(&self) -> PathBuf {
-        self.own().join(STORE)
+        self.own().join(STORE_DIR)
     }
 
     /// The files that a mount would hide.
     pub(super) fn plain_files(&self) -> Result<Vec<OsString>, ClientError> {
         let mut names =
             fs::list_content(&self.path).map_err(|e| ClientError::local("list", &self.path, e))?;
-        names.retain(|name| name != OWN);
+        names.retain(|name| name != RUN_DIR);
         Ok(names)
     }
 
     /// Gives the paths in an error as the user knows them.
     pub(super) fn explain(&self, mut error: ClientError) -> ClientError {
-        let (hidden, known) = (self.own(), self.path.join(OWN).join(""));
+        let (hidden, known) = (self.own(), self.path.join(RUN_DIR).join(""));
         let (path, texts) = match &mut error {
             ClientError::Local { path, .. } => (Some(path), Vec::new()),
             ClientError::LocalState { path, why, next } => (Some(path), vec![why, next]),
@@ -106,7 +103,7 @@ impl Drop for Directory {
     /// A command that was refused leaves nothing in the directory.
     fn drop(&mut self) {
         if fs::list_dir(&self.own()).is_ok_and(|names| names.is_empty()) {
-            fs::remove_dir(self.path.join(OWN)).ok();
+            fs::remove_dir(self.path.join(RUN_DIR)).ok();
         }
     }
 }
@@ -132,10 +129,10 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     let locked = Directory::lock(dir).await?;
     let locked =
         locked.map_err(|_| refuse(dir, "`dos-cluster run` is using it", "stop that first"))?;
-    let mut stores = [locked.path.join(OWN).join(STORE), locked.path.clone()].into_iter();
-    let store = stores
-        .find(|store| store.join(tree::JOURNAL).exists())
-        .ok_or_else(no_store)?;
+    let store = tree::store_in(&locked.path).unwrap_or_else(|| locked.path.clone());
+    if !store.join(tree::JOURNAL).exists() {
+        return Err(no_store());
+    }
     let is_intact = WorkerIdentity::read(&store)?.is_some_and(|identity| identity.is_intact());
     let failed = |e| ClientError::local("export to", to, e);
     if is_inside(to, &locked.path) {

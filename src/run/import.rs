@@ -25,7 +25,7 @@ use super::{
 use crate::{
     client::{
         ClientError,
-        tree::{Inode, ROOT, read_data},
+        tree::{Inode, ROOT, RUN_DIR, read_data},
     },
     domain::Offset,
     env::{fs, rng, task, time},
@@ -86,7 +86,7 @@ impl Run<'_> {
             let copy = copy.filter(|copy| copy.inode.modified == inode_of(&found).modified);
             let Some(copy) = copy.filter(|copy| !found.is_file() || copy.bytes == found.len())
             else {
-                let (path, own) = (path.display(), top.join(".dos"));
+                let (path, own) = (path.display(), top.join(RUN_DIR));
                 return Err(self.refuse(format!("{path} differs from what was imported; move back what is in {0}/{IMPORTED}, remove {0}, and import the files as another worker", own.display())));
             };
             if found.is_dir() {
@@ -164,7 +164,7 @@ impl Run<'_> {
             self.verify(&mut store, (top, top), &names, ROOT)?;
             move_away(directory, &names)
                 .map_err(|e| ClientError::local("move the imported files out of", &self.dir, e))?;
-            let kept = self.dir.join(".dos").join(IMPORTED);
+            let kept = self.dir.join(RUN_DIR).join(IMPORTED);
             self.note(format!(
                 "imported; the originals are in {}, which the mount hides",
                 kept.display()

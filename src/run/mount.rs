@@ -12,7 +12,6 @@ use crate::{
 };
 
 const DEVICE: &str = "/dev/fuse";
-const SOURCE: &str = "dos-cluster:";
 /// A mount that does not answer in this time belongs to a process that is stopped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// Changes are made one at a time; more threads help only reads from the disk.
@@ -21,14 +20,6 @@ const CURES: &str = "`run` needs FUSE.
   On a host: `modprobe fuse`. A user who is not root also needs the package fuse3 and access to /dev/fuse (mode 666), and must own the directory.
   In Docker: --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined
   In Kubernetes: a device plugin for /dev/fuse and the capability SYS_ADMIN, or `privileged: true`; a hostPath alone is not enough";
-
-/// The name under which `mount` and `df` show a worker's directory.
-pub(super) fn source(worker: &WorkerRef) -> String {
-    let plain = worker
-        .to_string()
-        .replace(|c: char| !c.is_alphanumeric() && !"/-.".contains(c), "_");
-    format!("{SOURCE}{plain}")
-}
 
 /// Dropping the result unmounts. Both block.
 pub(super) fn mount(
@@ -44,7 +35,7 @@ pub(super) fn mount(
     fs::metadata(DEVICE).map_err(|error| failed(format!("{DEVICE}: {error}")))?;
     let mut config = Config::default();
     config.mount_options = vec![
-        MountOption::FSName(source(worker)),
+        MountOption::FSName(mounts::source_of(worker)),
         MountOption::DefaultPermissions,
         MountOption::NoAtime,
     ];
@@ -71,7 +62,9 @@ pub(super) fn rehearse(worker: &WorkerRef, path: &Path) -> Result<(), ClientErro
 
 /// Detaches dead mounts of `run` at a path without links; returns the source of one that is alive.
 pub(super) async fn clear_dead(path: &Path) -> io::Result<Option<String>> {
-    while let Some(source) = mounts::source_at(path).filter(|source| source.starts_with(SOURCE)) {
+    while let Some(source) =
+        mounts::source_at(path).filter(|source| source.starts_with(mounts::RUN_SOURCE))
+    {
         let asked = path.to_owned();
         let answer = time::timeout(
             ANSWER_WITHIN,

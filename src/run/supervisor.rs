@@ -31,7 +31,7 @@ use super::{
 use crate::{
     client::{
         AppendPhase, ClientError, Effect, LocalStore, MirrorHandle, Tried,
-        restore::{RestoreOptions, StoreCopy},
+        restore::{RestoreOptions, StoreCopy, mounts},
     },
     domain::Offset,
     env::{
@@ -111,7 +111,7 @@ impl Run<'_> {
                 time::sleep(CHECK_EVERY).await;
                 continue;
             }
-            let is_ours = held.is_none() && source == Some(mount::source(&self.worker));
+            let is_ours = held.is_none() && source == Some(mounts::source_of(&self.worker));
             let stat = if is_ours { self.stat().await? } else { None };
             match stat.and_then(|stat| stat.lease?.holder) {
                 Some(holder) if !self.take_over => return Err(self.held_by(&holder)),

@@ -7,7 +7,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::env::fs;
+use crate::{domain::WorkerRef, env::fs};
+
+/// How the sources of the mounts of `run` begin.
+pub(crate) const RUN_SOURCE: &str = "dos-cluster:";
+
+/// The name under which `mount` and `df` show the mount of a worker of `run`.
+pub(crate) fn source_of(worker: &WorkerRef) -> String {
+    let plain = worker
+        .to_string()
+        .replace(|c: char| !c.is_alphanumeric() && !"/-.".contains(c), "_");
+    format!("{RUN_SOURCE}{plain}")
+}
 
 /// The mount points at or below a directory, given without links. None where the system does not list them.
 pub(super) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
@@ -20,7 +31,6 @@ pub(super) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// The source of the topmost mount at a directory, given without links.
-#[cfg(feature = "cli")]
 pub(crate) fn source_at(directory: &Path) -> Option<String> {
     let listed = fs::read(Path::new("/proc/self/mountinfo")).ok()?;
     listed.rsplit(|byte| *byte == b'\n').find_map(|line| {

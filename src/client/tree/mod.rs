@@ -14,7 +14,12 @@
 mod export;
 mod slots;
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 #[cfg(feature = "cli")]
 pub(crate) use export::read_data;
@@ -24,10 +29,14 @@ pub(crate) use slots::Slot;
 pub(crate) use slots::{Inode, Name};
 
 use super::{ClientError, small_file};
-use crate::domain::JournalName;
+use crate::{domain::JournalName, env::fs};
 
 /// The name of a store's journal, by which a store is recognised.
 pub(crate) const JOURNAL: &str = "dos-run.store";
+/// What `run` keeps below its mount, and locks.
+pub(crate) const RUN_DIR: &str = ".dos";
+/// The store in that.
+pub(crate) const STORE_DIR: &str = "store";
 pub(crate) const FORMAT_FILE: &str = "format";
 /// The first line of that file.
 pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
@@ -36,6 +45,12 @@ pub(crate) const ROOT: usize = 1;
 
 pub(crate) fn is_store(journal: &JournalName) -> bool {
     journal.as_str() == JOURNAL
+}
+
+/// The store in a directory that `run` was given, if it has one.
+pub(crate) fn store_in(directory: &Path) -> Option<PathBuf> {
+    let store = directory.join(RUN_DIR).join(STORE_DIR);
+    fs::exists(&store.join(JOURNAL)).ok()?.then_some(store)
 }
 
 pub(crate) fn data_path(inode: usize) -> String {

@@ -2,5 +2,6 @@
 
 mod command;
 mod file_system;
+mod restores;
 mod rounds;
 pub(crate) mod site;

@@ -6,7 +6,7 @@
 //! 3  .dos-replacing/     gets the old content, entry by entry
 //! 4  .dos-replaced/      is its name from then on: everything beside it is new
 //! 5  ...                 the new content comes in, entry by entry
-//! 6  .dos-worker         is the new identity: done. What was replaced is removed
+//! 6  .dos-worker         is the new identity, or gone if plain files came in: done. What was replaced is removed
 //! ```
 //!
 //! Each step is durable before the next one. Whatever ends a restore between 2 and 6, [`undo`] puts the old content back.
@@ -22,7 +22,7 @@ use crate::{
     client::{
         ClientError, IDENTITY_FILE, WorkerIdentity,
         files::sync_dir,
-        identity::{is_identity_name, is_lock_name, is_marked, mark},
+        identity::{LOCK_FILE, is_identity_name, is_lock_name, is_marked, mark},
     },
     env::fs,
 };
@@ -65,8 +65,7 @@ fn visible(directory: &Path, stays: bool) -> Result<Vec<OsString>, ClientError> 
     Ok(names)
 }
 
-/// Replaces the content of `directory` by that of `files`, which is durable and has an identity. Puts the old content back if that
-/// fails.
+/// Replaces the content of `directory` by that of `files`, which is durable. Puts the old content back if that fails.
 pub(super) fn replace(directory: &Path, files: &Path) -> Result<(), ClientError> {
     let replaced = put_away(directory).and_then(|()| move_in(directory, files));
     let Err(error) = replaced else {
@@ -148,12 +147,21 @@ fn put_away(directory: &Path) -> Result<(), ClientError> {
 }
 
 fn move_in(directory: &Path, files: &Path) -> Result<(), ClientError> {
-    for name in other_entries(files)? {
-        rename(&files.join(&name), &directory.join(&name))?;
+    // A worker's own `lost+found` replaces the volume's, if that is empty.
+    for name in visible(files, false)? {
+        if !is_identity_name(name.as_bytes()) {
+            rename(&files.join(&name), &directory.join(&name))?;
+        }
     }
     sync(directory)?;
     // IMPORTANT: from here on the directory is the new incarnation's.
-    rename(&files.join(IDENTITY_FILE), &directory.join(IDENTITY_FILE))?;
+    let (identity, mark) = (files.join(IDENTITY_FILE), directory.join(IDENTITY_FILE));
+    if exists(&identity)? {
+        rename(&identity, &mark)?;
+    } else {
+        remove(&mark)?;
+        remove(&directory.join(LOCK_FILE))?;
+    }
     sync(directory)
 }
 
@@ -296,10 +304,9 @@ mod tests {
     fn a_replacement_that_fails_puts_the_old_content_back() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, files) = (dir.path().join("volume"), dir.path().join("files"));
-        write(&volume, &["a"], 1);
+        write(&volume, &["a", "lost+found/found"], 1);
         let old = tree(&volume);
-        write(&files, &["b"], 2);
-        fs::remove_file(files.join(IDENTITY_FILE)).unwrap();
+        write(&files, &["b", "lost+found/own"], 2);
         let error = replace(&volume, &files).unwrap_err();
         assert!(error.to_string().contains("cannot rename"), "{error}");
         assert_eq!(tree(&volume), old);

@@ -64,14 +64,21 @@ impl Native {
         taken
             .journals
             .retain(|name, _| !is_fold_copy(name.as_str().as_bytes()));
-        let is_reserved = |name: &JournalName| identity::is_own_name(name.as_str().as_bytes());
-        let reserved = taken.journals.extract_if(.., |name, _| is_reserved(name));
+        // A worker of `run` has only the files in its store.
+        let has_store = taken.journals.keys().any(tree::is_store);
+        let reserved = taken.journals.extract_if(.., |name, _| match has_store {
+            true => !tree::is_store(name),
+            false => identity::is_own_name(name.as_str().as_bytes()),
+        });
         self.reserved = reserved
             .map(|(journal, _)| RefusedPath {
                 path: journal.to_string(),
                 journal,
                 offset: Offset::ZERO,
-                why: RefusalReason::ReservedJournal,
+                why: match has_store {
+                    true => RefusalReason::NotThisWorkers,
+                    false => RefusalReason::ReservedJournal,
+                },
                 records: 0,
             })
             .collect();

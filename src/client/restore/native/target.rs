@@ -32,9 +32,10 @@ use crate::{
             listed::Listed,
             mounts,
             options::RestoreOptions,
-            owner::{Created, Owner, make_dir},
+            owner::{Created, Owner, make_dir, nearest},
             staging::{Numbered, remove},
         },
+        tree,
     },
     domain::{Epoch, WorkerRef},
     env::fs,
@@ -100,6 +101,7 @@ impl TargetDir {
     /// Refuses whatever is known to fail later, and creates the directory's parents. First puts back what an interrupted restore has
     /// moved away.
     pub(super) fn check(&mut self) -> Result<Created, ClientError> {
+        self.check_outside_mount()?;
         let created = make_dir(&self.parent)?;
         if let Some(moved) = self.moved_away()? {
             self.lock = DirectoryLock::take_if_used(&moved)?;
@@ -119,6 +121,7 @@ impl TargetDir {
 
     /// Returns what a restore would replace. Refuses the directory if even `force` would not help. Changes nothing.
     pub(super) fn look(&mut self) -> Result<Vec<PathBuf>, ClientError> {
+        self.check_outside_mount()?;
         let at = match self.moved_away()? {
             Some(moved) => moved,
             None if self.is_there()? => {
@@ -230,6 +233,17 @@ impl TargetDir {
         Ok(newest.map(|(_, path)| path))
     }
 
+    /// Refuses a place in the mount of the worker's own `run`, which ends at the takeover.
+    fn check_outside_mount(&self) -> Result<(), ClientError> {
+        let real = fs::canonicalize(&nearest(&self.directory)).unwrap_or_default();
+        let own = Some(mounts::source_of(&self.worker));
+        if real.ancestors().any(|at| mounts::source_at(at) == own) {
+            let why = "it is in the mount of this worker, which the restore would fence";
+            return Err(self.refuse(why, "choose another, or stop `run` and unmount it"));
+        }
+        Ok(())
+    }
+
     /// Refuses anything that exists there but is not a replaceable directory, and finds out whether it can be replaced itself.
     fn check_kind(&mut self) -> Result<(), ClientError> {
         let found = fs::symlink_metadata(&self.directory)
@@ -273,7 +287,7 @@ impl TargetDir {
     fn content(&mut self, at: &Path) -> Result<Vec<OsString>, ClientError> {
         let content = in_place::content(at, self.stays)?;
         // Check this before `force` is suggested.
-        let is_own = match WorkerIdentity::read(at) {
+        let is_own = match WorkerIdentity::read(&home_in(at)) {
             Ok(Some(found)) if found.worker == self.worker => true,
             Ok(Some(found)) => {
                 let why = format!("it is the directory of worker {}", found.worker);
@@ -357,12 +371,13 @@ impl TargetDir {
 
     /// Whether the directory has more of a journal than the cluster.
     fn is_ahead(&self) -> bool {
-        let Ok(Some(identity)) = WorkerIdentity::read(&self.directory) else {
+        let home = home_in(&self.directory);
+        let Ok(Some(identity)) = WorkerIdentity::read(&home) else {
             return false;
         };
         identity.journals.keys().any(|name| {
             let there = self.journals.get(name).map_or(0, |listed| listed.bytes);
-            matches!(Segments::length_of(&self.directory, name), Ok(Some(here)) if here.0 > there)
+            matches!(Segments::length_of(&home, name), Ok(Some(here)) if here.0 > there)
         })
     }
 
@@ -385,6 +400,11 @@ impl TargetDir {
             next: next.to_owned(),
         }
     }
+}
+
+/// Where a directory has its worker's identity and journals.
+fn home_in(directory: &Path) -> PathBuf {
+    tree::store_in(directory).unwrap_or_else(|| directory.to_owned())
 }
 
 /// Renames `new` to `target`. An existing `target` with content is moved to `old`, and back if the second rename fails. Returns false,

@@ -1,0 +1,64 @@
+//! `restore` of a worker of `run`: into directories that stay, and into those of `run` itself.
+
+use dos_cluster_tests::phase;
+
+use super::site::two_hosts;
+
+const RESTORE: &str = "$BIN restore --job shop --worker db --to";
+
+#[tokio::test]
+async fn a_volume_gets_the_plain_files_and_nothing_else() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- sh -c 'cd /srv/shop; mkdir lost+found; echo one > f; echo two > lost+found/g'")
+        .await;
+    let from_backup = "$BIN backup restore backup --job shop --worker db --to";
+    b.sh("$BIN backup create backup; mkdir volume").await;
+    for restore in [RESTORE, from_backup] {
+        let script = format!(
+            "mount -t tmpfs none volume; mkdir volume/lost+found; {restore} volume >&2; cd volume; ls -A; cat f lost+found/g"
+        );
+        assert_eq!(b.sh(&script).await, "f\nlost+found\none\ntwo\n");
+    }
+
+    phase("a journal beside the store is named as left out");
+    b.sh("echo more | $BIN journal append shop/db/stray").await;
+    b.fails(&format!("{RESTORE} plain"), 1, &["stray"]).await;
+    assert_eq!(b.sh("cat plain/f").await, "one\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
+    let Some((mut cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let mut holder = a.hold("--sync-timeout 1s", "", "echo late > f").await;
+    let mut standby = b.start("$RUN --standby -- true");
+    standby.says("has caught up").await;
+    b.sh("$BIN run --job shop --worker other --dir other -- true")
+        .await;
+    for (host, to, why) in [
+        (&a, "/srv/shop", "in the mount"),
+        (&a, "/srv/shop/new/below", "in the mount"),
+        (&b, "/srv/shop", "another process has it open"),
+        (&b, "other", "directory of worker shop/other"),
+    ] {
+        host.fails(&format!("{RESTORE} {to} --force"), 1, &[why])
+            .await;
+    }
+    drop(standby);
+
+    phase("--force is not advised over the only copy of a change");
+    cluster.kill9_all();
+    holder.go_on();
+    holder.exits_with(8, "the next run there sends them").await;
+    cluster.start_all();
+    cluster.ready().await;
+    a.fails(&format!("{RESTORE} /srv/shop"), 1, &["the cluster lacks"])
+        .await;
+    let way_out = format!("$RUN -- true; {RESTORE} /srv/shop --force >&2; ls -A /srv/shop");
+    assert_eq!(a.sh(&way_out).await, "f\n");
+    cluster.finish().await;
+}
