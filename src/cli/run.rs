@@ -60,9 +60,9 @@ pub(super) struct Run {
     /// Keep a copy while another host holds the worker, and start the program when that is lost; end it when the lease runs out
     #[arg(long)]
     standby: bool,
-    /// How long after its last contact with the cluster a holder counts as alive: 2s to 1h
-    #[arg(long, value_name = "DURATION", default_value = "3500ms", value_parser = lease)]
-    lease: Duration,
+    /// How long after its last contact with the cluster a holder counts as alive: 2s to 1h [default: 3.5s; up to 30s while commits are slow]
+    #[arg(long, value_name = "DURATION", value_parser = lease)]
+    lease: Option<Duration>,
     /// Address that becomes the worker's endpoint when this host takes it; may be repeated
     #[arg(long = "address", value_name = "ROLE=HOST:PORT", value_parser = arguments::role_and_address)]
     addresses: Vec<(String, String)>,

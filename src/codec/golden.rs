@@ -218,6 +218,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                     guarded: true,
                     caught_up: true,
                     seen_unix_ms: 6,
+                    until_ms: 7,
                 },
                 action: crate::pb::change_lease::Action::Acquire(9),
                 epoch: Some(Epoch(2)),

@@ -27,6 +27,8 @@ pub(crate) struct Runner {
     pub(crate) caught_up: bool,
     /// When it last reported, in milliseconds since 1970; for people.
     pub(crate) seen_unix_ms: u64,
+    /// When a renewal runs out, by the runner's own clock. It only orders that runner's renewals.
+    pub(crate) until_ms: u64,
 }
 
 /// A worker has one from its first `run` on.
@@ -67,7 +69,7 @@ impl State {
     }
 }
 
-message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms } }
+message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
 message! { Lease = pb::Lease { holder, revision, standbys } }
 
 impl Field<pb::Runner> for Runner {

@@ -178,16 +178,19 @@ impl<'a> Candidate<'a> {
 
     async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {
         let (lease, _) = &self.seen;
-        let seized_ms = lease
-            .holder
-            .as_ref()
-            .filter(|_| self.seizes)
-            .map(|holder| holder.lease_ms);
+        let seized = lease.holder.as_ref().filter(|_| self.seizes);
+        let seized_ms = seized.map(|holder| holder.lease_ms);
+        let action = seized.map_or(Action::Acquire(lease.revision), |holder| {
+            Action::Seize(pb::Seize {
+                holder: holder.id,
+                lease_ms: holder.lease_ms,
+            })
+        });
         // Whoever follows this process must wait for the seized lease, too.
         let mut claim = self.claim.clone();
         claim.runner.lease_ms = claim.runner.lease_ms.max(seized_ms.unwrap_or(0));
         let sent = uptime();
-        let holds = claim.send(Action::Acquire(lease.revision), None).await?;
+        let holds = claim.send(action, None).await?;
         let free_from = seized_ms.map_or(Duration::ZERO, |ms| uptime() + wait_for(ms));
         Ok(holds.then(|| Held::keep(self.run, claim, sent, free_from)))
     }

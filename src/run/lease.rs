@@ -18,6 +18,12 @@ use crate::{
 };
 
 pub(super) const RENEW_EVERY: Duration = Duration::from_millis(500);
+/// Without `--lease`, a lease lasts for so many commits, within these bounds: a renewal and an election must fit into it.
+const COMMITS: u32 = 15;
+const LEASE_MIN: Duration = Duration::from_millis(3_500);
+const LEASE_MAX: Duration = Duration::from_secs(30);
+/// A renewal is given up after this time, or after a longer `--lease`.
+const RENEW_WITHIN: Duration = Duration::from_secs(10);
 /// A lease that cannot be released in this time is left to run out.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
 
@@ -38,6 +44,35 @@ pub(super) fn whoami() -> String {
     )
 }
 
+fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// How long renewals take. An outage delays many at once, so only two slow ones in a row count, the second sent after the first's answer.
+#[derive(Debug, Clone, Copy, Default)]
+struct Pace {
+    took: [Duration; 2],
+    /// The [`uptime`] of the last answer that was counted.
+    counted_at: Duration,
+}
+
+impl Pace {
+    fn note(&mut self, sent: Duration, answered: Duration) {
+        if sent >= self.counted_at {
+            self.took = [self.took[1], answered.saturating_sub(sent)];
+            self.counted_at = answered;
+        }
+    }
+
+    fn commit(&self) -> Duration {
+        self.took[0].min(self.took[1])
+    }
+
+    fn lease(&self, given: Option<Duration>) -> Duration {
+        given.unwrap_or_else(|| (self.commit() * COMMITS).clamp(LEASE_MIN, LEASE_MAX))
+    }
+}
+
 /// One candidacy for a lease. Each has its own id, so that a late command of an earlier one has no effect.
 #[derive(Debug, Clone)]
 pub(super) struct Claim {
@@ -51,7 +86,7 @@ impl Claim {
         let runner = Runner {
             id: rng::u64(),
             host: whoami(),
-            lease_ms: run.lease.as_millis().try_into().unwrap_or(u64::MAX),
+            lease_ms: millis(Pace::default().lease(run.lease)),
             guarded: run.standby,
             ..Runner::default()
         };
@@ -95,13 +130,15 @@ pub(super) struct Held {
     /// The [`uptime`] until which the previous holder's program may run.
     free_from: Duration,
     epoch: Arc<OnceLock<Epoch>>,
+    pace: watch::Receiver<Pace>,
     renewing: JoinSet<()>,
 }
 
 impl Held {
     /// Keeps a lease whose acquisition was `sent` at that uptime.
     pub(super) fn keep(run: &Run<'_>, claim: Claim, sent: Duration, free_from: Duration) -> Self {
-        let (renewed, deadline) = watch::channel(sent + run.lease);
+        let (renewed, deadline) = watch::channel(sent + Pace::default().lease(run.lease));
+        let (paced, pace) = watch::channel(Pace::default());
         let (epoch, mut renewing) = (Arc::<OnceLock<_>>::default(), JoinSet::new());
         let (client, runtime) = run.renewals.clone();
         let renewals = renew(
@@ -112,7 +149,7 @@ impl Held {
             run.lease,
             free_from,
             epoch.clone(),
-            renewed,
+            (renewed, paced),
         );
         renewing.spawn_on(renewals, &runtime);
         Self {
@@ -120,6 +157,7 @@ impl Held {
             deadline,
             free_from,
             epoch,
+            pace,
             renewing,
         }
     }
@@ -130,14 +168,28 @@ impl Held {
     }
 
     /// Waits until the program may start; false if the lease is lost.
-    pub(super) async fn await_start(&mut self) -> bool {
+    pub(super) async fn await_start(&self, run: &Run<'_>) -> bool {
         time::sleep(self.free_from.saturating_sub(uptime())).await;
-        let is_fresh = self
-            .deadline
-            .wait_for(|deadline| *deadline > uptime() + 2 * RENEW_EVERY)
-            .await
-            .is_ok();
-        is_fresh && !self.is_lost()
+        let is_fresh = async || {
+            let mut deadline = self.deadline.clone();
+            let fresh = deadline.wait_for(|deadline| *deadline > uptime() + 2 * RENEW_EVERY);
+            fresh.await.is_ok()
+        };
+        if time::timeout(LEASE_MIN, is_fresh()).await.is_err() {
+            run.note(format!("waiting for the lease's renewal{}", self.advice()));
+        }
+        is_fresh().await && !self.is_lost()
+    }
+
+    /// What to add to a message about a late renewal.
+    pub(super) fn advice(&self) -> String {
+        match self.pace.borrow().took[1] {
+            took if took < RENEW_EVERY => String::new(),
+            took => format!(
+                " (one took {:.1} s: `dos-cluster status` names slow disks and links; or raise --lease)",
+                took.as_secs_f64()
+            ),
+        }
     }
 
     pub(super) fn is_lost(&self) -> bool {
@@ -153,31 +205,57 @@ impl Held {
     }
 }
 
-/// Sends renewals without waiting for earlier ones, until one is refused.
+/// Sends renewals without waiting for earlier ones, until one is refused. The first lasts at least `until` that uptime.
 async fn renew(
     mut claim: Claim,
-    lease: Duration,
-    free_from: Duration,
+    lease: Option<Duration>,
+    mut until: Duration,
     epoch: Arc<OnceLock<Epoch>>,
-    deadline: watch::Sender<Duration>,
+    (deadline, pace): (watch::Sender<Duration>, watch::Sender<Pace>),
 ) {
     let (mut ticks, mut unanswered) = (time::interval(RENEW_EVERY), FuturesUnordered::new());
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
+    let within = lease.unwrap_or_default().max(RENEW_WITHIN);
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                // IMPORTANT: a renewal counts from before it was sent.
+                // IMPORTANT: a renewal counts from before it was sent, and covers all earlier ones.
                 let (sent, epoch) = (uptime(), epoch.get().copied());
-                let covered = lease.max(free_from.saturating_sub(sent));
-                claim.runner.lease_ms = covered.as_millis().try_into().unwrap_or(u64::MAX);
+                until = until.max(sent + pace.borrow().lease(lease));
+                (claim.runner.lease_ms, claim.runner.until_ms) = (millis(until.saturating_sub(sent)), millis(until));
                 let claim = claim.clone();
-                unanswered.push(async move { (sent, time::timeout(lease, claim.send(Action::Renew(true), epoch)).await) });
+                unanswered.push(async move { (sent, until, time::timeout(within, claim.send(Action::Renew(true), epoch)).await) });
             }
-            Some((sent, answer)) = unanswered.next() => match answer {
-                Ok(Ok(true)) => deadline.send_modify(|deadline| *deadline = (*deadline).max(sent + lease)),
+            Some((sent, until, answer)) = unanswered.next() => match answer {
+                Ok(Ok(true)) => {
+                    pace.send_modify(|pace| pace.note(sent, uptime()));
+                    deadline.send_modify(|deadline| *deadline = until.max(*deadline));
+                }
                 Ok(Ok(false) | Err(ClientError::Rejected { .. })) => return,
                 Ok(Err(_)) | Err(_) => {}
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_grows_on_a_slow_cluster_but_not_after_an_outage() {
+        let mut pace = Pace::default();
+        let mut lease_ms = |sent, answered| {
+            pace.note(Duration::from_millis(sent), Duration::from_millis(answered));
+            pace.lease(None).as_millis()
+        };
+        for sent in [0, 500, 1_000, 1_500] {
+            assert_eq!(lease_ms(sent, 8_000), 3_500, "one outage");
+        }
+        assert_eq!(lease_ms(8_500, 8_501), 3_500);
+        assert_eq!(lease_ms(9_000, 9_400), 3_500);
+        assert_eq!(lease_ms(9_500, 12_500), 6_000);
+        assert_eq!(lease_ms(13_000, 16_000), 30_000);
+        assert_eq!(lease_ms(16_500, 16_501), 3_500, "fast again");
     }
 }

@@ -48,7 +48,8 @@ pub(crate) struct Run<'a> {
     pub(crate) import: bool,
     pub(crate) take_over: bool,
     pub(crate) standby: bool,
-    pub(crate) lease: Duration,
+    /// `None`: as long as the cluster's speed asks for.
+    pub(crate) lease: Option<Duration>,
     pub(crate) sync_timeout: Option<Duration>,
     pub(crate) sync_writes: Vec<glob::Pattern>,
     pub(crate) fold: FoldOptions,

@@ -174,7 +174,7 @@ impl Run<'_> {
         &self,
         directory: &Directory,
         copy: StoreCopy,
-        held: &mut Held,
+        held: &Held,
     ) -> Result<Store, Ended> {
         let promoted =
             Box::pin(copy.promote(&|progress| (self.report)(Event::Restoring(Some(progress)))))
@@ -185,7 +185,7 @@ impl Run<'_> {
         journal.fold_when(self.fold);
         let store = Store::load(&directory.store(), Arc::new(journal))?;
         let store = self.complete(directory, store).await?;
-        held.await_start()
+        held.await_start(self)
             .await
             .then_some(store)
             .ok_or(Ended::Fenced)
@@ -230,7 +230,7 @@ impl Supervisor<'_> {
         loop {
             let mut copy = StoreCopy::new(run.client.clone(), options.clone());
             let mut candidate = Candidate::new(run, is_first);
-            let mut held = match seized.take() {
+            let held = match seized.take() {
                 Some(held) => held,
                 None => tokio::select! {
                     held = Box::pin(run.acquire(&self.directory, &mut candidate, &mut copy, is_first)) => held?,
@@ -244,7 +244,8 @@ impl Supervisor<'_> {
                 },
             };
             is_first = false;
-            let ended = Box::pin(self.hold(copy, &mut held)).await;
+            let ended = Box::pin(self.hold(copy, &held)).await;
+            let advice = held.advice();
             held.release().await;
             let error = match ended {
                 Ok((code, store)) => {
@@ -253,7 +254,9 @@ impl Supervisor<'_> {
                 }
                 Err(Ended::Stopped(code)) => return Ok(code),
                 Err(Ended::Fenced) => run.fenced().await,
-                Err(Ended::Expired) => run.refuse("its lease ran out, and the program was ended"),
+                Err(Ended::Expired) => run.refuse(format!(
+                    "its lease ran out, and the program was ended{advice}"
+                )),
                 Err(Ended::Failed(error)) if is_transient(&error) => error,
                 Err(Ended::Failed(error)) => return Err(error),
             };
@@ -265,7 +268,7 @@ impl Supervisor<'_> {
     }
 
     /// One turn as the holder. Returns the program's exit code and the store, in which all is durable.
-    async fn hold(&mut self, copy: StoreCopy, held: &mut Held) -> Result<(u8, Store), Ended> {
+    async fn hold(&mut self, copy: StoreCopy, held: &Held) -> Result<(u8, Store), Ended> {
         let run = self.run;
         let store = tokio::select! {
             store = run.promote(&self.directory, copy, held) => store?,

@@ -60,12 +60,23 @@ impl ChangeLease {
             host: bounded(&self.runner.host),
             ..self.runner.clone()
         };
-        let holds = lease.holder.as_ref().is_some_and(|it| it.id == runner.id);
+        let holder = lease.holder.as_ref();
+        let holds = holder.is_some_and(|it| it.id == runner.id);
+        // A late renewal must not shorten what a newer one has promised.
+        let renews = holds && holder.is_some_and(|it| it.until_ms <= runner.until_ms);
+        let is_as_seen = |seen: pb::Seize| {
+            holder.is_some_and(|it| it.id == seen.holder && it.lease_ms <= seen.lease_ms)
+        };
+        let takes = match self.action {
+            Action::Acquire(seen) => seen == lease.revision,
+            Action::Seize(seen) => is_as_seen(seen),
+            _ => false,
+        };
         lease.drop_silent(runner.seen_unix_ms);
         lease.standbys.retain(|standby| standby.id != runner.id);
         lease.holder = match self.action {
-            Action::Acquire(seen) if holds || seen == lease.revision => Some(runner),
-            Action::Renew(_) if holds => Some(runner),
+            _ if takes && !holds => Some(runner),
+            Action::Acquire(_) | Action::Seize(_) | Action::Renew(_) if renews => Some(runner),
             Action::Release(_) if holds => None,
             Action::StandBy(_) if !holds && lease.standbys.len() < STANDBYS_MAX => {
                 lease.standbys.push(runner);
@@ -141,6 +152,27 @@ mod tests {
         assert!(!holds(bench, 1, Action::Renew(true)));
         assert!(!holds(bench, 2, Action::Release(true)));
         assert!(!holds(bench, 2, Action::Renew(true)), "it came late");
+    }
+
+    #[test]
+    fn a_late_renewal_shortens_nothing_and_a_seizure_must_know_holder_and_length() {
+        let bench = &mut Bench::default();
+        assert!(holds(bench, 1, Action::Acquire(0)));
+        for (lease_ms, until_ms) in [(30, 130), (3, 102)] {
+            let mut renewal = change("j/a", 1, Action::Renew(true), None);
+            if let Command::ChangeLease(ChangeLease { runner, .. }) = &mut renewal {
+                (runner.lease_ms, runner.until_ms) = (lease_ms, until_ms);
+            }
+            bench.accept(&renewal);
+        }
+        assert!(holds(bench, 1, Action::Acquire(0)), "a late retry");
+        let seize = |holder, lease_ms| Action::Seize(crate::pb::Seize { holder, lease_ms });
+        assert!(!holds(bench, 2, seize(1, 29)));
+        assert!(!holds(bench, 2, seize(9, 30)));
+        assert!(holds(bench, 2, seize(1, 30)));
+        assert!(holds(bench, 2, seize(1, 30)), "a retry");
+        assert!(holds(bench, 3, seize(2, 0)));
+        assert!(!holds(bench, 2, seize(1, 30)), "it came late");
     }
 
     #[test]

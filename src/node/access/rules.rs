@@ -209,8 +209,9 @@ fn opened(request: &pb::AppendRequest) -> Option<Object> {
 }
 
 fn lease(request: &pb::ChangeLease) -> Option<Object> {
+    use pb::change_lease::Action;
     Some(Object {
-        is_routine: !matches!(request.action, Some(pb::change_lease::Action::Acquire(_))),
+        is_routine: !matches!(request.action, Some(Action::Acquire(_) | Action::Seize(_))),
         ..worker(request.worker.as_ref()?)
     })
 }

@@ -5,3 +5,4 @@ mod file_system;
 mod restores;
 mod rounds;
 pub(crate) mod site;
+mod slow;
