@@ -139,6 +139,7 @@ impl Client {
         let request = pb::RecordBackup {
             taken_unix_ms,
             restored,
+            ..Default::default()
         };
         unary!(self, plan, BackupsClient.record(request)).map(drop)
     }

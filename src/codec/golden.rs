@@ -235,6 +235,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::RecordBackup(RecordBackup {
                 taken_unix_ms: 5,
                 restored: true,
+                at_unix_ms: 6,
             }),
         ),
     ]

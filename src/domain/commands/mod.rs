@@ -161,6 +161,7 @@ impl Command {
             | Self::CommitCheckpoint(CommitCheckpoint { at_unix_ms, .. })
             | Self::Takeover(Takeover { at_unix_ms, .. })
             | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
+            | Self::RecordBackup(RecordBackup { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),
             Self::ChangeLease(change) => Some(&mut change.runner.seen_unix_ms),
             _ => None,

@@ -14,6 +14,8 @@ pub struct RecordBackup {
     pub taken_unix_ms: u64,
     /// Whether all its workers were restored from it.
     pub restored: bool,
+    /// The command's date. A backup from the future would hide for as long that no more are made.
+    pub at_unix_ms: u64,
 }
 
 impl State {
@@ -22,7 +24,8 @@ impl State {
         record: &RecordBackup,
         changes: &mut Vec<Change>,
     ) -> Outcome {
-        let (mut times, taken) = (self.backups(), Some(record.taken_unix_ms));
+        let mut times = self.backups();
+        let taken = Some(record.taken_unix_ms.min(record.at_unix_ms));
         times.newest_unix_ms = times.newest_unix_ms.max(taken);
         if record.restored {
             times.restored_unix_ms = times.restored_unix_ms.max(taken);
@@ -33,4 +36,4 @@ impl State {
     }
 }
 
-message! { RecordBackup = pb::RecordBackup { taken_unix_ms, restored } }
+message! { RecordBackup = pb::RecordBackup { taken_unix_ms, restored, at_unix_ms } }

@@ -373,6 +373,7 @@ mod tests {
             Command::RecordBackup(RecordBackup {
                 taken_unix_ms,
                 restored,
+                at_unix_ms: 9,
             })
         };
         let lease = Command::ChangeLease(ChangeLease {
@@ -386,7 +387,7 @@ mod tests {
             revoke("b"),
             revoke("a"),
             revoke("b"),
-            backup(9, false),
+            backup(u64::MAX, false), // by a wrong clock
             backup(5, true),
             lease,
         ] {

@@ -201,6 +201,7 @@ async fn a_failing_restore_a_late_worker_and_an_old_backup() {
         .record(pb::RecordBackup {
             taken_unix_ms,
             restored: false,
+            ..Default::default()
         })
         .await
         .unwrap();
