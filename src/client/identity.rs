@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, path::Path};
 use super::{ClientError, journaled_dir::Provenance, replay::PathMap, small_file, tree};
 use crate::{
     domain::{Epoch, JournalKind, JournalName, WorkerRef, journal::is_fold_copy},
-    env::fs::{self, File},
+    env::fs::{self, Locked},
 };
 
 /// Name of the identity file in a worker's directory.
@@ -195,8 +195,7 @@ pub(super) fn text(directory: &Path) -> Result<Option<String>, ClientError> {
 /// Exclusive lock on the directory; the OS releases it if the process dies.
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
-    /// The open file holds the lock.
-    _file: File,
+    _file: Locked,
 }
 
 impl DirectoryLock {
@@ -220,7 +219,9 @@ impl DirectoryLock {
                 next: "try again".into(),
             });
         }
-        Ok(Self { _file: file })
+        Ok(Self {
+            _file: Locked(file),
+        })
     }
 
     /// Locks a directory that a worker or `run` has used before; returns `None` if there is none, or neither ever used it.
@@ -230,7 +231,9 @@ impl DirectoryLock {
             let failed = |error| ClientError::local("lock", &path, error);
             let file = fs::open(&path).map_err(failed)?;
             return match fs::lock_exclusive(&file).map_err(failed)? {
-                true => Ok(Some(Self { _file: file })),
+                true => Ok(Some(Self {
+                    _file: Locked(file),
+                })),
                 false => Err(in_use(directory)),
             };
         }

@@ -452,6 +452,20 @@ pub fn lock_exclusive(file: &File) -> io::Result<bool> {
     }
 }
 
+/// A locked file that is unlocked when this is dropped. Closing it is not enough: while another thread starts a program, the child
+/// shares the lock.
+#[derive(Debug)]
+pub(crate) struct Locked(pub(crate) File);
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        #[cfg(not(sim))]
+        self.0.unlock().ok();
+        #[cfg(sim)]
+        let _ = &self.0;
+    }
+}
+
 /// Like [`lock_exclusive`], but other readers may lock the file too, and it need not be open for writing.
 #[cfg(feature = "server")]
 pub(crate) fn lock_shared(file: &File) -> io::Result<bool> {
@@ -594,6 +608,9 @@ mod tests {
         assert!(!lock_exclusive(&second).unwrap());
         drop(first);
         assert!(lock_exclusive(&second).unwrap());
+        let _inherited = second.try_clone().unwrap();
+        drop(Locked(second));
+        assert!(lock_exclusive(&open_or_create(&path).unwrap()).unwrap());
     }
 
     #[test]

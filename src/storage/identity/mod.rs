@@ -152,7 +152,7 @@ pub struct DataDir {
     identity: Mutex<Option<Identity>>,
     snapshots: PathBuf,
     /// `None` for a reader of a copy that has no lock file.
-    _lock: Option<fs::File>,
+    _lock: Option<fs::Locked>,
 }
 
 impl DataDir {
@@ -209,6 +209,7 @@ impl DataDir {
     }
 
     fn read(path: &Path, lock: Option<fs::File>) -> Result<Self, StorageError> {
+        let lock = lock.map(fs::Locked);
         let identity_path = path.join(IDENTITY_FILE);
         let identity = crashsafe::read(&identity_path)?
             .map(|bytes| Identity::decode(&identity_path, &bytes))
