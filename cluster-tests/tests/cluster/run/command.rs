@@ -137,6 +137,7 @@ async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
     standby.exits_with(0, "saved\nnewer\n").await;
 
     phase("a standby that is behind lets the last holder go first");
+    a.sh("umount -l /srv/shop; rm -r /srv/shop").await;
     let mut holder = a.hold("--lease 1m", "", "echo newest > g").await;
     let mut standby = b.start("$RUN --standby --lease 1m -- cat /srv/shop/g");
     standby.says("has caught up").await;
