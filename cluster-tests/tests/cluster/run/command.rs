@@ -139,7 +139,7 @@ async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
     phase("a standby that is behind lets the last holder go first");
     a.sh("umount -l /srv/shop; rm -r /srv/shop").await;
     let mut holder = a.hold("--lease 1m", "", "echo newest > g").await;
-    let mut standby = b.start("$RUN --standby --lease 1m -- cat /srv/shop/g");
+    let mut standby = b.start("$RUN --standby --lease 1m -- true");
     standby.says("has caught up").await;
     standby.signal(Signal::STOP);
     holder.go_on();
@@ -148,7 +148,9 @@ async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
     standby.signal(Signal::CONT);
     standby.says("the cluster went back").await;
     a.sh("$RUN -- true").await;
-    standby.exits_with(0, "newest\n").await;
+    standby.exits_with(4, "newer than the cluster's").await;
+    let anew = "rm -r /srv/shop; $RUN --standby -- cat /srv/shop/g";
+    assert_eq!(b.sh(anew).await, "newest\n");
 
     phase("it is refused once the worker has gone on elsewhere, and by another cluster");
     go_back(&mut cluster).await;
