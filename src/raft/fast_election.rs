@@ -4,9 +4,9 @@
 //! replication stream broke, or when it has missed two heartbeats (an idle leader keeps no stream). If the port refuses, the
 //! follower stands for election as if leadership had been handed to it, which the others do not hold against the lease of the
 //! dead leader. A leader that is only cut off, or hung, or already restarted refuses nobody, and the election timeout decides as
-//! usual. A firewall may refuse in its place, so nobody stands while another voter finds the leader there. Safety does not depend
-//! on any of this, for a candidate needs a majority of votes in any case. The survivors stand one after the other, so that they do
-//! not split the votes; one whose log is too short to win has another stand in its place.
+//! usual. A firewall may refuse in its place, so nobody stands unless a majority finds the leader gone, and nobody finds it there.
+//! Safety does not depend on any of this, for a candidate needs a majority of votes in any case. The survivors stand one after the
+//! other, so that they do not split the votes; one whose log is too short to win has another stand in its place.
 
 use std::{io, time::Duration};
 
@@ -138,7 +138,7 @@ async fn stand_if_gone(
         .sum();
     let others = survivors.into_iter().map(NodeId).filter(|node| *node != me);
     if is_gone(peers, leader).await != Some(true)
-        || is_there_for(others.clone(), timers, leader).await
+        || !is_confirmed(&ask_whether_gone(others.clone(), timers, leader).await)
     {
         return Ok(());
     }
@@ -182,14 +182,19 @@ pub(super) async fn is_gone(peers: &PeerBook, member: NodeId) -> Option<bool> {
     Some(refuses(&address).await)
 }
 
-/// Whether one of the other voters still reaches the leader. Those that do not answer do not count: they do not vote either.
-/// Also learns how long their logs are.
-async fn is_there_for(
+/// Whether the other survivors' answers confirm that the leader is gone. One that gives none may only be slow, and would still vote.
+fn is_confirmed(answers: &[Option<bool>]) -> bool {
+    let (agreeing, voters) = (answers.iter().flatten().count() + 1, answers.len() + 2);
+    !answers.contains(&Some(false)) && agreeing * 2 > voters
+}
+
+/// Asks the other voters whether they find the leader gone, too. Also learns how long their logs are.
+async fn ask_whether_gone(
     others: impl Iterator<Item = NodeId>,
     Timers { peers, pings, .. }: &Timers,
     leader: NodeId,
-) -> bool {
-    let answers = join_all(others.map(async |other| {
+) -> Vec<Option<bool>> {
+    join_all(others.map(async |other| {
         let mut client = peers.client(&peers.peer_address(other)?)?;
         let request = pb::LookForLeaderRequest {
             header: Some(peers.header(other)),
@@ -202,8 +207,7 @@ async fn is_there_for(
         );
         Some(answer.ok()?.ok()?.into_inner().gone)
     }))
-    .await;
-    answers.into_iter().flatten().any(|gone| !gone)
+    .await
 }
 
 async fn refuses(address: &str) -> bool {
@@ -220,6 +224,14 @@ async fn refuses(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_majority_must_find_the_leader_gone_and_nobody_there() {
+        let (gone, there, silent) = (Some(true), Some(false), None);
+        assert!(is_confirmed(&[gone]) && is_confirmed(&[gone, silent, gone]));
+        assert!(!is_confirmed(&[silent]) && !is_confirmed(&[gone, silent, silent]));
+        assert!(!is_confirmed(&[there]) && !is_confirmed(&[gone, there, gone]));
+    }
 
     #[tokio::test]
     async fn only_a_port_without_a_listener_refuses() {
