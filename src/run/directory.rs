@@ -129,7 +129,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     let locked = Directory::lock(dir).await?;
     let locked =
         locked.map_err(|_| refuse(dir, "`dos-cluster run` is using it", "stop that first"))?;
-    let store = tree::store_in(&locked.path).unwrap_or_else(|| locked.path.clone());
+    let store = tree::home_in(&locked.path);
     if !store.join(tree::JOURNAL).exists() {
         return Err(no_store());
     }

@@ -53,6 +53,11 @@ pub(crate) fn store_in(directory: &Path) -> Option<PathBuf> {
     fs::exists(&store.join(JOURNAL)).ok()?.then_some(store)
 }
 
+/// Where a directory has its worker's identity and journals.
+pub(crate) fn home_in(directory: &Path) -> PathBuf {
+    store_in(directory).unwrap_or_else(|| directory.to_owned())
+}
+
 pub(crate) fn data_path(inode: usize) -> String {
     format!("data/{inode}")
 }

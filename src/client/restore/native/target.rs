@@ -287,7 +287,7 @@ impl TargetDir {
     fn content(&mut self, at: &Path) -> Result<Vec<OsString>, ClientError> {
         let content = in_place::content(at, self.stays)?;
         // Check this before `force` is suggested.
-        let is_own = match WorkerIdentity::read(&home_in(at)) {
+        let is_own = match WorkerIdentity::read(&tree::home_in(at)) {
             Ok(Some(found)) if found.worker == self.worker => true,
             Ok(Some(found)) => {
                 let why = format!("it is the directory of worker {}", found.worker);
@@ -371,7 +371,7 @@ impl TargetDir {
 
     /// Whether the directory has more of a journal than the cluster.
     fn is_ahead(&self) -> bool {
-        let home = home_in(&self.directory);
+        let home = tree::home_in(&self.directory);
         let Ok(Some(identity)) = WorkerIdentity::read(&home) else {
             return false;
         };
@@ -400,11 +400,6 @@ impl TargetDir {
             next: next.to_owned(),
         }
     }
-}
-
-/// Where a directory has its worker's identity and journals.
-fn home_in(directory: &Path) -> PathBuf {
-    tree::store_in(directory).unwrap_or_else(|| directory.to_owned())
 }
 
 /// Renames `new` to `target`. An existing `target` with content is moved to `old`, and back if the second rename fails. Returns false,
