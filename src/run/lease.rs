@@ -44,10 +44,6 @@ pub(super) fn whoami() -> String {
     )
 }
 
-fn millis(time: Duration) -> u64 {
-    time.as_millis().try_into().unwrap_or(u64::MAX)
-}
-
 /// How long renewals take. An outage delays many at once, so only two slow ones in a row count, the second sent after the first's answer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Pace {
@@ -86,7 +82,7 @@ impl Claim {
         let runner = Runner {
             id: rng::u64(),
             host: whoami(),
-            lease_ms: millis(Pace::default().lease(run.lease)),
+            lease_ms: time::millis(Pace::default().lease(run.lease)),
             guarded: run.standby,
             ..Runner::default()
         };
@@ -222,7 +218,7 @@ async fn renew(
                 // IMPORTANT: a renewal counts from before it was sent, and covers all earlier ones.
                 let (sent, epoch) = (uptime(), epoch.get().copied());
                 until = until.max(sent + pace.borrow().lease(lease));
-                (claim.runner.lease_ms, claim.runner.until_ms) = (millis(until.saturating_sub(sent)), millis(until));
+                (claim.runner.lease_ms, claim.runner.until_ms) = (time::millis(until.saturating_sub(sent)), time::millis(until));
                 let claim = claim.clone();
                 unanswered.push(async move { (sent, until, time::timeout(within, claim.send(Action::Renew(true), epoch)).await) });
             }
