@@ -9,7 +9,7 @@ use std::{
     os::unix::ffi::OsStrExt,
     path::Path,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -25,11 +25,13 @@ use glob::{MatchOptions, Pattern};
 use rustix::fs::{FallocateFlags, FileType as Kind, SeekFrom, Timespec};
 
 use super::{
+    rhythm::Rhythm,
     store::{RESERVE_BYTES, Stat, now},
     volume::{Store, Volume},
 };
 use crate::{
     client::tree::{Inode, ROOT},
+    domain::Offset,
     env::fs,
     planted::{self, Bug},
 };
@@ -47,6 +49,7 @@ pub(super) struct Requests {
     pub(super) volume: Arc<Volume>,
     pub(super) sync_writes: Vec<Pattern>,
     pub(super) is_unmounted: Arc<AtomicBool>,
+    pub(super) rhythm: Mutex<Rhythm>,
 }
 
 /// Answers with the error, or with `$ok`.
@@ -68,6 +71,10 @@ macro_rules! change {
 }
 
 impl Requests {
+    fn rhythm(&self) -> MutexGuard<'_, Rhythm> {
+        self.rhythm.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// A file whose name is not known any more counts as matching.
     fn handle(&self, store: &Store, number: usize) -> FileHandle {
         let options = MatchOptions {
@@ -338,6 +345,9 @@ impl Filesystem for Requests {
             if bytes < data.len() && flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
                 return Err(rustix::io::Errno::NOSPC.into());
             }
+            if let Some(commit) = self.rhythm().wrote(number(inode)) {
+                send(store, inode, commit.only_data);
+            }
             Ok((
                 u32::try_from(bytes).unwrap_or(0),
                 (handle == SYNCED).then(|| store.journal().send()),
@@ -361,11 +371,8 @@ impl Filesystem for Requests {
             if let Some(failure) = store.journal().failure() {
                 return Err(io::Error::other(failure));
             }
-            if !only_data {
-                // On a full disk the times come later: the data matters more.
-                store.write_times(number(inode)).ok();
-            }
-            Ok(store.journal().send())
+            self.rhythm().synced(number(inode), only_data);
+            Ok(send(store, inode, only_data))
         });
         if planted::has(Bug::FsyncReturnsEarly) {
             return reply.ok();
@@ -461,6 +468,15 @@ impl Filesystem for Requests {
             file.and_then(|file| Ok(rustix::fs::seek(file, sought(offset.cast_unsigned()))?));
         answer!(reply, found, at => reply.offset(at.cast_signed()));
     }
+}
+
+/// Starts to send what an `fsync` of a file must wait for; returns its end.
+fn send(store: &mut Store, inode: INodeNo, only_data: bool) -> Offset {
+    if !only_data {
+        // On a full disk the times come later: the data matters more.
+        store.write_times(number(inode)).ok();
+    }
+    store.journal().send()
 }
 
 fn create(

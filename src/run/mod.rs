@@ -7,6 +7,7 @@
 //! program      starts and ends the guard               guard    the program's parent, which ends it with the lease
 //! mount        mounts and unmounts                     fuse     the kernel's requests
 //! volume       when requests are answered              store    the file system itself
+//! rhythm       predicts an fsync
 //! ```
 //!
 //! The format of a store is in [`client::tree`](crate::client::tree), because restores read it, too. No simulation runs this module.
@@ -19,6 +20,7 @@ mod import;
 mod lease;
 mod mount;
 mod program;
+mod rhythm;
 mod signals;
 mod store;
 mod supervisor;

@@ -11,7 +11,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -281,6 +281,7 @@ impl Supervisor<'_> {
             volume: volume.clone(),
             sync_writes: run.sync_writes.clone(),
             is_unmounted: is_unmounted.clone(),
+            rhythm: Mutex::default(),
         };
         let mounted = mount::mount(requests, &run.worker, &self.directory.path)?;
         let program = Program::start(run, held, self.hidden.as_deref());

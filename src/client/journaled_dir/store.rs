@@ -190,7 +190,7 @@ impl StoreJournal {
     /// Starts to send all changes so far; returns their end.
     pub(crate) fn send(&self) -> Offset {
         let local = self.dir.local();
-        if local.broken.is_none() {
+        if local.broken.is_none() && local.journal.length() > self.dir.handle.announced() {
             self.dir.mirror.grown(local.journal.length());
         }
         local.journal.length()
