@@ -22,7 +22,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use super::{
     connection::{Incoming, Outgoing},
     network::{Rpc, append_result, append_to_pb, unreachable},
-    types::TypeConfig,
+    types::{LogId, TypeConfig},
 };
 use crate::{
     domain::NodeId,
@@ -38,6 +38,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// longer than a writer takes that appends as soon as its previous append is acknowledged. A read at a follower may wait this
 /// long for what was acknowledged just before.
 const COMMIT_WITHIN: Duration = Duration::from_millis(1);
+/// While small entries follow each other, a follower learns of commits this often, and applies many entries at once. A read there may
+/// wait as long.
+const COMMITS_EVERY: Duration = Duration::from_millis(4);
 /// Entries for a spare follower are sent after this time without a commit; so long is one delayed when another member fails.
 const SPARE_WITHIN: Duration = Duration::from_millis(2);
 /// While commits go on, they are sent after so many of these times, or at this size. A read at that follower may wait as long.
@@ -132,7 +135,7 @@ async fn send<S>(
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let mut requests = requests.fuse();
+    let (mut requests, mut told) = (requests.fuse(), None);
     // The permit comes before the next request is taken: while none is free, openraft gathers entries.
     while let Ok(permit) = window.free.acquire().await {
         let Some(mut request) = next_request(&mut requests).await else {
@@ -145,6 +148,7 @@ where
             applied,
         )
         .await;
+        postpone_commit(&mut request, &mut told);
         window.sent(permit);
         let (message, payloads) = append_to_pb(request);
         outgoing.send(&message, payloads).await?;
@@ -175,6 +179,21 @@ async fn gather_while_spare(
         if !has_more || *applied.borrow() == before {
             return;
         }
+    }
+}
+
+/// Repeats the commit that was `told` last, if that was just now and the commit of this request's entries will bring a newer one.
+fn postpone_commit(
+    request: &mut AppendEntriesRequest<TypeConfig>,
+    told: &mut Option<(Option<LogId>, Instant)>,
+) {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    let may_wait = is_small(request) && request.leader_commit < last;
+    match *told {
+        Some((commit, at)) if may_wait && at.elapsed() < COMMITS_EVERY => {
+            request.leader_commit = commit;
+        }
+        _ => *told = Some((request.leader_commit, Instant::now())),
     }
 }
 
@@ -231,7 +250,7 @@ mod tests {
         env::{net, task},
         raft::{
             connection::{self, Handshake},
-            types::{Entry, LogId, Proposal, Vote},
+            types::{Entry, Proposal, Vote},
         },
     };
     use openraft::EntryPayload;
@@ -261,6 +280,14 @@ mod tests {
             entries: entries.map(entry).collect(),
             leader_commit: Some(log_id(commit)),
         }
+    }
+
+    fn with_payload(mut request: Request, bytes: usize) -> Request {
+        for entry in &mut request.entries {
+            entry.payload =
+                EntryPayload::Normal(Proposal(bytes::Bytes::from(vec![0; bytes]).into()));
+        }
+        request
     }
 
     /// The commit and the number of entries of each request that is sent, and after how many milliseconds.
@@ -295,9 +322,7 @@ mod tests {
 
     /// After how many milliseconds a follower is sent an entry. For `commits_ms` others follow, and are committed without it.
     async fn held_ms(is_spare: bool, bytes: usize, commits_ms: u64) -> u128 {
-        let mut first = request(0, 1..2);
-        first.entries[0].payload =
-            EntryPayload::Normal(Proposal(bytes::Bytes::from(vec![0; bytes]).into()));
+        let mut first = with_payload(request(0, 1..2), bytes);
         let mut later = futures::stream::iter((2..).map(|at| request(at, at..at + 1))).fuse();
         let ((commit, applied), (_sender, is_spare)) =
             (watch::channel(0), watch::channel(is_spare));
@@ -326,6 +351,24 @@ mod tests {
         assert_eq!(held_ms(true, 100, 0).await, 2, "the other has failed");
         assert_eq!(held_ms(true, 100, 3).await, 6, "it fails meanwhile");
         assert_eq!(held_ms(true, 100, 99).await, 12, "at most");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_is_postponed_briefly_and_only_if_another_follows() {
+        let mut told = None;
+        let mut sent = |commit, entries, bytes| {
+            let mut request = with_payload(request(commit, entries), bytes);
+            postpone_commit(&mut request, &mut told);
+            request.leader_commit.map(|commit| commit.index)
+        };
+        assert_eq!(sent(1, 2..3, 100), Some(1), "the first");
+        assert_eq!(sent(2, 3..4, 100), Some(1));
+        assert_eq!(sent(3, 0..0, 0), Some(3), "it comes alone");
+        assert_eq!(sent(4, 4..5, 100), Some(4), "all is committed");
+        assert_eq!(sent(5, 5..7, 1 << 20), Some(5), "bulk");
+        assert_eq!(sent(6, 7..8, 100), Some(5));
+        time::sleep(COMMITS_EVERY).await;
+        assert_eq!(sent(7, 8..9, 100), Some(7));
     }
 
     /// Its machine died, or the link to it: it closes nothing.

@@ -267,7 +267,7 @@ impl StateMachine {
         let mut changes = Vec::new();
         let mut answers = Vec::with_capacity(chunk.len());
         let mut payloads = Vec::with_capacity(chunk.len());
-        let batch = {
+        {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
             for (entry, responder) in chunk {
                 let log_id = entry.log_id;
@@ -297,18 +297,24 @@ impl StateMachine {
                 self.members.send_replace(members_of(&state));
             }
             self.outlines.follow(&state, &changes);
-            let batch = StateBatch::new(&state, changes, self.applied.encode());
-            let batch = batch.brought_by(&payloads);
             // Set while the records are locked, so that a reader sees records and index that belong together.
             self.applied_index
                 .send_replace(index_of(self.applied.log_id.as_ref()));
-            batch
-        };
+        }
+        let is_awaited = answers.iter().any(|(responder, _)| responder.is_some());
         for (responder, answer) in answers {
             if let Some(responder) = responder {
                 responder.send(answer);
             }
         }
+        if is_awaited {
+            // The answers reach their clients first. Only this task changes the state, so it is the same afterwards.
+            task::yield_now().await;
+        }
+        let batch = {
+            let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+            StateBatch::new(&state, changes, self.applied.encode()).brought_by(&payloads)
+        };
         let end = end_of(self.applied.log_id.as_ref());
         Ok(self.writer.write(batch, end).await?)
     }
