@@ -1,10 +1,12 @@
 //! The files of a store on the local disk. Every change of them goes through the journal.
 
-use std::{collections::HashMap, io, os::unix::fs::FileExt, path::Path, sync::Arc};
+use std::{
+    collections::HashMap, io, num::NonZeroU64, os::unix::fs::FileExt, path::Path, sync::Arc,
+};
 
 use bytes::Bytes;
 use rustix::{
-    fs::{AtFlags, Mode, OFlags, StatVfs},
+    fs::{Advice, AtFlags, Mode, OFlags, StatVfs},
     io::Errno,
 };
 
@@ -18,6 +20,11 @@ use crate::{
 pub(in crate::run) const RESERVE_BYTES: u64 = 8 << 20;
 /// Most files that are kept open; well below the usual limit of a process.
 const OPEN_MAX: usize = 256;
+/// Writes of at least this size are taken for a stream. Those of a database's commits are smaller.
+const STREAMED_BYTES: u64 = 64 << 10;
+/// After each such step of a stream, so many bytes behind it are released.
+const STEP_BYTES: u64 = 2 << 20;
+const BEHIND_BYTES: u64 = 32 << 20;
 
 /// Where changes are recorded.
 pub(in crate::run) trait Journal {
@@ -98,7 +105,12 @@ impl<J: Journal> Files<J> {
             path: path.to_owned().into(),
             data: Bytes::copy_from_slice(data),
         };
-        self.journal.record(op, &|| file.write_at(data, offset))
+        let written = self.journal.record(op, &|| file.write_at(data, offset))?;
+        if let Some(from) = uncached_from(offset, written as u64) {
+            let bytes = NonZeroU64::new(BEHIND_BYTES);
+            rustix::fs::fadvise(file, from, bytes, Advice::DontNeed).ok();
+        }
+        Ok(written)
     }
 
     /// Writes bytes within one page, which the disk takes whole or not at all.
@@ -142,5 +154,33 @@ impl<J: Journal> Files<J> {
                 &remove,
             )
             .map(drop)
+    }
+}
+
+/// Where the bytes begin that should leave the page cache after a write, if any. The first advice starts to write them to the disk, a
+/// later one frees them. Otherwise a stream is cached twice, here and in the mount, and the kernel flushes gigabytes of it at once.
+fn uncached_from(offset: u64, bytes: u64) -> Option<u64> {
+    let step = (offset + bytes) / STEP_BYTES * STEP_BYTES;
+    let from = step.checked_sub(BEHIND_BYTES)?;
+    (bytes >= STREAMED_BYTES && offset < step).then_some(from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The MiB from which a file is released, for each time, while it is written from its beginning.
+    fn released(file_mib: u64, write_bytes: u64) -> Vec<u64> {
+        let writes = (0..(file_mib << 20) / write_bytes).map(|nth| nth * write_bytes);
+        let released = writes.filter_map(|offset| uncached_from(offset, write_bytes));
+        released.map(|from| from >> 20).collect()
+    }
+
+    #[test]
+    fn only_large_writes_to_a_large_file_are_released_from_the_cache() {
+        assert_eq!(released(37, 512 << 10), [0, 2, 4]);
+        assert_eq!(released(37, 100_001), [0, 2, 4]);
+        assert_eq!(released(31, 512 << 10), [0; 0]);
+        assert_eq!(released(37, 8 << 10), [0; 0]);
     }
 }
