@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::super::{
     AppendOptions, AppendPhase, AppendStream, Client, ClientError, ClientOptions, Effect,
     ErrorKind,
+    retry::Backoff,
     testing::{FakeCluster, Faults, RAW, open_worker, worker},
 };
 use super::{foreign_takeover, pattern};
@@ -474,13 +475,15 @@ async fn a_session_that_dies_at_once_is_not_opened_again_without_a_pause() {
     cluster.kill(0);
     cluster.restart(0).await;
     cluster
-        .until("six sessions that die", |cluster| {
-            cluster.fired(0).broken_opened >= 6
+        .until("eight sessions that die", |cluster| {
+            cluster.fired(0).broken_opened >= 8
         })
         .await;
-    // Between them are five pauses, each at least half of 25, 50, 100, 200 and 400 ms.
+    // Between them are seven pauses. However they are drawn, each is at least half of any other draw.
+    let mut backoff = Backoff::of_streams();
+    let least: Duration = (0..7).map(|_| backoff.pause() / 2).sum();
     let took = began.elapsed();
-    assert!(took >= Duration::from_millis(387), "{took:?}");
+    assert!(took >= least, "{took:?} is less than {least:?}");
     cluster.fault(0, |faults| *faults = Faults::default());
     stream.close().await.unwrap();
     assert_eq!(cluster.journal(&journal).0, b"abc");
