@@ -23,6 +23,7 @@ pub use disk::{hard_link, remove_dir_all, remove_file};
 #[cfg(sim)]
 pub use super::linked::{hard_link, remove_dir_all, remove_file};
 
+pub(crate) use super::read_only::{move_tree, remove_tree};
 #[cfg(feature = "server")]
 pub(crate) use super::room::{inodes, name_shortage, take_quota_hit, taken_only_by};
 #[cfg(feature = "server")]
@@ -76,8 +77,8 @@ pub fn may_replace(path: &Path) -> io::Result<bool> {
         let user = rustix::process::geteuid();
         let owns = user.is_root() || [found.uid(), around.uid()].contains(&user.as_raw());
         let writes = |path: &Path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
-        // A directory that moves gets another parent, which is written in it.
-        let moves = !found.is_dir() || writes(path);
+        // A directory that moves gets another parent, which is written in it. Its owner may make it writable for that.
+        let moves = !found.is_dir() || writes(path) || found.uid() == user.as_raw();
         Ok(writes(directory) && moves && (owns || around.mode() & STICKY == 0))
     }
     #[cfg(sim)]

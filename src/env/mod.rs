@@ -20,6 +20,7 @@ pub mod limits;
 #[cfg(sim)]
 mod linked;
 pub mod net;
+mod read_only;
 pub mod rng;
 #[cfg(feature = "server")]
 mod room;

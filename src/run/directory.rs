@@ -157,7 +157,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         for name in fs::list_content(to).unwrap_or_default() {
             let path = to.join(name);
             fs::remove_unsynced(&path)
-                .or_else(|_| fs::remove_dir_all(&path))
+                .or_else(|_| fs::remove_tree(&path))
                 .ok();
         }
     })?;

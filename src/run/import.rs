@@ -195,7 +195,7 @@ fn move_away(directory: &Directory, names: &[OsString]) -> io::Result<()> {
     let kept = directory.own().join(IMPORTED);
     fs::create_dir_all_synced(&kept)?;
     for name in names {
-        fs::rename(&directory.path.join(name), &kept.join(name))?;
+        fs::move_tree(&directory.path.join(name), &kept.join(name))?;
     }
     fs::sync_dir(&kept)?;
     fs::sync_dir(&directory.path)

@@ -50,26 +50,13 @@ fn remove_if_abandoned(dir: &Path) -> std::io::Result<()> {
     let is_own = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
     // An empty one may be about to be locked.
     if is_own && !fs::list_dir(dir)?.is_empty() && fs::lock_exclusive(&fs::open(dir)?)? {
-        remove(dir)?;
+        fs::remove_tree(dir)?;
     }
     Ok(())
 }
 
-/// Removes a tree, also if a restored worker has read-only directories in it.
-pub(super) fn remove(dir: &Path) -> std::io::Result<()> {
-    let mut left = vec![dir.to_owned()];
-    while let Some(path) = left.pop() {
-        if fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir()) {
-            let _ = fs::make_private(&path);
-            let names = fs::list_dir(&path).unwrap_or_default();
-            left.extend(names.iter().map(|name| path.join(name)));
-        }
-    }
-    fs::remove_dir_all(dir)
-}
-
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = remove(&self.dir);
+        let _ = fs::remove_tree(&self.dir);
     }
 }

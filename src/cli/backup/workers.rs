@@ -6,10 +6,7 @@ use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 
-use super::{
-    scratch::{self, Scratch},
-    source::Source,
-};
+use super::{scratch::Scratch, source::Source};
 use crate::{
     cli::{
         Context,
@@ -179,7 +176,7 @@ pub(super) async fn restore_all(
             let worker = wire::worker_from_pb(stat.worker).context("cannot list the workers")?;
             if stat.retired_at_unix_ms.is_none() {
                 rows.push(try_worker(client, source, &worker, &to).await?);
-                let _ = scratch::remove(&to);
+                let _ = fs::remove_tree(&to);
             }
         }
         Ok(rows)

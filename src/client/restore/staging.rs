@@ -110,7 +110,7 @@ impl Drop for Root {
         // On some network file systems a directory with an open file cannot be removed.
         self.held = None;
         // What cannot be removed now is removed by the next restore.
-        fs::remove_dir_all(&self.path).ok();
+        fs::remove_tree(&self.path).ok();
     }
 }
 
@@ -302,7 +302,7 @@ fn was_installing(path: &Path) -> bool {
 pub(super) fn remove(paths: impl IntoIterator<Item = PathBuf>) -> Vec<PathBuf> {
     let mut left = Vec::new();
     for path in paths {
-        match fs::remove_dir_all(&path) {
+        match fs::remove_tree(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => left.push(path),
             _ => {}
         }

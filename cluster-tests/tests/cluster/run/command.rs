@@ -245,6 +245,10 @@ async fn a_user_who_is_not_root_runs_it_with_a_writers_certificate() {
         "mount -t tmpfs -o mode=755,uid=65534 none /srv; install -o nobody -m 600 {} /srv/db.pem; cd /srv
         mknod -m 666 fuse c 10 229; mount --bind fuse /dev/fuse; touch binary; mount --bind $BIN binary", identity.display())).await;
     let line = "env -C /srv setpriv --reuid 65534 --regid 65534 --clear-groups ./binary --identity db.pem run --job shop --worker db --lease 2s --address http=a:80";
+    host.sh(&format!(
+        "cd /srv; install -d -o nobody a; install -d -o nobody -m 555 a/read-only; {line} --import --dir a -- test -d a/read-only"
+    ))
+    .await;
     let mut run = host.start(&format!(
         "{line} --dir a -- sh -c 'echo mine > a/f; sync a/f; echo written; exec sleep 1000'"
     ));

@@ -30,6 +30,34 @@ async fn a_volume_gets_the_plain_files_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_user_who_is_not_root_restores_read_only_directories() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- sh -c 'cd /srv/shop; mkdir -p d/e; echo one > d/e/f; chmod 555 d/e d .'")
+        .await;
+    b.sh("$BIN backup create /srv/backup; cd /srv; mkdir home volume; chown -R nobody backup home volume
+        touch binary; mount --bind $BIN binary")
+        .await;
+    let user = "cd /srv; setpriv --reuid 65534 --regid 65534 --clear-groups ./binary";
+    let restore = format!("{user} restore --job shop --worker db --to");
+    let from_backup = format!("{user} backup restore backup --job shop --worker db --to");
+    for (line, to) in [
+        (format!("{restore} home/new"), "home/new"),
+        (format!("{restore} home/new --force"), "home/new"),
+        (format!("{restore} volume"), "volume"),
+        (format!("{restore} volume --force"), "volume"),
+        (format!("{from_backup} home/old"), "home/old"),
+    ] {
+        let script = format!("{line} >&2; cd {to}; ls -A; stat -c %a d d/e; cat d/e/f");
+        assert_eq!(b.sh(&script).await, "d\n555\n555\none\n", "{line}");
+    }
+    let beside = b.sh("cd /srv/home; stat -c '%n %a' $(ls -A)").await;
+    assert_eq!(beside, "new 555\nold 555\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
     let Some((mut cluster, a, b)) = two_hosts().await else {
         return;

@@ -115,7 +115,7 @@ pub(super) fn clean(directory: &Path) -> Result<Vec<PathBuf>, ClientError> {
     let mut left = Vec::new();
     for name in [REPLACING, REPLACED] {
         let path = directory.join(name);
-        if exists(&path)? && fs::remove_dir_all(&path).is_err() {
+        if exists(&path)? && fs::remove_tree(&path).is_err() {
             left.push(path);
         }
     }
@@ -134,7 +134,7 @@ fn put_away(directory: &Path) -> Result<(), ClientError> {
     mark(directory)?;
     for name in other_entries(directory)? {
         let (from, to) = (directory.join(&name), replacing.join(&name));
-        match fs::rename(&from, &to) {
+        match fs::move_tree(&from, &to) {
             // A directory of a container's image cannot be renamed, only removed.
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => remove(&from)?,
             moved => moved.map_err(|e| ClientError::local("move away", &from, e))?,
@@ -177,7 +177,7 @@ fn exists(path: &Path) -> Result<bool, ClientError> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), ClientError> {
-    fs::rename(from, to).map_err(|e| ClientError::local("rename", from, e))
+    fs::move_tree(from, to).map_err(|e| ClientError::local("rename", from, e))
 }
 
 fn sync(directory: &Path) -> Result<(), ClientError> {
@@ -187,7 +187,7 @@ fn sync(directory: &Path) -> Result<(), ClientError> {
 /// Removes a file, or a directory with its content.
 fn remove(path: &Path) -> Result<(), ClientError> {
     let removed = fs::symlink_metadata(path).and_then(|found| match found.is_dir() {
-        true => fs::remove_dir_all(path),
+        true => fs::remove_tree(path),
         false => fs::remove_file(path),
     });
     match removed {

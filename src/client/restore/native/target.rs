@@ -406,7 +406,7 @@ impl TargetDir {
 /// with nothing changed, if it cannot be moved.
 fn swap(new: &Path, target: &Path, old: &Path) -> Result<bool, ClientError> {
     // Also replaces an empty directory.
-    let Err(error) = fs::rename(new, target) else {
+    let Err(error) = fs::move_tree(new, target) else {
         return Ok(true);
     };
     let exists = fs::exists(target).map_err(|e| ClientError::local("look at", target, e))?;
@@ -416,7 +416,7 @@ fn swap(new: &Path, target: &Path, old: &Path) -> Result<bool, ClientError> {
     if fs::rename(target, old).is_err() {
         return Ok(false);
     }
-    let Err(error) = fs::rename(new, target) else {
+    let Err(error) = fs::move_tree(new, target) else {
         return Ok(true);
     };
     if let Err(back) = fs::rename(old, target) {
