@@ -237,8 +237,9 @@ fn what_a_removed_journal_had_in_small_appends_is_given_back_at_once() {
 }
 
 /// A store with a journal whose last 400 bytes are in a table of which the disk has changed a bit. What is before them is in the log.
-fn with_a_damaged_table(state: &Path, before: &[u8]) -> (Driver, JournalId) {
+fn with_a_damaged_table(state: &Path, before: &[u8]) -> (Driver, JournalId, Arc<Database>) {
     let store = RocksStore::open(state, RocksOptions::default()).unwrap();
+    let database = store.current();
     let mut driver = Driver::new(Box::new(store));
     let journal = driver.open_journal("a");
     if !before.is_empty() {
@@ -250,6 +251,9 @@ fn with_a_damaged_table(state: &Path, before: &[u8]) -> (Driver, JournalId) {
     driver.append(journal, &[7; 400]);
     driver.write();
     driver.store.flush().unwrap();
+    // The first read makes RocksDB rewrite new tables. If that met the damage, no later write would be taken.
+    driver.check();
+    wait_until_quiet(&database);
     let mut damaged = 0;
     for name in fs::list_dir(&state.join("db-1")).unwrap() {
         let path = state.join("db-1").join(name);
@@ -261,7 +265,7 @@ fn with_a_damaged_table(state: &Path, before: &[u8]) -> (Driver, JournalId) {
         }
     }
     assert_eq!(damaged, 1);
-    (driver, journal)
+    (driver, journal, database)
 }
 
 /// What the disk has changed in a table may show only when that is changed or rewritten.
@@ -269,12 +273,13 @@ fn with_a_damaged_table(state: &Path, before: &[u8]) -> (Driver, JournalId) {
 fn a_damaged_table_is_remembered_until_its_database_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let state = dir.path().join("state");
-    let (mut driver, journal) = with_a_damaged_table(&state, &[]);
+    let (mut driver, journal, database) = with_a_damaged_table(&state, &[]);
     assert!(noted_damage(&state).unwrap().is_none());
     driver.delete(journal);
-    // RocksDB rewrites the table at a moment of its choosing, and takes no writes after that.
-    let mut fails = || driver.store.flush().and_then(|()| driver.try_write()).err();
-    let found = (0..1000).find_map(|_| fails()).unwrap();
+    driver.write();
+    let (first, last) = chunk_keys();
+    engine::compact(&database.db, database.chunks().unwrap(), (&first, &last));
+    let found = driver.try_write().unwrap_err();
     assert!(
         matches!(found, StorageError::StateDamaged { .. }),
         "{found}"
@@ -296,7 +301,7 @@ fn a_damaged_table_is_remembered_until_its_database_is_replaced() {
 fn a_chunk_that_cannot_be_read_is_named_and_the_next_one_not_taken_for_it() {
     let dir = tempfile::tempdir().unwrap();
     let state = dir.path().join("state");
-    let (mut driver, journal) = with_a_damaged_table(&state, &[]);
+    let (mut driver, journal, _) = with_a_damaged_table(&state, &[]);
     driver.log.one_in = 1;
     driver.append(journal, b"next");
     driver.write();
@@ -323,7 +328,7 @@ fn read(driver: &Driver, journal: JournalId, from: u64, to: u64) -> Result<Vec<u
 #[test]
 fn damage_takes_nothing_along_that_is_whole_and_is_refilled_where_it_is() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut driver, journal) = with_a_damaged_table(&dir.path().join("state"), &[1; 5000]);
+    let (mut driver, journal, _) = with_a_damaged_table(&dir.path().join("state"), &[1; 5000]);
     driver.log.one_in = 1;
     let mut whole = [vec![1; 5000], vec![7; 400]].concat();
     for _ in 0..2 {
@@ -351,7 +356,7 @@ fn damage_takes_nothing_along_that_is_whole_and_is_refilled_where_it_is() {
 #[test]
 fn what_was_cut_off_behind_damage_is_not_served_in_place_of_what_came_after() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut driver, journal) = with_a_damaged_table(&dir.path().join("state"), &[1; 5000]);
+    let (mut driver, journal, _) = with_a_damaged_table(&dir.path().join("state"), &[1; 5000]);
     driver.log.one_in = 1;
     driver.append(journal, &[2; 5000]);
     driver.write();
