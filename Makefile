@@ -29,7 +29,7 @@ FSX = $(TOOLS)/fsx-0.3.2
 RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
-RELEASES = 55a07e0 bd01f1e
+RELEASES = 55a07e0 bd01f1e 5b6b70a
 RELEASED = $(HOME)/.cache/dos-cluster/released
 RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
 RELEASED_API := $(RELEASED)-$(lastword $(RELEASES))/api-$(word 2,$(shell rustc --version 2>/dev/null)).json
