@@ -46,7 +46,7 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
-PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early
+PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early fold-drops-record
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 .PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster soak programs python-test \

@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let mut config = prost_build::Config::new();
+    config.btree_map(["."]); // the same order on every run
     config.bytes(["."]); // payloads are slices of the receive buffer, never copies
     fs::write(
         out.join("dos.v1.bin"),

@@ -17,6 +17,8 @@ pub(crate) enum Bug {
     VoteNotSynced,
     /// The log is purged beyond the newest snapshot.
     PurgeTooFar,
+    /// A fold leaves out some writes.
+    FoldDropsRecord,
     /// `run` answers an `fsync` before the cluster has the data.
     #[cfg(feature = "cli")]
     FsyncReturnsEarly,
@@ -40,6 +42,7 @@ pub(crate) fn has(bug: Bug) -> bool {
             "no-fence" => Bug::NoFence,
             "vote-not-synced" => Bug::VoteNotSynced,
             "purge-too-far" => Bug::PurgeTooFar,
+            "fold-drops-record" => Bug::FoldDropsRecord,
             #[cfg(feature = "cli")]
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
             _ => panic!("there is no planted bug {name:?}"),

@@ -7,7 +7,7 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::{
-    Context,
+    Context, arguments,
     arguments::{FloorArguments, checkpoint_name},
     exit::{Exit, Failure},
     output::{Column, counted, fields, or_dash},
@@ -48,16 +48,18 @@ enum Verb {
         #[command(flatten)]
         floor: FloorArguments,
     },
-    /// Set how many earlier checkpoints a job keeps, and for how long
-    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "use_defaults"])))]
+    /// Set how much of its history a job keeps, and for how long
+    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults"])))]
     #[command(after_help = "\
 Examples:
   dos-cluster job set wordcount --keep-checkpoints 10 --keep-for 24h
+  dos-cluster job set shop --keep-for 3d --keep-bytes 20GiB
   dos-cluster job set --defaults --keep-for 7d
   dos-cluster job set wordcount --use-defaults
 
-Both count for checkpoints before the recovery line only: the line itself, and what is newer, always stays. A checkpoint goes as soon
-as one of them is passed. The bytes of a worker that `worker rm` has retired stay as long as --keep-for says.")]
+A worker of `run` can be restored at any time within --keep-for, as far as --keep-bytes allows. Of other workers, a checkpoint before
+the recovery line goes as soon as --keep-checkpoints or --keep-for is passed; the line itself, and what is newer, always stays. The
+bytes of a worker that `worker rm` has retired stay as long as --keep-for says.")]
     Set {
         /// The job
         #[arg(required_unless_present = "defaults")]
@@ -66,14 +68,17 @@ as one of them is passed. The bytes of a worker that `worker rm` has retired sta
         #[arg(long, conflicts_with = "job")]
         defaults: bool,
         /// Drop the job's own setting: the defaults count for it again
-        #[arg(long, conflicts_with_all = ["defaults", "keep_checkpoints", "keep_for"])]
+        #[arg(long, conflicts_with_all = ["defaults", "keep_checkpoints", "keep_for", "keep_bytes"])]
         use_defaults: bool,
         /// Most checkpoints before the recovery line that each worker keeps
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(Retention::ALL.checkpoints)))]
         keep_checkpoints: Option<u32>,
-        /// How old they may become, such as 24h or 7d; or `forever`
+        /// How far back the history reaches, such as 24h or 7d; or `forever`
         #[arg(long, value_name = "TIME", value_parser = keep_for)]
         keep_for: Option<u64>,
+        /// Most old history of each worker of `run`, such as 20GiB; or `auto`: 1 GiB, or twice the largest size of its files
+        #[arg(long, value_name = "SIZE", value_parser = keep_bytes)]
+        keep_bytes: Option<KeepBytes>,
     },
     /// Remove a job with all its workers
     ///
@@ -100,11 +105,23 @@ fn keep_for(text: &str) -> Result<u64, String> {
     u64::try_from(kept.as_millis()).map_err(|_| "write `forever` instead".to_owned())
 }
 
-fn kept_for(retention: Retention) -> String {
-    if retention.time_ms == Retention::ALL.time_ms {
+/// A bound of old history; `None`: it follows from the size of the files.
+#[derive(Debug, Clone, Copy)]
+struct KeepBytes(Option<u64>);
+
+fn keep_bytes(text: &str) -> Result<KeepBytes, String> {
+    match text {
+        "auto" => Ok(KeepBytes(None)),
+        "0" => Ok(KeepBytes(Some(0))),
+        _ => arguments::bytes(text).map(|bytes| KeepBytes(Some(bytes))),
+    }
+}
+
+pub(super) fn kept_for(time_ms: u64) -> String {
+    if time_ms == Retention::ALL.time_ms {
         return "forever".to_owned();
     }
-    humantime::format_duration(Duration::from_millis(retention.time_ms)).to_string()
+    humantime::format_duration(Duration::from_millis(time_ms)).to_string()
 }
 
 #[derive(Debug, Serialize)]
@@ -119,6 +136,8 @@ struct JobRow {
     keep_checkpoints: u32,
     /// `null`: forever.
     keep_for_ms: Option<u64>,
+    /// `null`: it follows from the size of each worker's files.
+    keep_bytes: Option<u64>,
     /// Whether these are the cluster's defaults.
     keeps_defaults: bool,
 }
@@ -130,7 +149,7 @@ const COLUMNS: &[Column<JobRow>] = &[
     ("bytes", |row| row.bytes.to_string()),
     ("line", |row| or_dash(row.line.as_ref())),
     ("keeps", |row| row.keep_checkpoints.to_string()),
-    ("for", |row| kept_for(row.retention())),
+    ("for", |row| kept_for(row.retention().time_ms)),
 ];
 
 impl JobRow {
@@ -145,6 +164,7 @@ impl JobRow {
             line: stat.line.map(checkpoint_name),
             keep_checkpoints: retention.checkpoints,
             keep_for_ms: Some(retention.time_ms).filter(|time| *time != Retention::ALL.time_ms),
+            keep_bytes: stat.keep_bytes,
             keeps_defaults: !stat.own_retention,
         }
     }
@@ -163,6 +183,7 @@ struct Set {
     job: Option<String>,
     keep_checkpoints: u32,
     keep_for_ms: Option<u64>,
+    keep_bytes: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -184,8 +205,13 @@ impl Job {
                 use_defaults,
                 keep_checkpoints,
                 keep_for,
+                keep_bytes,
             } => {
                 let client = context.client()?;
+                // First, because a cluster that is not upgraded yet refuses it.
+                if let Some(KeepBytes(bytes)) = keep_bytes {
+                    client.set_keep_bytes(job.as_ref(), bytes).await?;
+                }
                 let retention = match &job {
                     Some(job) if use_defaults => client.reset_retention(job).await?,
                     job => {
@@ -194,7 +220,12 @@ impl Job {
                             .await?
                     }
                 };
-                show_set(context, job.as_ref(), retention)
+                let listed = client.list_jobs(job.as_ref(), Floor::Linearizable).await?;
+                let keep_bytes = match job {
+                    Some(_) => listed.jobs.first().and_then(|job| job.keep_bytes),
+                    None => listed.default_keep_bytes,
+                };
+                show_set(context, job.as_ref(), retention, keep_bytes)
             }
             Verb::Rm { job, removal } => rm(context, &job, &removal).await,
         }
@@ -235,9 +266,10 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             (
                 "keeps",
                 format!(
-                    "{} before the line, for {}{whose}",
+                    "{} before the line, for {}{whose}{}",
                     counted(u64::from(row.keep_checkpoints), "checkpoint"),
-                    kept_for(row.retention())
+                    kept_for(row.retention().time_ms),
+                    bound_in_words(row.keep_bytes)
                 ),
             ),
         ])
@@ -248,12 +280,24 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
     Ok(Exit::Done)
 }
 
+fn bound_in_words(keep_bytes: Option<u64>) -> String {
+    let words = |bytes| {
+        format!(
+            "; at most {} of old history for each worker of `run`",
+            HumanBytes(bytes)
+        )
+    };
+    keep_bytes.map(words).unwrap_or_default()
+}
+
 fn show_set(
     context: &Context,
     job: Option<&JobName>,
     retention: Retention,
+    keep_bytes: Option<u64>,
 ) -> Result<Exit, Failure> {
     let set = Set {
+        keep_bytes,
         job: job.map(ToString::to_string),
         keep_checkpoints: retention.checkpoints,
         keep_for_ms: Some(retention.time_ms).filter(|time| *time != Retention::ALL.time_ms),
@@ -263,10 +307,11 @@ fn show_set(
             Some(job) => format!("job {job} keeps"),
             None => "jobs without a setting of their own keep".to_owned(),
         };
-        let kept = kept_for(retention);
+        let kept = kept_for(retention.time_ms);
         format!(
-            "{who} {} before the recovery line, for {kept}",
-            counted(u64::from(set.keep_checkpoints), "checkpoint")
+            "{who} {} before the recovery line, for {kept}{}",
+            counted(u64::from(set.keep_checkpoints), "checkpoint"),
+            bound_in_words(set.keep_bytes)
         )
     })?;
     Ok(Exit::Done)

@@ -49,6 +49,7 @@ mod setting_flags;
 mod signals;
 mod status;
 mod usage;
+mod when;
 mod worker;
 
 use crate::{

@@ -25,9 +25,6 @@ use crate::{
     run::{self, Event, Signals, guard},
 };
 
-/// How long a fold leaves standbys to read what it replaces.
-const FOLD_DELAY: Duration = Duration::from_secs(2);
-
 /// Run any program on a directory that the cluster keeps: what it has fsynced survives the loss of its host
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -72,6 +69,9 @@ pub(super) struct Run {
     /// Fail an fsync with EIO when the cluster has not answered for so long [default: wait]
     #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration)]
     sync_timeout: Option<Duration>,
+    /// Refuse with ENOSPC what would make the files larger than this, such as 10GiB; `df` shows it
+    #[arg(long, value_name = "SIZE", value_parser = arguments::bytes)]
+    max_size: Option<u64>,
     /// For tests: fold the history from this size on, whenever that shortens it
     #[arg(long, hide = true, value_parser = arguments::bytes)]
     fold_from: Option<u64>,
@@ -130,13 +130,10 @@ impl Run {
                 Event::Restoring(None) => *drawn = None,
             }
         };
-        let mut fold = FoldOptions::default();
-        if let Some(bytes) = self.fold_from {
-            (fold.bytes_min, fold.times) = (bytes, 1);
-        }
-        if self.standby {
-            fold.delay = FOLD_DELAY;
-        }
+        let fold = self.fold_from.map(|bytes_min| FoldOptions {
+            times: 1,
+            bytes_min,
+        });
         let addresses = Some(self.addresses).filter(|given| !given.is_empty());
         let ended = runtime.block_on(async {
             signals::survive_file_size_limit()?;
@@ -154,6 +151,7 @@ impl Run {
                 lease: self.lease,
                 sync_timeout: self.sync_timeout,
                 sync_writes: self.sync_writes,
+                max_size: self.max_size,
                 fold,
             };
             Ok(Box::pin(run.run(signals)).await?)

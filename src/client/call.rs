@@ -12,6 +12,7 @@ use super::{
     retry::Backoff,
 };
 use crate::{
+    domain::Offset,
     env::time::{self, Instant},
     pb,
 };
@@ -51,12 +52,13 @@ pub(super) struct NodeCall {
     pub(super) place: Option<Place>,
     /// How long the attempt may take.
     pub(super) limit: Duration,
+    beginning: Option<Offset>,
 }
 
 impl NodeCall {
     /// Wraps the message in a request that tells the node its deadline.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
+        let mut request = super::beginning::named(message, self.beginning);
         request.set_timeout(self.limit);
         request
     }
@@ -183,6 +185,7 @@ impl Client {
             channel,
             place,
             limit,
+            beginning: self.beginning,
         })
     }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     codec::{CodecError, wire},
     domain::{
-        Addresses, CheckpointId, CommitCheckpoint, Epoch, FoldJournal, JobName, JournalName,
+        Addresses, BeginFold, CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName,
         JournalRef, Offset, OpenWorker, PruneJournal, RemoveWorker, RestorePoint, Retention,
         SetRetention, TakenOver, Takeover, Truncate, WorkerRef,
     },
@@ -266,24 +266,22 @@ impl Client {
         Ok(Offset(truncated.tail))
     }
 
-    /// Gives an `ops` journal a shorter beginning that makes the same files. Returns the checkpoint that still needs the present one,
-    /// if any: then nothing has changed. Safe to repeat.
+    /// Has the servers fold a journal, or rewind a worker; returns once they have taken that up. Safe to repeat.
     ///
     /// # Errors
     /// `Rejected`; or as any call.
-    pub(super) async fn fold_journal(
-        &self,
-        fold: FoldJournal,
-    ) -> Result<Option<CheckpointId>, ClientError> {
-        let what = format!("fold journal {}", fold.journal);
-        let plan = self.plan(what.clone(), true);
-        let (folded, node) = unary!(self, plan, JournalsClient.fold(pb::FoldJournal::from(fold)))?;
-        let needed_by = folded
-            .needed_by
-            .map(|id| wire::checkpoint_id_from_pb(Some(id)));
-        needed_by
-            .transpose()
-            .map_err(|error| bad_answer(what, node, &error))
+    pub(super) async fn begin_fold(&self, begin: BeginFold) -> Result<(), ClientError> {
+        let what = match begin.rewind {
+            Some(_) => format!("rewind worker {}", begin.journal.owner),
+            None => format!("fold journal {}", begin.journal),
+        };
+        let plan = self.plan(what, true);
+        unary!(
+            self,
+            plan,
+            JournalsClient.begin_fold(pb::BeginFold::from(begin))
+        )
+        .map(drop)
     }
 
     /// Removes a journal unless it is needed; returns the checkpoint that needs it: the recovery line, or a newer one. Then nothing has

@@ -20,6 +20,7 @@
 mod admin;
 mod append;
 mod backup;
+mod beginning;
 mod call;
 mod calls;
 mod choice;
@@ -29,6 +30,8 @@ mod endpoints;
 mod error;
 mod failure;
 mod files;
+#[cfg(feature = "cli")]
+pub(crate) mod history;
 mod identity;
 mod journaled_dir;
 mod leader;
@@ -75,10 +78,13 @@ pub use mirror::dir as mirror_dir;
 pub use mirror::{JournalMirror, MirrorHandle, MirrorStatus};
 pub use read::{Floor, JournalReader};
 
-use crate::env::{
-    net::{ChannelOptions, Dialer},
-    time,
-    tls::{self, Credentials},
+use crate::{
+    domain::Offset,
+    env::{
+        net::{ChannelOptions, Dialer},
+        time,
+        tls::{self, Credentials},
+    },
 };
 use connections::Connections;
 use leader::Directory;
@@ -120,6 +126,8 @@ impl ClientOptions {
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<ClientInner>,
+    /// The beginning of folded journals that its reads name; `None`: the newest.
+    beginning: Option<Offset>,
 }
 
 struct ClientInner {
@@ -204,6 +212,7 @@ impl Client {
         };
         Ok(Self {
             inner: Arc::new(inner),
+            beginning: None,
         })
     }
 

@@ -90,7 +90,7 @@ impl NodeRead {
             to: range.to.map(|to| to.0),
             floor: Some(range.floor.into()),
         };
-        let mut request = tonic::Request::new(request);
+        let mut request = client.request(request);
         request.set_timeout(wait.limit); // of the first answer: for the node to know
         let open = async {
             let answers = stub!(JournalsClient, channel).read(request).await;
@@ -308,6 +308,9 @@ impl JournalReader {
                 // From now on the read has a fixed range, so that any node that has applied enough can continue it.
                 self.cluster = cluster;
                 self.range.to = Some(read.to);
+                let stat = read.header.stat.as_ref();
+                let own_from = stat.map_or(Offset::ZERO, pb::JournalStat::own_from);
+                self.client = self.client.with_beginning(own_from);
                 self.range.floor = Floor::LogIndex(read.header.applied_index);
                 self.header = Some(read.header.clone());
             }

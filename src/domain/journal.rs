@@ -11,7 +11,7 @@ use super::{
 
 const FOLD_PREFIX: &str = ".dos-fold.";
 
-/// Whether a journal is the copy of another one's files that is being made to fold it. Until that is done nobody needs it.
+/// Whether a journal is the copy of another one's files that a worker of an earlier release makes to fold it. Until that is done nobody needs it.
 #[must_use]
 pub fn is_fold_copy(name: &[u8]) -> bool {
     name.starts_with(FOLD_PREFIX.as_bytes())
@@ -115,6 +115,31 @@ pub enum AppendDecision {
 }
 
 impl Journal {
+    /// A journal without bytes, whose first writer gets the token after `token`.
+    pub(in crate::domain) fn empty(
+        id: JournalId,
+        owner: WorkerId,
+        (name, kind): (JournalName, JournalKind),
+        token: FencingToken,
+    ) -> Self {
+        Self {
+            id,
+            owner,
+            scan: JournalScan::of(name.as_str(), kind),
+            name,
+            kind,
+            token,
+            writer_from: Offset::ZERO,
+            writer_open: false,
+            open_id: 0,
+            opened_after: Writer(0),
+            tail: Offset::ZERO,
+            cuts: 0,
+            fold: None,
+            base_of: None,
+        }
+    }
+
     /// Gives the next writer its token, which fences the previous one. `newest` is that previous writer, 0 if the journal is new.
     pub fn open(&mut self, token: FencingToken, open_id: u64, newest: Writer) {
         let goes_on = open_id != 0 && self.open_id == open_id;
@@ -186,11 +211,7 @@ impl Journal {
                 bytes_max: APPEND_BYTES_MAX as u64,
             });
         }
-        let wrong = Rejected::WrongOffset {
-            journal: self.id,
-            at,
-            tail: self.tail,
-        };
+        let wrong = self.wrong_offset(at);
         let to = at.advance(bytes).ok_or_else(|| wrong.clone())?;
         let range = OffsetRange { from: at, to };
         if at == self.tail {
@@ -202,6 +223,14 @@ impl Journal {
             return Ok(AppendDecision::Duplicate(range));
         }
         Err(wrong)
+    }
+
+    pub(in crate::domain) fn wrong_offset(&self, at: Offset) -> Rejected {
+        Rejected::WrongOffset {
+            journal: self.id,
+            at,
+            tail: self.tail,
+        }
     }
 
     /// Where the first bytes of a range are, which is not empty.
@@ -247,11 +276,7 @@ impl Journal {
     /// `WrongOffset`.
     pub fn check_cut(&self, at: Offset) -> Result<(), Rejected> {
         match self.fold {
-            Some(fold) if at < fold.cut_min && at > Offset::ZERO => Err(Rejected::WrongOffset {
-                journal: self.id,
-                at,
-                tail: self.tail,
-            }),
+            Some(fold) if at < fold.cut_min && at > Offset::ZERO => Err(self.wrong_offset(at)),
             _ => Ok(()),
         }
     }

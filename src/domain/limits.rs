@@ -38,6 +38,10 @@ pub const ENDPOINT_WATCHES_MAX: usize = WORKERS_MAX;
 pub const MEMBERS_MAX: usize = 31;
 /// Most standbys that are listed for one worker. More work all the same.
 pub(crate) const STANDBYS_MAX: usize = 8;
+/// Most replaced beginnings that are kept of one journal. Beyond it two are merged, which shortens no reach.
+pub(crate) const GENERATIONS_MAX: usize = 256;
+/// Most times of one worker that can be restored: two years of changes in every second.
+pub(crate) const MARKS_MAX: usize = 1 << 16;
 /// Most revoked certificates.
 pub(crate) const REVOKED_MAX: usize = 100_000;
 

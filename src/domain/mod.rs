@@ -9,6 +9,7 @@ pub mod checkpoint;
 pub mod commands;
 mod deprecated;
 pub mod endpoint;
+pub(crate) mod history;
 pub mod ids;
 pub mod journal;
 pub(crate) mod lease;

@@ -23,8 +23,10 @@ impl ClusterVersion {
     pub const AGREED_TIME: Self = Self(6);
     /// Workers have [leases](super::ChangeLease), certificates can be revoked, and backups are recorded.
     pub const LEASES: Self = Self(7);
+    /// The servers [fold](super::BeginFold), and keep the earlier states of the workers of `run`.
+    pub const HISTORY: Self = Self(8);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::LEASES;
+    pub const NEWEST: Self = Self::HISTORY;
 }
 
 impl Default for ClusterVersion {

@@ -25,6 +25,8 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("certificate_expiry", Warning, "A certificate needs renewal", certificate_expiry),
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
+    ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
+    ("history_dropped", Warning, "Old history was dropped to make room", history_dropped),
     ("worker_late", Warning, "A worker is late", worker_late),
     ("backup_old", Warning, "The newest backup is old", backup_old),
     ("restore_skipped", Warning, "A restore was not rehearsed", restore_skipped),
@@ -295,10 +297,10 @@ fn plaintext_clients(report: &Report, found: &mut Finding) {
 }
 
 /// "worker w1 and 2 more".
-fn workers(overdue: &pb::OverdueStat) -> String {
-    match overdue.workers {
-        0 | 1 => format!("worker {}", overdue.worker),
-        all => format!("worker {} and {} more", overdue.worker, all - 1),
+fn workers(first: &str, all: u64) -> String {
+    match all {
+        0 | 1 => format!("worker {first}"),
+        all => format!("worker {first} and {} more", all - 1),
     }
 }
 
@@ -330,11 +332,47 @@ fn holder_silent(report: &Report, found: &mut Finding) {
         found.fact(format!(
             "in job {}, the lease of {} was not renewed for {}, and no standby has taken over",
             silent.job,
-            workers(silent),
+            workers(&silent.worker, silent.workers),
             span(silent.for_ms / 1000)
         ));
     }
     move_or_remove(found, first, "run", "--dir DIR -- PROGRAM");
+}
+
+/// The first worker's name, and "worker j/w1 and 2 more".
+fn concerned(stat: &pb::HistoryProblemStat) -> (String, String) {
+    let pb::WorkerRef { job, worker } = stat.worker.clone().unwrap_or_default();
+    let name = format!("{job}/{worker}");
+    let all = workers(&name, stat.workers);
+    (name, all)
+}
+
+fn history_unbounded(report: &Report, found: &mut Finding) {
+    for stat in &report.history_problems {
+        let (name, all) = concerned(stat);
+        found.fact(format!("{all}: {}", stat.why));
+        found.command(
+            "see how long it is",
+            format!("dos-cluster worker show {}", argument(&name)),
+        );
+    }
+}
+
+fn history_dropped(report: &Report, found: &mut Finding) {
+    for stat in &report.histories_dropped {
+        let (name, all) = concerned(stat);
+        found.fact(format!(
+            "disks ran short of space, so old history of {all} was dropped before its time"
+        ));
+        found.command(
+            "see how far it still reaches back",
+            format!("dos-cluster worker show {}", argument(&name)),
+        );
+    }
+    found.command(
+        "enlarge the disks, or keep less of other jobs",
+        "dos-cluster job set JOB --keep-bytes SIZE",
+    );
 }
 
 fn worker_late(report: &Report, found: &mut Finding) {
@@ -347,7 +385,7 @@ fn worker_late(report: &Report, found: &mut Finding) {
             "the recovery line of job {} has waited {} for a checkpoint of {}",
             late.job,
             span(late.for_ms / 1000),
-            workers(late)
+            workers(&late.worker, late.workers)
         ));
     }
     found.command(

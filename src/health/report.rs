@@ -52,6 +52,10 @@ pub(crate) struct Report {
     pub(crate) late_workers: Vec<pb::OverdueStat>,
     #[serde(skip)]
     pub(crate) silent_holders: Vec<pb::OverdueStat>,
+    #[serde(skip)]
+    pub(crate) history_problems: Vec<pb::HistoryProblemStat>,
+    #[serde(skip)]
+    pub(crate) histories_dropped: Vec<pb::HistoryProblemStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -195,12 +199,10 @@ impl Report {
             nodes,
             restores: Restores::of(asked),
             backups: best.and_then(Backups::of),
-            late_workers: best
-                .map(|best| best.late_workers.clone())
-                .unwrap_or_default(),
-            silent_holders: best
-                .map(|best| best.silent_holders.clone())
-                .unwrap_or_default(),
+            late_workers: best.map_or_else(Vec::new, |it| it.late_workers.clone()),
+            silent_holders: best.map_or_else(Vec::new, |it| it.silent_holders.clone()),
+            history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),
+            histories_dropped: best.map_or_else(Vec::new, |it| it.histories_dropped.clone()),
             now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),
         };
         let following = witness

@@ -11,6 +11,7 @@ mod bootstrap;
 pub mod config;
 mod context;
 mod disk;
+mod history;
 mod http;
 mod links;
 mod members;

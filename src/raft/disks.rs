@@ -134,6 +134,12 @@ impl Disks {
         decided.map(|decided| decided.why.clone()).or_else(own)
     }
 
+    /// Whether the appends of `run` are logged all the same: the streams let only those through that lead to the removal of files.
+    pub(super) fn takes_removals(&self) -> bool {
+        let own = self.known().own;
+        own.is_some_and(|room| room.free_bytes > 4 * LAST_BYTES)
+    }
+
     fn is_spent(&self) -> bool {
         let own = self.known().own;
         own.is_some_and(|room| room.band() == pb::DiskBand::Spent)

@@ -368,8 +368,9 @@ impl Group {
         if command.since() > ClusterVersion::FIRST {
             check_known(command.since(), self.view.read().version())?;
         }
-        if let Command::Append(_) = &command
+        if let Command::Append(batch) = &command
             && let Some(why) = self.peers.disks().takes_no_appends()
+            && !(self.peers.disks().takes_removals() && self.view.read().are_of_stores(batch))
         {
             return Err(ProposeError::DiskFull(why));
         }
@@ -378,7 +379,8 @@ impl Group {
         }
         if let Some(date) = command.date_mut() {
             let agreed = self.pings.clocks().at_most(time::unix_millis());
-            if date.abs_diff(agreed) >= SKEW_MS_MAX {
+            // IMPORTANT: an append that is dated too early would be restored for a time before it was made.
+            if *date < agreed || *date - agreed >= SKEW_MS_MAX {
                 *date = agreed;
             }
         }

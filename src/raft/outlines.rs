@@ -66,11 +66,15 @@ impl Outlines {
                     known.change(*journal, |outline| outline.cut(*at));
                     known.wanted.remove(journal);
                 }
-                Change::Trim { journal, to } => {
-                    known.trim(*journal, *to);
-                    self.0.wanted.notify_one();
-                }
-                Change::Journal(id) if state.journal_by_id(*id).is_none() => known.remove(*id),
+
+                Change::Journal(id) => match state.journal_by_id(*id) {
+                    None => known.remove(*id),
+                    Some(base) => {
+                        if known.follow_fold(state, base) {
+                            self.0.wanted.notify_one();
+                        }
+                    }
+                },
                 _ => {}
             }
         }
@@ -175,6 +179,21 @@ impl Known {
             outline.or_insert_with(|| Outline::new(at));
         }
         self.change(journal, |outline| outline.push(at, data));
+    }
+
+    /// If `base` has become the beginning of its journal, forgets what it replaces and returns true.
+    fn follow_fold(&mut self, state: &State, base: &Journal) -> bool {
+        let journal = base.base_of.and_then(|id| state.journal_by_id(id));
+        let is_its_base = |journal: &&Journal| journal.fold.is_some_and(|it| it.base == base.id);
+        let Some(journal) = journal.filter(is_its_base) else {
+            return false;
+        };
+        let earlier = state.history(journal.id).into_iter();
+        for replaced in earlier.flat_map(|it| &it.earlier).filter_map(|it| it.fold) {
+            self.remove(replaced.base);
+        }
+        self.trim(journal.id, journal.own_from());
+        true
     }
 
     /// The journal was folded: a record begins at `to`.

@@ -26,7 +26,7 @@ use rustix::fs::{FallocateFlags, FileType as Kind, SeekFrom, Timespec};
 
 use super::{
     rhythm::Rhythm,
-    store::{RESERVE_BYTES, Stat, now},
+    store::{Stat, now},
     volume::{Store, Volume},
 };
 use crate::{
@@ -427,8 +427,8 @@ impl Filesystem for Requests {
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         answer!(reply, self.volume.with(|store| store.space()), disk => {
             let block = u32::try_from(disk.f_frsize).unwrap_or(u32::MAX);
-            let available = disk.f_bavail.saturating_sub(RESERVE_BYTES / disk.f_frsize.max(1));
-            reply.statfs(disk.f_blocks, disk.f_bfree, available, disk.f_files, disk.f_ffree, block, 255, block);
+
+            reply.statfs(disk.f_blocks, disk.f_bfree, disk.f_bavail, disk.f_files, disk.f_ffree, block, 255, block);
         });
     }
 

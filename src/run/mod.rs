@@ -54,7 +54,9 @@ pub(crate) struct Run<'a> {
     pub(crate) lease: Option<Duration>,
     pub(crate) sync_timeout: Option<Duration>,
     pub(crate) sync_writes: Vec<glob::Pattern>,
-    pub(crate) fold: FoldOptions,
+    pub(crate) max_size: Option<u64>,
+    /// For tests: when to ask for a fold, beside those that the servers decide on.
+    pub(crate) fold: Option<FoldOptions>,
 }
 
 /// What the user or the service manager is told.

@@ -31,6 +31,7 @@ use super::{
 use crate::{
     client::{
         AppendPhase, ClientError, Effect, LocalStore, MirrorHandle, Tried,
+        history::exact_time,
         restore::{RestoreOptions, StoreCopy, mounts},
     },
     domain::Offset,
@@ -182,8 +183,12 @@ impl Run<'_> {
         (self.report)(Event::Restoring(None));
         let (journal, epoch) = promoted?;
         held.bind_to(epoch);
-        journal.fold_when(self.fold);
-        let store = Store::load(&directory.store(), Arc::new(journal))?;
+        self.fold.inspect(|options| journal.fold_when(*options));
+        let mut store = Store::load(&directory.store(), Arc::new(journal))?;
+        if let Some(bytes) = self.max_size {
+            let limited = store.limit(bytes);
+            limited.map_err(|e| ClientError::local("measure the files of", &self.dir, e))?;
+        }
         let store = self.complete(directory, store).await?;
         held.await_start(self)
             .await
@@ -191,10 +196,14 @@ impl Run<'_> {
             .ok_or(Ended::Fenced)
     }
 
-    /// Says who has the worker now.
-    async fn fenced(&self) -> ClientError {
+    /// Why this host is fenced: the time to which the worker was rewound, or else an error that says who has it now.
+    async fn fenced(&self) -> Result<u64, ClientError> {
         let stat = time::timeout(STALLED_AFTER, self.stat()).await;
         let stat = stat.ok().and_then(Result::ok).flatten().unwrap_or_default();
+        let rewound = stat.history.and_then(|history| history.rewound);
+        if let Some(rewound) = rewound.filter(|rewound| rewound.epoch == stat.epoch) {
+            return Ok(rewound.to_unix_ms);
+        }
         let holder = stat
             .lease
             .and_then(|lease| lease.holder)
@@ -205,9 +214,9 @@ impl Run<'_> {
         let why = by.map_or("it was taken over or removed".into(), |by| {
             format!("it was taken over by {by}")
         });
-        self.refuse(format!(
+        Err(self.refuse(format!(
             "{why}; this host is fenced, and the program was ended"
-        ))
+        )))
     }
 }
 
@@ -253,7 +262,15 @@ impl Supervisor<'_> {
                     return Ok(code);
                 }
                 Err(Ended::Stopped(code)) => return Ok(code),
-                Err(Ended::Fenced) => run.fenced().await,
+                Err(Ended::Fenced) => match run.fenced().await {
+                    Ok(to) if !self.is_stopping => {
+                        let (worker, to) = (&run.worker, exact_time(to));
+                        run.note(format!("worker {worker} was rewound to {to}; the program was ended, and starts again on those files"));
+                        continue;
+                    }
+                    Ok(_) => run.refuse("it was rewound while the program stopped"),
+                    Err(error) => error,
+                },
                 Err(Ended::Expired) => run.refuse(format!(
                     "its lease ran out, and the program was ended{advice}"
                 )),

@@ -24,6 +24,10 @@ pub(super) type Store = store::Store<StoreJournal>;
 
 /// Changes wait while more than this is not durable. Twice as much, which only waits that were given up can add, is refused.
 pub(super) const BACKLOG_BYTES_MAX: u64 = 128 << 20;
+/// The same while the cluster is full. It must take this backlog before any removal, so that stays short.
+const BACKLOG_BYTES_IF_FULL: u64 = 1 << 20;
+/// The same for removals, which must not wait for the data that they remove.
+const BACKLOG_BYTES_FOR_REMOVALS: u64 = BACKLOG_BYTES_MAX * 3 / 2;
 /// How long a change waits for an `fsync`, to be sent in one append with the others before it.
 const GATHER_FOR: Duration = Duration::from_millis(2);
 /// How often times are journaled and the local journal is trimmed.
@@ -121,7 +125,12 @@ impl Volume {
         }
         let done = work(&mut open.store);
         open.changed.try_send(()).ok();
-        Ok((done?, Offset(end.0.saturating_sub(BACKLOG_BYTES_MAX))))
+        let backlog = match open.store.take_has_removed() {
+            true => BACKLOG_BYTES_FOR_REMOVALS,
+            false if self.mirror.is_full() => BACKLOG_BYTES_IF_FULL,
+            false => BACKLOG_BYTES_MAX,
+        };
+        Ok((done?, Offset(end.0.saturating_sub(backlog))))
     }
 
     /// Calls `answer` with true once `end` is durable, or with false when the wait of the thread `caller` is given up. Returns at once.

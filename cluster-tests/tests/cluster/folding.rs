@@ -8,6 +8,7 @@ use dos_cluster::{
         JournaledDirOptions, restore::RestoreOptions,
     },
     domain::{CheckpointId, JournalRef, Offset, RestorePoint, WorkerRef},
+    pb,
 };
 use dos_cluster_tests::{ClusterOptions, TestCluster, eventually, load::scramble, pattern, phase};
 
@@ -118,34 +119,25 @@ impl Worker {
         self.name.journal(name.parse().unwrap())
     }
 
-    /// Works until the files are copied. The copy is of no use yet, for the checkpoints before it are kept.
+    /// Works until the servers are making a new beginning. It is of no use yet, for the checkpoints before it are kept.
     pub(crate) async fn is_in_a_fold(&mut self) {
         self.go_on().await;
-        eventually("the files are copied", FOLDS_WITHIN, async || {
+        eventually("a fold has begun", FOLDS_WITHIN, async || {
             (0..20).for_each(|_| self.change());
-            let listed = self
-                .client
-                .list_journals(None, Some(&self.name), Floor::Linearizable);
-            let listed = listed.await.unwrap().journals;
-            let name = self.journal().journal;
-            let mut others = listed
-                .iter()
-                .filter(|stat| stat.journal.as_ref().unwrap().journal != name.as_str());
-            let has_bytes = others.any(|stat| stat.tail > 0);
-            has_bytes.then_some(()).ok_or("no copy".to_owned())
+            let has_bytes = self.stat().await.folding.is_some_and(|it| it.bytes > 0);
+            has_bytes.then_some(()).ok_or("none has".to_owned())
         })
         .await;
         self.go_on().await;
     }
 
+    async fn stat(&self) -> pb::JournalStat {
+        let stat = self.client.stat(&self.journal(), Floor::Linearizable).await;
+        stat.unwrap().stat.unwrap()
+    }
+
     async fn folds(&self) -> u64 {
-        let stat = self
-            .client
-            .stat(&self.journal(), Floor::Linearizable)
-            .await
-            .unwrap()
-            .stat;
-        stat.unwrap().folded.map_or(0, |folded| folded.count)
+        self.stat().await.folded.map_or(0, |folded| folded.count)
     }
 
     pub(crate) async fn works_until_folds(&mut self, more: u64) {
@@ -362,11 +354,10 @@ async fn a_takeover_a_reader_and_the_end_of_the_journal_come_in_the_middle_of_a_
     let (more, end) = rest(reader).await;
     let got = [&first[..], &more].concat();
     assert!(whole.starts_with(&got), "the reader got other bytes");
-    match end {
-        None => assert_eq!(got.len(), whole.len()),
-        Some(ClientError::JournalCut { .. }) => {}
-        Some(other) => panic!("{other}"),
-    }
+    assert!(
+        end.is_none() && got.len() == whole.len(),
+        "it was thrown back: {end:?}"
+    );
 
     phase("the journal is removed");
     worker.is_in_a_fold().await;

@@ -12,6 +12,7 @@ use crate::{
         exit::{Exit, Failure},
         output::{Column, counted, fields, moment, or_dash, table},
     },
+    client::history::exact_time,
     domain::{ClusterId, NodeId},
 };
 
@@ -141,8 +142,10 @@ impl Summary {
             ("checkpoint", |row| or_dash(row.checkpoint.as_ref())),
             ("files", |row| row.files.to_string()),
             ("bytes", |row| row.bytes.to_string()),
-            ("result", |row| {
-                row.problem.as_deref().unwrap_or("restored").to_owned()
+            ("result", |row| match (&row.problem, row.at_unix_ms) {
+                (Some(problem), _) => problem.clone(),
+                (None, Some(at)) => format!("restored as of {}", exact_time(at)),
+                (None, None) => "restored".to_owned(),
             }),
         ];
         match &self.workers {

@@ -14,13 +14,14 @@ use crate::{
         exit::{Failure, cannot, or_what_is_there},
         progress::Progress,
         restore::{is_unmapped, refusal, utf8_rule},
+        when::{self, At},
     },
     client::{
         Client, ClientError, ErrorKind, Floor,
-        restore::{RestoreOptions, RestoreReport},
+        restore::{Earlier, RestoreOptions, RestoreReport},
     },
     codec::wire,
-    domain::{JobName, JournalKind, RestorePoint, WorkerName, WorkerRef},
+    domain::{JobName, JournalKind, WorkerName, WorkerRef},
     env::fs,
     node::backup::{OfflineNode, OldCluster, Restoring},
 };
@@ -38,9 +39,9 @@ pub(super) struct OneWorker {
     /// Directory for its files; it must be empty or missing
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// State to restore: everything in the backup, the job's recovery line, or a checkpoint [default: latest]
-    #[arg(long, value_name = "latest|line|ID", value_parser = arguments::restore_point)]
-    at: Option<RestorePoint>,
+    /// State to restore: everything in the backup, the job's recovery line, a checkpoint, or a time of a worker of `run` [default: latest]
+    #[arg(long, value_name = "latest|line|ID|TIME", value_parser = when::at)]
+    at: Option<At>,
     /// Treat paths in the journals that begin with OLD as if they began with NEW, below the directory; may be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = arguments::path_rule_parser())]
     map: Vec<PathRule>,
@@ -57,6 +58,9 @@ pub(super) struct OneWorker {
 pub(super) struct WorkerRow {
     pub(super) worker: String,
     pub(super) checkpoint: Option<String>,
+    /// Of files at a time: when they were last changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) at_unix_ms: Option<u64>,
     pub(super) files: u64,
     /// Of its journals.
     pub(super) bytes: u64,
@@ -72,6 +76,7 @@ impl WorkerRow {
         Self {
             worker: worker.to_string(),
             checkpoint: report.checkpoint.map(|id| id.to_string()),
+            at_unix_ms: None,
             files: report.files + raw.count() as u64,
             bytes: journals().map(|journal| journal.bytes).sum(),
             problem: first.map(|first| refusal(report.refused.len(), &first.path, &first.why)),
@@ -130,17 +135,30 @@ impl OneWorker {
         }
         let worker = WorkerRef { job, worker };
         let options = RestoreOptions {
-            point: self.at.unwrap_or(RestorePoint::Latest),
             map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
             prefix: self.prefix,
             native: self.native,
             ..options(&worker, to)
         };
         let fetch = async |image: &Path| source.fetch(context, image).await;
-        let restore = async |client: &Client, _: &Path| match extract(client, source, options).await
-        {
-            Ok(report) => Ok(WorkerRow::of(&worker, &report)),
-            Err(error) => Err(or_what_is_there(client, error).await),
+        let restore = async |client: &Client, _: &Path| {
+            let (point, when) = At::resolve(self.at, client, &worker, false).await?;
+            let options = RestoreOptions { point, ..options };
+            let until_unix_ms = Some(source.manifest().made_at_unix_ms);
+            let restored = match when.map(|when| Earlier {
+                when,
+                until_unix_ms,
+            }) {
+                None => extract(client, source, options).await.map(|it| (it, None)),
+                earlier => client.restore_copy(options, earlier, &|_| {}).await,
+            };
+            match restored {
+                Ok((report, at_unix_ms)) => Ok(WorkerRow {
+                    at_unix_ms,
+                    ..WorkerRow::of(&worker, &report)
+                }),
+                Err(error) => Err(or_what_is_there(client, error).await),
+            }
         };
         with_client(source, scratch, fetch, restore).await
     }

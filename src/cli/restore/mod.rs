@@ -17,13 +17,16 @@ use super::{
     exit::{Exit, Failure, or_what_is_there},
     output::{Column, counted, fields, or_dash, table, whoami},
     progress::Progress,
+    when::{self, At},
 };
 use crate::{
     client::{
-        Client, Floor, mirror_dir,
+        Client, Floor,
+        history::exact_time,
+        mirror_dir,
         replay::Refusal,
         restore::{
-            JobRestoreOptions, RefusalReason, RefusedPath, RestoreOptions, RestorePhase,
+            Earlier, JobRestoreOptions, RefusalReason, RefusedPath, RestoreOptions, RestorePhase,
             RestoreProgress, RestoreReport, of_job,
         },
     },
@@ -37,12 +40,16 @@ use crate::{
 Examples:
   dos-cluster restore --job wordcount --worker w1 --to /var/lib/w1
   dos-cluster restore --job wordcount --worker w1 --to /var/lib/w1 --at line
+  dos-cluster restore --job shop --worker db --copy --at '10m ago' --to ./then
   dos-cluster restore --job tour --worker w1 --to ./w1 --map /tmp/w1=state
   dos-cluster restore --job wallaroo --worker worker2 --to /tmp \\
     --control 10.0.0.7:3131 --data 10.0.0.7:3132
   dos-cluster restore --job wallaroo --all --to /tmp
 
-First fences the old incarnation of the worker, which can then write nothing more. With --at line or --at ID the journals in the
+With --copy, nobody is fenced and nothing changes in the cluster. A copy of a worker of `run` may be of any time that
+`dos-cluster worker show` says it reaches back to: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
+
+Otherwise it first fences the old incarnation of the worker, which can then write nothing more. With --at line or --at ID the journals in the
 cluster are cut there, too, so that the new incarnation continues exactly from the restored state. Everything after that, newer
 checkpoints included, is gone for good. Exit code 6 if anything does not verify; 4 if the request does not fit what the cluster
 holds, such as an unknown --worker or --prefix; 1 if files in the directory are in the way, or the disk is too small. Until the
@@ -73,11 +80,13 @@ pub(super) struct Restore {
     /// Directory for the files; it must be empty or missing
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// State to restore: everything durable, the job's recovery line, or a checkpoint; the journals in the cluster are cut there,
-    /// too [default: latest; with --all, line]
-    #[arg(long, value_name = "latest|line|ID")]
-    #[arg(value_parser = arguments::restore_point)]
-    at: Option<RestorePoint>,
+    /// Only copy the files: the worker goes on, and nothing changes in the cluster
+    #[arg(long, conflicts_with_all = ["all", "control", "data", "dry_run"])]
+    copy: bool,
+    /// State to restore: everything durable, the job's recovery line, a checkpoint, or with --copy a time; without --copy the journals
+    /// in the cluster are cut there, too [default: latest; with --all, line]
+    #[arg(long, value_name = "latest|line|ID|TIME", value_parser = when::at)]
+    at: Option<At>,
     /// Fetch only from this member, given by its number or its client address
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
@@ -110,6 +119,11 @@ struct Summary {
     worker: String,
     epoch: u64,
     checkpoint: Option<String>,
+    /// Of a copy at a time: when its files were last changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_unix_ms: Option<u64>,
+    /// Whether nobody was fenced.
+    copy: bool,
     log_index: u64,
     files: u64,
     bytes: u64,
@@ -195,32 +209,62 @@ impl Restore {
             })?;
             return verdict(context, &summary.workers);
         };
+        Box::pin(self.one(context, &client, worker, by)).await
+    }
+
+    async fn one(
+        self,
+        context: &Context,
+        client: &Client,
+        worker: WorkerName,
+        by: String,
+    ) -> Result<Exit, Failure> {
+        let (is_dry, is_copy) = (self.dry_run, self.copy);
         let worker = WorkerRef {
             job: self.job.clone(),
             worker,
         };
-        let options = self.options(&worker, by)?;
+        let (point, when) = At::resolve(self.at, client, &worker, is_copy).await?;
+        if when.is_some() && !is_copy {
+            return Err(needs_copy());
+        }
+        let options = self.options(&worker, point, by)?;
         if is_dry {
             return match client.plan_restore(options).await {
                 Ok(planned) => plan::show(context, &worker, planned),
-                Err(error) => Err(or_what_is_there(&client, error).await),
+                Err(error) => Err(or_what_is_there(client, error).await),
             };
         }
         let drawn = Drawn::new(&worker);
-        let restored = client
-            .restore(options, &|progress| drawn.draw(progress))
-            .await;
-        drop(drawn);
-        let report = match restored {
-            Ok(report) => report,
-            Err(error) => return Err(or_what_is_there(&client, error).await),
+        let draw = |progress| drawn.draw(progress);
+        let earlier = when.map(|when| Earlier {
+            when,
+            until_unix_ms: None,
+        });
+        let restored = match is_copy {
+            true => client.restore_copy(options, earlier, &draw).await,
+            false => client.restore(options, &draw).await.map(|it| (it, None)),
         };
-        let summary = Summary::of(&worker, report)?;
+        drop(drawn);
+        let (report, at_unix_ms) = match restored {
+            Ok(restored) => restored,
+            Err(error) => return Err(or_what_is_there(client, error).await),
+        };
+        let summary = Summary {
+            at_unix_ms,
+            copy: is_copy,
+            ..Summary::of(&worker, report)?
+        };
         context.output.show(&summary, text)?;
         verdict(context, std::slice::from_ref(&summary))
     }
 
-    fn options(self, worker: &WorkerRef, by: String) -> Result<RestoreOptions, Failure> {
+    fn options(
+        self,
+        worker: &WorkerRef,
+        point: RestorePoint,
+        by: String,
+    ) -> Result<RestoreOptions, Failure> {
         let addresses = [("control", self.control), ("data", self.data)];
         let addresses = addresses.into_iter();
         let addresses: BTreeMap<_, _> = addresses
@@ -233,7 +277,7 @@ impl Restore {
             })?),
         };
         Ok(RestoreOptions {
-            point: self.at.unwrap_or(RestorePoint::Latest),
+            point,
             from: self.from,
             force: self.force,
             map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
@@ -246,7 +290,11 @@ impl Restore {
 
     fn job_options(self, by: String) -> Result<JobRestoreOptions, Failure> {
         let mut options = JobRestoreOptions::new(self.job, self.to, by);
-        options.point = self.at.unwrap_or(options.point);
+        options.point = match self.at {
+            Some(At::Point(point) | At::Either(point, _)) => point,
+            Some(At::Time(_)) => return Err(needs_copy()),
+            None => options.point,
+        };
         options.from = self.from;
         options.force = self.force;
         options.map = self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?;
@@ -254,6 +302,14 @@ impl Restore {
         options.native = self.native;
         Ok(options)
     }
+}
+
+fn needs_copy() -> Failure {
+    Failure::usage("--at with a time needs --copy, and one --worker")
+        .try_next("the same with --copy, to get the files of that time")
+        .try_next(
+            "dos-cluster worker rewind JOB/WORKER --at TIME, to have the worker go on with them",
+        )
 }
 
 /// Names the workers that a restore of their whole job leaves out.
@@ -399,6 +455,8 @@ impl Summary {
             worker: worker.to_string(),
             epoch: report.epoch.0,
             checkpoint: report.checkpoint.map(|id| id.to_string()),
+            at_unix_ms: None,
+            copy: false,
             log_index: report.log_index,
             files: report.files + raw,
             bytes: report.journals.iter().map(|journal| journal.bytes).sum(),
@@ -437,9 +495,10 @@ impl Summary {
 }
 
 fn text(summary: &Summary) -> String {
+    let fetched = summary.journals.iter().flat_map(|row| row.members.values());
     let mut header = vec![
         (
-            "restored",
+            if summary.copy { "copied" } else { "restored" },
             format!("{} into {}", summary.worker, summary.directory),
         ),
         ("epoch", summary.epoch.to_string()),
@@ -447,9 +506,12 @@ fn text(summary: &Summary) -> String {
         ("files", summary.files.to_string()),
         (
             "bytes",
-            format!("{} in {} ms", HumanBytes(summary.bytes), summary.elapsed_ms),
+            format!("{} in {} ms", HumanBytes(fetched.sum()), summary.elapsed_ms),
         ),
     ];
+    if let Some(unix_ms) = summary.at_unix_ms {
+        header.insert(1, ("as of", exact_time(unix_ms)));
+    }
     if let Some(legacy) = &summary.legacy {
         header.push(("starts from", legacy.rolls_back_to.clone()));
     }
@@ -502,7 +564,9 @@ fn say_torn(context: &Context, summary: &Summary) {
             cut,
         } = torn;
         let bytes = counted(*bytes, "byte");
-        let what = if *cut {
+        let what = if summary.copy {
+            "it was left out"
+        } else if *cut {
             "it was cut off, here and in the cluster"
         } else {
             "a checkpoint covers it, so it was left"

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
-    AppendOptions, AppendPhase, AppendProgress, StreamState,
+    AppendOptions, AppendPhase, AppendProgress, MakesRoom, StreamState,
     session::{Session, message},
     window::{OutOfWindow, Window},
 };
@@ -19,7 +19,10 @@ use crate::{
         retry::Backoff,
     },
     codec::wire,
-    domain::{Epoch, FencingToken, JournalKind, JournalRef, Offset, Rejected, Writer},
+    domain::{
+        Epoch, FencingToken, JournalKind, JournalRef, Offset, Rejected, Writer,
+        limits::APPEND_BYTES_MAX,
+    },
     env::time::{self, Instant},
     pb,
 };
@@ -58,6 +61,7 @@ pub(super) struct Driver {
     /// Pauses before the next open. They grow until something becomes durable. Otherwise a session that opens and fails at once
     /// would flood the cluster with replicated opens.
     pub(super) backoff: Backoff,
+    pub(super) makes_room: MakesRoom,
 }
 
 /// How a session ended.
@@ -149,8 +153,10 @@ impl Driver {
         self.client.note_failure(address, failure);
         tracing::debug!(journal = %self.journal, %address, reason = %failure.reason, "append stream lost; opening it again");
         // Bytes that only the lost leader had may be lost with it.
-        self.state
-            .send_modify(|state| state.progress.written = state.progress.durable);
+        self.state.send_modify(|state| {
+            state.progress.written = state.progress.durable;
+            state.is_full |= failure.kind == FailureKind::DiskFull;
+        });
         if failure.kind == FailureKind::DiskFull && failure.effect == Effect::None {
             stream.window.dropped();
         }
@@ -203,7 +209,12 @@ impl Driver {
                 queue.reverse();
             }
             let address = queue.pop().unwrap_or_default();
-            let opened = Session::open(&self.client, &address, self.open_message(stream), wait);
+            let opened = Session::open(
+                &self.client,
+                &address,
+                (self.open_message(stream), self.makes_room.until()),
+                wait,
+            );
             let failure = match opened.await {
                 Ok(session) => {
                     self.client.directory().succeeded(&address);
@@ -306,6 +317,7 @@ impl Driver {
             // The current leader has what the journal has. Anything more that an earlier leader had is lost, and is sent again.
             state.progress.written = session.tail;
             state.opened.get_or_insert(session.tail);
+            state.is_full &= session.tail < self.makes_room.until();
             state.phase = AppendPhase::Streaming {
                 address: session.address.clone(),
             };
@@ -420,6 +432,8 @@ impl Driver {
         self.permits.add_permits(freed);
         let sent = stream.window.sent();
         self.state.send_modify(|state| {
+            // A full cluster takes one message more at most.
+            state.is_full &= durable.since(self.makes_room.until()) <= APPEND_BYTES_MAX as u64;
             let known = &mut state.progress;
             let written = Offset(progress.written).min(sent);
             *known = AppendProgress {
@@ -493,6 +507,7 @@ impl Driver {
 
     fn report_reconnecting(&self, failure: &Failure) {
         self.state.send_modify(|state| {
+            state.is_full |= failure.kind == FailureKind::DiskFull;
             let attempts = match &state.phase {
                 AppendPhase::Reconnecting { attempts, .. } => *attempts,
                 _ => 0,

@@ -23,6 +23,7 @@ use crate::{
     },
 };
 use driver::Driver;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Longest message that a stream sends: a server may have to hold one for each of its streams.
 const PIECE_BYTES_MAX: usize = 128 << 10;
@@ -93,6 +94,20 @@ pub enum AppendPhase {
     Failed(ClientError),
 }
 
+/// The offset up to which a stream's bytes lead to the removal of files, so that a full cluster takes them. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct MakesRoom(Arc<AtomicU64>);
+
+impl MakesRoom {
+    pub(super) fn until(&self) -> Offset {
+        Offset(self.0.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn extend(&self, until: Offset) {
+        self.0.fetch_max(until.0, Ordering::Relaxed);
+    }
+}
+
 /// The stream's state, as its task publishes it.
 #[derive(Debug, Clone)]
 struct StreamState {
@@ -100,6 +115,8 @@ struct StreamState {
     phase: AppendPhase,
     /// The tail at which the first successful session began.
     opened: Option<Offset>,
+    /// Whether the cluster takes no new data, as far as the stream knows.
+    is_full: bool,
 }
 
 /// A writer of one journal. If it is dropped without [`AppendStream::close`], the bytes that are not durable yet may or may not
@@ -137,6 +154,19 @@ impl AppendStream {
         expected: Option<Offset>,
         options: AppendOptions,
     ) -> Result<Self, ClientError> {
+        let options = (options, MakesRoom::default());
+        Self::open_making_room(client, journal, kind, epoch, expected, options).await
+    }
+
+    /// The same for a stream that a full cluster takes, as far as it leads to the removal of files.
+    pub(super) async fn open_making_room(
+        client: &Client,
+        journal: &JournalRef,
+        kind: JournalKind,
+        epoch: Epoch,
+        expected: Option<Offset>,
+        (options, makes_room): (AppendOptions, MakesRoom),
+    ) -> Result<Self, ClientError> {
         let (queue, queued) = mpsc::unbounded_channel();
         let permits = Arc::new(Semaphore::new(options.window()));
         let state = Arc::new(
@@ -144,6 +174,7 @@ impl AppendStream {
                 progress: AppendProgress::default(),
                 phase: AppendPhase::Opening,
                 opened: None,
+                is_full: false,
             })
             .0,
         );
@@ -164,6 +195,7 @@ impl AppendStream {
             permits: permits.clone(),
             state,
             unanswered: false,
+            makes_room,
             backoff: Backoff::of_streams(),
         };
         let task = task::spawn(driver.run()).abort_handle();
@@ -290,6 +322,12 @@ impl AppendWatch {
     #[must_use]
     pub fn phase(&self) -> AppendPhase {
         self.receiver.borrow().phase.clone()
+    }
+
+    /// Whether the cluster takes no new data, as far as the stream knows.
+    #[cfg(feature = "cli")]
+    pub(super) fn is_full(&self) -> bool {
+        self.receiver.borrow().is_full
     }
 
     /// Waits for a change; false when the stream is gone and there will be none.

@@ -5,10 +5,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::super::{Client, call::stub, failure::Failure, patience::Wait};
-use super::window::Piece;
+use super::{
+    super::{Client, call::stub, failure::Failure, patience::Wait},
+    window::Piece,
+};
 use crate::{
-    codec::wire,
+    codec::{wire, wire::metadata},
     domain::{FencingToken, Offset},
     pb::{
         self, append_request::Request, append_response::Response, journals_client::JournalsClient,
@@ -38,7 +40,7 @@ impl Session {
     pub(super) async fn open(
         client: &Client,
         address: &str,
-        open: pb::OpenAppend,
+        (open, makes_room_until): (pb::OpenAppend, Offset),
         wait: Wait,
     ) -> Result<Self, Failure> {
         let channel = client
@@ -54,7 +56,10 @@ impl Session {
                 return Err(Failure::lost("the stream ended before it began"));
             }
             let mut stub = stub!(JournalsClient, channel);
-            let answers = stub.append(ReceiverStream::new(receiver)).await;
+            let mut request = tonic::Request::new(ReceiverStream::new(receiver));
+            let until = Some(makes_room_until).filter(|until| until.0 > 0);
+            metadata::put(request.metadata_mut(), metadata::MAKES_ROOM, until);
+            let answers = stub.append(request).await;
             let mut answers = answers.map_err(|s| Failure::of(&s))?.into_inner();
             let first = answers.next().await.transpose();
             Ok((first.map_err(|s| Failure::of(&s))?, answers))

@@ -1,4 +1,4 @@
-//! Reads a worker's files as the records that make them: for a fold, and for a new beginning.
+//! Reads a worker's files as the records that make them: for a new beginning, when they are the only copy.
 
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::PathBuf, sync::Arc, vec};
 
@@ -15,8 +15,6 @@ use crate::{
 
 /// How much of a file is read at a time.
 pub(super) const BLOCK_BYTES: usize = 2 << 20;
-/// Runs of zeros are left out in units of this.
-const PAGE_BYTES: usize = 4096;
 
 /// Files that are being read, one after the other.
 pub(super) struct FileRecords {
@@ -43,7 +41,7 @@ impl FileRecords {
         let from = file.clone();
         let block = task::blocking(move || read_block(&from, at)).await;
         let (at, block) = block.map_err(|error| self.failed(&path, error))?;
-        for (offset, data) in written(&block) {
+        for (offset, data) in ops::nonzero_parts(&block) {
             let (offset, path) = (at + offset as u64, path.clone());
             encode(Op::WriteV { offset, path, data }, records)?;
         }
@@ -131,38 +129,4 @@ fn read_block(file: &File, at: u64) -> io::Result<(u64, Bytes)> {
     let bytes = fs::read_at(file, &mut block, at)?;
     block.truncate(bytes);
     Ok((at, block.freeze()))
-}
-
-/// The parts of a block that are not zeros.
-fn written(block: &Bytes) -> impl Iterator<Item = (usize, Bytes)> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let has_some = |at: &usize| {
-            let page = &block[*at..block.len().min(at + PAGE_BYTES)];
-            page.iter().any(|byte| *byte != 0)
-        };
-        let mut pages = (at..block.len()).step_by(PAGE_BYTES);
-        let from = pages.find(has_some)?;
-        let to = pages.find(|at| !has_some(at)).unwrap_or(block.len());
-        at = to;
-        Some((from, block.slice(from..to)))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn zeros_are_left_out_of_a_block() {
-        let mut block = vec![0; 5 * PAGE_BYTES + 10];
-        assert_eq!(written(&block.clone().into()).count(), 0);
-        block[PAGE_BYTES] = 1;
-        block[3 * PAGE_BYTES - 1] = 1;
-        block[5 * PAGE_BYTES + 3] = 1;
-        let parts: Vec<_> = written(&block.into())
-            .map(|(at, data)| (at, data.len()))
-            .collect();
-        assert_eq!(parts, [(PAGE_BYTES, 2 * PAGE_BYTES), (5 * PAGE_BYTES, 10)]);
-    }
 }

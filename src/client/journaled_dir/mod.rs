@@ -103,6 +103,8 @@ pub struct JournaledDir {
     handle: MirrorHandle,
     checkpoints: Checkpoints,
     folder: Folder,
+    #[cfg(feature = "cli")]
+    makes_room: super::append::MakesRoom,
     /// Whether the previous process did not close the directory: files that this one never touches may then be unsynced.
     unclean: bool,
     lock: Arc<DirectoryLock>,

@@ -216,9 +216,8 @@ impl Opening<'_> {
         for (from, to) in [(Offset::ZERO, there.base_end), (there.own_from, there.tail)] {
             let mut reader = OpReader::new(from.0);
             if from < to {
-                let read = self
-                    .client
-                    .read(&journal, from, Some(to), Floor::Linearizable);
+                let client = self.client.with_beginning(there.own_from);
+                let read = client.read(&journal, from, Some(to), Floor::Linearizable);
                 let mut read = read.await?;
                 while let Some((_, data)) = read.next().await? {
                     reader.push(data);

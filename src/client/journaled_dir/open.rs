@@ -16,6 +16,7 @@ use super::{
 use crate::{
     client::{
         AppendOptions, AppendStream, Client, ClientError, Effect,
+        append::MakesRoom,
         identity::{self, DirectoryLock, WorkerIdentity},
         local_journal::{LocalJournal, Scan, Segments},
         mirror::{self, JournalMirror},
@@ -36,6 +37,9 @@ use crate::{
 pub(in crate::client) const COMPARED_BYTES: u64 = 1 << 20;
 /// How often the stream is opened while the tail still moves, as it does as long as bytes of a killed process arrive.
 const OPENS_MAX: u32 = 8;
+
+/// What a store may append to a full cluster once it is open, so that its program can start, and then read and remove files.
+const START_BYTES: u64 = 1 << 20;
 
 /// See [`JournaledDir::open`].
 pub(super) async fn open(
@@ -60,6 +64,15 @@ pub(super) async fn open(
     Box::pin(opening.begin_anew()).await?;
     let again = || opening.refuse("the cluster went back once more".into(), "open it again");
     opening.resume().await?.ok_or_else(again)
+}
+
+/// What a full cluster still takes of a journal of this length: a store must be able to start there.
+fn room_to_start(name: &JournalName, length: Offset) -> MakesRoom {
+    let makes_room = MakesRoom::default();
+    if is_store(name) {
+        makes_room.extend(Offset(length.0 + START_BYTES));
+    }
+    makes_room
 }
 
 /// A locked directory that is being opened.
@@ -103,6 +116,8 @@ impl Opening<'_> {
         }
         let local = settle(directory, local, scan, there.tail, &identity)?;
         let (length, options) = (local.journal.length(), append_options(&self.options));
+        let makes_room = room_to_start(name, length);
+        let options = (options, makes_room.clone());
         let stream = copy.open_stream(identity.epoch, there.tail, length, options);
         let stream = stream.await?;
         identity.journals.insert(name.clone(), JournalKind::Ops);
@@ -139,6 +154,8 @@ impl Opening<'_> {
             mirror,
             checkpoints,
             folder,
+            #[cfg(feature = "cli")]
+            makes_room,
             unclean,
             lock: self.lock.clone(),
         }))
@@ -428,9 +445,8 @@ impl LocalCopy<'_> {
         if from >= tail {
             return Ok(());
         }
-        let there = self
-            .client
-            .read(self.journal, from, Some(tail), Floor::Linearizable);
+        let client = self.client.with_beginning(from);
+        let there = client.read(self.journal, from, Some(tail), Floor::Linearizable);
         match mirror::compare(there.await?, &self.file, self.file.path(), |_| {}).await? {
             None => Ok(()),
             Some(difference) => Err(ClientError::LocalState {
@@ -451,14 +467,15 @@ impl LocalCopy<'_> {
         epoch: Epoch,
         mut tail: Offset,
         length: Offset,
-        options: AppendOptions,
+        options: (AppendOptions, MakesRoom),
     ) -> Result<AppendStream, ClientError> {
         let (client, journal, kind) = (self.client, self.journal, JournalKind::Ops);
         let mut opens = 0;
         loop {
             let options = options.clone();
             let opened =
-                AppendStream::open(client, journal, kind, epoch, Some(tail), options).await;
+                AppendStream::open_making_room(client, journal, kind, epoch, Some(tail), options)
+                    .await;
             opens += 1;
             match opened
                 .as_ref()

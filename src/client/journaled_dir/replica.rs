@@ -3,7 +3,7 @@
 //! ```text
 //! a prefix of the cluster's journal                                    follows
 //! longer, and nobody has taken over since                              is ahead: opening it sends the rest
-//! different, from an older epoch or an earlier boot; behind a fold     is stale: it holds nothing acknowledged that the cluster lacks
+//! different, from an older epoch or boot; dropped, or rewound       is stale: it holds nothing acknowledged that the cluster lacks
 //! different, and the cluster went back or is another one               is refused
 //! ```
 
@@ -16,7 +16,7 @@ use super::{
     Beginning, COMPARED_BYTES, Local, Provenance, new_beginning,
     open::{open_local, settle},
     replay_error,
-    store::{Marks, StoreJournal, journal_name, trim},
+    store::{Marks, StoreJournal, trim},
     went_back::{InCluster, how_to_adopt},
 };
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
         identity,
         local_journal::{LocalJournal, Scan},
         mirror, small_file,
+        tree::journal_name,
     },
     codec::ops::{OpReader, Record},
     domain::{Epoch, JournalRef, Offset, WorkerRef},
@@ -150,6 +151,7 @@ impl LocalStore {
             return Ok(Self::Ahead);
         }
         let was_durable = identity.in_use.is_none() && !directory.join(PARKED_FILE).exists();
+        let seen = with_records_before(client, &journal, seen, end).await?;
         match is_prefix(client, (&journal, &seen), (&local, &scan), is_current).await? {
             Some(true) => {}
             Some(false) => {
@@ -189,6 +191,28 @@ fn check_owner(
     Ok(())
 }
 
+/// The journal with a beginning after which its own records lead up to `end`, if the cluster still has one; else as it is `now`.
+async fn with_records_before(
+    client: &Client,
+    journal: &JournalRef,
+    now: pb::JournalStat,
+    end: Offset,
+) -> Result<pb::JournalStat, ClientError> {
+    if end > now.own_from() || now.folded.is_none() {
+        return Ok(now);
+    }
+    for at in [Offset(end.0.saturating_sub(1)), end] {
+        let earlier = mirror::stat(&client.with_beginning(at), journal)
+            .await?
+            .stat;
+        let leads_there = |it: &pb::JournalStat| !it.rewound && it.own_from() <= at;
+        if let Some(earlier) = earlier.filter(leads_there) {
+            return Ok(earlier);
+        }
+    }
+    Ok(now)
+}
+
 /// Whether the cluster's journal begins with the local one; `None` if a fold has left nothing to compare.
 async fn is_prefix(
     client: &Client,
@@ -205,6 +229,7 @@ async fn is_prefix(
         return Ok((from == end && (is_current || end == Offset::ZERO)).then_some(true));
     }
     let there = client
+        .with_beginning(from)
         .read(journal, from, Some(end), Floor::Linearizable)
         .await?;
     let now = there.header().and_then(|header| header.stat.as_ref());
@@ -239,7 +264,8 @@ impl Replica {
     /// Blocks on the disk, so that cancelling loses nothing.
     pub(crate) async fn catch_up(&mut self) -> Result<Option<Offset>, ClientError> {
         let from = self.local().journal.length();
-        let now = mirror::stat(&self.client, &self.journal)
+        let client = self.client.with_beginning(from);
+        let now = mirror::stat(&client, &self.journal)
             .await?
             .stat
             .unwrap_or_default();
@@ -250,8 +276,7 @@ impl Replica {
         if now.tail == from.0 {
             return Ok(Some(from));
         }
-        let mut read = self
-            .client
+        let mut read = client
             .read(&self.journal, from, None, Floor::Linearizable)
             .await?;
         let now = read
@@ -295,6 +320,7 @@ impl Replica {
 
     fn continues(&self, now: &pb::JournalStat, end: Offset) -> bool {
         self.cluster == self.client.choice().cluster()
+            && !now.rewound
             && now.tail >= end.0
             && self.seen.goes_on(now, end.0)
     }

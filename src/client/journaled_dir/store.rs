@@ -10,9 +10,9 @@ use std::{
 
 use super::{Beginning, COMPARED_BYTES, JournaledDir, JournaledDirOptions, Local};
 use crate::{
-    client::{Client, ClientError, MirrorHandle, local_journal::SEGMENT_BYTES, tree},
+    client::{Client, ClientError, MirrorHandle, local_journal::SEGMENT_BYTES, tree::journal_name},
     codec::ops::{Op, OpRecord},
-    domain::{JournalName, Offset, WorkerRef},
+    domain::{Offset, WorkerRef},
     env::fs,
 };
 
@@ -21,10 +21,9 @@ const STEP_BYTES: u64 = 16 << 20;
 const STEP_BYTES_PER_FILE: u64 = 1024;
 /// Unsent changes are sent at this size in any case.
 const GATHERED_BYTES_MAX: u64 = 256 << 10;
-
-pub(super) fn journal_name() -> JournalName {
-    JournalName::new(tree::JOURNAL).expect("a valid name")
-}
+const LARGE_REMOVAL_BYTES: u64 = 4 << 20;
+/// What follows a removal, and an `fsync` waits for: the slots of the file, and the times of its directory.
+const AFTER_REMOVAL_BYTES: u64 = 64 << 10;
 
 /// Offsets at which records begin, about one a MiB: where the local journal can be made to begin.
 #[derive(Debug, Default)]
@@ -91,6 +90,8 @@ pub(super) fn trim(
 pub(crate) struct StoreJournal {
     dir: JournaledDir,
     marks: Mutex<Marks>,
+    /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
+    freed: Mutex<(u64, Offset)>,
 }
 
 impl StoreJournal {
@@ -112,6 +113,7 @@ impl StoreJournal {
         Ok(Self {
             dir,
             marks: Mutex::default(),
+            freed: Mutex::default(),
         })
     }
 
@@ -180,6 +182,24 @@ impl StoreJournal {
             self.dir.mirror.grown(local.journal.length());
         }
         Ok(written)
+    }
+
+    /// Notes that the last change has freed so many bytes. A full cluster must take all that comes before it, so it is asked to once
+    /// removals outweigh that, or are large.
+    pub(crate) fn freed(&self, bytes: u64) {
+        let end = self.end();
+        let (freed, asked_to) = &mut *self.freed.lock().unwrap_or_else(PoisonError::into_inner);
+        *freed += bytes;
+        if *freed
+            >= end
+                .since(self.dir.durable().max(*asked_to))
+                .min(LARGE_REMOVAL_BYTES)
+        {
+            (*freed, *asked_to) = (0, end);
+            self.dir
+                .makes_room
+                .extend(Offset(end.0 + AFTER_REMOVAL_BYTES));
+        }
     }
 
     /// The offset after the last change.

@@ -153,6 +153,12 @@ impl MirrorHandle {
         self.stream.progress().durable
     }
 
+    /// Whether the cluster takes no new data, as far as is known.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_full(&self) -> bool {
+        self.stream.is_full()
+    }
+
     /// The error that stopped the mirror for good, if any.
     #[must_use]
     pub fn failure(&self) -> Option<ClientError> {

@@ -25,7 +25,7 @@ use super::{
         retry::Backoff,
     },
     options::{RestoreOptions, is_serving},
-    overwritten::Gaps,
+    overwritten::{Folds, Gaps},
 };
 use crate::{
     domain::{JournalName, JournalRef, Offset, TakenOver},
@@ -33,6 +33,7 @@ use crate::{
         task,
         time::{self, Instant},
     },
+    pb,
 };
 
 /// About how many bytes are collected before they are written.
@@ -46,6 +47,8 @@ struct Range {
     journal: JournalRef,
     from: Offset,
     to: Offset,
+    /// Where the journal's own bytes begin after the beginning that is restored.
+    own_from: Offset,
     directory: PathBuf,
     /// Locked while a range writes to the file: the file system lets only one writer in, and the others would spin.
     writing: Arc<AsyncMutex<()>>,
@@ -74,11 +77,11 @@ pub(super) async fn fetch(
     options: &RestoreOptions,
     members: Vec<String>,
     taken: &TakenOver,
-    gaps: &Gaps,
+    (folds, gaps): (&Folds, &Gaps),
     directory: &Path,
     on_bytes: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Fetched, ClientError> {
-    let ranges = ranges(options, taken, gaps, directory)?;
+    let ranges = ranges(options, taken, (folds, gaps), directory)?;
     let context = FetchContext {
         client,
         members,
@@ -121,7 +124,7 @@ pub(super) async fn healthy(client: &Client) -> Vec<String> {
 fn ranges(
     options: &RestoreOptions,
     taken: &TakenOver,
-    gaps: &Gaps,
+    (folds, gaps): (&Folds, &Gaps),
     directory: &Path,
 ) -> Result<Vec<Range>, ClientError> {
     let range_bytes = options.range_bytes.max(64 << 10);
@@ -144,6 +147,7 @@ fn ranges(
                     journal: options.worker.journal(name.clone()),
                     from,
                     to,
+                    own_from: folds.get(name).map_or(Offset::ZERO, |padding| padding.to),
                     directory: directory.to_owned(),
                     writing: writing.clone(),
                     first: ranges.len(),
@@ -228,6 +232,12 @@ impl FetchContext<'_> {
             Ok(read) => read,
             Err(failure) => return Ok(Err(failure)),
         };
+        let own_from = read.header.stat.as_ref().map(pb::JournalStat::own_from);
+        if own_from.is_some_and(|it| it != range.own_from && range.from < it.max(range.own_from)) {
+            return Err(ClientError::JournalCut {
+                journal: range.journal.clone(),
+            });
+        }
         loop {
             let (pieces, end) = arrived(&mut read).await;
             let bytes = pieces.iter().map(|(_, data)| data.len() as u64).sum();

@@ -42,19 +42,24 @@ pub(super) fn listed(answer: pb::ListJournalsResponse) -> Listed {
         let kind = wire::kind_from_pb(stat.kind).ok()?;
         let has_copy =
             fold_copy(&journal.journal).is_some_and(|copy| names.contains(copy.as_str()));
-        let waiting = (has_copy && stat.tail > SEGMENT_BYTES).then(pb::Folded::default);
+        let waiting = ((has_copy || stat.folding.is_some()) && stat.tail > SEGMENT_BYTES)
+            .then(pb::Folded::default);
         let listed = ListedJournal {
             kind,
             bytes: stat.tail,
             restart_cut: stat.restart_cut.map(Offset),
-            padding: stat.folded.or(waiting).map(|folded| OffsetRange {
-                from: Offset(folded.base_end),
-                to: Offset(folded.own_from),
-            }),
+            padding: stat.folded.or(waiting).map(padding_of),
         };
         Some((journal.journal, listed))
     };
     answer.journals.into_iter().filter_map(journal).collect()
+}
+
+pub(super) fn padding_of(folded: pb::Folded) -> OffsetRange {
+    OffsetRange {
+        from: Offset(folded.base_end),
+        to: Offset(folded.own_from),
+    }
 }
 
 /// A journal to fetch.

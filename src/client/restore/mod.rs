@@ -21,6 +21,8 @@
 //! worker continues in another journal, which a restore replays after this one if its name sorts after it. This happens only with
 //! a checkpoint that was committed at an offset within a record; [`JournaledDir`](super::JournaledDir) commits none.
 
+#[cfg(feature = "cli")]
+mod copy;
 mod fetch;
 mod job;
 mod legacy;
@@ -44,6 +46,8 @@ mod strategy;
 mod suggest;
 mod takeover;
 
+#[cfg(feature = "cli")]
+pub(crate) use copy::Earlier;
 pub use job::JobRestoreOptions;
 #[cfg(feature = "cli")]
 pub(crate) use job::of_job;

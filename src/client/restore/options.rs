@@ -4,10 +4,14 @@ use std::{future::Future, path::PathBuf};
 
 use tokio::sync::watch;
 
-use super::takeover;
+use super::{PlannedJournal, strategy::Found, takeover};
 use crate::{
-    client::{Client, ClientError, leader},
-    domain::{Addresses, JournalName, NodeId, Offset, RestorePoint, TakenOver, WorkerRef},
+    client::{Client, ClientError, Floor, leader},
+    codec::wire::journal_from_pb,
+    domain::{
+        Addresses, JournalId, JournalName, NodeId, Offset, RestorePoint, TakenOver, WorkerRef,
+        journal::is_fold_copy,
+    },
     env::time::Instant,
     pb,
 };
@@ -101,8 +105,8 @@ pub(super) struct Restore<'a> {
     pub(super) from: Option<String>,
     on_progress: OnProgress<'a>,
     pub(super) began: Instant,
-    /// Whether nothing may change in the cluster.
-    is_rehearsal: bool,
+    /// Set if nobody is fenced and nothing may change in the cluster: the journals as they were listed.
+    unfenced: Option<Vec<pb::JournalStat>>,
 }
 
 impl<'a> Restore<'a> {
@@ -122,26 +126,61 @@ impl<'a> Restore<'a> {
             from,
             on_progress,
             began,
-            is_rehearsal: false,
+            unfenced: None,
         })
     }
 
-    /// The same, as one that changes nothing in the cluster.
-    pub(super) fn into_rehearsal(self) -> Self {
-        Self {
-            is_rehearsal: true,
-            ..self
+    /// From now on it changes nothing in the cluster. Returns the journals as a takeover would leave them.
+    pub(super) async fn without_takeover(
+        &mut self,
+        found: &Found,
+    ) -> Result<TakenOver, ClientError> {
+        let (epoch, _) = takeover::current(self.client, &self.options.worker).await?;
+        self.unfenced = Some(found.answer.journals.clone());
+        let journal = |it: &PlannedJournal| {
+            let tail = Offset(it.bytes_restored());
+            (it.name.clone(), (JournalId(0), it.kind, tail))
+        };
+        Ok(TakenOver {
+            epoch,
+            checkpoint: found.checkpoint,
+            journals: found.journals.iter().map(journal).collect(),
+            cut: [].into(),
+            log_index: found.answer.applied_index,
+            endpoint: None,
+        })
+    }
+
+    pub(super) fn is_unfenced(&self) -> bool {
+        self.unfenced.is_some()
+    }
+
+    /// Without a takeover a journal may have been cut meanwhile, and what was fetched before and after that does not fit together.
+    pub(super) async fn check_uncut(&self) -> Result<(), ClientError> {
+        let Some(before) = &self.unfenced else {
+            return Ok(());
+        };
+        let worker = Some(&self.options.worker);
+        let now = self.client.list_journals(None, worker, Floor::Linearizable);
+        let now = now.await?.journals;
+        let cut = before
+            .iter()
+            .filter(|it| !now.iter().any(|now| it.is_uncut(now)));
+        let mut cut = cut.filter_map(|it| journal_from_pb(it.journal.clone()).ok());
+        match cut.find(|it| !is_fold_copy(it.journal.as_str().as_bytes())) {
+            Some(journal) => Err(ClientError::JournalCut { journal }),
+            None => Ok(()),
         }
     }
 
-    /// Cuts a torn record off in the cluster; returns false when a checkpoint covers it. A rehearsal cuts nothing but its own copy.
+    /// Cuts a torn record off in the cluster; returns false when a checkpoint covers it. Without a takeover only the copy is cut.
     pub(super) async fn cut(
         &self,
         taken: &mut TakenOver,
         journal: &JournalName,
         at: Offset,
     ) -> Result<bool, ClientError> {
-        if self.is_rehearsal {
+        if self.is_unfenced() {
             if let Some((_, _, tail)) = taken.journals.get_mut(journal) {
                 *tail = (*tail).min(at);
             }

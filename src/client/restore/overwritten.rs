@@ -23,7 +23,7 @@ use crate::{
         ops::{self, LongWrite, Op, OpRecord, padding_heads},
         wire::{journal_to_pb, outline_from_pb},
     },
-    domain::{JournalName, JournalRef, Offset, OffsetRange, TakenOver, WorkerRef},
+    domain::{JournalKind, JournalName, JournalRef, Offset, OffsetRange, TakenOver, WorkerRef},
     env::time,
     pb::{self, journals_client::JournalsClient},
 };
@@ -47,19 +47,27 @@ pub(super) struct Gap {
     pub(super) instead: Vec<(Offset, Bytes)>,
 }
 
-/// Asks for the padding of folded journals. Since the takeover nobody folds them.
+/// Asks for the padding of folded journals, with the newest beginning that makes the files at their tails.
 pub(super) async fn folds(
     client: &Client,
     worker: &WorkerRef,
     taken: &TakenOver,
 ) -> Result<Folds, ClientError> {
     let floor = Floor::LogIndex(taken.log_index);
+    let client = client.with_beginning(foldable(taken).map_or(Offset::ZERO, |(_, tail)| tail));
     let journals = listed(client.list_journals(None, Some(worker), floor).await?);
     let folds = taken.journals.iter().filter_map(|(name, (_, _, tail))| {
         let padding = journals.get(name)?.padding?;
         (padding.to <= *tail).then(|| (name.clone(), padding))
     });
     Ok(folds.collect())
+}
+
+/// The one journal of a worker that may be folded, and its tail: the first with operations.
+pub(super) fn foldable(taken: &TakenOver) -> Option<(&JournalName, Offset)> {
+    let mut journals = taken.journals.iter();
+    let found = journals.find(|(_, (_, kind, tail))| *kind == JournalKind::Ops && tail.0 > 0);
+    found.map(|(name, (_, _, tail))| (name, *tail))
 }
 
 /// Asks the members what was overwritten. Where none knows, everything is fetched but the padding.
@@ -117,7 +125,7 @@ async fn long_writes(
         floor: Some(floor.into()),
     };
     let mut stub = stub!(JournalsClient, channel);
-    let told = time::timeout(TOLD_WITHIN, stub.outline(request)).await;
+    let told = time::timeout(TOLD_WITHIN, stub.outline(client.request(request))).await;
     drop(place);
     outline_from_pb(told.ok()?.ok()?.into_inner()).ok()
 }

@@ -81,7 +81,10 @@ impl<'a> Checked<'a> {
         finished.map_err(|error| takeover::after(&worker, taken.epoch, error))
     }
 
-    async fn finish_taken(self, taken: &mut TakenOver) -> Result<RestoreReport, ClientError> {
+    pub(super) async fn finish_taken(
+        self,
+        taken: &mut TakenOver,
+    ) -> Result<RestoreReport, ClientError> {
         let Self {
             restore,
             mut strategy,
@@ -120,12 +123,28 @@ impl Restore<'_> {
         staging: &Staging,
         taken: &mut TakenOver,
     ) -> Result<(Fetched, Replayed), ClientError> {
+        let made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
+        // A cut is the better explanation of whatever else went wrong.
+        self.check_uncut().await?;
+        made
+    }
+
+    async fn fetch_and_replay(
+        &self,
+        strategy: &mut Strategy,
+        staging: &Staging,
+        taken: &mut TakenOver,
+    ) -> Result<(Fetched, Replayed), ClientError> {
         let (client, options) = (self.client, &self.options);
         let members = match &self.from {
             Some(address) => vec![address.clone()],
             None => fetch::healthy(client).await,
         };
         let folds = overwritten::folds(client, &options.worker, taken).await?;
+        let own_from = folds.values().map(|padding| padding.to).max();
+        let client = &client.with_beginning(own_from.unwrap_or_default());
+        let foldable = overwritten::foldable(taken);
+        let _kept = foldable.map(|(name, _)| client.hold(options.worker.journal(name.clone())));
         let journals = taken
             .journals
             .iter()
@@ -140,8 +159,16 @@ impl Restore<'_> {
             let gaps = overwritten::find(client, &options.worker, &members, taken, &folds).await;
             let told = |done, total| self.report(RestorePhase::Fetching, done, total);
             let (journals, members) = (staging.journals(), members.clone());
-            let fetched =
-                fetch::fetch(client, options, members, taken, &gaps, &journals, &told).await?;
+            let fetched = fetch::fetch(
+                client,
+                options,
+                members,
+                taken,
+                (&folds, &gaps),
+                &journals,
+                &told,
+            )
+            .await?;
             if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
                 return Ok((fetched, replayed));
             }
@@ -174,9 +201,11 @@ impl Restore<'_> {
             task::blocking(completing).await?
         };
         // Somebody else may have taken over meanwhile; then these files must not appear.
-        client
-            .open_worker(&options.worker, Some(taken.epoch))
-            .await?;
+        if !self.is_unfenced() {
+            client
+                .open_worker(&options.worker, Some(taken.epoch))
+                .await?;
+        }
         let staging = staging.clone();
         let placing = move || strategy.put_in_place(&staging, &taken_over);
         let left = task::blocking(placing).await?;

@@ -4,23 +4,16 @@
 use std::time::Duration;
 
 use super::{
-    listed::PlannedJournal,
     options::{Restore, RestoreOptions},
     report::RefusedPath,
     room,
     staging::Staging,
-    strategy::{Found, Strategy},
-    takeover,
+    strategy::Found,
 };
 use crate::{
-    client::{Client, ClientError, Floor},
-    domain::{JournalId, JournalKind, JournalName, Offset, TakenOver, journal::is_fold_copy},
+    client::{Client, ClientError},
     env::task,
-    pb,
 };
-
-/// Attempts while journals are cut or folded.
-const ATTEMPTS: usize = 5;
 
 /// A worker that could be restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,108 +35,45 @@ impl Client {
     ///
     /// # Errors
     /// As a restore: those of the kind [`Verification`](crate::client::ErrorKind::Verification) say that it would fail, too.
-    /// `JournalCut` when a journal was cut or folded during each of several attempts.
+    /// `JournalCut` when a journal was cut during each of several attempts.
     pub async fn rehearse_restore(
         &self,
         options: RestoreOptions,
     ) -> Result<Rehearsal, ClientError> {
-        for _ in 1..ATTEMPTS {
-            match self.rehearse_once(options.clone()).await {
-                Err(ClientError::JournalCut { .. }) => {}
-                tried => return tried,
-            }
-        }
-        self.rehearse_once(options).await
+        while_cut(|| Box::pin(self.rehearse_once(options.clone()))).await
     }
 
     async fn rehearse_once(&self, options: RestoreOptions) -> Result<Rehearsal, ClientError> {
-        let restore = Restore::new(self, options, &|_| {}).await?;
-        let restore = restore.into_rehearsal();
-        let options = &restore.options;
-        let found = Found::find(self, options).await?;
-        let needed = found.needed();
-        let Found {
-            mut strategy,
-            checkpoint,
-            journals,
-            ..
-        } = found;
-        let place = strategy.staging();
+        let mut restore = Restore::new(self, options, &|_| {}).await?;
+        let found = Found::find(self, &restore.options).await?;
+        let mut taken = restore.without_takeover(&found).await?;
+        let (options, needed, mut strategy) = (&restore.options, found.needed(), found.strategy);
+        let (place, epoch) = (strategy.staging(), taken.epoch);
         room::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
-        let (epoch, _) = takeover::current(self, &options.worker).await?;
-        let before = self.journals_now(&restore).await?;
-        let mut taken = TakenOver {
-            epoch,
-            checkpoint,
-            journals: journals.iter().map(as_taken).collect(),
-            cut: [].into(),
-            log_index: before.applied_index,
-            endpoint: None,
-        };
         strategy.name(options, &mut taken)?;
         let (staging, _) = task::blocking(move || Staging::make(&place, epoch)).await?;
-        let tried = restore.try_out(strategy, &staging, &mut taken).await;
+        let made = restore.remake(&mut strategy, &staging, &mut taken).await;
         task::blocking(move || staging.remove()).await;
-        // What was fetched before and after a cut or a fold does not fit together.
-        let after = self.journals_now(&restore).await?;
-        if let Some(changed) = changed(&before, &after) {
-            return Err(ClientError::JournalCut {
-                journal: options.worker.journal(changed),
-            });
-        }
-        tried
-    }
-
-    async fn journals_now(
-        &self,
-        restore: &Restore<'_>,
-    ) -> Result<pb::ListJournalsResponse, ClientError> {
-        let worker = &restore.options.worker;
-        self.list_journals(None, Some(worker), Floor::Linearizable)
-            .await
-    }
-}
-
-/// A journal as a takeover would leave it.
-fn as_taken(journal: &PlannedJournal) -> (JournalName, (JournalId, JournalKind, Offset)) {
-    let tail = Offset(journal.bytes_restored());
-    (journal.name.clone(), (JournalId(0), journal.kind, tail))
-}
-
-/// A journal whose earlier bytes may be others since.
-fn changed(
-    before: &pb::ListJournalsResponse,
-    after: &pb::ListJournalsResponse,
-) -> Option<JournalName> {
-    let is_fold = |stat: &&pb::JournalStat| {
-        let journal = stat.journal.as_ref();
-        journal.is_some_and(|journal| is_fold_copy(journal.journal.as_bytes()))
-    };
-    // The copy that is made to fold a journal is not restored.
-    let mut before = before.journals.iter().filter(|stat| !is_fold(stat));
-    let changed = before.find(|stat| {
-        let mut now = after
-            .journals
-            .iter()
-            .filter(|now| now.journal == stat.journal);
-        now.next().is_none_or(|now| !stat.goes_on(now, 0))
-    });
-    changed?.journal.as_ref()?.journal.parse().ok()
-}
-
-impl Restore<'_> {
-    async fn try_out(
-        &self,
-        mut strategy: Strategy,
-        staging: &Staging,
-        taken: &mut TakenOver,
-    ) -> Result<Rehearsal, ClientError> {
-        let (_, replayed) = self.remake(&mut strategy, staging, taken).await?;
+        let (_, replayed) = made?;
         Ok(Rehearsal {
             bytes: taken.journals.values().map(|(_, _, tail)| tail.0).sum(),
             files: replayed.files,
             refused: replayed.refused,
-            elapsed: self.began.elapsed(),
+            elapsed: restore.began.elapsed(),
         })
     }
+}
+
+/// Repeats a restore without a takeover a few times, as long as somebody cuts a journal meanwhile.
+pub(super) async fn while_cut<T, A: Future<Output = Result<T, ClientError>>>(
+    attempt: impl Fn() -> A,
+) -> Result<T, ClientError> {
+    const ATTEMPTS: usize = 5;
+    for _ in 1..ATTEMPTS {
+        match attempt().await {
+            Err(ClientError::JournalCut { .. }) => {}
+            tried => return tried,
+        }
+    }
+    attempt().await
 }

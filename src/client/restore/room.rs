@@ -46,7 +46,7 @@ impl Needed {
                 name: journal.name.clone(),
                 kind: journal.kind,
                 end,
-                padding: padding.unwrap_or(OffsetRange { from: end, to: end }),
+                padding: padding.unwrap_or_default(),
             }
         };
         planned.iter().map(needed).collect()
@@ -139,6 +139,7 @@ async fn files_bytes(
     let (mut files, mut reader) = (BTreeMap::new(), OpReader::new(0));
     // Records end where the padding begins, and begin where it ends.
     let OffsetRange { from, to } = needed.padding;
+    let client = client.with_beginning(to);
     for (from, to) in [(Offset::ZERO, from), (to, needed.end)] {
         let read = client.read(&journal, from, Some(to), Floor::Linearizable);
         let mut read = read.await?;

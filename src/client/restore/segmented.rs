@@ -27,7 +27,7 @@ pub(super) async fn find(
         if folded == Some(&name)
             || is_long
                 && (is_store(&name)
-                    || is_of_journaled_dir(client, &worker.journal(name.clone())).await?)
+                    || is_of_journaled_dir(client, &worker.journal(name.clone()), end).await?)
         {
             found.insert(name);
         }
@@ -35,10 +35,41 @@ pub(super) async fn find(
     Ok(found)
 }
 
+/// The journals that this library has written, however short.
+#[cfg(feature = "cli")]
+pub(super) async fn of_library(
+    client: &Client,
+    worker: &WorkerRef,
+    listed: &super::listed::Listed,
+) -> Result<Segmented, ClientError> {
+    let mut found = Segmented::new();
+    for (name, listed) in listed.iter().filter(|(_, it)| it.kind == JournalKind::Ops) {
+        let (journal, end) = (worker.journal(name.clone()), Offset(listed.bytes));
+        if listed.padding.is_some()
+            || is_store(name)
+            || end == Offset::ZERO
+            || is_of_journaled_dir(client, &journal, end).await?
+        {
+            found.insert(name.clone());
+        }
+    }
+    Ok(found)
+}
+
 /// The cluster does not record who writes a journal, but its beginning tells: a `JournaledDir` of any release begins with a group, or
 /// numbers its changes from 1 and names files relative to its directory.
-async fn is_of_journaled_dir(client: &Client, journal: &JournalRef) -> Result<bool, ClientError> {
-    let read = client.read(journal, Offset::ZERO, Some(BEGINNING), Floor::Linearizable);
+async fn is_of_journaled_dir(
+    client: &Client,
+    journal: &JournalRef,
+    end: Offset,
+) -> Result<bool, ClientError> {
+    let client = client.with_beginning(Offset::ZERO);
+    let read = client.read(
+        journal,
+        Offset::ZERO,
+        Some(end.min(BEGINNING)),
+        Floor::Linearizable,
+    );
     let (mut read, mut reader) = (Box::pin(read).await?, OpReader::new(0));
     while let Some((_, data)) = Box::pin(read.next()).await? {
         reader.push(data);

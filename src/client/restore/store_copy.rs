@@ -5,21 +5,21 @@ use std::path::PathBuf;
 
 use super::{
     options::{OnProgress, Restore, RestoreOptions},
-    room,
+    overwritten, room,
     staging::Staging,
     strategy::{Found, Strategy},
     takeover,
 };
 use crate::{
     client::{
-        Client, ClientError, Floor,
+        Client, ClientError,
+        beginning::Hold,
         identity::{FOLDED_FILE, IDENTITY_FILE, this_boot},
         journaled_dir::{LocalStore, Provenance, StoreJournal},
         tree,
     },
-    domain::{Epoch, JournalId, JournalKind, JournalName, JournalRef, Offset, TakenOver},
+    domain::{Epoch, JournalRef, Offset, TakenOver},
     env::fs,
-    pb,
 };
 
 /// The copy in the directory `options.to`. The caller keeps other processes out of it and of its parent.
@@ -29,6 +29,8 @@ pub(crate) struct StoreCopy {
     options: RestoreOptions,
     /// `None`: to be examined.
     known: Option<LocalStore>,
+    /// Keeps the records after a restored copy in the cluster, until the copy follows them.
+    hold: Option<Hold>,
 }
 
 impl StoreCopy {
@@ -37,6 +39,7 @@ impl StoreCopy {
             client,
             options,
             known: None,
+            hold: None,
         }
     }
 
@@ -73,7 +76,10 @@ impl StoreCopy {
                 return Ok(None);
             };
             match Box::pin(replica.catch_up()).await {
-                Ok(Some(end)) => return Ok(Some(end)),
+                Ok(Some(end)) => {
+                    self.hold = None;
+                    return Ok(Some(end));
+                }
                 Ok(None) | Err(ClientError::JournalCut { .. }) => self.known = None,
                 Err(error) => return Err(error),
             }
@@ -120,9 +126,7 @@ impl StoreCopy {
     }
 
     fn journal(&self) -> JournalRef {
-        self.options
-            .worker
-            .journal(JournalName::new(tree::JOURNAL).expect("a valid name"))
+        self.options.worker.journal(tree::journal_name())
     }
 
     /// Restores the store, without syncing it. Only after a takeover is an incomplete end cut off in the cluster, too.
@@ -132,68 +136,34 @@ impl StoreCopy {
         on_progress: OnProgress<'_>,
     ) -> Result<(), ClientError> {
         self.known = None;
-        let (client, options, journal) = (&self.client, &self.options, self.journal());
-        let mut restore = Restore::new(client, options.clone(), on_progress).await?;
         let options = &RestoreOptions {
             endpoint: None,
             native: true,
-            ..options.clone()
+            ..self.options.clone()
         };
+        let client = &self.client;
+        let mut restore = Restore::new(client, self.options.clone(), on_progress).await?;
         let found = Found::find(client, options).await?;
+        let mut unfenced = None;
+        let taken = match taken {
+            Some(taken) => taken,
+            None => unfenced.insert(restore.without_takeover(&found).await?),
+        };
+        taken.journals.retain(|name, _| tree::is_store(name));
+        let tail = overwritten::foldable(taken).map_or(Offset::ZERO, |(_, tail)| tail);
+        self.hold = Some(client.with_beginning(tail).hold(self.journal()));
         let (needed, mut strategy) = (found.needed(), found.strategy);
         let place = strategy.staging();
         let (staging, _) = Staging::make(&place, Epoch(0))?;
         room::check(client, &place.parent, &[strategy.need(options, &needed)]).await?;
-        let mut unfenced = None;
-        let taken = match taken {
-            Some(taken) => taken,
-            None => {
-                restore = restore.into_rehearsal();
-                &mut unfenced.insert(self.as_taken().await?).0
-            }
-        };
-        taken.journals.retain(|name, _| tree::is_store(name));
-        let made = restore.remake(&mut strategy, &staging, taken).await;
-        let taken = taken.clone();
-        if let Some((_, before)) = unfenced {
-            // What was fetched before and after a cut or a fold does not fit together.
-            let after = client
-                .stat(&journal, Floor::Linearizable)
-                .await?
-                .stat
-                .unwrap_or_default();
-            if !before.goes_on(&after, 0) {
-                return Err(ClientError::JournalCut { journal });
-            }
-        }
-        made?;
+        restore.remake(&mut strategy, &staging, taken).await?;
         let Strategy::Native(native) = strategy else {
             unreachable!("the options ask for a native worker");
         };
         // Not on another thread, which would go on after this is cancelled.
         let provenance = Provenance::now(client.choice().cluster());
-        native.add_journals(options, &staging, &taken, &provenance, this_boot())?;
+        native.add_journals(options, &staging, taken, &provenance, this_boot())?;
         replace(&staging, options.to.clone())
-    }
-
-    /// The journal as a takeover would leave it now.
-    async fn as_taken(&self) -> Result<(TakenOver, pb::JournalStat), ClientError> {
-        let journal = self.journal();
-        let found = self.client.stat(&journal, Floor::Linearizable).await?;
-        let stat = found.stat.unwrap_or_default();
-        let taken = TakenOver {
-            epoch: Epoch(stat.token.unwrap_or_default().epoch),
-            checkpoint: None,
-            journals: [(
-                journal.journal,
-                (JournalId(stat.id), JournalKind::Ops, Offset(stat.tail)),
-            )]
-            .into(),
-            cut: [].into(),
-            log_index: found.applied_index,
-            endpoint: None,
-        };
-        Ok((taken, stat))
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::{
     legacy::{Legacy, refuse_lone_cut},
-    listed::{Listed, PlannedJournal, listed, planned},
+    listed::{Listed, PlannedJournal, listed, padding_of, planned},
     native::Native,
     options::{Restore, RestoreOptions},
     overwritten::Folds,
@@ -20,6 +20,7 @@ use crate::{
     client::{Client, ClientError, Floor, journaled_dir::Provenance},
     codec::wire,
     domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, TakenOver, WorkerRef},
+    pb,
 };
 
 /// A kind of worker.
@@ -41,6 +42,8 @@ pub(super) struct Found {
     pub(super) journals: Vec<PlannedJournal>,
     /// All of its journals.
     pub(super) listed: Listed,
+    /// The same, as the cluster has answered.
+    pub(super) answer: pb::ListJournalsResponse,
 }
 
 impl Found {
@@ -55,16 +58,32 @@ impl Found {
     ) -> Result<Self, ClientError> {
         let worker = &options.worker;
         let answer = client.list_journals(None, Some(worker), Floor::Linearizable);
-        let listed = match answer.await {
-            Ok(answer) => listed(answer),
+        let answer = match answer.await {
+            Ok(answer) => answer,
             Err(error) => return Err(suggest_known(client, worker, error).await),
         };
+        let mut listed = listed(answer.clone());
         let strategy = match Legacy::find(client, options, &listed).await? {
             Some(legacy) => Strategy::Legacy(legacy),
             None => Strategy::Native(Native::new(options, &listed)?),
         };
         let checkpoint = client.checkpoint_now(worker, options.point).await?;
         let mut journals = planned(&listed, checkpoint.as_ref());
+        // A checkpoint of a worker of `run` may be from before its last fold.
+        for journal in &journals {
+            if let Some(padding) = listed.get_mut(&journal.name).map(|it| &mut it.padding)
+                && let Some(at) = journal
+                    .cut_at
+                    .filter(|at| padding.is_some_and(|it| *at < it.to))
+            {
+                let (client, name) = (
+                    client.with_beginning(at),
+                    worker.journal(journal.name.clone()),
+                );
+                let earlier = client.stat(&name, Floor::Linearizable).await?.stat;
+                *padding = earlier.and_then(|it| it.folded).map(padding_of);
+            }
+        }
         if let Strategy::Legacy(legacy) = &strategy {
             journals.retain(|journal| legacy.has(&journal.name));
         }
@@ -73,6 +92,7 @@ impl Found {
             checkpoint: checkpoint.and_then(|found| wire::checkpoint_id_from_pb(found.id).ok()),
             journals,
             listed,
+            answer,
         })
     }
 

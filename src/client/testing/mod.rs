@@ -5,6 +5,7 @@ mod append;
 mod checkpoints;
 mod cluster;
 mod faults;
+mod fold;
 mod ports;
 mod workers;
 
@@ -395,6 +396,14 @@ impl Node {
                 .and_then(|worker| shared.state.restart_cuts(worker).get(&journal.id).copied())
                 .map(|at| at.0),
             folded: journal.fold.map(Into::into),
+            folding: shared.state.history(journal.id).and_then(|history| {
+                let at = history.pending.as_ref()?.at.0;
+                Some(pb::Folding {
+                    at,
+                    ..pb::Folding::default()
+                })
+            }),
+            rewound: false,
         }
     }
 }
@@ -483,7 +492,8 @@ impl pb::journals_server::Journals for Node {
         request: Request<pb::StatRequest>,
     ) -> Result<Response<pb::StatResponse>, Status> {
         let journal = wire::journal_from_pb(request.into_inner().journal).map_err(bad_request)?;
-        let shared = self.shared();
+        let mut shared = self.shared();
+        shared.fold(&journal);
         let found = shared.state.journal(&journal).map_err(rejected)?;
         Ok(Response::new(pb::StatResponse {
             stat: Some(self.stat(&shared, found)),
@@ -557,15 +567,20 @@ impl pb::journals_server::Journals for Node {
 
     async fn fold(
         &self,
-        request: Request<pb::FoldJournal>,
+        _: Request<pb::FoldJournal>,
     ) -> Result<Response<pb::JournalFolded>, Status> {
-        let folded = self.command(request.into_inner(), Command::FoldJournal);
-        match folded.await? {
-            Outcome::JournalFolded { needed_by } => Ok(Response::new(pb::JournalFolded {
-                needed_by: needed_by.map(wire::checkpoint_id_to_pb),
-            })),
-            other => panic!("{other:?}"),
-        }
+        Err(Status::unimplemented(
+            "only workers of earlier releases ask for it",
+        ))
+    }
+
+    async fn begin_fold(
+        &self,
+        request: Request<pb::BeginFold>,
+    ) -> Result<Response<pb::JournalFolded>, Status> {
+        self.command(request.into_inner(), Command::BeginFold)
+            .await?;
+        Ok(Response::new(pb::JournalFolded::default()))
     }
 
     async fn prune(

@@ -48,6 +48,13 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn locate(
+        &self,
+        _: Request<pb::LocateRequest>,
+    ) -> Result<Response<pb::LocateResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn stat(&self, _: Request<pb::WorkerRef>) -> Result<Response<pb::WorkerStat>, Status> {
         Err(Status::unimplemented("not in the fake"))
     }

@@ -32,7 +32,7 @@ use super::{ClientError, small_file};
 use crate::{domain::JournalName, env::fs};
 
 /// The name of a store's journal, by which a store is recognised.
-pub(crate) const JOURNAL: &str = "dos-run.store";
+pub(crate) const JOURNAL: &str = crate::domain::history::STORE_JOURNAL;
 /// What `run` keeps below its mount, and locks.
 pub(crate) const RUN_DIR: &str = ".dos";
 /// The store in that.
@@ -42,6 +42,11 @@ pub(crate) const FORMAT_FILE: &str = "format";
 pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
 /// The inode of the top directory.
 pub(crate) const ROOT: usize = 1;
+
+#[cfg(feature = "cli")]
+pub(crate) fn journal_name() -> JournalName {
+    JournalName::new(JOURNAL).expect("a valid name")
+}
 
 pub(crate) fn is_store(journal: &JournalName) -> bool {
     journal.as_str() == JOURNAL

@@ -16,6 +16,8 @@
 
 #![deny(clippy::indexing_slicing)]
 
+#[cfg(feature = "server")]
+pub(crate) mod fold;
 mod group;
 mod outline;
 mod padding;
@@ -147,6 +149,20 @@ pub fn encode(record: &OpRecord, out: &mut BytesMut) -> Result<(), OpFault> {
         out.put_slice(data);
     }
     Ok(())
+}
+
+/// The parts of a block that are not pages of zeros, with their positions: a new file needs no others.
+pub(crate) fn nonzero_parts(block: &Bytes) -> impl Iterator<Item = (usize, Bytes)> {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let mut pages = (0..).step_by(ZEROS.len()).zip(block.chunks(ZEROS.len()));
+    std::iter::from_fn(move || {
+        let (from, _) = pages.find(|(_, page)| !ZEROS.starts_with(page))?;
+        let zeros = pages.find(|(_, page)| ZEROS.starts_with(page));
+        Some((
+            from,
+            block.slice(from..zeros.map_or(block.len(), |(at, _)| at)),
+        ))
+    })
 }
 
 /// A record whose sizes add up, whatever its version and op: as much as can be shown of any record.

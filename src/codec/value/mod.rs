@@ -6,6 +6,8 @@
 //! The body of a chunk is the bytes themselves; that of a record is a message of `stored.proto`.
 #![deny(clippy::indexing_slicing)]
 
+#[cfg(feature = "server")]
+pub(crate) mod history;
 mod place;
 mod scan;
 #[cfg(test)]
@@ -25,12 +27,11 @@ use super::{
 };
 #[cfg(feature = "server")]
 use crate::domain::state::ClusterRecord;
-use crate::domain::wire::required;
 use crate::{
     domain::{
         Checkpoint, ClusterVersion, Epoch, FencingToken, JobId, JobRecord, Journal, JournalId,
-        Member, Offset, Worker, WorkerId, WorkerRef, Writer, journal::Fold, lease::Lease,
-        state::Counters,
+        Member, Offset, Worker, WorkerId, WorkerRef, Writer, lease::Lease, state::Counters,
+        wire::required,
     },
     pb,
 };
@@ -135,13 +136,7 @@ pub fn encode_journal(journal: &Journal) -> Vec<u8> {
         tail: journal.tail.0,
         cuts: journal.cuts,
         scan: journal.scan.as_ref().map(Into::into),
-        fold: journal.fold.map(|fold| pb::StoredFold {
-            count: fold.count,
-            base: fold.base.0,
-            base_end: fold.base_end.0,
-            own_from: fold.own_from.0,
-            cut_min: fold.cut_min.0,
-        }),
+        fold: journal.fold.map(Into::into),
         base_of: journal.base_of.map_or(0, |whole| whole.0),
     };
     seal(&stored.encode_to_vec())
@@ -176,13 +171,7 @@ pub fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
             .map(TryInto::try_into)
             .transpose()
             .map_err(|e: CodecError| CodecError::damaged(JOURNAL, e))?,
-        fold: stored.fold.map(|fold| Fold {
-            count: fold.count,
-            base: JournalId(fold.base),
-            base_end: Offset(fold.base_end),
-            own_from: Offset(fold.own_from),
-            cut_min: Offset(fold.cut_min),
-        }),
+        fold: stored.fold.map(TryInto::try_into).transpose()?,
         base_of: Some(stored.base_of)
             .filter(|whole| *whole > 0)
             .map(JournalId),
@@ -320,12 +309,24 @@ pub fn decode_member(raw: Bytes) -> Result<Member, CodecError> {
 /// A job's record.
 #[must_use]
 pub fn encode_job(record: &JobRecord) -> Vec<u8> {
+    encode_bounded_job(record, None)
+}
+
+/// A job's record with its bound of old history.
+pub(crate) fn encode_bounded_job(record: &JobRecord, keep_bytes: Option<u64>) -> Vec<u8> {
     let stored = pb::StoredJob {
         id: record.id.0,
         job: record.job.as_ref().map(ToString::to_string),
         retention: Some(record.retention.into()),
     };
-    seal(&stored.encode_to_vec())
+    let bound = pb::StoredKeepBytes { keep_bytes };
+    seal(&[stored.encode_to_vec(), bound.encode_to_vec()].concat())
+}
+
+/// Reads the bound of old history in a job's record.
+#[cfg(feature = "server")]
+pub(crate) fn decode_keep_bytes(raw: Bytes) -> Result<Option<u64>, CodecError> {
+    parse::<pb::StoredKeepBytes>(JOB, raw).map(|stored| stored.keep_bytes)
 }
 
 /// Reads a job's record.

@@ -7,8 +7,11 @@ use proptest::{
 use super::*;
 use crate::{
     codec::wire::testing,
-    domain::legacy::scan::{
-        CheckpointIds, CheckpointIdsScan, EventLogScan, Finding, JournalScan, Scan,
+    domain::{
+        journal::Fold,
+        legacy::scan::{
+            CheckpointIds, CheckpointIdsScan, EventLogScan, Finding, JournalScan, Scan,
+        },
     },
 };
 

@@ -2,6 +2,7 @@
 #![deny(clippy::indexing_slicing)]
 
 mod detail;
+pub(crate) mod metadata;
 mod outline;
 mod stat;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What a reader compares before it goes on in a journal that may have changed.
 
 use crate::{
-    domain::{JournalName, journal::Fold},
+    domain::{JournalName, Offset, journal::Fold},
     pb,
 };
 
@@ -20,10 +20,26 @@ impl pb::JournalStat {
     /// since, after a cut also those behind it.
     #[must_use]
     pub fn goes_on(&self, now: &Self, at: u64) -> bool {
-        let folds = |stat: &Self| stat.folded.map_or(0, |folded| folded.count);
-        let cuts = |stat: &Self| stat.cuts.saturating_sub(folds(stat));
-        let is_own = now.folded.is_some_and(|folded| at >= folded.own_from);
-        (self.id, cuts(self)) == (now.id, cuts(now)) && (folds(self) == folds(now) || is_own)
+        let is_own = Offset(at) >= self.own_from().max(now.own_from());
+        self.is_uncut(now) && (self.folds() == now.folds() || is_own)
+    }
+
+    /// Whether this is the journal that is `now`, and its end was not cut off in between.
+    pub(crate) fn is_uncut(&self, now: &Self) -> bool {
+        (self.id, self.end_cuts()) == (now.id, now.end_cuts())
+    }
+
+    /// How often its end was cut off: `cuts` counts its folds, too.
+    pub(crate) fn end_cuts(&self) -> u64 {
+        self.cuts.saturating_sub(self.folds())
+    }
+
+    pub(crate) fn own_from(&self) -> Offset {
+        Offset(self.folded.map_or(0, |folded| folded.own_from))
+    }
+
+    fn folds(&self) -> u64 {
+        self.folded.map_or(0, |folded| folded.count)
     }
 }
 

@@ -19,7 +19,7 @@ pub struct AppendBatch {
     /// The appends, in the order in which they are decided.
     pub appends: Vec<Append>,
     /// The proposer's wall clock, in milliseconds since 1970. A legacy worker's checkpoint that these appends complete became
-    /// durable at this time.
+    /// durable at this time, and a worker of `run` had these files by then.
     pub at_unix_ms: u64,
 }
 
@@ -89,7 +89,10 @@ impl State {
             let found = self.find_checkpoints(journal, log_index, batch.at_unix_ms, changes);
             touched.journals.extend(found);
         }
-        changes.extend(touched.journals.into_iter().map(Change::Journal));
+        for journal in touched.journals {
+            changes.push(Change::Journal(journal));
+            self.mark(journal, batch.at_unix_ms, changes);
+        }
         answers
     }
 

@@ -66,6 +66,7 @@ impl State {
         if let Some(fold) = journal.fold {
             self.drop_journal(fold.base, changes);
         }
+        self.drop_history(id, changes);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Replaces the beginning of a journal by a shorter one that makes the same files.
+//! Replaces the beginning of a journal by a shorter one that a worker of an earlier release has written. Today's workers
+//! [ask the servers](super::BeginFold) instead.
 //!
 //! ```text
 //! before   own .......................|own_from.......|cut_min.....tail
@@ -51,6 +52,9 @@ impl State {
         }
         let base = self.journal(&fold.journal.owner.journal(fold.base.clone()))?;
         check(fold, journal, base)?;
+        if self.is_store(journal) {
+            return Err(journal.wrong_offset(fold.own_from)); // only the servers fold it
+        }
         let (id, owner, base) = (journal.id, journal.owner, base.id);
         let needs = |checkpoint: &&Checkpoint| {
             [id, base]
@@ -63,6 +67,7 @@ impl State {
             return Ok(Outcome::JournalFolded { needed_by });
         }
         // All checks have passed: from here on the state changes.
+        self.drop_history(id, changes);
         self.forget(owner, &[base], changes);
         if let Some(base) = self.journals.get_mut(&base) {
             base.base_of = Some(id);
@@ -101,13 +106,8 @@ fn check(fold: &FoldJournal, journal: &Journal, base: &Journal) -> Result<(), Re
             });
         }
     }
-    let wrong = |journal: &Journal, at| Rejected::WrongOffset {
-        journal: journal.id,
-        at,
-        tail: journal.tail,
-    };
     if base.id == journal.id || base.fold.is_some() || base.tail != fold.base_end {
-        return Err(wrong(base, fold.base_end));
+        return Err(base.wrong_offset(fold.base_end));
     }
     let padding = fold.own_from.0.checked_sub(fold.base_end.0);
     let is_padded = padding.is_some_and(|bytes| bytes == 0 || bytes >= PADDING_BYTES_MIN);
@@ -115,10 +115,10 @@ fn check(fold: &FoldJournal, journal: &Journal, base: &Journal) -> Result<(), Re
         .fold
         .is_none_or(|known| fold.own_from > known.own_from);
     if !is_padded || !is_new || fold.own_from > fold.cut_min {
-        return Err(wrong(journal, fold.own_from));
+        return Err(journal.wrong_offset(fold.own_from));
     }
     if fold.cut_min > journal.tail {
-        return Err(wrong(journal, fold.cut_min));
+        return Err(journal.wrong_offset(fold.cut_min));
     }
     Ok(())
 }

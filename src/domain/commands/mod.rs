@@ -6,6 +6,7 @@
 mod allocate_node;
 mod announce_member;
 mod append;
+mod begin_fold;
 mod change_lease;
 mod close_writers;
 mod commit_checkpoint;
@@ -22,14 +23,17 @@ mod remove_worker;
 mod reset_retention;
 mod revoke_certificate;
 mod set_endpoint;
+mod set_keep_bytes;
 mod set_retention;
 mod takeover;
+mod tend_history;
 mod truncate;
 
 use bytes::Bytes;
 use prost::Message;
 
 pub use append::{Append, AppendBatch, Appended, answers_from_pb, answers_to_pb};
+pub use begin_fold::BeginFold;
 pub use change_lease::ChangeLease;
 pub use commit_checkpoint::CommitCheckpoint;
 pub use expire::Expire;
@@ -43,8 +47,10 @@ pub use record_backup::RecordBackup;
 pub use remove_worker::RemoveWorker;
 pub use revoke_certificate::RevokeCertificate;
 pub use set_endpoint::SetEndpoint;
+pub use set_keep_bytes::SetKeepBytes;
 pub use set_retention::SetRetention;
 pub use takeover::{RestorePoint, TakenOver, Takeover};
+pub use tend_history::TendHistory;
 pub use truncate::Truncate;
 
 use super::{
@@ -149,6 +155,12 @@ commands! { |state, log_index, it, changes|
     RevokeCertificate(RevokeCertificate) since LEASES => state.revoke_certificate(it, changes);
     /// Records a backup.
     RecordBackup(RecordBackup) since LEASES => Ok(state.record_backup(it, changes));
+    /// Has the servers fold a journal, or rewind a worker.
+    BeginFold(BeginFold) since HISTORY => state.begin_fold(it, changes);
+    /// One step of the servers' work on a journal's history.
+    TendHistory(TendHistory) since HISTORY => state.tend_history(log_index, it, changes);
+    /// Bounds the old history of a job's workers.
+    SetKeepBytes(SetKeepBytes) since HISTORY => state.set_keep_bytes(it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -162,6 +174,7 @@ impl Command {
             | Self::Takeover(Takeover { at_unix_ms, .. })
             | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
             | Self::RecordBackup(RecordBackup { at_unix_ms, .. })
+            | Self::TendHistory(TendHistory { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),
             Self::ChangeLease(change) => Some(&mut change.runner.seen_unix_ms),
             _ => None,

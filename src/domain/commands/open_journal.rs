@@ -4,8 +4,7 @@ use super::Outcome;
 use crate::{
     domain::{
         Change, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset, Rejected,
-        State, Writer, legacy::scan::JournalScan, limits::JOURNALS_PER_WORKER_MAX, rejected::what,
-        wire::message,
+        State, Writer, limits::JOURNALS_PER_WORKER_MAX, rejected::what, wire::message,
     },
     pb,
 };
@@ -57,25 +56,15 @@ impl State {
                     count_max: JOURNALS_PER_WORKER_MAX as u64,
                 });
             }
-            None => Journal {
-                id: JournalId(self.counters.next_journal),
-                owner: worker.id,
-                name: open.journal.journal.clone(),
-                kind: open.kind,
-                token: FencingToken {
+            None => Journal::empty(
+                JournalId(self.counters.next_journal),
+                worker.id,
+                (open.journal.journal.clone(), open.kind),
+                FencingToken {
                     epoch: open.epoch,
                     writer: self.counters.last_deleted_writer,
                 },
-                writer_from: Offset::ZERO,
-                writer_open: false,
-                open_id: 0,
-                opened_after: Writer(0),
-                tail: Offset::ZERO,
-                cuts: 0,
-                scan: JournalScan::of(open.journal.journal.as_str(), open.kind),
-                fold: None,
-                base_of: None,
-            },
+            ),
         };
         if journal.kind != open.kind {
             return Err(Rejected::WrongKind {

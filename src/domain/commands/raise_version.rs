@@ -30,7 +30,11 @@ impl State {
             {
                 self.keep_all_checkpoints(changes);
             }
+            let had_histories = self.counters.version >= ClusterVersion::HISTORY;
             self.counters.version = self.counters.version.max(raise.to);
+            if !had_histories {
+                self.adopt_stores(changes);
+            }
             if raise.skip_epochs > 0 {
                 let given = self.workers.values().map(|worker| worker.epoch.0);
                 let newest = given.max().unwrap_or(0).max(self.counters.first_epoch.0);

@@ -97,8 +97,7 @@ impl State {
                 let record = job.record;
                 self.jobs.remove(&worker.name.job);
                 if let Some(record) = record {
-                    self.job_records.remove(&record);
-                    changes.push(Change::Job(record));
+                    self.drop_job_record(record, changes);
                 }
             }
         }

@@ -18,8 +18,7 @@ impl State {
         let job = self.jobs.get_mut(name);
         let job = job.ok_or_else(|| Rejected::UnknownJob { job: name.clone() })?;
         if let Some(record) = job.record.take() {
-            self.job_records.remove(&record);
-            changes.push(Change::Job(record));
+            self.drop_job_record(record, changes);
         }
         Ok(Outcome::RetentionSet(self.retention(name)))
     }

@@ -41,6 +41,7 @@ impl State {
             checkpoints: set.checkpoints.unwrap_or(before.checkpoints).min(most),
             time_ms: set.time_ms.unwrap_or(before.time_ms),
         };
+        self.put_keep_bytes(id, self.keep_bytes(set.job.as_ref()));
         self.put_job_record(JobRecord {
             id,
             job: set.job.clone(),

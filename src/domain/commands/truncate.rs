@@ -26,13 +26,9 @@ impl State {
         let worker = self.worker(&truncate.journal.owner)?;
         worker.fence(truncate.epoch)?;
         let journal = self.journal(&truncate.journal)?;
-        let (id, at, tail) = (journal.id, truncate.at, journal.tail);
-        if at > tail {
-            return Err(Rejected::WrongOffset {
-                journal: id,
-                at,
-                tail,
-            });
+        let (id, at) = (journal.id, truncate.at);
+        if at > journal.tail {
+            return Err(journal.wrong_offset(at));
         }
         journal.check_cut(at)?;
         // Look at every checkpoint, for a newer one may cover less than an older one.
@@ -54,7 +50,7 @@ impl State {
         Ok(Outcome::Truncated { tail: at })
     }
 
-    /// Cuts off a journal's end; returns whether there was any. Where the beginning was folded, too, nothing of it is left.
+    /// Cuts off a journal's end; returns whether there was any.
     pub(in crate::domain) fn cut_journal(
         &mut self,
         id: JournalId,
@@ -67,9 +63,7 @@ impl State {
         let is_cut = journal.cut(at);
         if is_cut {
             changes.push(Change::Cut { journal: id, at });
-            if let Some(fold) = journal.fold.take_if(|fold| at < fold.cut_min) {
-                self.drop_journal(fold.base, changes);
-            }
+            self.cut_history(id, at, changes);
         }
         is_cut
     }

@@ -19,8 +19,8 @@ pub use counters::Counters;
 
 use super::{
     Checkpoint, ClusterVersion, JobId, JobName, JobRecord, Journal, JournalId, JournalRef, Member,
-    NodeId, Rejected, Retention, Worker, WorkerId, WorkerName, WorkerRef, lease::Lease,
-    recovery_line::JobCheckpoints,
+    NodeId, Rejected, Retention, Worker, WorkerId, WorkerName, WorkerRef, history::History,
+    lease::Lease, recovery_line::JobCheckpoints,
 };
 
 /// Everything that is replicated, except the journals' bytes.
@@ -33,6 +33,9 @@ pub struct State {
     pub(in crate::domain) members: BTreeMap<NodeId, Member>,
     pub(in crate::domain) job_records: BTreeMap<JobId, JobRecord>,
     pub(in crate::domain) leases: BTreeMap<WorkerId, Lease>,
+    pub(in crate::domain) histories: BTreeMap<JournalId, History>,
+    /// The bounds of old history that were set, by the job's record: [`Retention`] is frozen.
+    pub(in crate::domain) keep_bytes: BTreeMap<JobId, u64>,
     cluster_records: BTreeMap<JobId, ClusterRecord>,
     /// The serial numbers in `cluster_records`.
     revoked: BTreeSet<String>,
@@ -145,6 +148,23 @@ impl State {
         let own = self.jobs.get(job).and_then(|job| job.record);
         let record = self.job_records.get(&own.unwrap_or(JobId::DEFAULTS));
         record.map_or_else(Retention::default, |record| record.retention)
+    }
+
+    /// The bound of each worker's old history that was set for a job, or for the defaults.
+    pub(crate) fn keep_bytes(&self, job: Option<&JobName>) -> Option<u64> {
+        let own = job.and_then(|job| self.jobs.get(job)?.record);
+        self.keep_bytes_in(own.unwrap_or(JobId::DEFAULTS))
+    }
+
+    pub(crate) fn keep_bytes_in(&self, record: JobId) -> Option<u64> {
+        self.keep_bytes.get(&record).copied()
+    }
+
+    pub(crate) fn put_keep_bytes(&mut self, record: JobId, bytes: Option<u64>) {
+        match bytes {
+            Some(bytes) => self.keep_bytes.insert(record, bytes),
+            None => self.keep_bytes.remove(&record),
+        };
     }
 
     /// Whether a retention was set for this job; else the defaults count.
@@ -261,6 +281,12 @@ impl State {
             job.record = Some(record.id);
         }
         self.job_records.insert(record.id, record);
+    }
+
+    pub(in crate::domain) fn drop_job_record(&mut self, record: JobId, changes: &mut Vec<Change>) {
+        self.job_records.remove(&record);
+        self.keep_bytes.remove(&record);
+        changes.push(Change::Job(record));
     }
 
     pub(in crate::domain) fn worker_mut(&mut self, id: WorkerId) -> &mut Worker {

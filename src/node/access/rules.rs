@@ -70,6 +70,7 @@ rules! {
     "Journals/Delete" => Write audited, |r: DeleteJournal| journal(r.journal.as_ref()?);
     "Journals/Prune" => Write audited, |r: PruneJournal| journal(r.journal.as_ref()?);
     "Journals/Fold" => Write audited, |r: FoldJournal| journal(r.journal.as_ref()?);
+    "Journals/BeginFold" => Write audited, |r: BeginFold| fold(r)?;
     "Journals/Stat" => View, |r: StatRequest| journal(r.journal.as_ref()?);
     "Journals/List" | "Journals/Scan" => View, |r: ListJournalsRequest, own| job(&r.job, own);
 
@@ -79,6 +80,7 @@ rules! {
     "Workers/SetEndpoint" => Write, |r: SetEndpoint| worker(r.worker.as_ref()?);
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" => View, |r: WorkerRef| worker(r);
+    "Workers/Locate" => View, |r: LocateRequest| worker(r.worker.as_ref()?);
     "Workers/List" | "Workers/Scan" => View, |r: ListWorkersRequest, own| job(&r.job, own);
     "Workers/ListEndpoints" | "Workers/ScanEndpoints" => View, |r: ListEndpointsRequest, own| job(&r.job, own);
     "Workers/WatchEndpoints" => View, |r: WatchEndpointsRequest| job(&r.job, None);
@@ -90,6 +92,7 @@ rules! {
 
     "Jobs/List" | "Jobs/Scan" => View, |r: ListJobsRequest, own| job(&r.job, own);
     "Jobs/SetRetention" => Admin audited, |r: SetRetention| other(r.job());
+    "Jobs/SetKeepBytes" => Admin audited, |r: SetKeepBytes| other(r.job());
     "Jobs/ResetRetention" => Admin audited, |r: ResetRetention| other(&r.job);
 
     "Backups/Begin" => Backup audited;
@@ -109,7 +112,7 @@ rules! {
 
     "Raft/Heartbeat" | "Raft/Vote" | "Raft/PreVote" | "Raft/TransferLeader" | "Raft/Ping" | "Raft/Greet" => Node;
     "Raft/LookForLeader" | "Raft/OfferSnapshot" | "Raft/SendSnapshot" => Node;
-    "Forward/Propose" | "Forward/Append" | "Forward/ReadIndex" | "Forward/Writers" | "Forward/ChangeMembers" => Node;
+    "Forward/Propose" | "Forward/Append" | "Forward/ReadIndex" | "Forward/Writers" | "Forward/Readers" | "Forward/ChangeMembers" => Node;
     "Bootstrap/Probe" | "Bootstrap/Adopt" => Node;
 }
 
@@ -206,6 +209,14 @@ fn opened(request: &pb::AppendRequest) -> Option<Object> {
         pb::append_request::Request::Open(open) => open.journal.as_ref().map(journal),
         pb::append_request::Request::Data(_) => None,
     }
+}
+
+fn fold(request: &pb::BeginFold) -> Option<Object> {
+    let object = journal(request.journal.as_ref()?);
+    Some(match &request.rewind {
+        Some(rewind) => object.and(format!(" rewound to unix ms {}", rewind.to_unix_ms)),
+        None => object,
+    })
 }
 
 fn lease(request: &pb::ChangeLease) -> Option<Object> {

@@ -46,7 +46,7 @@ pub(in crate::node) struct StreamAdmission {
 
 /// Admits that many bytes until it is dropped.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(in crate::node) struct Permit {
     _stream: OwnedSemaphorePermit,
     _node: OwnedSemaphorePermit,
     _paced: Option<Paced>,
@@ -62,6 +62,11 @@ impl Admission {
             pacer: Arc::default(),
             streams: Arc::new(Semaphore::new(APPEND_STREAMS_MAX)),
         }
+    }
+
+    /// Whether somebody has lately made small appends one after the other, to which background work yields.
+    pub(in crate::node) fn expects_small_appends(&self) -> bool {
+        self.pacer.expects_small()
     }
 
     /// A budget for a new stream.
@@ -87,7 +92,7 @@ impl Admission {
 
 impl StreamAdmission {
     /// Waits until `bytes`, at most one append, fit into both budgets.
-    pub(super) async fn admit(self, bytes: usize) -> Permit {
+    pub(in crate::node) async fn admit(self, bytes: usize) -> Permit {
         // Small appends also cost memory beside their payload.
         let bytes = u32::try_from(bytes)
             .unwrap_or(u32::MAX)

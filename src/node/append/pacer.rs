@@ -59,6 +59,10 @@ impl Pacer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn expects_small(&self) -> bool {
+        self.state().expects_small()
+    }
+
     pub(super) fn note_small(&self) {
         let (mut state, now) = (self.state(), Instant::now());
         state.small_at = Some(now);
@@ -99,13 +103,17 @@ impl State {
         ended.is_some_and(|(began, delayed)| delayed >= DELAYED_MIN && began.elapsed() < 2 * PERIOD)
     }
 
+    fn expects_small(&self) -> bool {
+        self.small_at.is_some_and(|at| at.elapsed() <= EXPECTED_FOR)
+    }
+
     fn admits(&self, bytes: usize) -> bool {
         let now = Instant::now();
-        let is_free = self.small_at.is_none_or(|at| now > at + EXPECTED_FOR);
+
         let is_known = self
             .alone
             .is_some_and(|(took, at)| now < at + took * PROBE_AFTER);
-        is_free
+        !self.expects_small()
             || self.under_way == 0
             || is_known && self.under_way + bytes <= self.window.max(WINDOW_BYTES_MIN)
     }

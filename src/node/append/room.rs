@@ -3,39 +3,52 @@
 use tokio::sync::watch;
 
 use crate::{
-    domain::{JournalRef, journal},
+    domain::{JournalRef, Offset, State, journal},
     node::status::NodeError,
     raft::{Disks, NoNewData},
 };
 
-/// Follows what the leader decides for one stream.
+/// Most bytes that a stream may append to a full cluster on its way to a removal: the longest backlog of `run`, and a little more.
+const MAKES_ROOM_BYTES_MAX: u64 = 260 << 20;
+
+/// Follows what the leader decides for one stream. A full cluster still takes what makes room in the end.
 pub(in crate::node) struct Room {
     decided: watch::Receiver<Option<NoNewData>>,
-    /// Whether the stream is needed to fold a journal: it copies files, or it appends to a journal of which there is a copy.
+    /// Whether the stream is needed to fold a journal.
     folds: Box<dyn Fn() -> bool + Send>,
+    /// Appends that begin before this lead to the removal of files.
+    makes_room_until: Offset,
+}
+
+/// Whether a journal is a worker's own copy for a fold, or waits for a checkpoint that covers a new beginning.
+pub(in crate::node) fn is_needed_to_fold(state: &State, name: &JournalRef) -> bool {
+    let copy = journal::fold_copy(&name.journal).map(|copy| name.owner.journal(copy));
+    let journal = state.journal(name).ok().filter(|it| !state.is_store(it));
+    let history = journal.and_then(|journal| state.history(journal.id));
+    journal::is_fold_copy(name.journal.as_str().as_bytes())
+        || copy.is_some_and(|copy| state.journal(&copy).is_ok())
+        || history.is_some_and(|history| history.pending.is_some())
 }
 
 impl Room {
-    /// `is_there` says whether a journal exists.
-    pub(in crate::node) fn new(
-        disks: &Disks,
-        journal: &JournalRef,
-        is_there: impl Fn(&JournalRef) -> bool + Send + 'static,
-    ) -> Self {
-        let copy = journal::fold_copy(&journal.journal);
-        let copy = copy.map(|copy| journal.owner.journal(copy));
-        let is_copy = journal::is_fold_copy(journal.journal.as_str().as_bytes());
+    pub(in crate::node) fn new(disks: &Disks, folds: impl Fn() -> bool + Send + 'static) -> Self {
         Self {
             decided: disks.watch(),
-            // A copy only counts once a checkpoint covers what the journal has since. So that must be taken, too.
-            folds: Box::new(move || is_copy || copy.as_ref().is_some_and(&is_there)),
+            folds: Box::new(folds),
+            makes_room_until: Offset::ZERO,
         }
     }
 
+    /// Takes the word of a worker of `run`, whose journal ends at `tail`, that it makes room up to an offset.
+    pub(in crate::node) fn makes_room(&mut self, tail: Offset, until: Offset) {
+        self.makes_room_until = until.min(Offset(tail.0.saturating_add(MAKES_ROOM_BYTES_MAX)));
+    }
+
     /// # Errors
-    /// `NoRoom` while the cluster takes nothing from this stream.
-    pub(in crate::node) fn check(&mut self) -> Result<(), NodeError> {
+    /// `NoRoom` while the cluster takes no append at `next` from this stream.
+    pub(in crate::node) fn check(&mut self, next: Offset) -> Result<(), NodeError> {
         match &*self.decided.borrow_and_update() {
+            Some(_) if next < self.makes_room_until => Ok(()),
             Some(decided) if decided.no_folding || !(self.folds)() => Err(NodeError::NoRoom {
                 why: decided.why.clone(),
             }),
@@ -43,10 +56,10 @@ impl Room {
         }
     }
 
-    /// Resolves once the cluster takes nothing from this stream, with the reason.
-    pub(super) async fn runs_out(&mut self) -> NodeError {
+    /// Resolves once the cluster takes no append at `next` from this stream, with the reason.
+    pub(super) async fn runs_out(&mut self, next: Offset) -> NodeError {
         loop {
-            if let Err(error) = self.check() {
+            if let Err(error) = self.check(next) {
                 return error;
             }
             if self.decided.changed().await.is_err() {
@@ -58,45 +71,41 @@ impl Room {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    };
-
     use super::*;
+
+    fn full(disks: &Disks, no_folding: bool) {
+        let why = "n1 is full".into();
+        disks.decide(Some(NoNewData { why, no_folding }));
+    }
 
     #[tokio::test]
     async fn journals_are_folded_as_long_as_there_is_any_room() {
-        let disks = Disks::default();
-        let copied = Arc::new(AtomicBool::new(false));
-        let room = |journal: &str| {
-            let copied = copied.clone();
-            let is_there = move |copy: &JournalRef| {
-                assert_eq!(copy.to_string(), "j/w/.dos-fold.data");
-                copied.load(Ordering::Relaxed)
-            };
-            let journal = format!("j/w/{journal}").parse().unwrap();
-            Room::new(&disks, &journal, is_there)
-        };
-        let (mut data, mut fold) = (room("data"), room(".dos-fold.data"));
-        data.check().unwrap();
-        let full = |no_folding| {
-            let why = "n1 is full".into();
-            disks.decide(Some(NoNewData { why, no_folding }));
-        };
-        full(false);
-        assert_eq!(data.check().unwrap_err().to_string(), "n1 is full");
-        data.runs_out().await;
-        fold.check().unwrap();
-        copied.store(true, Ordering::Relaxed);
-        data.check().unwrap();
-        full(true);
+        let (disks, at) = (Disks::default(), Offset::ZERO);
+        let (mut data, mut fold) = (Room::new(&disks, || false), Room::new(&disks, || true));
+        data.check(at).unwrap();
+        full(&disks, false);
+        assert_eq!(data.check(at).unwrap_err().to_string(), "n1 is full");
+        data.runs_out(at).await;
+        fold.check(at).unwrap();
+        full(&disks, true);
         for room in [&mut data, &mut fold] {
-            room.check().unwrap_err();
-            room.runs_out().await;
+            room.check(at).unwrap_err();
+            room.runs_out(at).await;
         }
         disks.decide(None);
-        data.check().unwrap();
-        fold.check().unwrap();
+        data.check(at).unwrap();
+        fold.check(at).unwrap();
+    }
+
+    #[test]
+    fn what_leads_to_a_removal_is_taken_up_to_a_bound() {
+        let disks = Disks::default();
+        full(&disks, true);
+        let mut room = Room::new(&disks, || false);
+        room.makes_room(Offset(10), Offset(20));
+        room.check(Offset(19)).unwrap();
+        room.check(Offset(20)).unwrap_err();
+        room.makes_room(Offset(10), Offset(u64::MAX));
+        room.check(Offset(10 + MAKES_ROOM_BYTES_MAX)).unwrap_err();
     }
 }

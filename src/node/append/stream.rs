@@ -33,6 +33,8 @@ struct StreamSession {
     opened: OpenedJournal,
     /// Offset at which the next append must begin.
     next: Offset,
+    /// The end of the appends that were admitted.
+    admitted: Offset,
     /// When the append was received that waits for admission.
     received_at: Instant,
     /// How far the leader has received the appends; then which offset was last reported to the client, and when.
@@ -79,13 +81,14 @@ pub(in crate::node) async fn serve(
                 }
                 Err(_) => return false, // the client is gone
             },
-            why = room.runs_out(), if !ended && refused.is_none() => {
+            why = room.runs_out(stream.admitted), if !ended && refused.is_none() => {
                 refused = Some(why);
                 stream.has_news = true;
                 Ok(())
             }
             Some((append, permit)) = admitting.next(), if refused.is_none() => {
                 stream.under_way += 1;
+                stream.admitted = stream.next;
                 queue.send(Pending { append, received_at: stream.received_at, _permit: permit, settled: stream.settled.clone(), written: stream.written.clone() }).await;
                 Ok(())
             }
@@ -135,6 +138,7 @@ impl StreamSession {
         Self {
             opened,
             next: tail,
+            admitted: tail,
             received_at: Instant::now(),
             written: Written::default(),
             written_reported: tail,

@@ -244,6 +244,14 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
         "job_silent_holders",
         "Workers of `run` whose lease has run out, and was neither released nor taken over",
     );
+    let unbounded = scrape.labelled(
+        "job_history_problems",
+        "Workers whose history is beyond its bound, or cannot be folded",
+    );
+    let dropped = scrape.labelled(
+        "job_histories_dropped",
+        "Workers whose old history was dropped in the last hour, because disks were short of space",
+    );
     let line_age = scrape.labelled(
         "recovery_line_age_seconds",
         "Time since the last worker of a job made the checkpoint that is its recovery line",
@@ -261,6 +269,10 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
         workers.get_or_create(&label).inc_by(job.workers);
         late.get_or_create(&label).inc_by(job.late.count);
         silent.get_or_create(&label).inc_by(job.silent.count);
+        for (family, first) in [(&unbounded, &job.unbounded), (&dropped, &job.dropped)] {
+            let workers = first.as_ref().map_or(0, |first| first.workers);
+            family.get_or_create(&label).inc_by(workers);
+        }
         if let Some(line) = job.line {
             let oldest = line_age.get_or_create(&label);
             oldest.set(oldest.get().max(line.age_ms / 1000));

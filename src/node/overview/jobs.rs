@@ -3,17 +3,18 @@
 use std::cmp::Reverse;
 
 use crate::{
+    codec::wire::worker_to_pb,
     domain::{
-        Checkpoint, CheckpointId, JobName, Journal, State, Worker, WorkerName, lease::Lease,
+        Checkpoint, CheckpointId, JobName, State, Worker, WorkerName, lease::Lease,
         recovery_line::JobCheckpoints,
     },
     env::time,
-    node::{context::NodeContext, tasks::all_workers},
+    node::{context::NodeContext, history, tasks::all_workers},
     pb,
 };
 
 /// Most jobs that a status names for one kind of problem.
-const JOBS_NAMED_MAX: usize = 8;
+pub(super) const JOBS_NAMED_MAX: usize = 8;
 /// A holder is silent this long after its lease has run out: a standby would have taken over by then.
 const SILENT_AFTER_MS: u64 = 10_000;
 
@@ -24,7 +25,7 @@ pub(in crate::node) struct Aged {
     pub(in crate::node) age_ms: u64,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(in crate::node) struct WorkerSummary<'a> {
     pub(in crate::node) bytes: u64,
     pub(in crate::node) newest: Option<Aged>,
@@ -35,6 +36,12 @@ pub(in crate::node) struct WorkerSummary<'a> {
     pub(in crate::node) lease: Option<&'a Lease>,
     /// How long the holder of the lease has not renewed it, if that is too long.
     pub(in crate::node) silent_ms: Option<u64>,
+    /// Of a worker of `run`: how far its history reaches back, and whether that is less than its job keeps.
+    pub(in crate::node) reach: Option<(u64, bool)>,
+    /// Why its history is beyond its bound, or cannot be folded.
+    pub(in crate::node) history_problem: Option<String>,
+    /// Whether old history has lately been dropped for lack of space.
+    was_dropped: bool,
 }
 
 impl<'a> WorkerSummary<'a> {
@@ -43,10 +50,10 @@ impl<'a> WorkerSummary<'a> {
             id: checkpoint.id,
             age_ms: now.saturating_sub(checkpoint.at_unix_ms),
         };
-        let journals = worker
-            .journals
-            .values()
-            .filter_map(|id| state.journal_by_id(*id));
+        let reach = state.store_of(worker).and_then(|(_, history)| {
+            let age_ms = now.saturating_sub(history.marks.first()?.unix_ms);
+            Some((age_ms, history.shortened.is_some()))
+        });
         let made = state
             .job_checkpoints(&worker.name.job)
             .ok()
@@ -66,7 +73,10 @@ impl<'a> WorkerSummary<'a> {
                 let silent = now.saturating_sub(holder.seen_unix_ms);
                 (silent.saturating_sub(holder.lease_ms) > SILENT_AFTER_MS).then_some(silent)
             }),
-            bytes: journals.map(Journal::stored_bytes).sum(),
+            bytes: state.kept_bytes(worker),
+            reach,
+            history_problem: history::stat::problem(state, worker),
+            was_dropped: history::stat::was_dropped(state, worker, now),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))
@@ -107,6 +117,8 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) line: Option<Aged>,
     pub(in crate::node) late: Overdue,
     pub(in crate::node) silent: Overdue,
+    pub(in crate::node) unbounded: Option<pb::HistoryProblemStat>,
+    pub(in crate::node) dropped: Option<pb::HistoryProblemStat>,
 }
 
 impl JobSummary {
@@ -118,10 +130,12 @@ impl JobSummary {
             line: None,
             late: Overdue::default(),
             silent: Overdue::default(),
+            unbounded: None,
+            dropped: None,
         }
     }
 
-    fn add(&mut self, worker: &Worker, summary: WorkerSummary<'_>) {
+    fn add(&mut self, worker: &Worker, summary: &WorkerSummary<'_>) {
         self.workers += u64::from(worker.is_in_roster());
         self.bytes += summary.bytes;
         self.line = self
@@ -131,13 +145,27 @@ impl JobSummary {
             .min_by_key(|line| line.age_ms);
         self.late.add(worker, summary.late_ms);
         self.silent.add(worker, summary.silent_ms);
+        let dropped = summary.was_dropped.then(String::new);
+        for (first, why) in [
+            (&mut self.unbounded, summary.history_problem.clone()),
+            (&mut self.dropped, dropped),
+        ] {
+            if let Some(why) = why {
+                let new = || pb::HistoryProblemStat {
+                    worker: Some(worker_to_pb(&worker.name)),
+                    workers: 0,
+                    why,
+                };
+                first.get_or_insert_with(new).workers += 1;
+            }
+        }
     }
 }
 
 /// All jobs by name; `each` is shown every worker on the way.
 pub(in crate::node) async fn jobs(
     context: &NodeContext,
-    mut each: impl FnMut(&Worker, WorkerSummary<'_>) + Send,
+    mut each: impl FnMut(&Worker, &WorkerSummary<'_>) + Send,
 ) -> Vec<JobSummary> {
     let mut jobs = Vec::<JobSummary>::new();
     let Ok(active) = context.active() else {
@@ -148,9 +176,9 @@ pub(in crate::node) async fn jobs(
         let summary = WorkerSummary::of(context, state, worker, now);
         let job = jobs.pop_if(|job| job.name == worker.name.job);
         let mut job = job.unwrap_or_else(|| JobSummary::new(worker.name.job.clone()));
-        job.add(worker, summary);
+        job.add(worker, &summary);
         jobs.push(job);
-        each(worker, summary);
+        each(worker, &summary);
     })
     .await;
     jobs

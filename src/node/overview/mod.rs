@@ -67,6 +67,14 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     let mut status = status(context);
     status.late_workers = jobs::overdue(jobs, |job| &job.late);
     status.silent_holders = jobs::overdue(jobs, |job| &job.silent);
+    let named = |kind: fn(&JobSummary) -> Option<pb::HistoryProblemStat>| {
+        jobs.iter()
+            .filter_map(kind)
+            .take(jobs::JOBS_NAMED_MAX)
+            .collect()
+    };
+    status.history_problems = named(|job| job.unbounded.clone());
+    status.histories_dropped = named(|job| job.dropped.clone());
     context.metrics.appends().describe(&mut status);
     status
 }

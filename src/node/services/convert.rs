@@ -4,8 +4,9 @@ use crate::{
     codec::wire::{
         checkpoint_id_to_pb, journal_to_pb, kind_to_pb, succession_to_pb, token_to_pb, worker_to_pb,
     },
-    domain::{Checkpoint, Journal, State, Worker, recovery_line::JobCheckpoints},
+    domain::{Checkpoint, Journal, State, Worker, history::View, recovery_line::JobCheckpoints},
     env::time,
+    node::history,
     pb,
 };
 
@@ -20,18 +21,28 @@ pub(in crate::node) fn journal_stat(state: &State, journal: &Journal) -> pb::Jou
         appending: journal.writer_open,
         restart_cut: None,
         folded: journal.fold.map(Into::into),
+        folding: state
+            .history(journal.id)
+            .and_then(|it| history::stat::folding(state, it)),
+        rewound: false,
+    }
+}
+
+pub(super) fn view_stat(state: &State, view: &View) -> pb::JournalStat {
+    pb::JournalStat {
+        rewound: view.is_rewound,
+        ..journal_stat(state, &view.journal)
     }
 }
 
 pub(super) fn worker_stat(state: &State, worker: &Worker) -> pb::WorkerStat {
-    let journals = worker.journals.values();
-    let journals = journals.filter_map(|id| state.journal_by_id(*id));
     pb::WorkerStat {
         worker: Some(worker_to_pb(&worker.name)),
         epoch: worker.epoch.0,
         succession: Some(succession_to_pb(&worker.succession)),
         journals: u32::try_from(worker.journals.len()).unwrap_or(u32::MAX),
-        bytes: journals.map(Journal::stored_bytes).sum(),
+        bytes: state.kept_bytes(worker),
+        history: history::stat::of_worker(state, worker),
         newest_checkpoint: worker
             .newest_checkpoint()
             .map(|checkpoint| checkpoint_id_to_pb(checkpoint.id)),

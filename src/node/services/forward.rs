@@ -111,6 +111,16 @@ impl pb::forward_server::Forward for Forward {
         Ok(Response::new(pb::WritersResponse { writers }))
     }
 
+    async fn readers(
+        &self,
+        request: Request<pb::ReadersRequest>,
+    ) -> Result<Response<pb::ReadersResponse>, Status> {
+        let active = self.active(request.into_inner().header.as_ref())?;
+        let state = active.router.group().view().read();
+        let own_from = self.context.readers.of_replaced(&state);
+        Ok(Response::new(pb::ReadersResponse { own_from }))
+    }
+
     async fn change_members(
         &self,
         request: Request<pb::ChangeMembersRequest>,

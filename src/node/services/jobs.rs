@@ -7,11 +7,11 @@ use tonic::{Request, Response, Status};
 use super::{
     lists::{List, Parts, Scope},
     propose::propose,
-    reads::{self, ServedFrom},
+    reads::{self},
 };
 use crate::{
     codec::wire::checkpoint_id_to_pb,
-    domain::{Journal, State, Worker},
+    domain::{State, Worker},
     node::context::NodeContext,
     pb,
 };
@@ -27,15 +27,21 @@ impl Jobs {
         Self { context }
     }
 
-    /// The list that a request asks for, and where it is served from.
+    /// The list that a request asks for, and the other fields of its answer.
     async fn listed(
         &self,
         request: Request<pb::ListJobsRequest>,
-    ) -> Result<(List<pb::JobStat>, ServedFrom), Status> {
+    ) -> Result<(List<pb::JobStat>, pb::ListJobsResponse), Status> {
         let (call, caller, request) = request.into_parts();
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::of(&caller, &view.read(), &request.job, "")?;
-        Ok((List::new(&view, scope, sums()), served))
+        let empty = pb::ListJobsResponse {
+            jobs: Vec::new(),
+            applied_index: served.applied_index,
+            stale: served.stale,
+            default_keep_bytes: view.read().keep_bytes(None),
+        };
+        Ok((List::new(&view, scope, sums()), empty))
     }
 }
 
@@ -69,6 +75,7 @@ fn begin(state: &State, worker: &Worker) -> pb::JobStat {
         line: line.map(|line| checkpoint_id_to_pb(line.id)),
         retention: Some(state.retention(name).into()),
         own_retention: state.has_own_retention(name),
+        keep_bytes: state.keep_bytes(Some(name)),
         ..pb::JobStat::default()
     }
 }
@@ -80,19 +87,8 @@ fn add(sum: &mut pb::JobStat, state: &State, worker: &Worker) {
         &mut sum.retired
     };
     *count += 1;
-    for journal in worker.journals.values() {
-        sum.journals += 1;
-        let record = state.journal_by_id(*journal);
-        sum.bytes += record.map_or(0, Journal::stored_bytes);
-    }
-}
-
-fn answer(jobs: Vec<pb::JobStat>, served: ServedFrom) -> pb::ListJobsResponse {
-    pb::ListJobsResponse {
-        jobs,
-        applied_index: served.applied_index,
-        stale: served.stale,
-    }
+    sum.journals += u32::try_from(worker.journals.len()).unwrap_or(u32::MAX);
+    sum.bytes += state.kept_bytes(worker);
 }
 
 #[tonic::async_trait]
@@ -103,16 +99,19 @@ impl pb::jobs_server::Jobs for Jobs {
         &self,
         request: Request<pb::ListJobsRequest>,
     ) -> Result<Response<pb::ListJobsResponse>, Status> {
-        let (list, served) = self.listed(request).await?;
-        Ok(Response::new(answer(list.whole().await?, served)))
+        let (list, empty) = self.listed(request).await?;
+        let jobs = list.whole().await?;
+        Ok(Response::new(pb::ListJobsResponse { jobs, ..empty }))
     }
 
     async fn scan(
         &self,
         request: Request<pb::ListJobsRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        let (list, served) = self.listed(request).await?;
-        Ok(Response::new(list.parts(move |part| answer(part, served))))
+        let (list, empty) = self.listed(request).await?;
+        Ok(Response::new(
+            list.parts(move |jobs| pb::ListJobsResponse { jobs, ..empty }),
+        ))
     }
 
     async fn reset_retention(
@@ -120,6 +119,13 @@ impl pb::jobs_server::Jobs for Jobs {
         request: Request<pb::ResetRetention>,
     ) -> Result<Response<pb::Retention>, Status> {
         propose!(&self.context, request, ResetRetention => RetentionSet)
+    }
+
+    async fn set_keep_bytes(
+        &self,
+        request: Request<pb::SetKeepBytes>,
+    ) -> Result<Response<pb::Retention>, Status> {
+        propose!(&self.context, request, SetKeepBytes => RetentionSet)
     }
 
     async fn set_retention(

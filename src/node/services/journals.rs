@@ -2,15 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::BytesMut;
 use futures::stream::BoxStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    convert::journal_stat,
+    convert::view_stat,
     deadline,
+    journal_reads::{Wanted, send_range},
     lists::{List, Parts, Scope},
     propose::propose,
     reads::{self, ServedFrom},
@@ -18,12 +18,11 @@ use super::{
 use crate::{
     codec::{
         CodecError,
-        ops::padding,
-        wire::{journal_from_pb, kind_from_pb, outline_to_pb, token_to_pb},
+        wire::{journal_from_pb, kind_from_pb, metadata, outline_to_pb, token_to_pb},
     },
     domain::{
-        Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OffsetRange, OpenJournal,
-        OpenedJournal, Outcome, Writer, journal::Part,
+        Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OpenJournal, OpenedJournal,
+        Outcome, Writer,
     },
     env::{task, time::Instant},
     node::{
@@ -32,13 +31,9 @@ use crate::{
         status::NodeError,
     },
     pb::{self, append_request, append_response, read_response},
-    storage::{StorageError, state::Chunk},
+    raft::Group,
 };
 
-/// Bytes per message of a read.
-const READ_BYTES: usize = 512 * 1024;
-/// Small chunks are joined up to this many bytes: a message costs more than copying that much.
-const JOINED_BYTES_MAX: usize = 64 * 1024;
 /// How long a stream that ends waits until its end is recorded.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 /// Messages of a read that wait for a slow reader.
@@ -69,6 +64,8 @@ impl pb::journals_server::Journals for Journals {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let until = Instant::now() + self.context.config.request_timeout;
+        let makes_room = metadata::get(request.metadata(), metadata::MAKES_ROOM);
+        let makes_room = makes_room.map_err(NodeError::from)?;
         let mut input = request.into_inner();
         let active = self.context.active()?;
         let first = input.message().await?.and_then(|message| message.request);
@@ -78,11 +75,8 @@ impl pb::journals_server::Journals for Journals {
         };
         let group = active.router.group();
         let journal = journal_from_pb(open.journal.clone()).map_err(NodeError::from)?;
-        let view = group.view().clone();
-        let is_there = move |journal: &JournalRef| view.read().journal(journal).is_ok();
-        let mut room = append::Room::new(group.peers().disks(), &journal, is_there);
         // Checked first: a client that tries again and again would fill the log with opens.
-        room.check()?;
+        let room = check_room(group, journal, makes_room)?;
         let admission = self.context.admission.stream()?;
         let (opened, log_index) = open_journal(&active, open, until).await?;
         let (output, answers) = mpsc::channel(16);
@@ -118,12 +112,19 @@ impl pb::journals_server::Journals for Journals {
         request: Request<pb::ReadRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
-        let request = request.into_inner();
+        let (call, _, request) = request.into_parts();
         let active = self.context.active()?;
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
+        let wanted = Wanted::of(&call, request.floor)?;
         let served = reads::reach(&active, request.floor, until).await?;
         let installs = active.router.group().view().installs();
-        let (stat, range) = range_of(&active, &journal, request.from, request.to)?;
+        let (view, stat, range) = {
+            let state = active.router.group().view().read();
+            let (view, range) = wanted.range(&state, &journal, (request.from, request.to))?;
+            let stat = view_stat(&state, &view);
+            (view.journal, stat, range)
+        };
+        let reading = self.context.readers.enter(&view);
         reads::stored(&active, until).await?;
         let (output, answers) = mpsc::channel(READ_AHEAD);
         let header = pb::ReadHeader {
@@ -137,9 +138,16 @@ impl pb::journals_server::Journals for Journals {
         let _ = output.send(Ok(header)).await;
         let context = self.context.clone();
         task::spawn(async move {
-            if let Err(error) =
-                send_range(&active, (&journal, &stat), installs, range, &output).await
-            {
+            let sent = send_range(
+                &active,
+                (&journal, &stat),
+                (&view, installs),
+                range,
+                &output,
+            )
+            .await;
+            drop(reading);
+            if let Err(error) = sent {
                 if matches!(
                     error,
                     NodeError::Storage(_) | NodeError::DamagedJournal { .. }
@@ -161,7 +169,12 @@ impl pb::journals_server::Journals for Journals {
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let state = view.read();
-        let stat = journal_stat(&state, state.journal(&journal).map_err(NodeError::from)?);
+        let wanted = Wanted::of(&call, request.floor)?;
+        let view = wanted.view(&state, state.journal(&journal).map_err(NodeError::from)?);
+        if wanted.named.is_some() {
+            drop(self.context.readers.enter(&view.journal));
+        }
+        let stat = view_stat(&state, &view);
         let (applied_index, stale) = (served.applied_index, served.stale);
         Ok(Response::new(pb::StatResponse {
             stat: Some(stat),
@@ -180,7 +193,8 @@ impl pb::journals_server::Journals for Journals {
         let (id, fold) = {
             let state = view.read();
             let record = state.journal(&journal).map_err(NodeError::from)?;
-            (record.id, record.fold)
+            let wanted = Wanted::of(&call, request.floor)?;
+            (record.id, wanted.view(&state, record).journal.fold)
         };
         let writes = fold.map(|fold| view.outlines().writes(id, &fold));
         Ok(Response::new(outline_to_pb(&writes.unwrap_or_default())))
@@ -214,7 +228,25 @@ impl pb::journals_server::Journals for Journals {
         &self,
         request: Request<pb::FoldJournal>,
     ) -> Result<Response<pb::JournalFolded>, Status> {
+        let name = journal_from_pb(request.get_ref().journal.clone()).map_err(NodeError::from)?;
+        let is_store = {
+            let active = self.context.active()?;
+            let state = active.router.group().view().read();
+            state.journal(&name).is_ok_and(|it| state.is_store(it))
+        };
+        // No rejection: after one, a host of an earlier release would upload its files all the same.
+        if is_store {
+            let why = "the servers fold the workers of `dos-cluster run` by themselves";
+            return Err(NodeError::Refused(why.to_owned()).into());
+        }
         propose!(&self.context, request, FoldJournal => JournalFolded)
+    }
+
+    async fn begin_fold(
+        &self,
+        request: Request<pb::BeginFold>,
+    ) -> Result<Response<pb::JournalFolded>, Status> {
+        propose!(&self.context, request, BeginFold => JournalFolded)
     }
 
     async fn prune(
@@ -250,6 +282,7 @@ impl Journals {
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::of(&caller, &view.read(), &request.job, &request.worker)?;
         let with_cuts = scope.is_one_worker();
+        let wanted = Wanted::of(&call, request.floor)?;
         let list = List::new(&view, scope, move |state, worker, stats| {
             let cuts = with_cuts.then(|| state.restart_cuts(worker));
             let cuts = cuts.unwrap_or_default();
@@ -257,7 +290,7 @@ impl Journals {
             stats.extend(journals.filter_map(|id| {
                 Some(pb::JournalStat {
                     restart_cut: cuts.get(id).map(|at| at.0),
-                    ..journal_stat(state, state.journal_by_id(*id)?)
+                    ..view_stat(state, &wanted.view(state, state.journal_by_id(*id)?))
                 })
             }));
             true
@@ -288,6 +321,30 @@ impl Journals {
             response: Some(append_response::Response::Opened(opened)),
         }
     }
+}
+
+/// Refuses a stream whose appends the disks have no room for.
+fn check_room(
+    group: &Group,
+    name: JournalRef,
+    makes_room_until: Option<Offset>,
+) -> Result<append::Room, NodeError> {
+    let (tail, is_of_run) = {
+        let state = group.view().read();
+        let worker = state.worker(&name.owner);
+        (
+            state.journal(&name).map_or(Offset::ZERO, |it| it.tail),
+            worker.is_ok_and(|worker| state.lease(worker.id).is_some()),
+        )
+    };
+    let view = group.view().clone();
+    let folds = move || append::is_needed_to_fold(&view.read(), &name);
+    let mut room = append::Room::new(group.peers().disks(), folds);
+    if let Some(until) = makes_room_until.filter(|_| is_of_run) {
+        room.makes_room(tail, until);
+    }
+    room.check(tail)?;
+    Ok(room)
 }
 
 /// Records that a writer has ended, before its client learns of the stream's end: whoever looks then finds the journal free.
@@ -322,165 +379,5 @@ async fn open_journal(
         other => Err(NodeError::LeaderLost {
             why: format!("an answer to another command: {other:?}"),
         }),
-    }
-}
-
-fn range_of(
-    active: &ActiveNode,
-    journal: &JournalRef,
-    from: u64,
-    to: Option<u64>,
-) -> Result<(pb::JournalStat, OffsetRange), NodeError> {
-    let state = active.router.group().view().read();
-    let record = state.journal(journal)?;
-    let tail = record.tail.0;
-    let to = to.unwrap_or(tail);
-    if from > to || to > tail {
-        return Err(NodeError::OutOfRange {
-            journal: journal.to_string(),
-            from,
-            to,
-            tail,
-        });
-    }
-    Ok((
-        journal_stat(&state, record),
-        OffsetRange {
-            from: Offset(from),
-            to: Offset(to),
-        },
-    ))
-}
-
-/// Sends the range in parts. A slow reader delays only itself.
-async fn send_range(
-    active: &ActiveNode,
-    (journal, stat): (&JournalRef, &pb::JournalStat),
-    installs: u64,
-    range: OffsetRange,
-    output: &mpsc::Sender<Result<pb::ReadResponse, Status>>,
-) -> Result<(), NodeError> {
-    let view = active.router.group().view();
-    let id = JournalId(stat.id);
-    let mut from = range.from;
-    while from < range.to {
-        // Wait for room first, so that no bytes are kept in memory for a reader that is slow.
-        let Ok(_) = output.reserve().await else {
-            return Ok(());
-        };
-        let rest = OffsetRange { from, to: range.to };
-        let cut = || NodeError::CutMeanwhile {
-            journal: journal.to_string(),
-        };
-        let part = {
-            let state = view.read();
-            state.journal_by_id(id).ok_or_else(cut)?.part(rest)
-        };
-        let chunks = match part {
-            Part::Stored(holder, part) => {
-                let store = view.store().clone();
-                task::blocking(move || store.read(holder, part, READ_BYTES)).await
-            }
-            Part::Padding(gap, part) => Ok(vec![pad(gap, part)]),
-        };
-        // These bytes belong to the journal as it was announced only if it was not cut or folded since, and no snapshot has replaced
-        // the state.
-        let is_the_same = {
-            let state = view.read();
-            let now = state.journal_by_id(id);
-            now.is_some_and(|now| stat.goes_on(&journal_stat(&state, now), from.0))
-        };
-        if !is_the_same || view.installs() != installs || !installs.is_multiple_of(2) {
-            return Err(cut());
-        }
-        let chunks = chunks.map_err(|source| match source {
-            StorageError::JournalDamaged { journal: id, .. } => {
-                view.store().found_damaged(id);
-                NodeError::DamagedJournal {
-                    journal: journal.to_string(),
-                    source,
-                }
-            }
-            other => other.into(),
-        })?;
-        for chunk in join_small(chunks) {
-            let crc32c = crc32c::crc32c(&chunk.data);
-            from = chunk.at.advance(chunk.data.len()).unwrap_or(range.to);
-            let data = pb::ReadData {
-                at: chunk.at.0,
-                data: chunk.data,
-                crc32c,
-            };
-            let message = pb::ReadResponse {
-                response: Some(read_response::Response::Data(data)),
-            };
-            if output.send(Ok(message)).await.is_err() {
-                return Ok(());
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The first part of a range in the padding of a folded journal.
-fn pad(gap: OffsetRange, mut part: OffsetRange) -> Chunk {
-    part.to = part
-        .to
-        .min(part.from.advance(READ_BYTES).unwrap_or(part.to));
-    Chunk {
-        at: part.from,
-        data: padding(gap, part),
-    }
-}
-
-/// Joins small chunks; each chunk begins where the one before it ends.
-fn join_small(chunks: Vec<Chunk>) -> impl Iterator<Item = Chunk> {
-    let mut rest = chunks.into_iter().peekable();
-    std::iter::from_fn(move || {
-        let first = rest.next()?;
-        let fits = |bytes: usize, next: &Chunk| bytes + next.data.len() <= JOINED_BYTES_MAX;
-        if !rest.peek().is_some_and(|next| fits(first.data.len(), next)) {
-            return Some(first);
-        }
-        let mut data = BytesMut::with_capacity(JOINED_BYTES_MAX);
-        data.extend_from_slice(&first.data);
-        while let Some(next) = rest.next_if(|next| fits(data.len(), next)) {
-            data.extend_from_slice(&next.data);
-        }
-        let data = data.freeze();
-        Some(Chunk { at: first.at, data })
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn small_chunks_are_sent_together_and_large_ones_as_they_are() {
-        let lengths = [10, 20, 65_000, 600, 70_000, 5, 65_531, 1];
-        let (mut chunks, mut at) = (Vec::new(), Offset(7));
-        for (nth, bytes) in lengths.into_iter().enumerate() {
-            let data = vec![u8::try_from(nth).unwrap(); bytes].into();
-            chunks.push(Chunk { at, data });
-            at = at.advance(bytes).unwrap();
-        }
-        let whole: Vec<_> = chunks
-            .iter()
-            .flat_map(|chunk| chunk.data.to_vec())
-            .collect();
-        let joined: Vec<_> = join_small(chunks).collect();
-        let found: Vec<_> = joined.iter().map(|chunk| chunk.data.len()).collect();
-        assert_eq!(found, [65_030, 600, 70_000, 65_536, 1]);
-        let mut next = Offset(7);
-        for chunk in &joined {
-            assert_eq!(chunk.at, next);
-            next = next.advance(chunk.data.len()).unwrap();
-        }
-        let bytes: Vec<_> = joined
-            .iter()
-            .flat_map(|chunk| chunk.data.to_vec())
-            .collect();
-        assert!(bytes == whole);
     }
 }

@@ -9,6 +9,7 @@ mod endpoints;
 mod forward;
 mod job_watch;
 mod jobs;
+mod journal_reads;
 mod journals;
 mod lists;
 mod propose;

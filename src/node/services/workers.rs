@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
-    node::{context::NodeContext, status::NodeError},
+    env::time,
+    node::{context::NodeContext, history, status::NodeError},
     pb,
 };
 
@@ -130,6 +131,26 @@ impl pb::workers_server::Workers for Workers {
         let state = view.read();
         let worker = state.worker(&worker).map_err(NodeError::from)?;
         Ok(Response::new(worker_stat(&state, worker)))
+    }
+
+    async fn locate(
+        &self,
+        request: Request<pb::LocateRequest>,
+    ) -> Result<Response<pb::LocateResponse>, Status> {
+        let (call, _, request) = request.into_parts();
+        let worker = worker_from_pb(request.worker).map_err(NodeError::from)?;
+        let (view, _) = reads::view(&self.context, &call, None).await?;
+        let state = view.read();
+        let worker = state.worker(&worker).map_err(NodeError::from)?;
+        let store = state.store_of(worker);
+        let mark = store.and_then(|(_, history)| history.marks.at(request.unix_ms));
+        Ok(Response::new(pb::LocateResponse {
+            unix_ms: mark.map(|mark| mark.unix_ms),
+            offset: mark.map_or(0, |mark| mark.offset.0),
+            cuts: store.map_or(0, |(journal, _)| journal.end_cuts()),
+            history: history::stat::of_worker(&state, worker),
+            now_unix_ms: time::unix_millis(),
+        }))
     }
 
     async fn list(

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt::Write, sync::Arc, time::Duration};
 
 use super::all_workers;
 use crate::{
-    domain::{ByteSize, Journal, NodeId},
+    domain::{ByteSize, NodeId},
     env::{task, time::Instant},
     node::{
         context::{ActiveNode, NodeContext},
@@ -297,13 +297,7 @@ fn no_new_data(
 async fn largest_job(view: &StateView) -> Option<LargestJob> {
     let (mut jobs, mut all) = (BTreeMap::<String, u64>::new(), 0);
     all_workers::for_each(view, |state, worker| {
-        let journals = worker.journals.values();
-        let bytes = journals.map(|journal| {
-            state
-                .journal_by_id(*journal)
-                .map_or(0, Journal::stored_bytes)
-        });
-        let bytes: u64 = bytes.sum();
+        let bytes = state.kept_bytes(worker);
         *jobs.entry(worker.name.job.to_string()).or_default() += bytes;
         all += bytes;
     })

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tonic::{Status, transport::Channel};
 
 use crate::{
-    codec::wire::{journal_from_pb, journal_to_pb},
-    domain::{JournalId, JournalRef, NodeId, Offset, OffsetRange},
+    codec::wire::{journal_from_pb, journal_to_pb, metadata},
+    domain::{Journal, JournalId, JournalRef, NodeId, Offset, State},
     env::{net, task, time},
     node::{
         context::{ActiveNode, NodeContext},
@@ -58,22 +58,18 @@ async fn repair(
         let found = {
             let state = view.read();
             state.journal_by_id(journal).and_then(|record| {
-                // What was folded is read as the beginning of another journal.
-                let whole = record.base_of.and_then(|whole| state.journal_by_id(whole));
-                let stat = journal_stat(&state, whole.unwrap_or(record));
-                from = from.max(record.own_from());
-                Some((
-                    journal_from_pb(stat.journal.clone()).ok()?,
-                    record.tail,
-                    stat,
-                ))
+                let range = state.next_stored(record, from);
+                Some((range, stat_for(&state, record, range.from)?))
             })
         };
-        let Some((name, tail, stat)) = found.filter(|(_, tail, _)| from < *tail) else {
+        let Some((range, stat)) = found.filter(|(range, _)| range.from < range.to) else {
             break;
         };
+        let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
+        let tail = range.to;
+        from = range.from;
         view.stored().await.map_err(|error| error.to_string())?;
-        let (reader, range) = (store.clone(), OffsetRange { from, to: tail });
+        let reader = store.clone();
         let read = task::blocking(move || reader.read(journal, range, PART_BYTES)).await;
         let at = match read {
             Ok(chunks) => {
@@ -95,6 +91,22 @@ async fn repair(
     store.repaired(journal);
     tracing::info!(%journal, refilled, "a journal that was damaged is whole again");
     Ok(())
+}
+
+/// The journal as another member must read it to give these bytes of `record`, which may be one of its bases. `None` for a base that is
+/// still being made: the first read after its fold finds the damage again.
+fn stat_for(state: &State, record: &Journal, at: Offset) -> Option<pb::JournalStat> {
+    let Some(whole) = record.base_of else {
+        return Some(journal_stat(state, &state.view(record, at).journal));
+    };
+    let whole = state.journal_by_id(whole)?;
+    let earlier = state.history(whole.id).into_iter();
+    let folds = earlier.flat_map(|it| &it.earlier).filter_map(|it| it.fold);
+    let fold = folds.chain(whole.fold).find(|it| it.base == record.id)?;
+    Some(journal_stat(
+        state,
+        &state.view(whole, fold.own_from).journal,
+    ))
 }
 
 /// Reads a part of a journal at the first other member that gives it.
@@ -144,6 +156,9 @@ async fn read(
     stat: &pb::JournalStat,
 ) -> Result<Vec<u8>, Status> {
     let from = request.from;
+    let mut request = tonic::Request::new(request);
+    let own_from = stat.own_from();
+    metadata::put(request.metadata_mut(), metadata::BEGINNING, Some(own_from));
     let mut answers = client.read(request).await?.into_inner();
     let mut data = Vec::new();
     while let Some(answer) = answers.message().await? {

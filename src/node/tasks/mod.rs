@@ -20,6 +20,7 @@ use super::context::{ActiveNode, NodeContext};
 /// Starts all of them.
 pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     super::succession::watch(context.clone(), active.clone());
+    super::history::start(context, active);
     membership_log::start(active.router.group());
     writer_expiry::start(context.clone(), active.clone());
     disk_stall::start(context.clone(), active.clone());

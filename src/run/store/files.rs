@@ -10,6 +10,7 @@ use rustix::{
     io::Errno,
 };
 
+use super::quota::Quota;
 use crate::{
     client::{StoreJournal, tree::Slot},
     codec::ops::Op,
@@ -17,7 +18,9 @@ use crate::{
 };
 
 /// Free space that new data may not take: removing files needs some for the journal.
-pub(in crate::run) const RESERVE_BYTES: u64 = 8 << 20;
+const RESERVE_BYTES: u64 = 8 << 20;
+/// What removing a file frees at least: its slots, in a new beginning.
+const SLOTS_BYTES: u64 = 1 << 10;
 /// Most files that are kept open; well below the usual limit of a process.
 const OPEN_MAX: usize = 256;
 /// Writes of at least this size are taken for a stream. Those of a database's commits are smaller.
@@ -30,11 +33,18 @@ const BEHIND_BYTES: u64 = 32 << 20;
 pub(in crate::run) trait Journal {
     /// As [`StoreJournal::record`].
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize>;
+
+    /// As [`StoreJournal::freed`].
+    fn freed(&self, _bytes: u64) {}
 }
 
 impl Journal for StoreJournal {
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize> {
         self.record(op, apply)
+    }
+
+    fn freed(&self, bytes: u64) {
+        self.freed(bytes);
     }
 }
 
@@ -43,6 +53,7 @@ pub(super) struct Files<J> {
     pub(super) journal: Arc<J>,
     directory: File,
     open: HashMap<String, Arc<File>>,
+    quota: Option<Quota>,
 }
 
 impl<J: Journal> Files<J> {
@@ -52,6 +63,7 @@ impl<J: Journal> Files<J> {
             journal,
             directory: fs::open(directory)?,
             open: HashMap::new(),
+            quota: None,
         })
     }
 
@@ -84,18 +96,73 @@ impl<J: Journal> Files<J> {
         }
     }
 
-    pub(super) fn space(&self) -> io::Result<StatVfs> {
-        Ok(rustix::fs::fstatvfs(&self.directory)?)
+    /// Bounds the size of these files from now on.
+    pub(super) fn limit(
+        &mut self,
+        bytes_max: u64,
+        paths: impl Iterator<Item = String>,
+    ) -> io::Result<()> {
+        self.quota = Some(Quota::new(bytes_max));
+        paths.into_iter().try_for_each(|path| self.account(&path))
     }
 
-    pub(super) fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let space = self.space()?;
+    /// Counts a file anew after a change, if the size is bounded.
+    pub(super) fn account(&mut self, path: &str) -> io::Result<()> {
+        if self.quota.is_some() {
+            let (_, blocks) = self.size(path)?;
+            self.quota
+                .iter_mut()
+                .for_each(|it| it.note(path, blocks * 512));
+        }
+        Ok(())
+    }
+
+    /// The space that the program has.
+    pub(super) fn space(&self) -> io::Result<StatVfs> {
+        let mut disk = rustix::fs::fstatvfs(&self.directory)?;
+        disk.f_bavail = disk
+            .f_bavail
+            .saturating_sub(RESERVE_BYTES / disk.f_frsize.max(1));
+        Ok(match &self.quota {
+            Some(quota) => quota.bound(disk),
+            None => disk,
+        })
+    }
+
+    /// Refuses unless the local disk has room for so many more bytes.
+    pub(super) fn check_disk(&self, bytes: u64) -> io::Result<()> {
+        let space = rustix::fs::fstatvfs(&self.directory)?;
         if space.f_blocks > 0
             && space.f_bavail.saturating_mul(space.f_frsize) < RESERVE_BYTES + bytes
         {
             return Err(Errno::NOSPC.into());
         }
         Ok(())
+    }
+
+    /// The same, and unless the files may grow by so much.
+    pub(super) fn check_space(&self, bytes: u64) -> io::Result<()> {
+        match &self.quota {
+            Some(quota) if quota.free() < bytes => Err(Errno::NOSPC.into()),
+            _ => self.check_disk(bytes),
+        }
+    }
+
+    /// The part of a write that keeps the files within their bound.
+    pub(super) fn fitting<'a>(
+        &mut self,
+        path: &str,
+        at: u64,
+        data: &'a [u8],
+    ) -> io::Result<&'a [u8]> {
+        let file = self.file(path)?;
+        let Some(quota) = &self.quota else {
+            return Ok(data);
+        };
+        match quota.fitting(path, &file, at..at + data.len() as u64) {
+            0 if !data.is_empty() => Err(Errno::NOSPC.into()),
+            bytes => Ok(&data[..usize::try_from(bytes).unwrap_or(data.len())]),
+        }
     }
 
     pub(super) fn write(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<usize> {
@@ -106,6 +173,7 @@ impl<J: Journal> Files<J> {
             data: Bytes::copy_from_slice(data),
         };
         let written = self.journal.record(op, &|| file.write_at(data, offset))?;
+        self.account(path)?;
         if let Some(from) = uncached_from(offset, written as u64) {
             let bytes = NonZeroU64::new(BEHIND_BYTES);
             rustix::fs::fadvise(file, from, bytes, Advice::DontNeed).ok();
@@ -131,29 +199,34 @@ impl<J: Journal> Files<J> {
 
     pub(super) fn set_len(&mut self, path: &str, length: u64) -> io::Result<()> {
         let file = self.file(path)?;
+        let (_, blocks) = self.size(path)?;
         let op = Op::SetLength {
             path: path.to_owned().into(),
             length,
         };
         self.journal
-            .record(op, &|| file.set_len(length).map(|()| 0))
-            .map(drop)
+            .record(op, &|| file.set_len(length).map(|()| 0))?;
+        if let freed @ 1.. = blocks.saturating_sub(self.size(path)?.1) {
+            self.journal.freed(freed * 512);
+        }
+        self.account(path)
     }
 
     pub(super) fn remove(&mut self, path: &str) -> io::Result<()> {
         self.open.remove(path);
+        let (_, blocks) = self.size(path)?;
         let remove = || match rustix::fs::unlinkat(&self.directory, path, AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(0),
             Err(error) => Err(error.into()),
         };
-        self.journal
-            .record(
-                Op::Remove {
-                    path: path.to_owned().into(),
-                },
-                &remove,
-            )
-            .map(drop)
+        self.journal.record(
+            Op::Remove {
+                path: path.to_owned().into(),
+            },
+            &remove,
+        )?;
+        self.journal.freed(blocks * 512 + SLOTS_BYTES);
+        self.account(path)
     }
 }
 

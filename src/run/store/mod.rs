@@ -6,6 +6,7 @@
 
 mod files;
 mod names;
+mod quota;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +26,7 @@ use crate::{
     env::fs::File,
 };
 use files::Files;
-pub(super) use files::{Journal, RESERVE_BYTES};
+pub(super) use files::Journal;
 
 /// The longest file of ext4: every host must be able to restore it.
 const FILE_BYTES_MAX: u64 = (1 << 44) - 4096;
@@ -72,6 +73,8 @@ pub(super) struct Store<J> {
     orphans: Vec<usize>,
     /// Inodes whose times are newer than their slots.
     touched: BTreeSet<usize>,
+    /// Whether a name or the end of a file was removed since [`Store::take_has_removed`].
+    has_removed: bool,
 }
 
 impl<J: Journal> Store<J> {
@@ -89,6 +92,7 @@ impl<J: Journal> Store<J> {
             replaced: Vec::new(),
             orphans: Vec::new(),
             touched: BTreeSet::new(),
+            has_removed: false,
         };
         store.references[ROOT].names = 1;
         for slot in (0..store.tree.names.len()).rev() {
@@ -106,6 +110,18 @@ impl<J: Journal> Store<J> {
             }
         }
         Ok(store)
+    }
+
+    /// Refuses with ENOSPC what would make the files larger than this, with their tables.
+    pub(super) fn limit(&mut self, bytes_max: u64) -> io::Result<()> {
+        let inodes = self.tree.inodes.iter().enumerate();
+        let data = inodes.filter_map(|(number, inode)| inode.map(|_| data_path(number)));
+        let tables = [Inode::FILE, crate::client::tree::Name::FILE].map(str::to_owned);
+        self.files.limit(bytes_max, data.chain(tables))
+    }
+
+    pub(super) fn take_has_removed(&mut self) -> bool {
+        std::mem::take(&mut self.has_removed)
     }
 
     pub(super) fn journal(&self) -> &Arc<J> {
@@ -176,14 +192,17 @@ impl<J: Journal> Store<J> {
     /// Returns the bytes written, which on a full disk may be fewer.
     pub(super) fn write(&mut self, number: usize, at: u64, data: &[u8]) -> io::Result<usize> {
         check_end(at, data.len() as u64)?;
-        self.files.check_space(2 * data.len() as u64)?;
-        let written = self.files.write(&data_path(number), at, data)?;
+        self.files.check_disk(2 * data.len() as u64)?;
+        let path = data_path(number);
+        let data = self.files.fitting(&path, at, data)?;
+        let written = self.files.write(&path, at, data)?;
         self.touch(number, true);
         Ok(written)
     }
 
     pub(super) fn set_len(&mut self, number: usize, length: u64) -> io::Result<()> {
         check_end(length, 0)?;
+        self.has_removed |= length < self.files.size(&data_path(number))?.0;
         self.files.set_len(&data_path(number), length)?;
         self.touch(number, true);
         Ok(())
@@ -201,6 +220,7 @@ impl<J: Journal> Store<J> {
         self.files
             .check_space(bytes.min(end.saturating_sub(stat.blocks * 512)))?;
         rustix::fs::fallocate(self.content(number)?, FallocateFlags::KEEP_SIZE, at, bytes)?;
+        self.files.account(&data_path(number))?;
         if !keep_size && end > stat.bytes {
             self.set_len(number, end)?;
         }

@@ -50,7 +50,7 @@ impl<J: Journal> Store<J> {
         inode: Inode,
         target: &[u8],
     ) -> io::Result<usize> {
-        self.files.check_space(0)?;
+        self.files.check_space(1)?;
         let number = self.add_inode(inode)?;
         let filled = match target {
             [] => Ok(()),
@@ -70,6 +70,7 @@ impl<J: Journal> Store<J> {
         if self.references[number].names >= LINKS_MAX {
             return Err(Errno::MLINK.into());
         }
+        self.files.check_space(1)?;
         self.add_name(number, parent, name)?;
         self.touch(number, false);
         Ok(())
@@ -81,6 +82,7 @@ impl<J: Journal> Store<J> {
         self.check_empty(slot)?;
         self.write_name(slot, None)?;
         let number = self.leave(slot);
+        self.has_removed = true;
         self.free_names.push(slot);
         self.collect(number);
         Ok(())

@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::GROUP;
-use crate::codec::key::{Key, MetaItem};
-use crate::codec::value;
-use crate::domain::{Change, JournalId, Offset, State};
-use crate::storage::wal::{LogId, PayloadPlace, Wal};
+use crate::{
+    codec::{
+        key::{Key, MetaItem},
+        value,
+    },
+    domain::{Change, JournalId, Offset, State, history},
+    storage::wal::{LogId, PayloadPlace, Wal},
+};
 
 /// Neighbouring chunks of one batch are stored as one up to this many bytes: a worker that appends line by line would
 /// otherwise make as many keys as lines.
@@ -111,12 +115,18 @@ impl StateBatch {
                     state.journal_by_id(id).map(value::encode_journal)
                 }),
                 Change::Checkpoint(worker, id) => batch.record(Key::Checkpoint(worker, id), || {
+                    if let Some(journal) = history::journal_of_key(worker) {
+                        return value::history::encode(journal, state.history(journal)?, id.number);
+                    }
                     let worker = state.worker_by_id(worker)?;
                     worker.checkpoints.get(&id).map(value::encode_checkpoint)
                 }),
                 Change::Job(id) => batch.record(Key::Job(id), || match state.cluster_record(id) {
                     Some(record) => Some(value::encode_cluster_record(id, record)),
-                    None => state.job_record(id).map(value::encode_job),
+                    None => Some(value::encode_bounded_job(
+                        state.job_record(id)?,
+                        state.keep_bytes_in(id),
+                    )),
                 }),
                 Change::Member(node) => batch.record(Key::Member(node), || {
                     state.member(node).map(value::encode_member)

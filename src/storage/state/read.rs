@@ -1,21 +1,26 @@
 //! Turns stored bytes into chunks and records. Every value is compared with its checksum before it is used.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
 
-use super::batch::{Entry, chunk_key};
-use super::{Chunk, StorageError};
-use crate::codec::key::{Key, MetaItem};
-use crate::codec::{CodecError, value};
-use crate::domain::{
-    Checkpoint, JobId, JobRecord, Journal, JournalId, Member, Offset, OffsetRange, State, Worker,
-    WorkerId,
+use super::{
+    Chunk, StorageError,
+    batch::{Entry, chunk_key},
 };
-use crate::domain::{
-    lease::Lease,
-    state::{ClusterRecord, Counters},
+use crate::{
+    codec::{
+        CodecError,
+        key::{Key, MetaItem},
+        value,
+    },
+    domain::{
+        Checkpoint, JobId, JobRecord, Journal, JournalId, Member, Offset, OffsetRange, State,
+        Worker, WorkerId,
+        history::{self, HistoryRecord},
+        lease::Lease,
+        state::{ClusterRecord, Counters},
+    },
 };
 
 /// A chunk that was read and checked: its journal, its offset and its bytes.
@@ -172,18 +177,17 @@ impl<'a> ChunkCheck<'a> {
 
     /// Takes the next stored chunk.
     pub(super) fn push(&mut self, (journal, at, data): CheckedChunk) -> Result<(), StorageError> {
-        let next = self.ends.entry(journal).or_insert_with(|| {
-            let record = self.state.journal_by_id(journal);
-            // The first chunk may begin earlier: it is the one that has the first byte.
-            record.map_or(Offset::ZERO, Journal::own_from).min(at)
-        });
+        let next = self.ends.entry(journal).or_default();
+        let record = self.state.journal_by_id(journal);
+        // The chunk that has the first byte after a gap may begin earlier.
+        let needed = record.map_or(*next, |it| self.state.next_stored(it, *next).from);
         match at.advance(data.len()) {
-            Some(end) if at == *next && end > at => {
+            Some(end) if (*next..=needed.max(*next)).contains(&at) && end > at => {
                 *next = end;
                 Ok(())
             }
             _ => {
-                let next = *next;
+                let next = needed.max(*next);
                 let why = format!("the stored chunk there is {at} with {} bytes", data.len());
                 Err(self.damaged(journal, next, why))
             }
@@ -203,7 +207,8 @@ impl<'a> ChunkCheck<'a> {
         }
         for journal in self.state.journals() {
             let end = self.ends.get(&journal.id).copied();
-            let end = end.unwrap_or_else(|| journal.own_from());
+            let end = end.unwrap_or_default();
+            let end = end.max(self.state.next_stored(journal, end).from);
             if end != journal.tail {
                 let why = format!("its chunks end here, its record says {}", journal.tail);
                 return Err(self.damaged(journal.id, end, why));
@@ -234,6 +239,8 @@ pub(super) struct Loader {
     jobs: Vec<JobRecord>,
     leases: Vec<(WorkerId, Lease)>,
     of_cluster: Vec<(JobId, ClusterRecord)>,
+    keep_bytes: Vec<(JobId, Option<u64>)>,
+    of_histories: Vec<(JournalId, HistoryRecord)>,
 }
 
 impl Loader {
@@ -271,6 +278,12 @@ impl Loader {
                 self.journals.push(journal);
                 found
             }
+            Key::Checkpoint(worker, _) if history::journal_of_key(worker).is_some() => {
+                let (journal, number, record) = value::history::decode(raw)?;
+                self.of_histories.push((journal, record));
+                let (worker, id) = history::key(journal, number);
+                Key::Checkpoint(worker, id)
+            }
             Key::Checkpoint(worker, _) => {
                 let checkpoint = value::decode_checkpoint(raw)?;
                 let found = Key::Checkpoint(worker, checkpoint.id);
@@ -289,7 +302,9 @@ impl Loader {
                 Key::Job(id)
             }
             Key::Job(_) => {
-                let job = value::decode_job(raw)?;
+                let job = value::decode_job(raw.clone())?;
+                self.keep_bytes
+                    .push((job.id, value::decode_keep_bytes(raw)?));
                 let found = Key::Job(job.id);
                 self.jobs.push(job);
                 found
@@ -345,6 +360,15 @@ impl Loader {
         );
         for (worker, lease) in self.leases {
             state.put_lease(worker, lease);
+        }
+        for (id, bytes) in self.keep_bytes {
+            state.put_keep_bytes(id, bytes);
+        }
+        for (journal, record) in self.of_histories {
+            if state.journal_by_id(journal).is_none() {
+                return Err(damaged("the journal of a history is missing"));
+            }
+            state.put_history_record(journal, record);
         }
         for (id, record) in self.of_cluster {
             state.put_cluster_record(id, record);

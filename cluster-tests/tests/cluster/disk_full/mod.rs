@@ -77,15 +77,27 @@ async fn room(cluster: &TestCluster, place: usize) -> Result<DiskRoom, String> {
     status.disk.ok_or_else(|| "it has not looked yet".into())
 }
 
-/// Leaves so many bytes of each disk, and waits until the cluster takes no new data for that.
-pub(crate) async fn fill_up_to(cluster: &TestCluster, left: u64) {
+/// Somebody else takes all of each disk but so many bytes.
+pub(crate) fn leave_free(cluster: &TestCluster, left: u64) {
     for node in &cluster.nodes {
+        let filler = File::options()
+            .create(true)
+            .append(true)
+            .open(node.on_disk("FILLER"));
+        let filler = filler.unwrap();
         let free = rustix::fs::statvfs(node.on_disk("")).unwrap();
-        let free = free.f_bavail * free.f_frsize;
-        let filler = File::create(node.on_disk("FILLER")).unwrap();
-        let flags = rustix::fs::FallocateFlags::empty();
-        rustix::fs::fallocate(&filler, flags, 0, free - left).unwrap();
+        let more = free.f_bavail * free.f_frsize - left;
+        let (flags, has) = (
+            rustix::fs::FallocateFlags::empty(),
+            filler.metadata().unwrap().len(),
+        );
+        rustix::fs::fallocate(&filler, flags, has, more).unwrap();
     }
+}
+
+/// The same, and waits until the cluster takes no new data for that.
+pub(crate) async fn fill_up_to(cluster: &TestCluster, left: u64) {
+    leave_free(cluster, left);
     let status = async |place| cluster.status(place).await.map(|status| status.no_new_data);
     eventually("no node takes new data", WITHIN, async || {
         // The leader decides, and the others hear of it with the next heartbeat.

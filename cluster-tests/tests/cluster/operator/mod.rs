@@ -4,6 +4,7 @@
 //! `DOS_TEST_SEED` runs other seeds (`7`, or `7,8,9`), and `DOS_TEST_STEPS` another number of actions for each.
 
 mod old_workers;
+pub(crate) mod servers;
 mod site;
 mod went_back;
 

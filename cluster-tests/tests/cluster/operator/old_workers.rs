@@ -70,9 +70,7 @@ async fn no_file_grows_with_the_age_of_a_worker() {
     age(&mut site).await;
     site.open().await;
     eventually("the fold waits", SETTLE_WITHIN, async || {
-        let stat = ["journal", "stat", "job/w/.dos-fold.w.journal"];
-        let stat = site.cluster.cli(&stat).await;
-        check(stat.code == 0, || stat.stderr)
+        site.is_folding().await
     })
     .await;
     moves_with_limited_files(&mut site).await;

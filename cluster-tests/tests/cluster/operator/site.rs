@@ -12,7 +12,9 @@ use dos_cluster::{
     domain::{CheckpointId, JournalRef},
     pb,
 };
-use dos_cluster_tests::{TestCluster, cli, load::scramble, pattern};
+use dos_cluster_tests::{TestCluster, load::scramble, pattern, wait::check};
+
+use super::servers;
 
 const FOLDS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -158,6 +160,13 @@ impl Site {
         stat.unwrap().stat.unwrap()
     }
 
+    pub(super) async fn is_folding(&self) -> Result<(), String> {
+        let folding = self.stat().await.folding;
+        check(folding.is_some_and(|it| it.bytes > 0), || {
+            "no fold is under way".into()
+        })
+    }
+
     pub(super) fn fold_soon(&self) {
         let mut soon = FoldOptions::default();
         soon.bytes_min = 1 << 20;
@@ -214,48 +223,17 @@ impl Site {
     }
 
     pub(super) async fn restore_backup(&mut self, backup: &Saved) {
-        self.cluster.kill9_all();
-        self.cluster.nodes[0].wipe();
-        let to = text(&self.cluster.nodes[0].data_dir);
-        self.run(&["backup", "restore", text(&backup.path), "--data-dir", to])
-            .await;
-        self.grow_from(0).await;
-    }
-
-    pub(super) async fn recover(&mut self, survivor: usize) {
-        self.cluster.kill9_all();
-        let data = text(&self.cluster.nodes[survivor].data_dir);
-        self.run(&["recover", "--data-dir", data, "--yes"]).await;
-        self.grow_from(survivor).await;
-    }
-
-    /// Starts the first member of a new cluster, and has the others join it.
-    async fn grow_from(&mut self, first: usize) {
-        self.cluster.nodes[first].start();
-        self.cluster.ready().await;
-        for place in (0..self.cluster.nodes.len()).filter(|place| *place != first) {
-            self.join_empty(place, first).await;
-        }
+        servers::restore_backup(&mut self.cluster, &backup.path).await;
         self.client = self.cluster.client();
     }
 
-    async fn join_empty(&mut self, place: usize, member: usize) {
-        self.cluster.nodes[place].wipe();
-        self.cluster.nodes[place].start();
-        self.cluster.answers(place).await;
-        let nodes = &self.cluster.nodes;
-        let _ = cli(nodes[member].address(), &["join", nodes[place].address()])
-            .await
-            .done();
-        self.cluster.ready().await;
+    pub(super) async fn recover(&mut self, survivor: usize) {
+        servers::recover(&mut self.cluster, survivor).await;
+        self.client = self.cluster.client();
     }
 
     pub(super) async fn replace_member(&mut self, place: usize) {
-        let id = self.cluster.status(place).await.unwrap().node_id;
-        self.cluster.nodes[place].kill9();
-        let leader = self.cluster.leader().await;
-        self.run(&["member", "remove", &format!("n{id}")]).await;
-        self.join_empty(place, leader).await;
+        servers::replace_member(&mut self.cluster, place).await;
     }
 
     /// Copies the data directories, while no server runs.

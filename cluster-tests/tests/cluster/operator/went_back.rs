@@ -28,14 +28,10 @@ async fn a_worker_that_folded_since_the_backup_sends_its_files() {
     site.keep_checkpoints(1000).await;
 
     phase("a backup in the middle of a fold, which kept checkpoints block");
-    let fold_copy = crate::journal("job/w/.dos-fold.w.journal");
-    eventually("the files are copied", SETTLE_WITHIN, async || {
+    eventually("a fold has begun", SETTLE_WITHIN, async || {
         site.work().await;
         site.fold_soon();
-        let stat = site.client.stat(&fold_copy, Floor::Linearizable).await;
-        check(stat.is_ok_and(|stat| stat.stat.unwrap().tail > 0), || {
-            "no copy".into()
-        })
+        site.is_folding().await
     })
     .await;
     let (backup, number) = (site.backup().await, site.number);

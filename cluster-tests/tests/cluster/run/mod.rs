@@ -2,7 +2,11 @@
 
 mod command;
 mod file_system;
+mod folds;
+mod moments;
 mod restores;
+mod rewinds;
 mod rounds;
 pub(crate) mod site;
 mod slow;
+mod space;

@@ -5,10 +5,11 @@ use std::{
     io::Read,
     os::fd::AsFd,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::Duration,
+    process::{Child, Command, ExitStatus, Stdio},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use dos_cluster::{client::Floor, pb};
 use dos_cluster_tests::{
     CliOutput, TestCluster, TestNode, cli, eventually, mounts, skip, wait::check,
 };
@@ -247,12 +248,15 @@ impl Running {
         self.child.stdin = None;
     }
 
-    pub(super) async fn exits_with(mut self, code: i32, words: &str) {
-        let status = eventually("it exits", WITHIN, async || {
+    pub(super) async fn exits(&mut self) -> ExitStatus {
+        eventually("it exits", WITHIN, async || {
             self.child.try_wait().unwrap().ok_or_else(String::new)
         })
-        .await;
-        assert_eq!(status.code(), Some(code));
+        .await
+    }
+
+    pub(super) async fn exits_with(mut self, code: i32, words: &str) {
+        assert_eq!(self.exits().await.code(), Some(code));
         assert!(self.said().contains(words), "{words:?} is missing");
     }
 }
@@ -280,4 +284,59 @@ pub(super) async fn two_hosts() -> Option<(TestCluster, Host, Host)> {
     let cluster = TestCluster::start(1).await;
     let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
     Some((cluster, a, b))
+}
+
+/// What `worker show` says of the hosts' worker.
+pub(super) async fn shown(cluster: &TestCluster) -> serde_json::Value {
+    let shown = cluster.cli(&["worker", "show", "shop/db", "-o", "json"]);
+    shown.await.done().json()
+}
+
+/// Waits until `worker show` says something.
+pub(super) async fn shows(
+    cluster: &TestCluster,
+    what: &str,
+    holds: impl Fn(&serde_json::Value) -> bool,
+) {
+    eventually(what, WITHIN, async || {
+        let shown = shown(cluster).await;
+        check(holds(&shown), || shown.to_string())
+    })
+    .await;
+}
+
+/// The store of the hosts' worker, as the cluster has it.
+pub(super) async fn store(cluster: &TestCluster) -> pb::JournalStat {
+    let (client, journal) = (cluster.client(), crate::journal("shop/db/dos-run.store"));
+    let stat = client.stat(&journal, Floor::Linearizable).await;
+    stat.unwrap().stat.unwrap()
+}
+
+pub(super) async fn folds(cluster: &TestCluster) -> u64 {
+    store(cluster).await.folded.map_or(0, |folded| folded.count)
+}
+
+/// Waits until there were more folds than `before`, and none is under way.
+pub(super) async fn is_folded(cluster: &TestCluster, before: u64) {
+    eventually("the history is folded", WITHIN, async || {
+        let stat = store(cluster).await;
+        let is_folded = stat.folded.is_some_and(|folded| folded.count > before);
+        check(is_folded && stat.folding.is_none(), || format!("{stat:?}"))
+    })
+    .await;
+}
+
+/// Waits for the next whole second, and returns it as `--at` takes it. It means the files that are durable now.
+pub(super) async fn next_second() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    let next = Duration::from_secs(now.as_secs() + 1);
+    tokio::time::sleep(next - now + Duration::from_millis(5)).await;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + next).to_string()
+}
+
+/// A script that overwrites a file with so many MiB of noise, so many times.
+pub(super) fn noise(file: &str, mib: u64, times: u64) -> String {
+    format!(
+        "for _ in $(seq {times}); do dd if=/dev/urandom of=/srv/shop/{file} bs=1M count={mib} iflag=fullblock conv=fsync,notrunc status=none; done"
+    )
 }

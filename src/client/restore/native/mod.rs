@@ -14,6 +14,7 @@ use super::{
     overwritten::Folds,
     owner::Created,
     report::{RefusalReason, RefusedPath, Replayed},
+    segmented::Segmented,
     staging::{Numbered, Staging},
 };
 use crate::{
@@ -36,6 +37,8 @@ pub(super) struct Native {
     reserved: Vec<RefusedPath>,
     /// Where the local journal is to begin, if the history was folded.
     begin: Option<(JournalName, Beginning)>,
+    /// Set for a copy, which gets no identity: the journals that it leaves out, because they only made its files.
+    plain: Option<Segmented>,
 }
 
 impl Native {
@@ -44,7 +47,13 @@ impl Native {
             target: TargetDir::new(options, listed)?,
             reserved: Vec::new(),
             begin: None,
+            plain: None,
         })
+    }
+
+    #[cfg(feature = "cli")]
+    pub(super) fn make_plain(&mut self, left_out: Segmented) {
+        self.plain = Some(left_out);
     }
 
     pub(super) fn look(&mut self) -> Result<Vec<PathBuf>, ClientError> {
@@ -153,6 +162,11 @@ impl Native {
             tree::export(&store, &files, Content::Move)?;
             // They would be synced with the files.
             fs::remove_dir_all(staging.journals().as_path()).ok();
+        } else if let Some(left_out) = &self.plain {
+            for name in taken.journals.keys().filter(|it| !left_out.contains(*it)) {
+                Segments::move_unsynced(name, &staging.journals(), &files)
+                    .map_err(|e| ClientError::local("move", staging.journal(name), e))?;
+            }
         } else {
             self.add_journals(options, staging, taken, provenance, None)?;
         }

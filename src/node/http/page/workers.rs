@@ -17,14 +17,14 @@ const ROWS_MAX: usize = 25;
 
 /// The first rows of a table.
 #[derive(Default)]
-struct Rows {
-    urgent: Vec<[Html; 5]>,
-    others: Vec<[Html; 5]>,
+struct Rows<const COLUMNS: usize> {
+    urgent: Vec<[Html; COLUMNS]>,
+    others: Vec<[Html; COLUMNS]>,
     count: u64,
 }
 
-impl Rows {
-    fn add(&mut self, is_urgent: bool, row: impl FnOnce() -> [Html; 5]) {
+impl<const COLUMNS: usize> Rows<COLUMNS> {
+    fn add(&mut self, is_urgent: bool, row: impl FnOnce() -> [Html; COLUMNS]) {
         self.count += 1;
         let rows = if is_urgent {
             &mut self.urgent
@@ -36,7 +36,7 @@ impl Rows {
         }
     }
 
-    fn render(self, headers: [&str; 5]) -> Html {
+    fn render(self, headers: [&str; COLUMNS]) -> Html {
         let rows = self.urgent.into_iter().chain(self.others).take(ROWS_MAX);
         let more = (self.count > ROWS_MAX as u64).then(|| {
             html!("<p><small>{} of {} are shown, those with a problem first. Search to find the others.</small></p>", ROWS_MAX, grouped(self.count))
@@ -53,8 +53,8 @@ impl Rows {
 pub(super) struct Listing {
     find: String,
     jobs: BTreeSet<JobName>,
-    workers: Rows,
-    programs: Rows,
+    workers: Rows<5>,
+    programs: Rows<6>,
 }
 
 impl Listing {
@@ -65,15 +65,16 @@ impl Listing {
         }
     }
 
-    pub(super) fn add(&mut self, worker: &Worker, summary: WorkerSummary<'_>) {
+    pub(super) fn add(&mut self, worker: &Worker, summary: &WorkerSummary<'_>) {
         if !self.find.is_empty() && !format!("/{}", worker.name).contains(&self.find) {
             return;
         }
         self.jobs.insert(worker.name.job.clone());
         match summary.lease {
-            Some(lease) => self.programs.add(summary.silent_ms.is_some(), || {
-                program_row(worker, summary, lease.clone())
-            }),
+            Some(lease) => self.programs.add(
+                summary.silent_ms.is_some() || summary.history_problem.is_some(),
+                || program_row(worker, summary, lease.clone()),
+            ),
             None => self
                 .workers
                 .add(summary.late_ms.is_some(), || worker_row(worker, summary)),
@@ -109,8 +110,14 @@ impl Listing {
             self.find,
             remark,
             rows.render(["Job", "Size", "Workers", "Late", "Recovery line"]),
-            self.programs
-                .render(["Worker under run", "Size", "Epoch", "Holder", "Standbys"]),
+            self.programs.render([
+                "Worker under run",
+                "Size",
+                "Epoch",
+                "Holder",
+                "Standbys",
+                "Reaches back"
+            ]),
             self.workers
                 .render(["Worker", "Size", "Epoch", "Journals", "Newest checkpoint"]),
         )
@@ -138,7 +145,7 @@ fn job_row(job: &JobSummary) -> [Html; 5] {
     ]
 }
 
-fn row(worker: &Worker, summary: WorkerSummary<'_>, fourth: Html, fifth: Html) -> [Html; 5] {
+fn row(worker: &Worker, summary: &WorkerSummary<'_>, fourth: Html, fifth: Html) -> [Html; 5] {
     let removed = worker.retired_at_unix_ms.map(|_| badge("", "removed"));
     let late = summary
         .late_ms
@@ -152,7 +159,7 @@ fn row(worker: &Worker, summary: WorkerSummary<'_>, fourth: Html, fifth: Html) -
     ]
 }
 
-fn worker_row(worker: &Worker, summary: WorkerSummary<'_>) -> [Html; 5] {
+fn worker_row(worker: &Worker, summary: &WorkerSummary<'_>) -> [Html; 5] {
     row(
         worker,
         summary,
@@ -161,7 +168,7 @@ fn worker_row(worker: &Worker, summary: WorkerSummary<'_>) -> [Html; 5] {
     )
 }
 
-fn program_row(worker: &Worker, summary: WorkerSummary<'_>, mut lease: Lease) -> [Html; 5] {
+fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -> [Html; 6] {
     lease.drop_silent(time::unix_millis());
     let silent = summary
         .silent_ms
@@ -179,5 +186,10 @@ fn program_row(worker: &Worker, summary: WorkerSummary<'_>, mut lease: Lease) ->
         html!("<div><bdi>{}</bdi>{}</div>", standby.host, state)
     };
     let standbys = (!lease.standbys.is_empty()).then(|| all(lease.standbys.iter().map(standby)));
-    row(worker, summary, holder, or_dash(standbys))
+    let reach = summary.reach.map(|(age_ms, is_shortened)| {
+        let shortened = is_shortened.then(|| badge("", "shortened"));
+        html!("{}{}", span(age_ms / 1000), all(shortened))
+    });
+    let [name, size, epoch, holder, standbys] = row(worker, summary, holder, or_dash(standbys));
+    [name, size, epoch, holder, standbys, or_dash(reach)]
 }

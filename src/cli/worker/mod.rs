@@ -1,4 +1,7 @@
-//! `dos-cluster worker`: lists workers, and takes them over.
+//! `dos-cluster worker`: lists and shows workers, takes them over, rewinds and removes them.
+
+mod rewind;
+mod show;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
@@ -13,12 +16,12 @@ use super::{
     removal::{RemovalArguments, ask, kept_in_words, remove},
 };
 use crate::{
-    client::{Effect, Floor, TakeoverOptions},
+    client::{Client, Effect, Floor, TakeoverOptions},
     domain::{Epoch, JobName, RestorePoint, WorkerRef},
     pb,
 };
 
-/// Open a worker, list workers, take one over, or remove it
+/// Open, list or show workers; take one over, rewind it, or remove it
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -26,6 +29,8 @@ Examples:
   dos-cluster worker list
   dos-cluster worker list wordcount
   dos-cluster worker takeover wordcount/w1 --at line
+  dos-cluster worker show shop/db
+  dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker rm wordcount/w3")]
 pub(super) struct Worker {
     #[command(subcommand)]
@@ -54,6 +59,14 @@ once another incarnation has taken over.")]
         #[command(flatten)]
         floor: FloorArguments,
     },
+    /// Show one worker: its holder, standbys and size, and how far back its history reaches
+    #[command(after_help = "Example:\n  dos-cluster worker show shop/db")]
+    Show {
+        /// The worker
+        #[arg(value_name = "JOB/WORKER")]
+        worker: WorkerRef,
+    },
+    Rewind(rewind::Rewind),
     /// Fence the current incarnation of a worker for good, and cut its journals at a restore point; `restore` does this too
     #[command(after_help = "\
 Examples:
@@ -188,6 +201,8 @@ impl Worker {
                 };
                 takeover(context, &worker, options).await
             }
+            Verb::Show { worker } => show::show(context, &worker).await,
+            Verb::Rewind(rewind) => rewind.run(context).await,
             Verb::Rm { worker, removal } => rm(context, &worker, &removal).await,
         }
     }
@@ -296,26 +311,27 @@ struct Removed {
     kept: bool,
 }
 
+/// A worker that must be there, in order to do `what` with it.
+async fn find(client: &Client, worker: &WorkerRef, what: &str) -> Result<pb::WorkerStat, Failure> {
+    let listed = client.list_workers(Some(&worker.job), Floor::Linearizable);
+    let (mut workers, name) = (listed.await?.workers.into_iter(), worker.to_string());
+    let stat = workers.find(|stat| worker_name(stat.worker.as_ref()) == name);
+    stat.ok_or_else(|| {
+        let message = format!("cannot {what} worker {worker}: there is none");
+        Failure {
+            effect: Some(Effect::None),
+            ..Failure::refused(message).try_next(format!("dos-cluster worker list {}", worker.job))
+        }
+    })
+}
+
 async fn rm(
     context: &Context,
     worker: &WorkerRef,
     removal: &RemovalArguments,
 ) -> Result<Exit, Failure> {
     let client = context.client()?;
-    let listed = client
-        .list_workers(Some(&worker.job), Floor::Linearizable)
-        .await?;
-    let name = worker.to_string();
-    let mut workers = listed.workers.iter();
-    let stat = workers.find(|stat| worker_name(stat.worker.as_ref()) == name);
-    let unknown = || {
-        let message = format!("cannot remove worker {worker}: there is none");
-        Failure {
-            effect: Some(Effect::None),
-            ..Failure::refused(message).try_next(format!("dos-cluster worker list {}", worker.job))
-        }
-    };
-    let stat = stat.ok_or_else(unknown)?;
+    let (stat, name) = (&find(&client, worker, "remove").await?, worker.to_string());
     let newest = or_dash(stat.newest_checkpoint.map(checkpoint_name));
     let lost = format!(
         "{} with {}, and its newest checkpoint is {newest}",

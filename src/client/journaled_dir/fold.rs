@@ -1,15 +1,6 @@
-//! Folds the history of a worker: replaces it by the shortest journal that makes the same files.
+//! Asks the servers to fold a worker's history once it has outgrown the files, and then frees the beginning of the local journal.
 //!
-//! ```text
-//! 1  from here on the journal's own records stay
-//! 2  every file is copied into a second journal, block by block, while changes go on
-//! 3  once a checkpoint is durable that covers all of that, one command makes the copy the journal's beginning
-//! 4  the beginning of the local journal is given back to the disk
-//! ```
-//!
-//! Nobody waits for the copy, and it needs no lock. Whatever changes while a file is read is told again by the records since step 1:
-//! each byte ends as the last record that touches it says, whatever the copy has there. Before step 3 the copy means nothing. A restore
-//! that meets it replays it first, and then the whole journal over it.
+//! The servers read only their own bytes. The worker chooses the moment, because it knows which checkpoints are still on their way.
 
 use std::{
     collections::BTreeMap,
@@ -18,39 +9,39 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
 use tokio::sync::watch;
 
 use super::{
     Local, Provenance,
-    file_records::{BLOCK_BYTES, FileRecords, bytes_of},
+    file_records::bytes_of,
     made::{Beginning, MadeFiles},
 };
 use crate::{
     client::{
-        AppendOptions, AppendStream, Client, ClientError, ErrorKind, Floor, WorkerIdentity,
+        Client, ClientError, ErrorKind, Floor, WorkerIdentity,
         local_journal::Segments,
         mirror::{MirrorHandle, stat},
         replay::PathMap,
         tree::is_store,
     },
-    codec::wire::kind_to_pb,
     domain::{
-        FoldJournal, JournalKind, JournalName, JournalRef, Offset, journal::fold_copy,
-        limits::PADDING_BYTES_MIN,
+        BeginFold, Epoch, JournalRef, Offset, history::FOLD_BYTES_MIN, journal::is_fold_copy,
     },
     env::{
         task::{self, JoinHandle},
         time,
     },
+    pb,
 };
 
 /// How often the length of the history is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How long after a failure it is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
-/// How often the cluster is asked at first whether it still needs the old beginning, and at last.
-const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
+/// How long a fold waits for the changes so far to become durable, in order to cover them, too.
+const DURABLE_WITHIN: Duration = Duration::from_secs(1);
+/// How often the cluster is asked at first whether a fold is done, and at last.
+const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// When the history of a [`JournaledDir`](super::JournaledDir) is folded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,16 +51,13 @@ pub struct FoldOptions {
     pub times: u64,
     /// But not before it has so many bytes.
     pub bytes_min: u64,
-    /// How long the old beginning stays for readers that follow the journal.
-    pub(crate) delay: Duration,
 }
 
 impl Default for FoldOptions {
     fn default() -> Self {
         Self {
             times: 2,
-            bytes_min: 64 << 20,
-            delay: Duration::ZERO,
+            bytes_min: FOLD_BYTES_MIN,
         }
     }
 }
@@ -138,7 +126,11 @@ impl Drop for Folder {
 
 impl Folder {
     pub(super) fn start(folding: Folding) -> Self {
-        let options = watch::channel(FoldOptions::default()).0;
+        let mut options = FoldOptions::default();
+        if is_store(&folding.journal.journal) {
+            options.times = 0; // the servers decide
+        }
+        let options = watch::channel(options).0;
         let is_closed = folding.is_closed.clone();
         let task = task::spawn(folding.run(options.subscribe()));
         Self {
@@ -220,112 +212,82 @@ impl Folding {
         if history / options.times < files || (history / 2 < files && !has_grown) {
             return Ok(());
         }
-        if self.fold(options.delay).await? {
+        if self.fold(length).await? {
             *measured = 0;
+            self.trim().await?;
         }
         Ok(())
     }
 
-    /// Returns false if that would not make the history shorter.
-    async fn fold(&mut self, delay: Duration) -> Result<bool, ClientError> {
-        let base = self.name_of_copy()?;
-        self.check_alone(&base).await?;
-        let (own_from, paths) = {
-            let local = lock(&self.local);
-            if let Some(broken) = &local.broken {
-                return Err(broken.clone());
-            }
-            (local.journal.length(), local.made.paths())
-        };
-        let mut copy = Copy::begin(self, &base).await?;
-        let mut files = FileRecords::new(self.map.clone(), paths);
-        while files.read(&mut copy.records).await? {
-            if copy.records.len() >= BLOCK_BYTES {
-                copy.send().await?;
-            }
+    /// Has the history folded up to `length`, or as far as it is durable. Returns false if that has not made it shorter.
+    async fn fold(&mut self, length: Offset) -> Result<bool, ClientError> {
+        self.check_alone().await?;
+        // A full cluster takes no more until it is folded.
+        if let Ok(durable) = time::timeout(DURABLE_WITHIN, self.mirror.wait_durable(length)).await {
+            durable?;
         }
-        let (base_end, cut_min) = copy.finish().await?;
-        if own_from.0 < base_end.0.saturating_add(PADDING_BYTES_MIN) {
-            return Ok(false);
+        let at = length.min(self.mirror.status().progress.durable);
+        let before = self.folded;
+        if at > self.await_folded().await? {
+            self.checkpoints.all_from(at).await;
+            let begin = BeginFold {
+                journal: self.journal.clone(),
+                epoch: Some(self.identity.epoch),
+                cuts: None,
+                at,
+                rewind: None,
+            };
+            self.client.begin_fold(begin).await?;
+            self.await_folded().await?;
         }
-        if !delay.is_zero() {
-            time::sleep(delay).await;
-        }
-        self.checkpoints.all_from(cut_min).await;
-        let fold = FoldJournal {
-            journal: self.journal.clone(),
-            epoch: self.identity.epoch,
-            base,
-            base_end,
-            own_from,
-            cut_min,
-        };
-        self.replace(fold).await?;
-        self.folded = (base_end, own_from);
-        self.trim().await?;
-        Ok(true)
+        Ok(self.folded != before)
     }
 
-    fn name_of_copy(&self) -> Result<JournalName, ClientError> {
-        fold_copy(&self.journal.journal).ok_or_else(|| {
-            self.impossible("its name is too long, or begins with a character before the dot")
-        })
-    }
-
-    fn impossible(&self, why: impl Into<String>) -> ClientError {
-        ClientError::BadRequest {
-            what: format!("fold journal {}", self.journal),
-            why: why.into(),
-        }
-    }
-
-    /// Checks that the cluster can fold, and that the files are this journal's alone.
-    async fn check_alone(&self, base: &JournalName) -> Result<(), ClientError> {
-        let impossible = FoldJournal {
-            journal: self.journal.clone(),
-            epoch: self.identity.epoch,
-            base: base.clone(),
-            base_end: Offset(u64::MAX),
-            own_from: Offset::ZERO,
-            cut_min: Offset::ZERO,
-        };
-        match self.client.fold_journal(impossible).await {
-            Err(error) if error.rejected().is_none() => return Err(error),
-            _ => {} // it understands
-        }
-        let owner = &self.journal.owner;
-        let listed = self
-            .client
-            .list_journals(None, Some(owner), Floor::Linearizable);
-        let is_other = |name: &str| ![self.journal.journal.as_str(), base.as_str()].contains(&name);
+    /// Checks that the files are this journal's alone.
+    async fn check_alone(&self) -> Result<(), ClientError> {
+        let owner = Some(&self.journal.owner);
+        let listed = self.client.list_journals(None, owner, Floor::Linearizable);
         for stat in listed.await?.journals {
+            let is_written = stat.kind() == pb::JournalKind::Ops && stat.tail > 0;
             let name = stat.journal.unwrap_or_default().journal;
-            if stat.kind == i32::from(kind_to_pb(JournalKind::Ops))
-                && stat.tail > 0
-                && is_other(&name)
+            if is_written && name != self.journal.journal.as_str() && !is_fold_copy(name.as_bytes())
             {
-                let why = format!("the worker's files also come from journal {name}");
-                return Err(self.impossible(why));
+                return Err(ClientError::BadRequest {
+                    what: format!("fold journal {}", self.journal),
+                    why: format!("the worker's files also come from journal {name}"),
+                });
             }
         }
         Ok(())
     }
 
-    /// Makes the copy the beginning, as soon as no checkpoint needs the old one.
-    async fn replace(&self, fold: FoldJournal) -> Result<(), ClientError> {
+    /// Waits until no fold is under way, which lasts as long as a checkpoint needs the old beginning. Returns where the journal's own
+    /// bytes begin then.
+    async fn await_folded(&mut self) -> Result<Offset, ClientError> {
         let (mut pause, longest) = ASK_EVERY;
         loop {
-            match self.client.fold_journal(fold.clone()).await {
-                Ok(None) => return Ok(()),
-                Ok(Some(_)) => {}
+            match stat(&self.client, &self.journal).await {
+                Ok(found) => {
+                    let found = found.stat.unwrap_or_default();
+                    // IMPORTANT: the folds of a later incarnation say nothing about the local journal.
+                    if found.token.map(|token| Epoch(token.epoch)) != Some(self.identity.epoch) {
+                        return Err(ClientError::JournalCut {
+                            journal: self.journal.clone(),
+                        });
+                    }
+                    if found.folding.is_none() {
+                        let folded = found.folded.unwrap_or_default();
+                        self.folded = (Offset(folded.base_end), found.own_from());
+                        return Ok(found.own_from());
+                    }
+                }
                 Err(error) => match error.kind() {
-                    // It may have been done.
                     ErrorKind::CannotConnect | ErrorKind::Unhealthy | ErrorKind::Timeout => {}
                     _ => return Err(error),
                 },
             }
             time::sleep(pause).await;
-            pause = (pause * 2).min(longest);
+            pause = (pause + pause / 4).min(longest);
         }
     }
 
@@ -384,55 +346,3 @@ impl Folding {
         task::blocking(changing).await
     }
 }
-
-/// The copy that is being made.
-struct Copy<'a> {
-    folding: &'a Folding,
-    stream: AppendStream,
-    /// Records that are not sent yet.
-    records: BytesMut,
-    /// Where the journal ended after the last file was read that was sent.
-    read_at: Offset,
-}
-
-impl<'a> Copy<'a> {
-    async fn begin(folding: &'a Folding, base: &JournalName) -> Result<Self, ClientError> {
-        let (client, epoch) = (&folding.client, folding.identity.epoch);
-        let base = folding.journal.owner.journal(base.clone());
-        let found = stat(client, &base).await?.stat;
-        if found.is_some_and(|left| left.tail > 0) {
-            client.truncate(&base, epoch, Offset::ZERO).await?;
-        }
-        let options = AppendOptions {
-            window_bytes: 2 * BLOCK_BYTES,
-            give_up_after: None,
-            over: None,
-        };
-        let from = Some(Offset::ZERO);
-        let stream = AppendStream::open(client, &base, JournalKind::Ops, epoch, from, options);
-        Ok(Self {
-            folding,
-            stream: stream.await?,
-            records: BytesMut::new(),
-            read_at: Offset::ZERO,
-        })
-    }
-
-    async fn send(&mut self) -> Result<(), ClientError> {
-        self.read_at = lock(&self.folding.local).journal.length();
-        // IMPORTANT: a restore must not find anything here that the journal does not tell yet.
-        self.folding.mirror.wait_durable(self.read_at).await?;
-        self.stream.append(self.records.split().freeze()).await?;
-        Ok(())
-    }
-
-    /// Returns the end of the copy, and where the journal ended after the last file was read.
-    async fn finish(mut self) -> Result<(Offset, Offset), ClientError> {
-        self.send().await?;
-        let progress = self.stream.close().await?;
-        Ok((progress.durable, self.read_at))
-    }
-}
-
-#[cfg(test)]
-mod tests;

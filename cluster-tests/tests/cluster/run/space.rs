@@ -1,0 +1,99 @@
+//! Space for the workers of `run`: the limit of one, and disks that run short.
+
+use dos_cluster_tests::{ClusterOptions, eventually, phase, wait::check};
+
+use super::site::{Host, WITHIN, is_folded, is_possible, noise, shown, shows, two_hosts};
+use crate::disk_full::{allow_full_disks, fill_up_to, leave_free, on_disks};
+
+const MIB: u64 = 1 << 20;
+
+#[tokio::test]
+async fn max_size_gives_enospc_and_a_true_df_and_removing_always_works() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let script = "cd /srv/shop; mib() { df -m --output=size,avail . | tail -n 1 | xargs; }
+        head -c 6M /dev/urandom > a; mib
+        head -c 6M /dev/urandom 2>&1 > b | grep -c \"No space\"; mib
+        dd if=/dev/urandom of=a bs=1M count=6 conv=notrunc,fsync status=none";
+    let said = a
+        .sh(&format!("$RUN --max-size 10MiB -- sh -ec '{script}'"))
+        .await;
+    assert_eq!(said, "10 4\n1\n10 0\n");
+
+    phase("on another host, with a limit below what there is");
+    let script =
+        "cd /srv/shop; echo x 2>/dev/null > c || echo refused; rm a; : > b; echo x > c; cat c";
+    let said = b
+        .sh(&format!("$RUN --max-size 1MiB -- sh -ec '{script}'"))
+        .await;
+    assert_eq!(said, "refused\nx\n");
+
+    phase("an import that does not fit keeps its files");
+    let import = "$BIN run --job shop --worker new --dir /srv/new --import";
+    b.sh("mkdir /srv/new; head -c 3M /dev/urandom > large; cp large /srv/new")
+        .await;
+    b.fails(
+        &format!("{import} --max-size 1MiB -- true"),
+        1,
+        &["--max-size"],
+    )
+    .await;
+    b.sh(&format!("{import} -- cmp large /srv/new/large")).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_history_goes_first_and_a_full_cluster_is_freed_by_removing_files() {
+    if !is_possible() {
+        return;
+    }
+    // Full with less than 200 MiB.
+    let disks = [Some(1000 * MIB); 3];
+    let options = ClusterOptions::that_purges_soon(3).with(&["--disk-full-bytes", "200MiB"]);
+    let mut cluster = on_disks(options, disks).await;
+    allow_full_disks(&mut cluster);
+    cluster.allow("the history cannot be shortened");
+    let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
+    let files = format!("echo tea > /srv/shop/orders; {}", noise("db", 40, 2));
+    a.sh(&format!("$RUN -- sh -ec '{files}; {}'", noise("db", 1, 1)))
+        .await;
+    is_folded(&cluster, 0).await;
+    assert!(shown(&cluster).await["history"]["old_bytes"].as_u64() > Some(64 * MIB));
+
+    phase("disks run short");
+    leave_free(&cluster, 260 * MIB);
+    shows(&cluster, "old history is dropped", |it| {
+        it["history"]["old_bytes"] == 0
+    })
+    .await;
+    assert_eq!(
+        shown(&cluster).await["history"]["shortened_by"],
+        "disk_space"
+    );
+    eventually("status says so", WITHIN, async || {
+        let status = cluster.cli(&["status"]).await.stdout;
+        check(
+            status.contains("old history of worker shop/db was dropped"),
+            || status,
+        )
+    })
+    .await;
+    assert_eq!(cluster.status(0).await.unwrap().no_new_data, "");
+
+    phase("they are full: run starts on any host, and reads work");
+    fill_up_to(&cluster, 150 * MIB).await;
+    for host in [&a, &b] {
+        assert_eq!(host.sh("$RUN -- cat /srv/shop/orders").await, "tea\n");
+    }
+
+    phase("a removal frees space");
+    b.sh("$RUN -- sh -ec 'rm /srv/shop/db; sync /srv/shop'")
+        .await;
+    shows(&cluster, "little is kept", |it| {
+        it["bytes"].as_u64() < Some(MIB)
+    })
+    .await;
+    assert_eq!(a.sh("$RUN -- ls /srv/shop").await, "orders\n");
+    cluster.finish().await;
+}

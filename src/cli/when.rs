@@ -1,0 +1,312 @@
+//! `--at`: times as people type them, and the restore points that they can be mistaken for.
+
+use std::time::Duration;
+
+use jiff::{
+    Timestamp,
+    civil::{Date, Time},
+    tz::{AmbiguousOffset, Offset, TimeZone},
+};
+
+use super::{arguments, exit::Failure};
+use crate::{
+    client::{Client, Floor, history::When},
+    codec::wire::checkpoint_id_to_pb,
+    domain::{RestorePoint, WorkerRef},
+    env::time,
+};
+
+const EXAMPLES: &str =
+    "write it as '10m ago', '09:14', '2026-12-26 09:14:30' (local time) or 2026-12-26T09:14:30Z";
+
+/// Parses a time.
+pub(super) fn when(text: &str) -> Result<When, String> {
+    let now = Timestamp::from_millisecond(time::unix_millis().cast_signed());
+    let local = || {
+        TimeZone::try_system().map_err(|error| {
+            format!("the local time zone is unknown ({error}): add Z for UTC, or an offset")
+        })
+    };
+    parse(text, now.unwrap_or_default(), local)
+}
+
+fn parse(
+    text: &str,
+    now: Timestamp,
+    local: impl Fn() -> Result<TimeZone, String>,
+) -> Result<When, String> {
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = text.to_lowercase();
+    if text == "now" {
+        return Ok(When::Ago(Duration::ZERO));
+    }
+    if let Some(ago) = text.strip_suffix("ago") {
+        let ago = humantime::parse_duration(&ago.replace(' ', ""));
+        return ago
+            .map(When::Ago)
+            .map_err(|error| format!("{error}; {EXAMPLES}"));
+    }
+    let at = match text.strip_prefix('@') {
+        Some(seconds) => {
+            let time = seconds.parse().ok().map(Timestamp::from_second);
+            time.and_then(Result::ok)
+                .ok_or("after @ come the seconds since 1970")?
+        }
+        None if humantime::parse_duration(&text).is_ok() => {
+            return Err(format!("that is a length of time: write '{text} ago'"));
+        }
+        None => on_the_clock(&text, now, local)?,
+    };
+    Ok(When::At(u64::try_from(at.as_millisecond()).unwrap_or(0)))
+}
+
+/// Parses `[DAY] TIME [ZONE]`. Without a day it is the last time that the clock showed this.
+fn on_the_clock(
+    text: &str,
+    now: Timestamp,
+    local: impl Fn() -> Result<TimeZone, String>,
+) -> Result<Timestamp, String> {
+    let Some(colon) = text.find(':') else {
+        return Err(match day(text, Date::ZERO) {
+            Ok(_) => format!("that is a whole day: add the time, as in '{text} 09:14'"),
+            Err(why) => why,
+        });
+    };
+    let before = text[..colon].trim_end_matches(|c: char| c.is_ascii_digit());
+    let rest = &text[before.len()..];
+    let is_of_clock = |c: char| c.is_ascii_digit() || ":.,".contains(c);
+    let (clock, rest) = rest.split_at(rest.find(|c| !is_of_clock(c)).unwrap_or(rest.len()));
+    let (half, zone) = match rest.trim().split_at_checked(2) {
+        Some((half @ ("am" | "pm"), zone)) => (Some(half), zone.trim()),
+        _ => (None, rest.trim()),
+    };
+    let time =
+        time_of_day(clock, half).ok_or_else(|| format!("{clock} is no time of day; {EXAMPLES}"))?;
+    let zone = if zone.is_empty() {
+        local()?
+    } else {
+        fixed(zone)?
+    };
+    let today = zone.to_datetime(now);
+    let date = match before.trim_end_matches([' ', 't', ',', '_']) {
+        "" if time <= today.time() => today.date(),
+        "" => day("yesterday", today.date())?,
+        date => day(date, today.date())?,
+    };
+    let civil = date.to_datetime(time);
+    let found = zone.to_ambiguous_timestamp(civil);
+    match found.offset() {
+        AmbiguousOffset::Unambiguous { .. } => {
+            found.unambiguous().map_err(|error| error.to_string())
+        }
+        AmbiguousOffset::Gap { .. } => Err(format!(
+            "there was no {civil} here, because the clocks were put forward"
+        )),
+        AmbiguousOffset::Fold { before, after } => Err(format!(
+            "{civil} came twice here, because the clocks were put back: write {civil}{before} for the first, or {civil}{after}"
+        )),
+    }
+}
+
+fn day(text: &str, today: Date) -> Result<Date, String> {
+    let parts: Vec<_> = text.split(['-', '/', '.']).collect();
+    let numbers = || {
+        Date::new(
+            parts[0].parse().ok()?,
+            parts[1].parse().ok()?,
+            parts[2].parse().ok()?,
+        )
+        .ok()
+    };
+    match parts[..] {
+        ["today"] => Ok(today),
+        ["yesterday"] => today.yesterday().map_err(|error| error.to_string()),
+        [year, _, _] if year.len() == 4 => {
+            numbers().ok_or_else(|| format!("there is no day {text}"))
+        }
+        [_, _, _] => Err(format!(
+            "in {text}, the day or the month may come first: begin with the year, as in 2026-12-26"
+        )),
+        _ => Err(format!("that is no time; {EXAMPLES}")),
+    }
+}
+
+fn time_of_day(clock: &str, half: Option<&str>) -> Option<Time> {
+    let (hour, rest) = clock.split_once(':')?;
+    let hour = match (hour.parse::<u8>().ok()?, half) {
+        (hour, None) => hour,
+        (hour @ 1..=12, Some("am")) => hour % 12,
+        (hour @ 1..=12, Some(_)) => hour % 12 + 12,
+        _ => return None,
+    };
+    format!("{hour:02}:{rest}").parse().ok()
+}
+
+/// Parses `Z`, `UTC`, `+01`, `+0100` or `+01:00`.
+fn fixed(zone: &str) -> Result<TimeZone, String> {
+    let offset = ["z", "utc", "gmt"]
+        .iter()
+        .find_map(|utc| zone.strip_prefix(utc));
+    let seconds = || {
+        let Some((sign, digits)) = offset.unwrap_or(zone).split_at_checked(1) else {
+            return Some(0);
+        };
+        let sign = ["-", "", "+"].iter().position(|it| *it == sign)?;
+        let digits = digits.replace(':', "");
+        let (hours, minutes) =
+            digits.split_at_checked(digits.len().saturating_sub(if digits.len() > 2 {
+                2
+            } else {
+                0
+            }))?;
+        let minutes = if minutes.is_empty() {
+            0
+        } else {
+            minutes.parse::<u8>().ok()?
+        };
+        let seconds = i32::from(hours.parse::<u8>().ok()?) * 3600 + i32::from(minutes) * 60;
+        (minutes < 60).then_some(if sign == 0 { -seconds } else { seconds })
+    };
+    let offset = seconds().and_then(|seconds| Offset::from_seconds(seconds).ok());
+    offset.map(TimeZone::fixed).ok_or_else(|| {
+        format!(
+            "the zone {} is not known, or not the same everywhere: give its offset, as in +01:00, or none for local time",
+            zone.to_uppercase()
+        )
+    })
+}
+
+/// What `restore --at` was given.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum At {
+    Point(RestorePoint),
+    Time(When),
+    /// Such as `9:14`, which is also the id of a checkpoint.
+    Either(RestorePoint, When),
+}
+
+/// Parses `latest`, `line`, a checkpoint id, or a time.
+pub(super) fn at(text: &str) -> Result<At, String> {
+    match (arguments::restore_point(text), when(text)) {
+        (Ok(point), Ok(when)) => Ok(At::Either(point, when)),
+        (Ok(point), Err(_)) => Ok(At::Point(point)),
+        (Err(_), Ok(when)) => Ok(At::Time(when)),
+        (Err(point), Err(time)) => Err(format!("{point}, or a time: {time}")),
+    }
+}
+
+impl At {
+    /// The restore point, and the time if it is one. Only a worker of `run` has times; one that has such a checkpoint, too, gets that
+    /// unless `doubts`.
+    pub(super) async fn resolve(
+        at: Option<Self>,
+        client: &Client,
+        worker: &WorkerRef,
+        doubts: bool,
+    ) -> Result<(RestorePoint, Option<When>), Failure> {
+        let (point, when) = match at.unwrap_or(Self::Point(RestorePoint::Latest)) {
+            Self::Either(point @ RestorePoint::Checkpoint(id), when) => {
+                let stat = client.stat_worker(worker).await;
+                if !matches!(stat, Ok(Some(stat)) if stat.lease.is_some()) {
+                    return Ok((point, None));
+                }
+                let listed =
+                    client.list_checkpoints(&worker.job, Some(worker), Floor::Linearizable);
+                let id = Some(checkpoint_id_to_pb(id));
+                (
+                    listed
+                        .await?
+                        .checkpoints
+                        .iter()
+                        .any(|it| it.id == id)
+                        .then_some(point),
+                    when,
+                )
+            }
+            Self::Point(point) | Self::Either(point, _) => return Ok((point, None)),
+            Self::Time(when) => (None, when),
+        };
+        match point {
+            None => Ok((RestorePoint::Latest, Some(when))),
+            Some(RestorePoint::Checkpoint(id)) if doubts => Err(Failure::usage(format!(
+                "--at {id} is both a time of day and a checkpoint of worker {worker}: add the seconds for the time, or write {}:0{} \
+                 for the checkpoint",
+                id.rollback_epoch,
+                format_args!("{:02}", id.number)
+            ))),
+            Some(point) => Ok((point, None)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// At 10:30 on 26 December 2026 in Berlin.
+    fn parsed(text: &str) -> Result<String, String> {
+        let berlin = || Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap());
+        let when = parse(text, "2026-12-26T09:30:00Z".parse().unwrap(), berlin)?;
+        Ok(match when {
+            When::At(unix_ms) => crate::client::history::exact_time(unix_ms),
+            When::Ago(ago) => format!("-{}s", ago.as_secs()),
+        })
+    }
+
+    #[test]
+    fn times_are_read_as_people_type_them() {
+        for (text, expected) in [
+            ("now", "-0s"),
+            ("10m ago", "-600s"),
+            (" 1 hour 30 Minutes  ago", "-5400s"),
+            ("2026-12-26T09:14:00Z", "2026-12-26T09:14:00Z"),
+            ("2026-12-26T09:14:00.25Z", "2026-12-26T09:14:00.250Z"),
+            (
+                "2026-12-26 09:14:00,999999999+01:00",
+                "2026-12-26T08:14:00.999Z",
+            ),
+            ("2026-12-26 09:14:00 -0530", "2026-12-26T14:44:00Z"),
+            ("2026-12-26 09:14 UTC", "2026-12-26T09:14:00Z"),
+            ("2026-12-26 09:14 UTC+2", "2026-12-26T07:14:00Z"),
+            ("2026/7/1 9:14", "2026-07-01T07:14:00Z"),
+            ("2026-12-26T09:14", "2026-12-26T08:14:00Z"),
+            ("9:14", "2026-12-26T08:14:00Z"),
+            ("10:30:01", "2026-12-25T09:30:01Z"),
+            ("yesterday 9:14 PM", "2026-12-25T20:14:00Z"),
+            ("today 12:05am", "2026-12-25T23:05:00Z"),
+            ("2026-10-25T02:30:00+02", "2026-10-25T00:30:00Z"),
+            ("@1798276440", "2026-12-26T09:14:00Z"),
+        ] {
+            assert_eq!(parsed(text).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_could_mean_several_times_or_none_is_refused_with_the_reason() {
+        for (text, reason) in [
+            ("2026-10-25 02:30", "came twice"),
+            ("2026-03-29 02:30", "put forward"),
+            ("2026-12-26", "whole day"),
+            ("yesterday", "whole day"),
+            ("01/02/2026 09:14", "the day or the month"),
+            ("2026-02-30 09:14", "no day"),
+            ("09:14 CST", "not the same everywhere"),
+            ("25:00", "no time of day"),
+            ("10m", "write '10m ago'"),
+            ("ago", "write it as"),
+            ("", "write it as"),
+            ("é:é", "no time of day"),
+        ] {
+            let why = parsed(text).unwrap_err();
+            assert!(why.contains(reason), "{text}: {why}");
+        }
+    }
+
+    #[test]
+    fn the_ids_of_checkpoints_stay_what_they_were() {
+        let id = |text: &str| RestorePoint::Checkpoint(text.parse().unwrap());
+        assert_eq!(at("42"), Ok(At::Point(id("42"))));
+        assert_eq!(at("0:042"), Ok(At::Point(id("0:42"))));
+        assert!(matches!(at("0:42"), Ok(At::Either(point, _)) if point == id("0:42")));
+    }
+}

@@ -1,0 +1,183 @@
+//! `dos-cluster worker show`.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::WorkerRow;
+use crate::{
+    cli::{
+        Context,
+        exit::{Exit, Failure},
+        job::kept_for,
+        output::{fields, moment, or_dash},
+    },
+    client::history::exact_time,
+    domain::{ByteSize, Retention, WorkerRef},
+    env::time,
+    pb::{self, TrimCause},
+};
+
+#[derive(Debug, Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    row: WorkerRow,
+    /// Whether it is a worker of `run`.
+    run: bool,
+    /// `null`: nobody runs it.
+    holder: Option<String>,
+    standbys: Vec<Standby>,
+    /// `null` for other workers.
+    history: Option<History>,
+}
+
+#[derive(Debug, Serialize)]
+struct Standby {
+    host: String,
+    caught_up: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct History {
+    files_bytes: u64,
+    /// What is kept from before the last fold, and its bound.
+    old_bytes: u64,
+    keep_bytes: u64,
+    /// `null`: forever.
+    keep_for_ms: Option<u64>,
+    /// The earliest time whose files can be restored.
+    reach_unix_ms: Option<u64>,
+    /// Why that is later than `keep_for_ms` says: `keep_bytes` or `disk_space`.
+    shortened_by: Option<&'static str>,
+    /// What the servers are doing: `fold` or `rewind`.
+    under_way: Option<&'static str>,
+    problem: Option<String>,
+    /// The last rewind: the time that it went to, and the time that undoes it.
+    rewound_to_unix_ms: Option<u64>,
+    undo_unix_ms: Option<u64>,
+}
+
+impl History {
+    fn of(stat: pb::HistoryStat) -> Self {
+        Self {
+            files_bytes: stat.files_bytes,
+            old_bytes: stat.old_bytes,
+            keep_bytes: stat.old_bytes_max,
+            keep_for_ms: Some(stat.keep_for_ms).filter(|ms| *ms != Retention::ALL.time_ms),
+            reach_unix_ms: stat.reach_unix_ms,
+            shortened_by: stat.shortened.map(|it| match it.cause() {
+                TrimCause::Space => "disk_space",
+                TrimCause::Age | TrimCause::Bytes => "keep_bytes",
+            }),
+            under_way: stat.folding.map(|it| {
+                if it.rewind.is_some() {
+                    "rewind"
+                } else {
+                    "fold"
+                }
+            }),
+            problem: Some(stat.problem).filter(|problem| !problem.is_empty()),
+            rewound_to_unix_ms: stat.rewound.map(|it| it.to_unix_ms),
+            undo_unix_ms: stat.rewound.map(|it| it.undo_unix_ms),
+        }
+    }
+
+    fn lines(&self) -> Vec<(&'static str, String)> {
+        let reach = self.reach_unix_ms.map(|from| {
+            let ago = Duration::from_secs(time::unix_millis().saturating_sub(from) / 1000);
+            format!(
+                "{} ({} ago)",
+                exact_time(from),
+                humantime::format_duration(ago)
+            )
+        });
+        let kept = format!(
+            "{} of at most {}, for {}",
+            ByteSize(self.old_bytes),
+            ByteSize(self.keep_bytes),
+            kept_for(self.keep_for_ms.unwrap_or(Retention::ALL.time_ms))
+        );
+        let mut lines = vec![
+            ("files", ByteSize(self.files_bytes).to_string()),
+            ("old history", kept),
+            ("reaches back to", or_dash(reach)),
+        ];
+        let shortened = self.shortened_by.map(|by| match by {
+            "disk_space" => "because the servers' disks ran short of space",
+            _ => "by the job's --keep-bytes; `dos-cluster job set` raises it",
+        });
+        let rewound = self.rewound_to_unix_ms.zip(self.undo_unix_ms);
+        let rewound = rewound.map(|(to, undo)| {
+            format!(
+                "to {}; the files before that are at {}",
+                exact_time(to),
+                exact_time(undo)
+            )
+        });
+        let sometimes = [
+            ("shortened", shortened.map(str::to_owned)),
+            ("last rewind", rewound),
+            ("under way", self.under_way.map(|what| format!("a {what}"))),
+            ("problem", self.problem.clone()),
+        ];
+        lines.extend(
+            sometimes
+                .into_iter()
+                .filter_map(|(name, it)| Some((name, it?))),
+        );
+        lines
+    }
+}
+
+pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, Failure> {
+    let stat = super::find(&context.client()?, worker, "show").await?;
+    let (row, run) = (WorkerRow::of(&stat), stat.lease.is_some());
+    let lease = stat.lease.unwrap_or_default();
+    let standby = |it: pb::Runner| Standby {
+        host: it.host,
+        caught_up: it.caught_up,
+    };
+    let silent = lease.holder.as_ref().and_then(|holder| {
+        let has_run_out = holder.seen_unix_ms.saturating_add(holder.lease_ms) < time::unix_millis();
+        has_run_out.then(|| format!(", silent since {}", moment(holder.seen_unix_ms)))
+    });
+    let shown = Shown {
+        row,
+        run,
+        holder: lease.holder.map(|holder| holder.host),
+        standbys: lease.standbys.into_iter().map(standby).collect(),
+        history: stat.history.map(History::of),
+    };
+    context
+        .output
+        .show(&shown, |shown| text(shown, &silent.unwrap_or_default()))?;
+    Ok(Exit::Done)
+}
+
+fn text(shown: &Shown, silent: &str) -> String {
+    let row = &shown.row;
+    let mut lines = vec![
+        ("worker", row.worker.clone()),
+        ("epoch", row.epoch.to_string()),
+    ];
+    lines.extend(row.retired_at_unix_ms.map(|at| ("retired", moment(at))));
+    if shown.run {
+        let standbys = shown.standbys.iter().map(|it| {
+            let state = if it.caught_up {
+                "caught up"
+            } else {
+                "catching up"
+            };
+            format!("{}, {state}", it.host)
+        });
+        let standbys = standbys.reduce(|all, next| format!("{all}; {next}"));
+        lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
+        lines.push(("standbys", or_dash(standbys)));
+    } else {
+        lines.push(("journals", row.journals.to_string()));
+        lines.push(("checkpoint", or_dash(row.newest_checkpoint.as_ref())));
+    }
+    lines.push(("size", format!("{} on each server", ByteSize(row.bytes))));
+    lines.extend(shown.history.iter().flat_map(History::lines));
+    fields(&lines)
+}

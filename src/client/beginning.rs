@@ -1,0 +1,56 @@
+//! A fold gives a journal another beginning, and the earlier ones stay while they are read. A reader that needs several calls names its
+//! own in each of them, so no fold throws it back.
+
+use std::time::Duration;
+
+use tonic::Request;
+
+use super::{Client, Floor};
+use crate::{
+    codec::wire::metadata,
+    domain::{JournalRef, Offset},
+    env::{task::JoinSet, time},
+};
+
+/// The servers keep a beginning for five seconds after each call.
+const HOLD_EVERY: Duration = Duration::from_secs(1);
+
+/// Keeps the servers from dropping a beginning, until this is dropped.
+#[derive(Debug)]
+pub(super) struct Hold {
+    _calling: JoinSet<()>,
+}
+
+impl Client {
+    /// The same client, which sees each journal with the newest beginning that is not after `at`.
+    pub(super) fn with_beginning(&self, at: Offset) -> Self {
+        Self {
+            beginning: Some(at),
+            ..self.clone()
+        }
+    }
+
+    /// Wraps a message in a request that names this client's beginning.
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+        named(message, self.beginning)
+    }
+
+    /// Keeps this client's beginning of a journal between its reads.
+    pub(super) fn hold(&self, journal: JournalRef) -> Hold {
+        let (client, mut calling) = (self.clone(), JoinSet::new());
+        calling.spawn(async move {
+            loop {
+                time::sleep(HOLD_EVERY).await;
+                // A beginning that is gone all the same fails the next read.
+                client.stat(&journal, Floor::Stale).await.ok();
+            }
+        });
+        Hold { _calling: calling }
+    }
+}
+
+pub(super) fn named<T>(message: T, beginning: Option<Offset>) -> Request<T> {
+    let mut request = Request::new(message);
+    metadata::put(request.metadata_mut(), metadata::BEGINNING, beginning);
+    request
+}

@@ -1,0 +1,244 @@
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    codec::ops::{GroupMark, Op, OpReader, OpRecord, Record, encode, padding},
+    domain::{FencingToken, JournalId, JournalKind, WorkerId, Writer, journal::Fold},
+};
+
+/// Folds a journal that reads as `whole`, in reads of `read_bytes`. Returns the new beginning, and how far it reaches.
+pub(crate) fn fold_whole(
+    journal: &Journal,
+    whole: &Bytes,
+    to: Offset,
+    bounds: Bounds,
+    read_bytes: usize,
+) -> Result<(Bytes, Offset), Unfoldable> {
+    let (mut folder, mut made) = (Folder::new(journal, to, bounds), BytesMut::new());
+    loop {
+        match folder.step(&mut reader(whole, read_bytes))? {
+            Progress::Scanned => {}
+            Progress::Records(records) => made.extend_from_slice(&records),
+            Progress::Done(at) => return Ok((made.freeze(), at)),
+        }
+    }
+}
+
+fn reader(whole: &Bytes, most: usize) -> impl FnMut(OffsetRange) -> Result<Vec<Bytes>, Unfoldable> {
+    move |range| {
+        let [from, to] = [range.from, range.to].map(|at| usize::try_from(at.0).unwrap());
+        assert!(from < to, "nothing is asked for");
+        Ok(vec![whole.slice(from..to.min(from.saturating_add(most)))])
+    }
+}
+
+type Files = BTreeMap<Bytes, Vec<u8>>;
+
+fn journal(fold: Option<Fold>) -> Journal {
+    Journal {
+        id: JournalId(1),
+        owner: WorkerId(1),
+        name: "worker.journal".parse().unwrap(),
+        kind: JournalKind::Ops,
+        token: FencingToken::default(),
+        writer_from: Offset::ZERO,
+        writer_open: false,
+        open_id: 0,
+        opened_after: Writer(0),
+        tail: Offset::ZERO,
+        cuts: 0,
+        scan: None,
+        fold,
+        base_of: None,
+    }
+}
+
+fn encoded(ops: impl IntoIterator<Item = Op>) -> Bytes {
+    let mut records = BytesMut::new();
+    for op in ops {
+        encode(&OpRecord { tag: 0, op }, &mut records).unwrap();
+    }
+    records.freeze()
+}
+
+fn write(path: &'static str, offset: u64, data: impl Into<Bytes>) -> Op {
+    let (path, data) = (path.into(), data.into());
+    Op::WriteV { offset, path, data }
+}
+
+fn end(records: &[u8]) -> Offset {
+    Offset(records.len() as u64)
+}
+
+/// The files that the whole records of a journal make, and where those end.
+fn replayed(records: Bytes) -> (Files, Offset) {
+    let (mut files, mut reader) = (Files::new(), OpReader::new(0));
+    let place = |offset: u64| usize::try_from(offset).unwrap();
+    reader.push(records);
+    while let Some(raw) = reader.next_raw().unwrap() {
+        let Record::Op { record, .. } = raw.interpret().unwrap() else {
+            continue;
+        };
+        let file = files.entry(record.op.path().clone()).or_default();
+        match record.op {
+            Op::SetLength { length, .. } => file.resize(place(length), 0),
+            Op::WriteV { data, .. } if data.is_empty() => {}
+            Op::WriteV { offset, data, .. } => {
+                let range = place(offset)..place(offset) + data.len();
+                file.resize(file.len().max(range.end), 0);
+                file[range].copy_from_slice(&data);
+            }
+            Op::Remove { path } => drop(files.remove(&path)),
+        }
+    }
+    (files, Offset(reader.offset()))
+}
+
+fn folded(whole: &Bytes) -> Result<(Bytes, Offset), Unfoldable> {
+    fold_whole(&journal(None), whole, end(whole), Bounds::DEFAULT, 100)
+}
+
+fn any_op() -> impl Strategy<Value = Op> {
+    let path = || prop::sample::select(vec!["a", "a.b", "b/c", "d"]);
+    let data = (any::<bool>(), prop::collection::vec(any::<u8>(), 0..300));
+    let data = data.prop_map(|(is_zero, data)| {
+        if is_zero {
+            vec![0; 20 * data.len()]
+        } else {
+            data
+        }
+    });
+    prop_oneof![
+        8 => (path(), 0..3000_u64, data).prop_map(|(path, offset, data)| write(path, offset, data)),
+        2 => (path(), 0..4000_u64).prop_map(|(path, length)| Op::SetLength { path: path.into(), length }),
+        1 => path().prop_map(|path| Op::Remove { path: path.into() }),
+    ]
+}
+
+fn any_journal() -> impl Strategy<Value = Bytes> {
+    prop::collection::vec(any_op(), 0..60).prop_map(encoded)
+}
+
+/// Small ones make a fold take many passes and windows.
+fn any_bounds() -> impl Strategy<Value = Bounds> {
+    (1..60_usize, 1..3000_usize).prop_map(|(ranges, window_bytes)| Bounds {
+        ranges,
+        window_bytes,
+    })
+}
+
+proptest! {
+    #[test]
+    fn a_fold_makes_the_files_of_the_last_whole_record_however_it_is_read(
+        whole in any_journal(),
+        to in any::<prop::sample::Index>(),
+        bounds in any_bounds(),
+        read_bytes in 16..2000_usize,
+    ) {
+        let part = whole.slice(..to.index(whole.len() + 1));
+        let fold = |most| fold_whole(&journal(None), &whole, end(&part), bounds, most).unwrap();
+        let (base, at) = fold(read_bytes);
+        prop_assert_eq!(fold(usize::MAX), (base.clone(), at));
+        prop_assert_eq!((replayed(base).0, at), replayed(part));
+    }
+
+    #[test]
+    fn a_folded_journal_is_folded_again(
+        first in any_journal(),
+        second in any_journal(),
+        bounds in any_bounds(),
+    ) {
+        let (base, _) = folded(&first).unwrap();
+        let gap = OffsetRange { from: end(&base), to: Offset(end(&base).0 + 5000) };
+        let journal = journal(Some(Fold {
+            count: 1,
+            base: JournalId(2),
+            base_end: gap.from,
+            own_from: gap.to,
+            cut_min: gap.to,
+        }));
+        let whole = Bytes::from([base, padding(gap, gap), second.clone()].concat());
+        let (again, at) = fold_whole(&journal, &whole, end(&whole), bounds, 500).unwrap();
+        prop_assert_eq!(at, end(&whole));
+        prop_assert_eq!(replayed(again).0, replayed([first, second].concat().into()).0);
+    }
+}
+
+#[test]
+fn what_is_overwritten_removed_or_zero_takes_no_room() {
+    let pages = (0..100).map(|nth| write("pages", nth % 4 * 4096, vec![7; 4096]));
+    let others = [
+        write("gone", 0, vec![1; 50_000]),
+        Op::Remove {
+            path: "gone".into(),
+        },
+        write("zeros", 1 << 40, vec![0; 50_000]),
+    ];
+    let (base, _) = folded(&encoded(pages.chain(others))).unwrap();
+    assert!(base.len() < 4 * 4096 + 200, "{}", base.len());
+}
+
+#[test]
+fn a_group_counts_only_when_it_has_ended() {
+    let (before, within) = (
+        encoded([write("a", 0, "old")]),
+        encoded([write("a", 0, "new")]),
+    );
+    let open = [before.clone(), GroupMark::Begin.encode(), within.clone()].concat();
+    let (base, at) = folded(&open.clone().into()).unwrap();
+    assert_eq!((replayed(base).0, at), replayed(before));
+    let whole = Bytes::from([open.into(), GroupMark::End.encode()].concat());
+    let (base, at) = folded(&whole).unwrap();
+    assert_eq!((replayed(base).0, at), (replayed(within).0, end(&whole)));
+}
+
+#[test]
+fn the_spellings_of_a_path_are_one_file() {
+    let whole = encoded([write("a/b", 0, "xxx"), write("./a//b", 1, "y")]);
+    let files = replayed(folded(&whole).unwrap().0).0;
+    assert_eq!(files, [("a/b".into(), b"xyx".to_vec())].into());
+}
+
+#[test]
+fn a_record_that_is_not_understood_stops_the_fold() {
+    let good = encoded([write("a", 0, "x")]);
+    let after_good = |more: &[u8]| folded(&[&good, more].concat().into()).unwrap_err();
+    for path in ["/etc/a", "a/../b", "a/", "", "a\0"] {
+        let outside = after_good(&encoded([write(path, 0, "x")]));
+        assert_eq!(outside, Unfoldable::Outside(end(&good).0), "{path}");
+    }
+    let mut newer = good.to_vec();
+    newer[5] = 9; // its operation
+    assert_eq!(after_good(&newer), Unfoldable::Unknown(end(&good).0));
+    assert!(matches!(after_good(&[0; 20]), Unfoldable::Malformed(_)));
+}
+
+#[test]
+fn a_tally_knows_the_size_of_the_files_and_its_peak() {
+    let whole = encoded([
+        write("sparse", 1 << 40, vec![1; 4096]),
+        write("large", 0, vec![1; 1 << 20]),
+        write("large", 4096, vec![2; 1 << 19]),
+        Op::SetLength {
+            path: "large".into(),
+            length: 8192,
+        },
+    ]);
+    let mut tally = Tally::new(&journal(None));
+    while tally.at() < end(&whole) {
+        tally
+            .step(end(&whole), &mut reader(&whole, 70_000))
+            .unwrap();
+    }
+    assert_eq!(
+        (tally.bytes() / 4096, tally.take_peak_bytes() / 4096),
+        (3, 257)
+    );
+    assert_eq!(
+        (tally.take_peak_bytes() / 4096, tally.settled()),
+        (3, end(&whole))
+    );
+}

@@ -1,0 +1,42 @@
+//! The records of a journal's history. Earlier releases would take them for damaged checkpoints, so they have the newer format byte.
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::{VERSIONED, open_up_to, seal_as};
+use crate::{
+    codec::CodecError,
+    domain::{
+        JournalId,
+        history::{History, HistoryRecord},
+        wire::required,
+    },
+    pb::{self, stored_history_record::Record},
+};
+
+const WHAT: &str = "history record";
+
+/// A history's own record (`number` 0), or one of its marks; `None` if there is no such mark.
+pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Option<Vec<u8>> {
+    let record = match number {
+        0 => Record::History(history.into()),
+        _ => Record::Mark((*history.marks.get(number)?).into()),
+    };
+    let stored = pb::StoredHistoryRecord {
+        journal: journal.0,
+        record: Some(record),
+    };
+    let body = stored.encode_to_vec();
+    Some(seal_as(VERSIONED, std::iter::once(&body[..])))
+}
+
+/// Reads such a record, with its journal and its number.
+pub(crate) fn decode(raw: Bytes) -> Result<(JournalId, u64, HistoryRecord), CodecError> {
+    let stored = pb::StoredHistoryRecord::decode(open_up_to(VERSIONED, WHAT, raw)?);
+    let stored = stored.map_err(|error| CodecError::damaged(WHAT, error))?;
+    let (number, record) = match required(WHAT, stored.record)? {
+        Record::History(history) => (0, HistoryRecord::History(Box::new(history.try_into()?))),
+        Record::Mark(mark) => (mark.number, HistoryRecord::Mark(mark.try_into()?)),
+    };
+    Ok((JournalId(stored.journal), number, record))
+}

@@ -1,0 +1,31 @@
+//! Arguments of calls that travel as metadata, because their messages are frozen. `journals.proto` explains them.
+
+use tonic::metadata::MetadataMap;
+
+use crate::domain::Offset;
+
+/// Names the beginning of a folded journal that a call reads.
+pub(crate) const BEGINNING: &str = "dos-beginning";
+/// Up to here the appends of a stream lead to the removal of files, so a full cluster takes them.
+pub(crate) const MAKES_ROOM: &str = "dos-makes-room";
+
+pub(crate) fn put(call: &mut MetadataMap, key: &'static str, offset: Option<Offset>) {
+    if let Some(offset) = offset {
+        call.insert(key, offset.0.into());
+    }
+}
+
+/// # Errors
+/// When it is there, and no number.
+#[cfg(feature = "server")]
+pub(crate) fn get(
+    call: &MetadataMap,
+    key: &'static str,
+) -> Result<Option<Offset>, crate::codec::CodecError> {
+    let parse = |value: &tonic::metadata::AsciiMetadataValue| {
+        let offset = value.to_str().ok().and_then(|text| text.parse().ok());
+        let bad = || crate::codec::CodecError::field(key, "it is no offset");
+        offset.map(Offset).ok_or_else(bad)
+    };
+    call.get(key).map(parse).transpose()
+}

@@ -1,0 +1,345 @@
+//! The steps of the servers' work on a journal's [history](crate::domain::history). Each is safe to repeat, by any member.
+
+use super::{Outcome, set_endpoint::bounded};
+use crate::{
+    domain::{
+        Change, Checkpoint, CheckpointId, Journal, JournalId, Offset, Rejected, State,
+        TakeoverInfo,
+        history::{Generation, Pending, changed},
+        journal::Fold,
+        limits::{GENERATIONS_MAX, PADDING_BYTES_MIN},
+        wire::{CodecError, required},
+    },
+    pb::{
+        self, TrimCause,
+        tend_history::{Extend, Finish, Step, Trim},
+    },
+};
+
+/// How many offsets a rewind skips. It is more than a host can have left unsent, so no earlier copy seems to continue the journal.
+const REWIND_GAP_BYTES: u64 = 512 << 20;
+
+/// One step of the servers' work on a journal's history. The answer is [`Outcome::JournalFolded`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TendHistory {
+    pub(crate) journal: JournalId,
+    pub(crate) at_unix_ms: u64,
+    pub(crate) step: Step,
+}
+
+impl State {
+    pub(in crate::domain) fn tend_history(
+        &mut self,
+        log_index: u64,
+        tend: &TendHistory,
+        changes: &mut Vec<Change>,
+    ) -> Result<Outcome, Rejected> {
+        let (id, mut needed_by) = (tend.journal, None);
+        if self.history(id).is_none() {
+            return Err(Rejected::UnknownJournalId { journal: id });
+        }
+        match &tend.step {
+            Step::Measure(size) => self.measure(id, *size, changes),
+            Step::Extend(extend) => self.extend_fold(id, extend, changes)?,
+            Step::Finish(finish) => {
+                needed_by = self.finish_fold(id, finish, (log_index, tend.at_unix_ms), changes)?;
+            }
+            Step::Trim(trim) => self.trim_history(id, trim, tend.at_unix_ms, changes),
+            Step::Report(report) => {
+                if report.base != 0 {
+                    self.pending(id, report.base)?;
+                    self.abandon_fold(id, changes);
+                }
+                self.history_mut(id, changes).problem = bounded(&report.problem);
+            }
+        }
+        Ok(Outcome::JournalFolded { needed_by })
+    }
+
+    /// The beginning that is being made, with its journal, if it is this one.
+    pub(crate) fn pending(
+        &self,
+        id: JournalId,
+        base: u64,
+    ) -> Result<(&Pending, &Journal), Rejected> {
+        let journal = JournalId(base);
+        let pending = self.history(id).and_then(|it| it.pending.as_ref());
+        let pending = pending.filter(|pending| pending.base == journal);
+        let found = pending.zip(self.journal_by_id(journal));
+        found.ok_or(Rejected::UnknownJournalId { journal })
+    }
+
+    fn measure(&mut self, id: JournalId, size: pb::FilesSize, changes: &mut Vec<Change>) {
+        // A size from before a rewind is that of other files.
+        if size.at >= self.journals[&id].own_from().0 {
+            let known = &mut self.history_mut(id, changes).size;
+            let peak_bytes = size.peak_bytes.max(known.peak_bytes);
+            *known = pb::FilesSize { peak_bytes, ..size };
+        }
+    }
+
+    fn extend_fold(
+        &mut self,
+        id: JournalId,
+        extend: &Extend,
+        changes: &mut Vec<Change>,
+    ) -> Result<(), Rejected> {
+        let (pending, base) = self.pending(id, extend.base)?;
+        let at = Offset(extend.at);
+        let end = at.advance(extend.data.len());
+        let end = end.ok_or_else(|| base.wrong_offset(at))?;
+        if end <= base.tail {
+            return Ok(()); // whether these were the same bytes, the next checksum tells
+        }
+        if (at, extend.crc32c_before) != (base.tail, pending.crc32c) {
+            return Err(base.wrong_offset(at));
+        }
+        let journal = base.id;
+        self.journal_mut(journal).tail = end;
+        if let Some(pending) = &mut self.history_mut(id, changes).pending {
+            pending.crc32c = extend.crc32c;
+        }
+        let data = extend.data.clone();
+        changes.push(Change::Chunk { journal, at, data });
+        changes.push(Change::Journal(journal));
+        Ok(())
+    }
+
+    /// The checkpoint that keeps a journal from being folded at an offset. Those of a worker of `run` go with its old history instead.
+    pub(crate) fn fold_waits_for(&self, journal: &Journal, at: Offset) -> Option<CheckpointId> {
+        let mut needing = self.checkpoints_before(journal, at);
+        needing.next().filter(|_| !self.is_store(journal))
+    }
+
+    /// The checkpoints that cover some of a journal's bytes, but not all before `at`.
+    fn checkpoints_before(
+        &self,
+        journal: &Journal,
+        at: Offset,
+    ) -> impl Iterator<Item = CheckpointId> {
+        let needs = move |it: &&Checkpoint| (1..at.0).contains(&it.covered(journal.id).0);
+        let checkpoints = self.workers[&journal.owner].checkpoints.values();
+        checkpoints.filter(needs).map(|checkpoint| checkpoint.id)
+    }
+
+    /// Puts the new beginning into force, unless a checkpoint needs the present one: then it returns that.
+    fn finish_fold(
+        &mut self,
+        id: JournalId,
+        finish: &Finish,
+        (log_index, unix_ms): (u64, u64),
+        changes: &mut Vec<Change>,
+    ) -> Result<Option<CheckpointId>, Rejected> {
+        let (pending, base) = self.pending(id, finish.base)?;
+        if (finish.base_end, finish.crc32c) != (base.tail.0, pending.crc32c) {
+            return Err(base.wrong_offset(Offset(finish.base_end)));
+        }
+        let (journal, least) = (&self.journals[&id], base.tail.0 + PADDING_BYTES_MIN);
+        let (end, own_from) = match pending.rewind {
+            Some(_) => (
+                journal.tail,
+                Offset(least.max(journal.tail.0 + REWIND_GAP_BYTES)),
+            ),
+            None => (Offset(finish.own_from), Offset(finish.own_from)),
+        };
+        if pending.rewind.is_none() {
+            let least = least.max(journal.own_from().0 + 1);
+            if !(least..=pending.at.0).contains(&end.0) || journal.check_cut(end).is_err() {
+                return Err(journal.wrong_offset(end));
+            }
+            if let Some(checkpoint) = self.fold_waits_for(journal, end) {
+                if let Some(pending) = &mut self.history_mut(id, changes).pending {
+                    pending.own_from = Some(end);
+                }
+                return Ok(Some(checkpoint));
+            }
+        }
+        let fold = Fold {
+            count: journal.fold.map_or(1, |before| before.count + 1),
+            base: base.id,
+            base_end: base.tail,
+            own_from,
+            cut_min: own_from,
+        };
+        let (rewind, files_bytes) = (pending.rewind.clone(), pending.files_bytes);
+        // All checks have passed: from here on the state changes.
+        let journal = self.journal_mut(id);
+        journal.cuts += 1;
+        let replaced = journal.fold.replace(fold);
+        // The outlines learn of the fold by the change of its base.
+        changes.extend([id, fold.base].map(Change::Journal));
+        let history = self.history_mut(id, changes);
+        (history.pending, history.problem) = (None, String::new());
+        let peak_bytes = files_bytes.max(history.size.bytes);
+        history.earlier.push(Generation {
+            fold: replaced,
+            end,
+            peak_bytes: std::mem::replace(&mut history.size.peak_bytes, peak_bytes),
+            replaced_at: log_index,
+        });
+        if let Some(rewind) = rewind {
+            self.finish_rewind(id, rewind, (log_index, unix_ms), changes);
+        }
+        self.merge_generations(id, changes);
+        Ok(None)
+    }
+
+    fn finish_rewind(
+        &mut self,
+        id: JournalId,
+        rewind: pb::Rewind,
+        (log_index, unix_ms): (u64, u64),
+        changes: &mut Vec<Change>,
+    ) {
+        let journal = self.journal_mut(id);
+        (journal.tail, journal.cuts) = (journal.own_from(), journal.cuts + 1);
+        let (owner, tail, bytes) = (journal.owner, journal.tail, journal.stored_bytes());
+        let by = TakeoverInfo {
+            by: rewind.by,
+            at_unix_ms: unix_ms,
+            log_index,
+        };
+        self.fence_worker(owner, by, changes);
+        let epoch = self.workers[&owner].epoch.0;
+        let history = self.history_mut(id, changes);
+        let mark = history.marks.add(unix_ms, tail);
+        history.size = pb::FilesSize {
+            at: 0,
+            bytes,
+            peak_bytes: bytes,
+        };
+        history.rewound = Some(pb::Rewound {
+            id: rewind.id,
+            epoch,
+            to_unix_ms: rewind.to_unix_ms,
+            undo_unix_ms: mark.unix_ms.saturating_sub(1),
+        });
+        changes.push(changed(id, mark.number));
+    }
+
+    /// Keeps to the limit by dropping one base: the generation before it makes the same files from more records.
+    fn merge_generations(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+        let earlier = &self.histories[&id].earlier;
+        if earlier.len() <= GENERATIONS_MAX {
+            return;
+        }
+        // The newest ones may be being read.
+        let pairs = earlier[..GENERATIONS_MAX / 2].windows(2).enumerate();
+        let joined = pairs.filter(|(_, pair)| pair[0].end == pair[1].own_from());
+        let shortest = joined.min_by_key(|(_, pair)| pair[1].end.since(pair[0].own_from()));
+        let Some((first, _)) = shortest else {
+            self.drop_generations(id, earlier[1].own_from(), changes);
+            return;
+        };
+        let earlier = &mut self.history_mut(id, changes).earlier;
+        let second = earlier.remove(first + 1);
+        earlier[first] = Generation {
+            fold: earlier[first].fold,
+            peak_bytes: earlier[first].peak_bytes.max(second.peak_bytes),
+            ..second
+        };
+        if let Some(fold) = second.fold {
+            self.drop_journal(fold.base, changes);
+        }
+    }
+
+    /// The marks of a journal that its job keeps no longer, or no longer so close together.
+    pub(crate) fn expired_marks(&self, journal: &Journal, now_unix_ms: u64) -> Vec<u64> {
+        let history = &self.histories[&journal.id];
+        // A rewind can be undone exactly, however long ago it was.
+        let exact: Vec<_> = history.gaps(journal).map(|gap| gap.from).collect();
+        let keep_ms = self.keep_for_ms(journal);
+        history.marks.expired(now_unix_ms, keep_ms, &exact)
+    }
+
+    pub(crate) fn keep_for_ms(&self, journal: &Journal) -> u64 {
+        let job = &self.workers[&journal.owner].name.job;
+        self.retention(job).time_ms
+    }
+
+    fn trim_history(
+        &mut self,
+        id: JournalId,
+        trim: &Trim,
+        unix_ms: u64,
+        changes: &mut Vec<Change>,
+    ) {
+        if self.histories[&id].marks.first().is_none() {
+            self.mark(id, unix_ms, changes); // a worker from before histories were kept
+        }
+        let journal = &self.journals[&id];
+        let since = trim.now_unix_ms.saturating_sub(self.keep_for_ms(journal));
+        let expired = self.expired_marks(journal, trim.now_unix_ms);
+        let history = self.history_mut(id, changes);
+        history.marks.remove(&expired);
+        let mut keep_from = Offset(trim.keep_from);
+        if let Some(first) = history.marks.first() {
+            if trim.cause() == TrimCause::Age {
+                keep_from = keep_from.min(first.offset);
+            }
+            history.shortened.take_if(|_| first.unix_ms <= since);
+        }
+        changes.extend(expired.into_iter().map(|number| changed(id, number)));
+        if self.drop_generations(id, keep_from, changes) {
+            self.history_mut(id, changes).shortened = Some(pb::Shortened {
+                cause: trim.cause,
+                at_unix_ms: unix_ms,
+            });
+        }
+    }
+
+    /// Drops the generations that no offset from `keep_from` on needs, nor a rewind. Returns whether marks went with them.
+    fn drop_generations(
+        &mut self,
+        id: JournalId,
+        keep_from: Offset,
+        changes: &mut Vec<Change>,
+    ) -> bool {
+        let (journal, history) = (&self.journals[&id], &self.histories[&id]);
+        let pending = history.pending.as_ref();
+        let keep_from = pending.map_or(keep_from, |pending| pending.at.min(keep_from));
+        let gone = history.with_next(journal).enumerate();
+        let gone = gone.take_while(|(_, (_, next))| *next <= keep_from);
+        let Some((last, (_, to))) = gone.last() else {
+            return false;
+        };
+        let checkpoints: Vec<_> = self.checkpoints_before(journal, to).collect();
+        self.drop_checkpoints(journal.owner, checkpoints, changes);
+        let history = self.history_mut(id, changes);
+        let marks = history.marks.drop_before(to);
+        history.dropped_at = history.earlier[last].replaced_at;
+        let gone: Vec<_> = history.earlier.drain(..=last).collect();
+        for fold in gone.iter().filter_map(|generation| generation.fold) {
+            self.drop_journal(fold.base, changes);
+        }
+        changes.push(Change::Trim { journal: id, to });
+        changes.extend(marks.iter().map(|number| changed(id, *number)));
+        !marks.is_empty()
+    }
+
+    fn journal_mut(&mut self, id: JournalId) -> &mut Journal {
+        let journal = self.journals.get_mut(&id);
+        journal.expect("a history goes with its journal, and a base with its history")
+    }
+}
+
+impl From<TendHistory> for pb::TendHistory {
+    fn from(tend: TendHistory) -> Self {
+        Self {
+            journal: tend.journal.0,
+            at_unix_ms: tend.at_unix_ms,
+            step: Some(tend.step),
+        }
+    }
+}
+
+impl TryFrom<pb::TendHistory> for TendHistory {
+    type Error = CodecError;
+    fn try_from(tend: pb::TendHistory) -> Result<Self, CodecError> {
+        Ok(Self {
+            journal: JournalId(tend.journal),
+            at_unix_ms: tend.at_unix_ms,
+            step: required("step", tend.step)?,
+        })
+    }
+}

@@ -1,0 +1,405 @@
+//! The history of an `ops` journal: the beginnings that folds have replaced, the one that is being made, and when it ended where.
+//!
+//! ```text
+//! generation 0   own ..........|
+//! generation 1   base 1 ..|    |own_from ..........|
+//! generation 2   base 2 ...|                       |own_from ......|     a rewind leaves a gap
+//! current        base 3 ..|                                           |own_from .....tail
+//! ```
+//!
+//! A base and the journal's own bytes after it make the files at any offset from its `own_from` on, up to the next gap.
+
+mod bounds;
+mod marks;
+#[cfg(test)]
+mod tests;
+
+use std::iter::once;
+
+#[cfg(feature = "server")]
+pub(crate) use bounds::Due;
+pub(crate) use bounds::FOLD_BYTES_MIN;
+pub(crate) use marks::{Mark, Marks};
+
+use super::{
+    Change, CheckpointId, ClusterVersion, Journal, JournalId, Offset, OffsetRange, State, WorkerId,
+    journal::Fold,
+    wire::{Field, Wire, message},
+};
+use crate::pb;
+
+/// The journal of a worker of `run`.
+pub(crate) const STORE_JOURNAL: &str = "dos-run.store";
+
+/// A beginning that a fold has replaced, with the records that followed it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Generation {
+    /// `None`: the journal's own beginning.
+    pub(crate) fold: Option<Fold>,
+    /// Where its records end. The next generation begins there, unless that is a rewind.
+    pub(crate) end: Offset,
+    /// The largest size of the files in it.
+    pub(crate) peak_bytes: u64,
+    /// The log index at which it was replaced.
+    pub(crate) replaced_at: u64,
+}
+
+impl Generation {
+    pub(crate) fn own_from(&self) -> Offset {
+        self.fold.map_or(Offset::ZERO, |fold| fold.own_from)
+    }
+
+    fn base_bytes(&self) -> u64 {
+        self.fold.map_or(0, |fold| fold.base_end.0)
+    }
+
+    fn own_bytes(&self) -> u64 {
+        self.end.since(self.own_from())
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.base_bytes() + self.own_bytes()
+    }
+}
+
+/// A beginning that the servers are making.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Pending {
+    /// The nameless journal that holds it.
+    pub(crate) base: JournalId,
+    /// The offset whose files it makes.
+    pub(crate) at: Offset,
+    /// CRC-32C of its bytes so far. With it another member can continue the work.
+    pub(crate) crc32c: u32,
+    pub(crate) rewind: Option<pb::Rewind>,
+    /// Set once it is complete, while a checkpoint still needs the present beginning.
+    pub(crate) own_from: Option<Offset>,
+    /// The size of the files when it was begun.
+    pub(crate) files_bytes: u64,
+}
+
+/// A journal has one from its first fold on; that of a worker of `run` from its first byte on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    /// The oldest first.
+    pub(crate) earlier: Vec<Generation>,
+    pub(crate) pending: Option<Pending>,
+    /// Measured for workers of `run` only.
+    pub(crate) size: pb::FilesSize,
+    /// What keeps it from being folded or dropped, for people.
+    pub(crate) problem: String,
+    pub(crate) shortened: Option<pb::Shortened>,
+    pub(crate) rewound: Option<pb::Rewound>,
+    /// The log index at which the newest generation was replaced that is gone.
+    pub(crate) dropped_at: u64,
+    /// They have records of their own, for one changes with each append.
+    pub(crate) marks: Marks,
+}
+
+impl History {
+    /// Each earlier generation, and where the next one begins.
+    pub(crate) fn with_next(
+        &self,
+        journal: &Journal,
+    ) -> impl Iterator<Item = (&Generation, Offset)> {
+        let next = self.earlier.iter().skip(1).map(Generation::own_from);
+        self.earlier
+            .iter()
+            .zip(next.chain(once(journal.own_from())))
+    }
+
+    /// The offsets that rewinds have skipped.
+    pub(crate) fn gaps(&self, journal: &Journal) -> impl Iterator<Item = OffsetRange> {
+        let ends = self.with_next(journal);
+        ends.filter(|(generation, next)| generation.end < *next)
+            .map(|(generation, to)| OffsetRange {
+                from: generation.end,
+                to,
+            })
+    }
+
+    /// Where the journal's own bytes begin that are stored.
+    pub(crate) fn kept_from(&self, journal: &Journal) -> Offset {
+        let oldest = self.earlier.first();
+        oldest.map_or(journal.own_from(), Generation::own_from)
+    }
+
+    /// The bytes of all earlier generations.
+    pub(crate) fn old_bytes(&self) -> u64 {
+        self.earlier.iter().map(Generation::bytes).sum()
+    }
+}
+
+/// The kinds of [`Change`] and of stored keys are frozen. So histories are changed and stored like checkpoints, of workers with numbers
+/// that no worker reaches.
+const FIRST_KEY: u64 = 1 << 63;
+
+/// The key of a history's record (`number` 0), or of one of its marks.
+pub(crate) fn key(journal: JournalId, number: u64) -> (WorkerId, CheckpointId) {
+    let id = CheckpointId {
+        rollback_epoch: 0,
+        number,
+    };
+    (WorkerId(FIRST_KEY | journal.0), id)
+}
+
+/// The journal, if this is the first part of such a key.
+#[cfg(feature = "server")]
+pub(crate) fn journal_of_key(worker: WorkerId) -> Option<JournalId> {
+    worker.0.checked_sub(FIRST_KEY).map(JournalId)
+}
+
+/// The change of a history's record (`number` 0), or of one of its marks.
+pub(in crate::domain) fn changed(journal: JournalId, number: u64) -> Change {
+    let (worker, id) = key(journal, number);
+    Change::Checkpoint(worker, id)
+}
+
+/// A journal as it reads with one of its beginnings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct View {
+    pub(crate) journal: Journal,
+    /// Whether it ends where a rewind has left it.
+    pub(crate) is_rewound: bool,
+}
+
+impl Journal {
+    /// How often its end was cut off: `cuts` counts its folds, too.
+    pub(crate) fn end_cuts(&self) -> u64 {
+        let folds = self.fold.map_or(0, |fold| fold.count);
+        self.cuts.saturating_sub(folds)
+    }
+}
+
+impl State {
+    pub(crate) fn history(&self, journal: JournalId) -> Option<&History> {
+        self.histories.get(&journal)
+    }
+
+    /// The journals that have a history, from `first` on.
+    #[cfg(feature = "server")]
+    pub(crate) fn histories_from(
+        &self,
+        first: JournalId,
+    ) -> impl Iterator<Item = (&Journal, &History)> {
+        let histories = self.histories.range(first..);
+        histories.filter_map(|(id, history)| Some((self.journals.get(id)?, history)))
+    }
+
+    /// Whether this is the journal of a worker of `run`, which the servers fold unasked and whose earlier states they keep.
+    pub(crate) fn is_store(&self, journal: &Journal) -> bool {
+        self.version() >= ClusterVersion::HISTORY
+            && self.leases.contains_key(&journal.owner)
+            && journal.base_of.is_none()
+            && journal.name.as_str() == STORE_JOURNAL
+    }
+
+    /// Whether all appends are those of workers of `run`.
+    #[cfg(feature = "server")]
+    pub(crate) fn are_of_stores(&self, batch: &super::AppendBatch) -> bool {
+        let mut journals = batch
+            .appends
+            .iter()
+            .map(|it| self.journals.get(&it.journal));
+        journals.all(|journal| journal.is_some_and(|journal| self.is_store(journal)))
+    }
+
+    /// The journal and the history of a worker of `run`.
+    #[cfg(feature = "server")]
+    pub(crate) fn store_of(&self, worker: &super::Worker) -> Option<(&Journal, &History)> {
+        self.leases.get(&worker.id)?;
+        let mut journals = worker.journals.iter();
+        let (_, id) = journals.find(|(name, _)| name.as_str() == STORE_JOURNAL)?;
+        Some((self.journals.get(id)?, self.histories.get(id)?))
+    }
+
+    /// The journal with the newest beginning that is not after `at`, or else with the oldest that is left.
+    pub(crate) fn view(&self, journal: &Journal, at: Offset) -> View {
+        let mut view = View {
+            journal: journal.clone(),
+            is_rewound: false,
+        };
+        let history = self.history(journal.id);
+        let Some(history) = history.filter(|_| at < journal.own_from()) else {
+            return view;
+        };
+        let mut earlier = history.earlier.iter();
+        let found = earlier.rfind(|generation| generation.own_from() <= at);
+        if let Some(found) = found.or(history.earlier.first()) {
+            view.journal.fold = found.fold;
+            view.journal.cuts = journal.end_cuts() + found.fold.map_or(0, |fold| fold.count);
+            if let Some(gap) = history.gaps(journal).find(|gap| gap.from >= found.end) {
+                (view.journal.tail, view.is_rewound) = (gap.from, true);
+            }
+        }
+        view
+    }
+
+    /// The first of a journal's own bytes from `from` on that is stored; empty at its tail if there is none.
+    #[cfg(feature = "server")]
+    pub(crate) fn next_stored(&self, journal: &Journal, from: Offset) -> OffsetRange {
+        let history = self.history(journal.id);
+        let kept_from = history.map_or(journal.own_from(), |it| it.kept_from(journal));
+        let mut from = from.max(kept_from).min(journal.tail);
+        for gap in history.iter().flat_map(|history| history.gaps(journal)) {
+            if from < gap.from {
+                return OffsetRange { from, to: gap.from };
+            }
+            from = from.max(gap.to);
+        }
+        let to = journal.tail;
+        OffsetRange { from, to }
+    }
+
+    /// How many bytes a worker's journals take in the store, with their histories.
+    #[cfg(feature = "server")]
+    pub(crate) fn kept_bytes(&self, worker: &super::Worker) -> u64 {
+        let stored = |id: &JournalId| self.journals.get(id).map_or(0, Journal::stored_bytes);
+        let of_history = |history: &History| {
+            let pending = history.pending.as_ref();
+            history.old_bytes() + pending.map_or(0, |pending| stored(&pending.base))
+        };
+        let all = |id| stored(id) + self.histories.get(id).map_or(0, of_history);
+        worker.journals.values().map(all).sum()
+    }
+
+    /// Puts a stored record into place. A history's own comes first, and then its marks in order.
+    #[cfg(feature = "server")]
+    pub(crate) fn put_history_record(&mut self, journal: JournalId, record: HistoryRecord) {
+        let history = self.histories.entry(journal).or_default();
+        match record {
+            HistoryRecord::History(stored) => *history = *stored,
+            HistoryRecord::Mark(mark) => history.marks.push(mark),
+        }
+    }
+
+    /// A history, which is created if it is missing, and counts as changed.
+    pub(in crate::domain) fn history_mut(
+        &mut self,
+        journal: JournalId,
+        changes: &mut Vec<Change>,
+    ) -> &mut History {
+        changes.push(changed(journal, 0));
+        self.histories.entry(journal).or_default()
+    }
+
+    /// Notes where the journal of a worker of `run` ends at this time.
+    pub(in crate::domain) fn mark(
+        &mut self,
+        id: JournalId,
+        unix_ms: u64,
+        changes: &mut Vec<Change>,
+    ) {
+        let Some(journal) = self.journals.get(&id).filter(|it| self.is_store(it)) else {
+            return;
+        };
+        let history = self.histories.entry(id).or_insert_with(|| {
+            changes.push(changed(id, 0));
+            History::default()
+        });
+        let numbers = history.marks.note(unix_ms, journal.tail);
+        changes.extend(numbers.map(|number| changed(id, number)));
+    }
+
+    /// Gives up the beginning that is being made, if any.
+    pub(in crate::domain) fn abandon_fold(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+        let history = self.histories.get_mut(&id);
+        if let Some(pending) = history.and_then(|history| history.pending.take()) {
+            changes.push(changed(id, 0));
+            self.drop_journal(pending.base, changes);
+        }
+    }
+
+    /// Follows a cut of the journal at `at`: returns to the beginning that makes the files there.
+    pub(in crate::domain) fn cut_history(
+        &mut self,
+        id: JournalId,
+        at: Offset,
+        changes: &mut Vec<Change>,
+    ) {
+        let pending = self.history(id).and_then(|it| it.pending.as_ref());
+        if pending.is_some_and(|pending| at < pending.at) {
+            self.abandon_fold(id, changes);
+        }
+        while let Some(journal) = self.journals.get_mut(&id)
+            && let Some(fold) = journal.fold.take_if(|fold| at < fold.cut_min)
+        {
+            let before = self.histories.get_mut(&id).and_then(|it| it.earlier.pop());
+            journal.fold = before.and_then(|generation| generation.fold);
+            self.drop_journal(fold.base, changes);
+        }
+        if let Some(history) = self.histories.get_mut(&id) {
+            history.size.at = 0;
+            let numbers = once(0).chain(history.marks.cut(at));
+            changes.extend(numbers.map(|number| changed(id, number)));
+        }
+    }
+
+    /// Removes a history with its bases. The journal's own bytes are left to the caller.
+    pub(in crate::domain) fn drop_history(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+        self.abandon_fold(id, changes);
+        let Some(mut history) = self.histories.remove(&id) else {
+            return;
+        };
+        for fold in history.earlier.iter().filter_map(|it| it.fold) {
+            self.drop_journal(fold.base, changes);
+        }
+        let numbers = once(0).chain(history.marks.drop_before(Offset(u64::MAX)));
+        changes.extend(numbers.map(|number| changed(id, number)));
+    }
+}
+
+/// One stored record of a history.
+#[cfg(feature = "server")]
+#[derive(Debug)]
+pub(crate) enum HistoryRecord {
+    /// Without its marks.
+    History(Box<History>),
+    Mark(Mark),
+}
+
+message! { Fold = pb::StoredFold { count, base, base_end, own_from, cut_min } }
+message! { Generation = pb::StoredGeneration { fold, end, peak_bytes, replaced_at } }
+message! { Pending = pb::StoredPending { base, at, crc32c, rewind, own_from, files_bytes } }
+message! { Mark = pb::StoredMark { number, unix_ms, offset } }
+
+impl Field<pb::StoredFold> for Fold {
+    fn to_pb(&self) -> pb::StoredFold {
+        (*self).into()
+    }
+
+    fn from_pb(pb: pb::StoredFold) -> Wire<Self> {
+        pb.try_into()
+    }
+}
+
+impl From<&History> for pb::StoredHistory {
+    fn from(history: &History) -> Self {
+        Self {
+            earlier: history.earlier.iter().map(|it| (*it).into()).collect(),
+            pending: history.pending.clone().map(Into::into),
+            size: Some(history.size),
+            problem: history.problem.clone(),
+            shortened: history.shortened,
+            rewound: history.rewound,
+            dropped_at: history.dropped_at,
+        }
+    }
+}
+
+impl TryFrom<pb::StoredHistory> for History {
+    type Error = super::wire::CodecError;
+    fn try_from(stored: pb::StoredHistory) -> Wire<Self> {
+        let earlier = stored.earlier.into_iter().map(TryInto::try_into);
+        Ok(Self {
+            earlier: earlier.collect::<Wire<_>>()?,
+            pending: stored.pending.map(TryInto::try_into).transpose()?,
+            size: stored.size.unwrap_or_default(),
+            problem: stored.problem,
+            shortened: stored.shortened,
+            rewound: stored.rewound,
+            dropped_at: stored.dropped_at,
+            marks: Marks::default(),
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! Makes the new beginnings of folds and rewinds, from this member's copy of the journal.
+//!
+//! The leader takes them up, and goes on with them if it loses its lead. The next leader makes the same bytes, and sends only those that
+//! are missing. So no election undoes any of the work.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::{Keeper, ROUND_EVERY, source::Stop};
+use crate::{
+    codec::ops::fold::{Bounds, Folder, Progress},
+    domain::{Journal, JournalId, Offset, Rejected, history::Pending, limits::PADDING_BYTES_MIN},
+    env::{
+        task::{self, JoinHandle},
+        time::{self, Duration, Instant},
+    },
+    node::status::NodeError,
+    pb::tend_history::{Extend, Finish, Step},
+};
+
+/// A long fold keeps no short one waiting, and the memory of all stays bounded.
+const FOLDS_AT_ONCE: usize = 2;
+const PART_BYTES: usize = 256 << 10;
+const PARTS_AT_ONCE: usize = 16;
+/// How often damaged bytes are read again, while they are refilled from another member.
+const READS_MAX: u32 = 20;
+const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// A standby of an earlier release cannot read what a fold has replaced, so it gets this long to pass the fold.
+const STANDBY_DELAY: Duration = Duration::from_secs(2);
+
+/// Why a fold ends before it is finished.
+#[derive(Debug)]
+enum End {
+    /// Somebody else has finished it or given it up, or this member must begin it again.
+    Left,
+    /// It would not shorten the journal.
+    Useless,
+    Failed(String),
+}
+
+pub(super) async fn run(keeper: Keeper) {
+    let mut running = BTreeMap::<JournalId, JoinHandle<()>>::new();
+    while keeper.rest(ROUND_EVERY / 4).await {
+        running.retain(|_, task| !task.is_finished());
+        if !keeper.leads() {
+            continue;
+        }
+        let found = keeper.find(|state, journal, history| {
+            let pending = history.pending.as_ref()?;
+            let waits = pending
+                .own_from
+                .and_then(|at| state.fold_waits_for(journal, at));
+            waits.is_none().then(|| Fold {
+                keeper: keeper.clone(),
+                view: state.view(journal, pending.at).journal,
+                pending: pending.clone(),
+                has_standbys: state
+                    .lease(journal.owner)
+                    .is_some_and(|it| !it.standbys.is_empty()),
+                end: 0,
+                crc32c: 0,
+            })
+        });
+        let mut found = found.await;
+        found.retain(|fold| !running.contains_key(&fold.pending.base));
+        found.sort_by_key(|fold| (fold.pending.rewind.is_none(), fold.pending.base));
+        for fold in found {
+            // Somebody waits for a rewind, so it has a place of its own.
+            if running.len() < FOLDS_AT_ONCE + usize::from(fold.pending.rewind.is_some()) {
+                running.insert(fold.pending.base, task::spawn(fold.run()));
+            }
+        }
+    }
+}
+
+/// One new beginning.
+#[derive(Debug)]
+struct Fold {
+    keeper: Keeper,
+    /// The journal, with the beginning that the fold reads.
+    view: Journal,
+    pending: Pending,
+    has_standbys: bool,
+    /// The length and the checksum of what is made so far.
+    end: u64,
+    crc32c: u32,
+}
+
+impl Fold {
+    async fn run(mut self) {
+        let problem = match self.make().await {
+            Ok(()) | Err(End::Left) => return,
+            Err(End::Useless) => String::new(),
+            Err(End::Failed(why)) => why,
+        };
+        let base = Some(self.pending.base);
+        self.keeper.report(self.view.id, problem, base).await;
+    }
+
+    async fn make(&mut self) -> Result<(), End> {
+        if let Some(own_from) = self.pending.own_from {
+            (self.end, self.crc32c) = self.stored()?;
+            return self.finish(own_from).await;
+        }
+        let began = Instant::now();
+        let mut folder = Folder::new(&self.view, self.pending.at, Bounds::DEFAULT);
+        let mut failed_reads = 0;
+        let own_from = loop {
+            self.stored()?;
+            let progress;
+            (folder, progress) = self.keeper.read(&self.view, folder, Folder::step).await;
+            match progress {
+                Ok(Progress::Scanned) => {}
+                Ok(Progress::Records(records)) => self.send(records).await?,
+                Ok(Progress::Done(at)) => break at,
+                Err(Stop::Changed) => return Err(End::Left),
+                Err(Stop::Unreadable(_)) if failed_reads < READS_MAX => {
+                    failed_reads += 1;
+                    time::sleep(READ_AGAIN_AFTER).await;
+                }
+                Err(why) => return Err(End::Failed(why.to_string())),
+            }
+        };
+        if self.pending.rewind.is_none() {
+            if own_from <= self.view.own_from() || own_from.0 < self.end + PADDING_BYTES_MIN {
+                return Err(End::Useless);
+            }
+            if self.has_standbys {
+                time::sleep_until(began + STANDBY_DELAY).await;
+            }
+        }
+        self.finish(own_from).await
+    }
+
+    /// The length and the checksum of what the cluster has of the new beginning, as far as this member knows.
+    fn stored(&self) -> Result<(u64, u32), End> {
+        if !self.keeper.context.is_still_active(&self.keeper.active) {
+            return Err(End::Left);
+        }
+        let state = self.keeper.view().read();
+        let found = state.pending(self.view.id, self.pending.base.0);
+        let (pending, base) = found.map_err(|_| End::Left)?;
+        Ok((base.tail.0, pending.crc32c))
+    }
+
+    /// Adds records, through any outage.
+    async fn send(&mut self, mut records: Bytes) -> Result<(), End> {
+        let mut parts = Vec::new();
+        while !records.is_empty() {
+            let data = records.split_to(records.len().min(PART_BYTES));
+            let (at, crc32c_before) = (self.end, self.crc32c);
+            self.end += data.len() as u64;
+            self.crc32c = crc32c::crc32c_append(self.crc32c, &data);
+            parts.push(Extend {
+                base: self.pending.base.0,
+                at,
+                data,
+                crc32c_before,
+                crc32c: self.crc32c,
+            });
+        }
+        loop {
+            let (end, crc32c) = self.stored()?;
+            parts.retain(|part| part.at + part.data.len() as u64 > end);
+            let Some(first) = parts.first() else {
+                return Ok(());
+            };
+            if first.at < end || (first.at == end && first.crc32c_before != crc32c) {
+                return Err(differs());
+            }
+            if let Some(space) = self.keeper.space() {
+                space.check_fold(self.end - first.at).map_err(End::Failed)?;
+            }
+            match self.send_parts(parts.clone()).await {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::debug!(%error, "a part of a fold is sent again"),
+            }
+            time::sleep(ROUND_EVERY).await;
+        }
+    }
+
+    /// Sends them like the appends of a bulk writer, which yield to small ones.
+    async fn send_parts(&self, parts: Vec<Extend>) -> Result<(), NodeError> {
+        let admission = &self.keeper.context.admission.stream()?;
+        let sent = stream::iter(parts).map(async |part| {
+            let _permit = admission.clone().admit(part.data.len()).await;
+            self.keeper.tend(self.view.id, Step::Extend(part)).await
+        });
+        sent.buffered(PARTS_AT_ONCE).try_collect().await
+    }
+
+    async fn finish(&self, own_from: Offset) -> Result<(), End> {
+        let finish = Step::Finish(Finish {
+            base: self.pending.base.0,
+            base_end: self.end,
+            crc32c: self.crc32c,
+            own_from: own_from.0,
+        });
+        loop {
+            match self.keeper.tend(self.view.id, finish.clone()).await {
+                Ok(()) => return Ok(()),
+                Err(NodeError::Rejected(Rejected::WrongOffset { .. })) => return Err(differs()),
+                Err(error) => tracing::debug!(%error, "the end of a fold is sent again"),
+            }
+            time::sleep(ROUND_EVERY).await;
+            self.stored()?;
+        }
+    }
+}
+
+fn differs() -> End {
+    End::Failed("two members have made different bytes for a fold, so it begins anew".into())
+}

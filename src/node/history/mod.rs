@@ -1,0 +1,138 @@
+//! The servers' work on [histories](crate::domain::history). The leader decides what is due; every result is a replicated command.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `measure.rs` | follows the journals of `run`, and begins a fold when one has outgrown its files |
+//! | `fold.rs` | makes the new beginnings of folds and rewinds |
+//! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
+//! | `readers.rs` | which beginnings are being read at this member |
+//! | `source.rs` | reads a journal from this member's store |
+//! | `space.rs` | how much free space a majority has |
+//! | `stat.rs` | what clients and the status are told |
+
+mod fold;
+mod measure;
+mod readers;
+mod source;
+mod space;
+pub(super) mod stat;
+mod trim;
+
+use std::sync::Arc;
+
+pub(super) use readers::Readers;
+
+use super::{
+    context::{ActiveNode, NodeContext},
+    status::NodeError,
+};
+use crate::{
+    domain::{Command, Journal, JournalId, State, TendHistory, history::History},
+    env::{
+        task,
+        time::{self, Duration, Instant},
+    },
+    pb::tend_history::{Report, Step},
+    raft::{Group, Role, StateView},
+};
+
+const ROUND_EVERY: Duration = Duration::from_millis(250);
+const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
+/// Most histories that are looked at in one go: applying waits for each look.
+const AT_ONCE: usize = 64;
+
+/// Tends the histories as long as `active` runs.
+pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
+    let keeper = Keeper {
+        context: context.clone(),
+        active: active.clone(),
+    };
+    task::spawn(measure::run(keeper.clone()));
+    task::spawn(fold::run(keeper.clone()));
+    task::spawn(trim::run(keeper));
+}
+
+/// What the tasks share.
+#[derive(Debug, Clone)]
+struct Keeper {
+    context: Arc<NodeContext>,
+    active: Arc<ActiveNode>,
+}
+
+impl Keeper {
+    fn group(&self) -> &Group {
+        self.active.router.group()
+    }
+
+    fn view(&self) -> &StateView {
+        self.group().view()
+    }
+
+    /// Waits for so long; false when the node has stopped.
+    async fn rest(&self, pause: Duration) -> bool {
+        self.context.stays_active(&self.active, pause).await
+    }
+
+    fn leads(&self) -> bool {
+        self.group().status().role == Role::Leader
+    }
+
+    /// What `look` finds in each history.
+    async fn find<T>(&self, look: impl Fn(&State, &Journal, &History) -> Option<T>) -> Vec<T> {
+        let (mut found, mut next) = (Vec::new(), Some(JournalId(0)));
+        while let Some(first) = next {
+            {
+                let state = self.view().read();
+                let mut histories = state.histories_from(first);
+                let some = histories.by_ref().take(AT_ONCE);
+                found.extend(some.filter_map(|(journal, history)| look(&state, journal, history)));
+                next = histories.next().map(|(journal, _)| journal.id);
+            }
+            task::yield_now().await;
+        }
+        found
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), NodeError> {
+        let until = Instant::now() + PROPOSE_WITHIN;
+        let proposed = Box::pin(self.active.router.propose(command, until)).await?;
+        proposed.answer?;
+        Ok(())
+    }
+
+    async fn tend(&self, journal: JournalId, step: Step) -> Result<(), NodeError> {
+        let at_unix_ms = time::unix_millis();
+        let tend = TendHistory {
+            journal,
+            at_unix_ms,
+            step,
+        };
+        self.propose(Command::TendHistory(tend)).await
+    }
+
+    /// Records what keeps a history from being folded or dropped, and gives up the new beginning `base`, if any.
+    async fn report(&self, journal: JournalId, problem: String, base: Option<JournalId>) {
+        let (name, is_new) = {
+            let state = self.view().read();
+            let name = state.journal_by_id(journal);
+            let name = name.and_then(|journal| state.journal_ref(journal));
+            let known = state.history(journal).map(|history| &history.problem);
+            (name, known.is_some_and(|known| *known != problem))
+        };
+        if let Some(name) = name.filter(|_| is_new && !problem.is_empty()) {
+            tracing::warn!(journal = %name, "the history cannot be shortened: {problem}");
+        }
+        if is_new || base.is_some() {
+            let base = base.map_or(0, |base| base.0);
+            let report = Step::Report(Report { problem, base });
+            self.try_tend(journal, report).await;
+        }
+    }
+
+    /// For a step that the next round repeats if it is still needed. Returns whether it is done.
+    async fn try_tend(&self, journal: JournalId, step: Step) -> bool {
+        let tended = self.tend(journal, step).await;
+        let put_off = |error: &_| tracing::debug!(%journal, %error, "work on a history is put off");
+        tended.inspect_err(put_off).is_ok()
+    }
+}

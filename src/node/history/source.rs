@@ -1,0 +1,75 @@
+//! Reads a journal from this member's store, as background work.
+
+use bytes::Bytes;
+
+use super::Keeper;
+use crate::{
+    codec::ops::fold::{Read, Unfoldable},
+    domain::{Journal, OffsetRange, journal::Part},
+    env::{
+        task,
+        time::{self, Instant},
+    },
+    storage::StorageError,
+};
+
+const READ_BYTES: usize = 1 << 20;
+
+/// Why work on a journal cannot go on.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Stop {
+    #[error("the journal has changed meanwhile")]
+    Changed,
+    #[error(transparent)]
+    Unreadable(#[from] StorageError),
+    #[error(transparent)]
+    Unfoldable(#[from] Unfoldable),
+}
+
+impl Keeper {
+    /// Does one `step` of some `work` on a journal that had this view. After `Changed` the work is worthless: it may have other bytes.
+    pub(super) async fn read<W: Send + 'static, T: Send + 'static>(
+        &self,
+        view: &Journal,
+        mut work: W,
+        step: impl FnOnce(&mut W, Read<'_, Stop>) -> Result<T, Stop> + Send + 'static,
+    ) -> (W, Result<T, Stop>) {
+        let installs = self.view().installs();
+        if let Err(error) = self.view().stored().await {
+            return (work, Err(error.into()));
+        }
+        let (store, journal, began) = (self.view().store().clone(), view.clone(), Instant::now());
+        let (work, result) = task::blocking(move || {
+            let mut read = |range: OffsetRange| -> Result<Vec<Bytes>, Stop> {
+                let Part::Stored(holder, part) = journal.part(range) else {
+                    return Err(Stop::Changed);
+                };
+                let chunks = store.read(holder, part, READ_BYTES)?;
+                Ok(chunks.into_iter().map(|chunk| chunk.data).collect())
+            };
+            let result = step(&mut work, &mut read);
+            (work, result)
+        })
+        .await;
+        let is_replaced = self.view().installs() != installs || !installs.is_multiple_of(2);
+        if is_replaced || !self.still_has(view) {
+            return (work, Err(Stop::Changed));
+        }
+        if let Err(Stop::Unreadable(StorageError::JournalDamaged { journal, .. })) = &result {
+            self.view().store().found_damaged(*journal);
+            self.context.metrics.damaged();
+        }
+        if self.context.admission.expects_small_appends() {
+            time::sleep(began.elapsed()).await;
+        }
+        (work, result)
+    }
+
+    fn still_has(&self, view: &Journal) -> bool {
+        let state = self.view().read();
+        state.journal_by_id(view.id).is_some_and(|journal| {
+            let now = state.view(journal, view.own_from()).journal;
+            (now.fold, now.cuts) == (view.fold, view.cuts)
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! Reads of a journal: which of its beginnings a call sees, and how a range is sent.
+
+use bytes::BytesMut;
+use tokio::sync::mpsc;
+use tonic::{Status, metadata::MetadataMap};
+
+use super::convert::view_stat;
+use crate::{
+    codec::{ops::padding, wire::metadata},
+    domain::{Journal, JournalRef, Offset, OffsetRange, State, history::View, journal::Part},
+    env::task,
+    node::{context::ActiveNode, status::NodeError},
+    pb::{self, read_floor::Floor, read_response},
+    storage::{StorageError, state::Chunk},
+};
+
+/// Bytes per message of a read.
+const READ_BYTES: usize = 512 * 1024;
+/// Small chunks are joined up to this many bytes: a message costs more than copying that much.
+const JOINED_BYTES_MAX: usize = 64 * 1024;
+
+/// The beginning of a journal that a call asks for.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Wanted {
+    pub(super) named: Option<Offset>,
+    floor_index: Option<u64>,
+}
+
+impl Wanted {
+    pub(super) fn of(call: &MetadataMap, floor: Option<pb::ReadFloor>) -> Result<Self, NodeError> {
+        Ok(Self {
+            named: metadata::get(call, metadata::BEGINNING)?,
+            floor_index: match floor.and_then(|floor| floor.floor) {
+                Some(Floor::LogIndex(index)) => Some(index),
+                _ => None,
+            },
+        })
+    }
+
+    /// The log index of the worker's last takeover, if the call is part of the restore that follows it. A restore of an earlier release
+    /// names no beginning, and takes for granted that nobody folds after its takeover.
+    fn takeover(self, state: &State, journal: &Journal) -> Option<u64> {
+        let taken_at = state.worker_by_id(journal.owner)?.succession.log_index;
+        (self.named.is_none() && self.floor_index == Some(taken_at)).then_some(taken_at)
+    }
+
+    pub(super) fn view(self, state: &State, journal: &Journal) -> View {
+        let at_takeover = self.takeover(state, journal).and_then(|taken_at| {
+            let mut earlier = state.history(journal.id)?.earlier.iter();
+            Some(earlier.find(|it| it.replaced_at > taken_at)?.own_from())
+        });
+        state.view(journal, self.named.or(at_takeover).unwrap_or(journal.tail))
+    }
+
+    /// The view and the range of a read.
+    pub(super) fn range(
+        self,
+        state: &State,
+        name: &JournalRef,
+        (from, to): (u64, Option<u64>),
+    ) -> Result<(View, OffsetRange), NodeError> {
+        let journal = state.journal(name)?;
+        let view = self.view(state, journal);
+        let tail = view.journal.tail.0;
+        let to = to.unwrap_or(tail);
+        if from > to || to > tail {
+            return Err(NodeError::OutOfRange {
+                journal: name.to_string(),
+                from,
+                to,
+                tail,
+            });
+        }
+        let (from, to) = (Offset(from), Offset(to));
+        // IMPORTANT: that restore would not notice that it gets the bytes of two beginnings.
+        let dropped_at = state.history(journal.id).map_or(0, |it| it.dropped_at);
+        if self
+            .takeover(state, journal)
+            .is_some_and(|at| at < dropped_at)
+            && from < view.journal.own_from()
+        {
+            return Err(cut(name));
+        }
+        Ok((view, OffsetRange { from, to }))
+    }
+}
+
+fn cut(journal: &JournalRef) -> NodeError {
+    NodeError::CutMeanwhile {
+        journal: journal.to_string(),
+    }
+}
+
+/// Sends the range in parts. A slow reader delays only itself.
+pub(super) async fn send_range(
+    active: &ActiveNode,
+    (journal, stat): (&JournalRef, &pb::JournalStat),
+    (seen, installs): (&Journal, u64),
+    range: OffsetRange,
+    output: &mpsc::Sender<Result<pb::ReadResponse, Status>>,
+) -> Result<(), NodeError> {
+    let view = active.router.group().view();
+    let mut from = range.from;
+    while from < range.to {
+        // Wait for room first, so that no bytes are kept in memory for a reader that is slow.
+        let Ok(_) = output.reserve().await else {
+            return Ok(());
+        };
+        let chunks = match seen.part(OffsetRange { from, to: range.to }) {
+            Part::Stored(holder, part) => {
+                let store = view.store().clone();
+                task::blocking(move || store.read(holder, part, READ_BYTES)).await
+            }
+            Part::Padding(gap, part) => Ok(vec![pad(gap, part)]),
+        };
+        // These bytes belong to the journal as it was announced only if it was not cut since, its beginning is still there or not
+        // needed any more, and no snapshot has replaced the state.
+        let is_the_same = {
+            let state = view.read();
+            let now = state.journal_by_id(seen.id);
+            let now = now.map(|now| view_stat(&state, &state.view(now, seen.own_from())));
+            now.is_some_and(|now| stat.goes_on(&now, from.0))
+        };
+        if !is_the_same || view.installs() != installs || !installs.is_multiple_of(2) {
+            return Err(cut(journal));
+        }
+        let chunks = chunks.map_err(|source| match source {
+            StorageError::JournalDamaged { journal: id, .. } => {
+                view.store().found_damaged(id);
+                NodeError::DamagedJournal {
+                    journal: journal.to_string(),
+                    source,
+                }
+            }
+            other => other.into(),
+        })?;
+        for chunk in join_small(chunks) {
+            let crc32c = crc32c::crc32c(&chunk.data);
+            from = chunk.at.advance(chunk.data.len()).unwrap_or(range.to);
+            let data = pb::ReadData {
+                at: chunk.at.0,
+                data: chunk.data,
+                crc32c,
+            };
+            let message = pb::ReadResponse {
+                response: Some(read_response::Response::Data(data)),
+            };
+            if output.send(Ok(message)).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The first part of a range in the padding of a folded journal.
+fn pad(gap: OffsetRange, mut part: OffsetRange) -> Chunk {
+    part.to = part
+        .to
+        .min(part.from.advance(READ_BYTES).unwrap_or(part.to));
+    Chunk {
+        at: part.from,
+        data: padding(gap, part),
+    }
+}
+
+/// Joins small chunks; each chunk begins where the one before it ends.
+fn join_small(chunks: Vec<Chunk>) -> impl Iterator<Item = Chunk> {
+    let mut rest = chunks.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let first = rest.next()?;
+        let fits = |bytes: usize, next: &Chunk| bytes + next.data.len() <= JOINED_BYTES_MAX;
+        if !rest.peek().is_some_and(|next| fits(first.data.len(), next)) {
+            return Some(first);
+        }
+        let mut data = BytesMut::with_capacity(JOINED_BYTES_MAX);
+        data.extend_from_slice(&first.data);
+        while let Some(next) = rest.next_if(|next| fits(data.len(), next)) {
+            data.extend_from_slice(&next.data);
+        }
+        let data = data.freeze();
+        Some(Chunk { at: first.at, data })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_chunks_are_sent_together_and_large_ones_as_they_are() {
+        let lengths = [10, 20, 65_000, 600, 70_000, 5, 65_531, 1];
+        let (mut chunks, mut at) = (Vec::new(), Offset(7));
+        for (nth, bytes) in lengths.into_iter().enumerate() {
+            let data = vec![u8::try_from(nth).unwrap(); bytes].into();
+            chunks.push(Chunk { at, data });
+            at = at.advance(bytes).unwrap();
+        }
+        let whole: Vec<_> = chunks
+            .iter()
+            .flat_map(|chunk| chunk.data.to_vec())
+            .collect();
+        let joined: Vec<_> = join_small(chunks).collect();
+        let found: Vec<_> = joined.iter().map(|chunk| chunk.data.len()).collect();
+        assert_eq!(found, [65_030, 600, 70_000, 65_536, 1]);
+        let mut next = Offset(7);
+        for chunk in &joined {
+            assert_eq!(chunk.at, next);
+            next = next.advance(chunk.data.len()).unwrap();
+        }
+        let bytes: Vec<_> = joined
+            .iter()
+            .flat_map(|chunk| chunk.data.to_vec())
+            .collect();
+        assert!(bytes == whole);
+    }
+}

@@ -1,0 +1,67 @@
+//! `--max-size`: counts the blocks that the files of a store take on this host.
+
+use std::{collections::HashMap, fs::File, ops::Range};
+
+use rustix::fs::{SeekFrom, StatVfs};
+
+const BLOCK_BYTES: u64 = 4096;
+
+#[derive(Debug)]
+pub(super) struct Quota {
+    bytes_max: u64,
+    used: u64,
+    /// What each file took when it was last changed. A file system may add blocks of its own later.
+    taken: HashMap<String, u64>,
+}
+
+impl Quota {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self {
+            bytes_max,
+            used: 0,
+            taken: HashMap::new(),
+        }
+    }
+
+    /// Notes what a file takes now.
+    pub(super) fn note(&mut self, path: &str, bytes: u64) {
+        let before = match self.taken.get_mut(path) {
+            _ if bytes == 0 => self.taken.remove(path),
+            Some(taken) => Some(std::mem::replace(taken, bytes)),
+            None => self.taken.insert(path.to_owned(), bytes),
+        };
+        self.used = self.used + bytes - before.unwrap_or(0);
+    }
+
+    pub(super) fn free(&self) -> u64 {
+        self.bytes_max.saturating_sub(self.used) / BLOCK_BYTES * BLOCK_BYTES
+    }
+
+    /// How many bytes of a write fit. Overwriting takes no new blocks, so it works when nothing is free.
+    pub(super) fn fitting(&self, path: &str, file: &File, write: Range<u64>) -> u64 {
+        let bytes = write.end - write.start;
+        if bytes <= self.free() {
+            return bytes;
+        }
+        let length = file.metadata().map_or(0, |found| found.len());
+        let taken = self.taken.get(path).copied().unwrap_or(0);
+        // Reserved blocks count as holes, so a file that has all its blocks is not asked for them.
+        let has_blocks_to = match taken >= length {
+            true => taken,
+            false => rustix::fs::seek(file, SeekFrom::Hole(write.start)).unwrap_or(0),
+        };
+        let has_blocks_to = has_blocks_to.next_multiple_of(BLOCK_BYTES);
+        bytes.min(has_blocks_to.saturating_sub(write.start) + self.free())
+    }
+
+    /// The space of a disk, as far as this bound leaves it to the program.
+    pub(super) fn bound(&self, disk: StatVfs) -> StatVfs {
+        let blocks = |bytes: u64| bytes / disk.f_frsize.max(1);
+        StatVfs {
+            f_blocks: blocks(self.bytes_max),
+            f_bfree: blocks(self.free()),
+            f_bavail: disk.f_bavail.min(blocks(self.free())),
+            ..disk
+        }
+    }
+}
