@@ -26,7 +26,7 @@ PYTHON = $(TOOLS)/python
 PJDFSTEST = $(TOOLS)/pjdfstest-0.2.2
 FSX = $(TOOLS)/fsx-0.3.2
 # For the tests of `run`.
-RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2
+RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2 jq=jq
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e 5b6b70a
@@ -50,7 +50,7 @@ PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purg
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 .PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster soak programs python-test \
-	monitoring-check kubernetes-test backup-soak api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
+	monitoring-check kubernetes-test backup-soak disk-bench api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
@@ -175,6 +175,16 @@ kubernetes-test: build $(PYTHON)/installed $(DOS_TEST_SERVERS)
 backup-soak: build $(DOS_TEST_SERVERS)
 	@.ci/packages curl=curl /usr/bin/time=time
 	DOS_TEST_BACKUP_MIB=4096 $(TEST) --test cluster -- --nocapture backup::s3::the_next_backup
+
+# The formula for a server's disk, at its peak: MiB of files, MiB of old history, and folds after the first of it is dropped. As root.
+# Needs 55 GB of temporary space.
+DISK_BENCH = 32,1024,10 2048,4608,1 10240,1024,0
+disk-bench: build programs
+	$(MAKE) release
+	@set -e; for case in $(DISK_BENCH); do IFS=,; set -- $$case; \
+		DOS_CLUSTER_BIN=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_KEEP_MIB=$$2 DOS_TEST_FOLDS=$$3 \
+			$(TEST) --quiet --test cluster -- --nocapture run::space::a_servers_disk; \
+	done
 
 # Nodes of each release and of this build in one cluster.
 upgrade-test: build $(RELEASED_PROGRAMS)

@@ -155,6 +155,30 @@ tests:
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-is-gone
   - interval: 1m
     input_series:
+      - { series: 'dos_job_history_problems{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosHistoryUnbounded, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosHistoryUnbounded
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "A history of shop grows beyond its bound"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-history-grows-beyond-its-bound
+  - interval: 1m
+    input_series:
+      - { series: 'dos_job_histories_dropped{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosHistoryDropped, eval_time: 61m, exp_alerts: [] }
+      - alertname: DosHistoryDropped
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "Old history of shop was dropped to make room"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#old-history-was-dropped-to-make-room
+  - interval: 1m
+    input_series:
       - { series: 'dos_restore_failed_workers{job="dos-cluster", instance="n1"}', values: 0x60 1x120 }
     alert_rule_test:
       - { alertname: DosRestoreFails, eval_time: 65m, exp_alerts: [] }

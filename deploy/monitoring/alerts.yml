@@ -87,6 +87,20 @@ groups:
         annotations:
           summary: "A program of {{ $labels.job_name }} is gone, and no standby has taken over"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-is-gone
+      - alert: DosHistoryUnbounded
+        expr: min by (job, job_name) (dos_job_history_problems) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A history of {{ $labels.job_name }} grows beyond its bound"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-history-grows-beyond-its-bound
+      - alert: DosHistoryDropped
+        expr: min by (job, job_name) (dos_job_histories_dropped) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Old history of {{ $labels.job_name }} was dropped to make room"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#old-history-was-dropped-to-make-room
       - alert: DosRestoreFails
         expr: max by (job) (dos_restore_failed_workers) > 0
         for: 5m

@@ -1,7 +1,7 @@
 //! Workers that keep files: what they changed, and what a restore gave back.
 //!
 //! Restored files must be those after one of the worker's changes: with all that were durable, or exactly those that the
-//! checkpoint covers.
+//! checkpoint covers. After a rewind they may be those after any change.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +52,13 @@ pub enum FileEvent {
         /// How often since the last such event.
         more: u64,
     },
+    /// The worker was rewound to some earlier time.
+    Rewound {
+        /// Who.
+        worker: Name,
+        /// What came of it.
+        end: RewindEnd,
+    },
     /// The worker is dead, and its files are about to be restored.
     Restoring {
         /// Who.
@@ -66,6 +73,18 @@ pub enum FileEvent {
         /// All files, with their bytes.
         files: Files,
     },
+}
+
+/// What came of a rewind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RewindEnd {
+    /// The worker has files that it went through.
+    Done,
+    /// A second rewind has brought back the files that it had before the first.
+    Undone,
+    /// It may be carried out at any time, until another one is.
+    Unknown,
 }
 
 /// Files by name.
@@ -102,6 +121,10 @@ struct Worker {
     /// The files at checkpoints from before that restore.
     earlier: BTreeMap<CheckpointId, Held>,
     restoring: Option<Option<CheckpointId>>,
+    /// Its files and changes between its earlier restores.
+    lives: Vec<(Held, Vec<(Name, Change)>)>,
+    /// `Done` or `Unknown` while a restore may bring any files that it went through.
+    rewind: Option<RewindEnd>,
 }
 
 /// Every promise about files that these events, in their order, break.
@@ -148,6 +171,13 @@ fn take(workers: &mut BTreeMap<Name, Worker>, event: &FileEvent) -> Result<(), V
             of.checkpoints.insert(*id, place(*number));
         }
         FileEvent::Folded { .. } => {}
+        FileEvent::Rewound { worker, end } => {
+            let of = workers.entry(worker.clone()).or_default();
+            of.rewind = match end {
+                RewindEnd::Undone => of.rewind.map(|_| RewindEnd::Done),
+                end => Some(*end),
+            };
+        }
         FileEvent::Restoring { worker, checkpoint } => {
             workers.entry(worker.clone()).or_default().restoring = Some(*checkpoint);
         }
@@ -161,20 +191,25 @@ fn take(workers: &mut BTreeMap<Name, Worker>, event: &FileEvent) -> Result<(), V
     Ok(())
 }
 
-impl Worker {
-    /// Shows the files after each change, from those it began with, until that is enough.
-    fn replay(&self, mut is_enough: impl FnMut(usize, &Held) -> bool) {
-        let mut held = self.base.clone();
-        let mut changes = self.changes.iter();
-        for number in 0.. {
-            if is_enough(number, &held) {
-                return;
-            }
-            let Some((path, change)) = changes.next() else {
-                return;
-            };
+/// Shows the files after each change, from those it began with, until that is enough; returns whether it was.
+fn replay(
+    base: &Held,
+    changes: &[(Name, Change)],
+    mut is_enough: impl FnMut(usize, &Held) -> bool,
+) -> bool {
+    let mut held = base.clone();
+    is_enough(0, &held)
+        || (1..).zip(changes).any(|(number, (path, change))| {
             change.apply(&mut held, path);
-        }
+            is_enough(number, &held)
+        })
+}
+
+impl Worker {
+    fn went_through(&self, files: &Files) -> bool {
+        let earlier = self.lives.iter().map(|(base, changes)| (base, changes));
+        let mut lives = earlier.chain([(&self.base, &self.changes)]).rev();
+        lives.any(|(base, changes)| replay(base, changes, |_, held| differs(held, files).is_none()))
     }
 
     /// After which change the files were these; it must be one that the restore may end with.
@@ -184,6 +219,13 @@ impl Worker {
             None => {
                 let what = format!("{worker} was restored, but nobody began that");
                 return violation(Rule::Incomplete, what);
+            }
+            Some(None) if self.rewind.is_some() => {
+                let what = format!("{worker} was rewound to files that it never had");
+                return match self.went_through(files) {
+                    true => Ok(0),
+                    false => violation(Rule::AcknowledgedLost, what),
+                };
             }
             Some(None) => (self.durable, self.changes.len()),
             Some(Some(id)) => match (self.checkpoints.get(&id), self.earlier.get(&id)) {
@@ -202,7 +244,7 @@ impl Worker {
             },
         };
         let (mut found, mut nearest) = (None, None);
-        self.replay(|number, held| {
+        replay(&self.base, &self.changes, |number, held| {
             match differs(held, files) {
                 None if number >= first => found = Some(number),
                 None => nearest = Some(format!("they are those after change {number}")),
@@ -226,7 +268,7 @@ impl Worker {
     /// Begins anew with restored files, which were those after change `number`. Checkpoints up to there stay.
     fn go_on_with(&mut self, files: &Files, number: usize) {
         let mut earlier = std::mem::take(&mut self.earlier);
-        self.replay(|now, held| {
+        replay(&self.base, &self.changes, |now, held| {
             let made = self
                 .checkpoints
                 .iter()
@@ -238,9 +280,19 @@ impl Worker {
             earlier.retain(|id, _| *id <= restored);
         }
         let bytes = |(path, text): (&Name, &Text)| (path.clone(), text.0.to_vec());
+        let Self {
+            base,
+            changes,
+            mut lives,
+            rewind,
+            ..
+        } = std::mem::take(self);
+        lives.push((base, changes));
         *self = Self {
             base: files.iter().map(bytes).collect(),
             earlier,
+            lives,
+            rewind: rewind.filter(|end| *end == RewindEnd::Unknown),
             ..Self::default()
         };
     }
@@ -401,6 +453,28 @@ mod tests {
         events.truncate(events.len() - 4);
         events.extend(restored(Some((1, 1)), "onetwo"));
         assert_eq!(check(&events)[0].rule, Rule::AcknowledgedLost);
+    }
+
+    #[test]
+    fn a_rewind_gives_files_that_the_worker_had_and_its_undoing_the_newest() {
+        let finds = |end, bytes: [&'static str; 2]| {
+            let rewound = FileEvent::Rewound {
+                worker: "w".into(),
+                end,
+            };
+            let restores = bytes.into_iter().flat_map(|bytes| restored(None, bytes));
+            let events: Vec<_> = worked()
+                .into_iter()
+                .chain([rewound])
+                .chain(restores)
+                .collect();
+            check(&events).len()
+        };
+        assert_eq!(finds(RewindEnd::Done, ["one", "one"]), 0);
+        assert_eq!(finds(RewindEnd::Done, ["two", "two"]), 1);
+        assert_eq!(finds(RewindEnd::Done, ["onetwo", "one"]), 1);
+        assert_eq!(finds(RewindEnd::Unknown, ["onetwo", "one"]), 0);
+        assert_eq!(finds(RewindEnd::Undone, ["one", "one"]), 1);
     }
 
     #[test]

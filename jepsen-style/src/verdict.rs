@@ -17,10 +17,11 @@ use dos_jepsen::{
 };
 
 use crate::record::{Entry, FaultEvent, Line, Repaired, Round};
+use dos_jepsen::files::RewindEnd;
 
 /// What a round must have besides faults to prove anything.
 const ACKNOWLEDGED_MIN: u64 = 100;
-/// After so many restores without a fold there is something wrong with the run.
+/// After so many restores without a fold or a rewind there is something wrong with the run.
 const RESTORES_WITHOUT_FOLD_MAX: u64 = 50;
 /// Most reasons that are printed of each kind.
 const SHOWN_MAX: usize = 10;
@@ -57,6 +58,7 @@ pub struct Findings {
     pub restores: u64,
     /// How often a worker's history was folded.
     pub folds: u64,
+    pub rewinds: u64,
     /// Faults that were proved, by kind.
     pub faults: BTreeMap<Name, u64>,
 }
@@ -82,12 +84,13 @@ impl Findings {
     /// What was tried, in one line.
     pub fn summary(&self) -> String {
         format!(
-            "{} acknowledged appends, {} reads, {} takeovers, {} restores, {} folds, {} faults of {} kinds",
+            "{} acknowledged appends, {} reads, {} takeovers, {} restores, {} folds, {} rewinds, {} faults of {} kinds",
             self.acknowledged,
             self.reads,
             self.takeovers,
             self.restores,
             self.folds,
+            self.rewinds,
             self.faults.values().sum::<u64>(),
             self.faults.len(),
         )
@@ -144,6 +147,9 @@ pub fn of(lines: impl Iterator<Item = Result<Line>>) -> Result<Findings> {
         let why = "no worker's history was folded";
         findings.unproven.push(why.into());
     }
+    if findings.rewinds == 0 && findings.restores > RESTORES_WITHOUT_FOLD_MAX {
+        findings.unproven.push("no worker was rewound".into());
+    }
     Ok(findings)
 }
 
@@ -198,6 +204,9 @@ impl Checked {
                 match &event {
                     FileEvent::Restored { .. } => findings.restores += 1,
                     FileEvent::Folded { more, .. } => findings.folds += more,
+                    FileEvent::Rewound { end, .. } => {
+                        findings.rewinds += u64::from(*end != RewindEnd::Unknown)
+                    }
                     _ => {}
                 }
                 self.files.push(event);

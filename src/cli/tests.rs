@@ -32,6 +32,16 @@ fn every_command_has_an_example_in_its_help() {
     check(&Cli::command(), "dos-cluster");
 }
 
+/// What is between single quotes is one word.
+fn split_words(line: &str) -> Vec<String> {
+    let parts = line.split('\'').zip([false, true].into_iter().cycle());
+    let words = parts.flat_map(|(part, is_quoted)| match is_quoted {
+        true => vec![part],
+        false => part.split_whitespace().collect(),
+    });
+    words.map(str::to_owned).collect()
+}
+
 /// Collects the examples from the help texts, split into words.
 fn examples(command: &clap::Command, found: &mut Vec<Vec<String>>) {
     for child in command.get_subcommands() {
@@ -49,7 +59,7 @@ fn examples(command: &clap::Command, found: &mut Vec<Vec<String>>) {
             let words = line.split(" | ").flat_map(|part| part.split("; "));
             let words = words.map(|part| part.split(" > ").next().unwrap_or(part).trim());
             let ours = words.filter(|part| part.starts_with("dos-cluster "));
-            found.extend(ours.map(|part| part.split_whitespace().map(str::to_owned).collect()));
+            found.extend(ours.map(split_words));
         }
         examples(child, found);
     }

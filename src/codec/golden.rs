@@ -12,13 +12,24 @@ use super::{
     value::{self, Place},
     wire::{decode_command, encode_command},
 };
-use crate::domain::{
-    Addresses, Append, AppendBatch, ChangeLease, Checkpoint, CheckpointId, ClusterVersion, Command,
-    CommitCheckpoint, Endpoint, Epoch, Expire, FencingToken, FoldJournal, GroupId, JobId,
-    JobRecord, Journal, JournalId, JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal,
-    OpenWorker, PruneJournal, RaiseVersion, RecordBackup, RemoveWorker, RestorePoint, Retention,
-    RevokeCertificate, SetEndpoint, SetRetention, State, Takeover, TakeoverInfo, Truncate, Worker,
-    WorkerId, WorkerRef, Writer, journal::Fold, lease::Runner, state::Counters,
+use crate::{
+    domain::{
+        Addresses, Append, AppendBatch, BeginFold, ChangeLease, Checkpoint, CheckpointId,
+        ClusterVersion, Command, CommitCheckpoint, Endpoint, Epoch, Expire, FencingToken,
+        FoldJournal, GroupId, JobId, JobRecord, Journal, JournalId, JournalKind, JournalRef,
+        Member, NodeId, Offset, OpenJournal, OpenWorker, PruneJournal, RaiseVersion, RecordBackup,
+        RemoveWorker, RestorePoint, Retention, RevokeCertificate, SetEndpoint, SetKeepBytes,
+        SetRetention, State, Takeover, TakeoverInfo, TendHistory, Truncate, Worker, WorkerId,
+        WorkerRef, Writer,
+        history::{self, Generation, History, Mark, Marks, Pending},
+        journal::Fold,
+        lease::Runner,
+        state::Counters,
+    },
+    pb::{
+        self,
+        tend_history::{Extend, Finish, Report, Step, Trim},
+    },
 };
 
 const EXPECTED: &str = include_str!("golden.txt");
@@ -68,6 +79,67 @@ const CHECKPOINT: CheckpointId = CheckpointId {
     rollback_epoch: 1,
     number: 9,
 };
+
+const SIZE: pb::FilesSize = pb::FilesSize {
+    at: 1,
+    bytes: 2,
+    peak_bytes: 3,
+};
+
+fn rewind() -> pb::Rewind {
+    pb::Rewind {
+        id: 1,
+        by: "somebody".into(),
+        to_unix_ms: 2,
+    }
+}
+
+fn tend(step: Step) -> Command {
+    Command::TendHistory(TendHistory {
+        journal: JournalId(5),
+        at_unix_ms: 6,
+        step,
+    })
+}
+
+fn history(fold: Option<Fold>) -> History {
+    let mut marks = Marks::default();
+    marks.push(Mark {
+        number: 1,
+        unix_ms: 2,
+        offset: Offset(3),
+    });
+    History {
+        earlier: vec![Generation {
+            fold,
+            end: Offset(700),
+            peak_bytes: 8,
+            replaced_at: 9,
+        }],
+        pending: Some(Pending {
+            base: JournalId(7),
+            at: Offset(800),
+            crc32c: 9,
+            rewind: Some(rewind()),
+            own_from: Some(Offset(790)),
+            files_bytes: 10,
+        }),
+        size: SIZE,
+        problem: "why".into(),
+        shortened: Some(pb::Shortened {
+            cause: pb::TrimCause::Bytes.into(),
+            at_unix_ms: 4,
+        }),
+        rewound: Some(pb::Rewound {
+            id: 1,
+            epoch: 2,
+            to_unix_ms: 3,
+            undo_unix_ms: 4,
+        }),
+        dropped_at: 5,
+        marks,
+    }
+}
 
 fn commands() -> Vec<(&'static str, Command)> {
     let append = Append {
@@ -220,7 +292,7 @@ fn commands() -> Vec<(&'static str, Command)> {
                     seen_unix_ms: 6,
                     until_ms: 7,
                 },
-                action: crate::pb::change_lease::Action::Acquire(9),
+                action: pb::change_lease::Action::Acquire(9),
                 epoch: Some(Epoch(2)),
             }),
         ),
@@ -236,6 +308,58 @@ fn commands() -> Vec<(&'static str, Command)> {
                 taken_unix_ms: 5,
                 restored: true,
                 at_unix_ms: 6,
+            }),
+        ),
+        (
+            "begin-fold",
+            Command::BeginFold(BeginFold {
+                journal: journal(),
+                epoch: Some(Epoch(2)),
+                cuts: Some(3),
+                at: Offset(500),
+                rewind: Some(rewind()),
+            }),
+        ),
+        ("tend-measure", tend(Step::Measure(SIZE))),
+        (
+            "tend-extend",
+            tend(Step::Extend(Extend {
+                base: 6,
+                at: 7,
+                data: Bytes::from_static(b"bytes"),
+                crc32c_before: 8,
+                crc32c: 9,
+            })),
+        ),
+        (
+            "tend-finish",
+            tend(Step::Finish(Finish {
+                base: 6,
+                base_end: 100,
+                crc32c: 9,
+                own_from: 500,
+            })),
+        ),
+        (
+            "tend-trim",
+            tend(Step::Trim(Trim {
+                keep_from: 500,
+                now_unix_ms: 7,
+                cause: pb::TrimCause::Space.into(),
+            })),
+        ),
+        (
+            "tend-report",
+            tend(Step::Report(Report {
+                problem: "why".into(),
+                base: 6,
+            })),
+        ),
+        (
+            "set-keep-bytes",
+            Command::SetKeepBytes(SetKeepBytes {
+                job: Some(worker().job),
+                bytes: Some(1000),
             }),
         ),
     ]
@@ -349,6 +473,9 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         crc32c: 0xdead_beef,
     };
     let key = |key: Key| key.encode(GroupId(0));
+    let of_history =
+        |number| value::history::encode(journal.id, &history(folded.fold), number).unwrap();
+    let (mark_worker, mark_id) = history::key(journal.id, 1);
     vec![
         ("journal", value::encode_journal(&journal)),
         ("journal-scanned", value::encode_journal(&scanned_journal())),
@@ -398,6 +525,13 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         ("key-applied", key(Key::Meta(MetaItem::Applied))),
         ("key-recount", key(Key::Meta(MetaItem::Recount))),
         ("key-segment", key(Key::Segment(0xfeed))),
+        ("job-bounded", value::encode_bounded_job(&job, Some(1000))),
+        ("history", of_history(0)),
+        ("history-mark", of_history(1)),
+        (
+            "key-history-mark",
+            key(Key::Checkpoint(mark_worker, mark_id)),
+        ),
     ]
 }
 

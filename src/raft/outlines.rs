@@ -66,7 +66,6 @@ impl Outlines {
                     known.change(*journal, |outline| outline.cut(*at));
                     known.wanted.remove(journal);
                 }
-
                 Change::Journal(id) => match state.journal_by_id(*id) {
                     None => known.remove(*id),
                     Some(base) => {
@@ -306,9 +305,14 @@ mod tests {
         }
     }
 
-    fn trim(to: u64) -> Change {
-        let (journal, to) = (JOURNAL, Offset(to));
-        Change::Trim { journal, to }
+    /// Tells the outlines that the journal was folded.
+    fn is_folded(outlines: &Outlines, own_from: u64) {
+        let state = state();
+        let mut journals: Vec<_> = state.journals().cloned().collect();
+        (journals[0].fold, journals[1].base_of) = (Some(fold(own_from)), Some(JOURNAL));
+        let workers = state.workers().cloned();
+        let state = State::from_records(state.counters(), workers, journals, [], [], []);
+        outlines.follow(&state, &[JOURNAL, BASE].map(Change::Journal));
     }
 
     /// Where the records begin that are known.
@@ -323,7 +327,7 @@ mod tests {
         let appended = (0..4).map(|nth| chunk(JOURNAL, nth * 5000, record()));
         outlines.follow(&state, &appended.collect::<Vec<_>>());
         outlines.follow(&state, &[chunk(BASE, 0, record())]);
-        outlines.follow(&state, &[trim(10_000)]);
+        is_folded(&outlines, 10_000);
         assert_eq!(known(&outlines, 10_000), [0, 10_000, 15_000]);
         let cut = Change::Cut {
             journal: JOURNAL,
@@ -339,7 +343,8 @@ mod tests {
     #[tokio::test]
     async fn what_comes_while_a_journal_is_read_again_is_not_forgotten() {
         let (outlines, state) = (Outlines::default(), state());
-        outlines.follow(&state, &[chunk(JOURNAL, 5000, record()), trim(5000)]);
+        outlines.follow(&state, &[chunk(JOURNAL, 5000, record())]);
+        is_folded(&outlines, 5000);
         assert!(known(&outlines, 5000).is_empty(), "it was never seen");
         let from = Offset(5000);
         assert_eq!(outlines.wanted().await, (JOURNAL, from));
@@ -364,9 +369,9 @@ mod tests {
     fn a_journal_that_was_cut_or_folded_while_it_was_read_is_not_wanted_from_there() {
         let (outlines, state) = (Outlines::default(), state());
         let wants = |from| outlines.want(JOURNAL, Offset(from));
-        outlines.follow(&state, &[trim(5000)]);
+        is_folded(&outlines, 5000);
         assert!(wants(5000));
-        outlines.follow(&state, &[trim(9000)]);
+        is_folded(&outlines, 9000);
         assert!(!wants(5000) && wants(9000));
         let (journal, at) = (JOURNAL, Offset(9500));
         outlines.follow(&state, &[Change::Cut { journal, at }]);

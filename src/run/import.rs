@@ -294,7 +294,7 @@ impl Import {
 
     fn write(&mut self, number: usize, at: u64, block: &[u8]) -> io::Result<()> {
         if self.store.write(number, at, block)? < block.len() {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(rustix::io::Errno::NOSPC.into());
         }
         let journal = self.store.journal();
         let room = Offset(journal.end().0.saturating_sub(BACKLOG_BYTES_MAX));

@@ -1,10 +1,11 @@
-//! A program under `dos-cluster run`, which is killed, and mostly loses its directory too.
+//! A program under `dos-cluster run`, which is killed, mostly loses its directory too, and is often rewound.
 //!
 //! The program prints the files that it finds, and then its changes as a worker with files does. An `fsync` that returns is the
 //! acknowledgement.
 
 use std::{
     fs::{self, File},
+    io::Write,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Stdio,
@@ -16,13 +17,13 @@ use anyhow::{Context, Result};
 use dos_jepsen::{
     Name,
     dice::Dice,
-    files::{Change, FileEvent},
+    files::{Change, FileEvent, RewindEnd},
     workload::{Load, files},
 };
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::Clients;
@@ -31,6 +32,8 @@ use crate::{hosts::leftovers, shell::sh, verdict::Verdict};
 pub(super) const NAME: &str = "m1";
 /// A `run` that has not started its program by then is killed all the same.
 const START_WITHIN: Duration = Duration::from_secs(15);
+/// A rewind that takes longer is left to the servers.
+const REWIND_WITHIN: Duration = Duration::from_secs(8);
 /// The kernel may split a write at the end of a page, which would make two changes of it.
 const PAGE_BYTES: u64 = 4096;
 
@@ -53,7 +56,50 @@ pub(super) async fn run(clients: Rc<Clients>, load: Load) -> Result<()> {
             return Ok(());
         }
         sleep(dice.millis(50, 200)).await;
+        if !load.drains() && dice.percent(40) {
+            let at = format!("{}ms ago", dice.between(0, 8_000));
+            if let Some(end) = rewind(&clients, &job, &at, dice.percent(50)).await? {
+                let worker = NAME.into();
+                load.run.push_files(FileEvent::Rewound { worker, end });
+            }
+        }
     }
+}
+
+/// Rewinds the worker, and may undo that. Returns `None` if the rewind was refused.
+async fn rewind(clients: &Clients, job: &str, at: &str, undoes: bool) -> Result<Option<RewindEnd>> {
+    const REFUSED: Option<i32> = Some(4);
+    let to = async |at: &str| {
+        let mut command = Command::new(&clients.program);
+        command
+            .args(["worker", "rewind", &format!("{job}/{NAME}"), "--at", at])
+            .args(["--yes", "-o", "json", "--timeout", "3s"])
+            .args(["--endpoints", &clients.endpoints()])
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        let Ok(output) = timeout(REWIND_WITHIN, command.output()).await else {
+            return Ok((None, Vec::new()));
+        };
+        let output = output.context("cannot start `dos-cluster worker rewind`")?;
+        clients
+            .log(NAME)?
+            .write_all(&[&output.stdout[..], &output.stderr].concat())?;
+        anyhow::Ok((output.status.code(), output.stdout))
+    };
+    let said: serde_json::Value = match to(at).await? {
+        (Some(0), _) if !undoes => return Ok(Some(RewindEnd::Done)),
+        (Some(0), said) => serde_json::from_slice(&said)?,
+        (REFUSED, _) => return Ok(None),
+        _ => return Ok(Some(RewindEnd::Unknown)),
+    };
+    let undo = said["undo"]
+        .as_str()
+        .and_then(|line| line.split(' ').next_back());
+    Ok(Some(match to(undo.context("a rewind's undo")?).await?.0 {
+        Some(0) => RewindEnd::Undone,
+        REFUSED => RewindEnd::Done,
+        _ => RewindEnd::Unknown,
+    }))
 }
 
 /// Where a mount is removed however the run ends.

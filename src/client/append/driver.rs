@@ -209,13 +209,8 @@ impl Driver {
                 queue.reverse();
             }
             let address = queue.pop().unwrap_or_default();
-            let opened = Session::open(
-                &self.client,
-                &address,
-                (self.open_message(stream), self.makes_room.until()),
-                wait,
-            );
-            let failure = match opened.await {
+            let open = (self.open_message(stream), self.makes_room.until());
+            let failure = match Session::open(&self.client, &address, open, wait).await {
                 Ok(session) => {
                     self.client.directory().succeeded(&address);
                     self.admit(stream, &session);

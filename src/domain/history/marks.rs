@@ -42,7 +42,7 @@ impl Marks {
         self.0.get(later.checked_sub(1)?)
     }
 
-    pub(super) fn push(&mut self, mark: Mark) {
+    pub(crate) fn push(&mut self, mark: Mark) {
         self.0.push_back(mark);
     }
 

@@ -11,7 +11,7 @@ use dos_cluster::{
 };
 use dos_cluster_tests::{
     CliOutput, ClusterOptions, Load, LoadOptions, TestCluster, assert_pattern, cli,
-    cluster::SETTLE_WITHIN, phase, raw,
+    cluster::SETTLE_WITHIN, mounts, phase, raw,
 };
 
 /// What the leader logs when new commands may be written.
@@ -184,5 +184,85 @@ async fn a_worker_and_a_restore_of_the_release_go_on_in_a_folded_history() {
         .iter()
         .for_each(|file| same(file));
     overwrite_until_folded(&client, &there, Some(1000)).await;
+    cluster.finish().await;
+}
+
+/// Runs a script with `$OLD` and `$NEW` for the two programs, and `$DB` for the flags that name the worker; returns what it prints.
+async fn sh(cluster: &TestCluster, script: &str) -> String {
+    let mut command = cli::command_of("unshare".as_ref());
+    command
+        .args(["-m", "sh", "-ec", script])
+        .current_dir(cluster.dir())
+        .env("OLD", released())
+        .env("NEW", cli::binary())
+        .env("DB", "--job shop --worker db")
+        .env("DOS_CLUSTER_ENDPOINTS", cluster.endpoints());
+    cli::run_within(Duration::from_secs(180), command, &[])
+        .await
+        .done()
+        .stdout
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
+async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
+    let has_run = cli::command_of(&released()).args(["help", "run"]).output();
+    if !has_run.unwrap().status.success()
+        || !Path::new("/dev/fuse").exists()
+        || !mounts::are_allowed()
+    {
+        return;
+    }
+    let options = ClusterOptions {
+        program: Some(released()),
+        ..ClusterOptions::new(1)
+    };
+    let mut cluster = TestCluster::start_with(options).await;
+    // The host asks for a fold every 200 KiB. Nothing but the servers' own reasons makes them fold.
+    let until_folded = |mib| {
+        format!(
+            r#"folds() {{ $NEW journal stat shop/db/dos-run.store -o json | jq .cuts; }}; before=$(folds)
+        while [ $(folds) = $before ]; do dd if=/dev/urandom of=a/scratch bs=1M count={mib} conv=fsync,notrunc status=none; done"#
+        )
+    };
+    let old_run =
+        |script: String| format!("$OLD run $DB --dir a --fold-from 200KiB -- sh -ec '{script}'");
+    sh(
+        &cluster,
+        &old_run(format!("echo tea > a/orders; {}", until_folded(1))),
+    )
+    .await;
+    sh(&cluster, "$OLD backup create backup").await;
+
+    phase("the servers are upgraded, and the host is not");
+    replace(&mut cluster, 0, &cli::binary().to_owned()).await;
+    let newest = format!("version={}", ClusterVersion::NEWEST);
+    cluster.nodes[0]
+        .logs(&[RAISED, &newest], SETTLE_WITHIN)
+        .await;
+    let flags = "sleep 1; date -u +%FT%TZ > before; sleep 1; echo coffee > a/orders";
+    sh(
+        &cluster,
+        &old_run(format!("sync a; {flags}; {}", until_folded(4))),
+    )
+    .await;
+    let journal = "shop/db/dos-run.store".parse().unwrap();
+    let stat = cluster
+        .client()
+        .stat(&journal, Floor::Linearizable)
+        .await
+        .unwrap()
+        .stat
+        .unwrap();
+    assert!(
+        stat.folded.unwrap().own_from > 50 << 20,
+        "the host's own folds are declined"
+    );
+
+    phase("both programs read it all");
+    let read = "$OLD run $DB --dir b -- cat b/orders; $NEW run $DB --dir a -- cat a/orders
+        $NEW backup restore backup $DB --to saved >&2; cat saved/orders
+        $NEW worker rewind shop/db --at $(cat before) --yes >&2; $OLD run $DB --dir b -- cat b/orders";
+    assert_eq!(sh(&cluster, read).await, "coffee\ncoffee\ntea\ntea\n");
     cluster.finish().await;
 }

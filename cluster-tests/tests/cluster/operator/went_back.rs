@@ -3,10 +3,10 @@
 use std::{path::Path, time::Duration};
 
 use dos_cluster::{
-    client::{ErrorKind, Floor, WorkerIdentity, restore::RestoreOptions},
+    client::{ErrorKind, WorkerIdentity, restore::RestoreOptions},
     domain::{Offset, Rejected},
 };
-use dos_cluster_tests::{cluster::SETTLE_WITHIN, eventually, phase, wait::check};
+use dos_cluster_tests::{cluster::SETTLE_WITHIN, eventually, phase};
 
 use super::site::{Site, copy, text};
 

@@ -6,7 +6,7 @@
 use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::check};
 use rustix::process::Signal;
 
-use super::site::{Host, Running, WITHIN, folds, is_possible, next_second};
+use super::site::{Host, Running, WITHIN, folds, is_possible, next_second, setting};
 use crate::operator::servers;
 
 /// The program only says where it was started. The hosts ask for folds early, so that little need be written.
@@ -189,10 +189,6 @@ impl Play {
         }
         assert_eq!(self.in_mount(HASH).await, self.moments[moment].1);
     }
-}
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -340,3 +340,8 @@ pub(super) fn noise(file: &str, mib: u64, times: u64) -> String {
         "for _ in $(seq {times}); do dd if=/dev/urandom of=/srv/shop/{file} bs=1M count={mib} iflag=fullblock conv=fsync,notrunc status=none; done"
     )
 }
+
+/// A number that the environment may give.
+pub(super) fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}

@@ -1,8 +1,15 @@
 //! Space for the workers of `run`: the limit of one, and disks that run short.
 
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
+
 use dos_cluster_tests::{ClusterOptions, eventually, phase, wait::check};
 
-use super::site::{Host, WITHIN, is_folded, is_possible, noise, shown, shows, two_hosts};
+use super::site::{
+    Host, WITHIN, folds, is_folded, is_possible, noise, setting, shown, shows, store, two_hosts,
+};
 use crate::disk_full::{allow_full_disks, fill_up_to, leave_free, on_disks};
 
 const MIB: u64 = 1 << 20;
@@ -36,7 +43,7 @@ async fn max_size_gives_enospc_and_a_true_df_and_removing_always_works() {
     b.fails(
         &format!("{import} --max-size 1MiB -- true"),
         1,
-        &["--max-size"],
+        &["large", "space"],
     )
     .await;
     b.sh(&format!("{import} -- cmp large /srv/new/large")).await;
@@ -95,5 +102,62 @@ async fn old_history_goes_first_and_a_full_cluster_is_freed_by_removing_files() 
     })
     .await;
     assert_eq!(a.sh("$RUN -- ls /srv/shop").await, "orders\n");
+    cluster.finish().await;
+}
+
+/// Overwrites a file at random places, as fast as it can and without `fsync`.
+const OVERWRITER: &str = "python3 -c 'import os, random, sys
+file, block, blocks = os.open(\"/srv/shop/db\", os.O_WRONLY | os.O_CREAT), os.urandom(65536), int(sys.argv[1]) * 16
+print(\"writing\", flush=True)
+for at in range(blocks): os.pwrite(file, block, at * 65536)
+while True: os.pwrite(file, block, random.randrange(blocks) * 65536)'";
+
+/// The formula of history.md, at its peak. `make disk-bench` runs it with larger files.
+#[tokio::test(flavor = "multi_thread")]
+#[expect(clippy::print_stdout, reason = "the figures of the benchmark")]
+async fn a_servers_disk_keeps_to_the_formula() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let files = setting("DOS_TEST_FILES_MIB", 32);
+    let keep = setting("DOS_TEST_KEEP_MIB", 64);
+    a.sh(&format!("$BIN job set --defaults --keep-bytes {keep}MiB"))
+        .await;
+    let mut writer = a.start(&format!("$RUN --lease 30s -- {OVERWRITER} {files}"));
+    writer.says("writing").await;
+    let (began, mut peak, mut dropped_at) = (Instant::now(), 0, None);
+    let folds_more = setting("DOS_TEST_FOLDS", 3);
+    loop {
+        writer.assert_alive();
+        // A rehearsal takes only room that is left over. Files come and go meanwhile, so `du` may fail.
+        let mut du = Command::new("du");
+        let said = du
+            .args(["-sm", "--exclude=rehearsal"])
+            .arg(&cluster.nodes[0].data_dir)
+            .output();
+        let said = String::from_utf8(said.unwrap().stdout).unwrap();
+        peak = peak.max(said.split('\t').next().unwrap().parse().unwrap());
+        let shown = shown(&cluster).await;
+        if !shown["history"]["shortened_by"].is_null() {
+            let folds = folds(&cluster).await;
+            if folds >= *dropped_at.get_or_insert(folds) + folds_more {
+                break;
+            }
+        }
+        assert!(
+            began.elapsed() < WITHIN * u32::try_from(2 + files / 500).unwrap(),
+            "{shown}"
+        );
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let (bound, stat) = (4 * files + keep + 1024, store(&cluster).await);
+    println!(
+        "{files} MiB of files, {keep} of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds",
+        stat.tail / MIB,
+        began.elapsed(),
+        folds(&cluster).await
+    );
+    assert!(peak <= bound);
+    drop(writer);
     cluster.finish().await;
 }

@@ -1,11 +1,13 @@
 //! Random histories against a naive model, and the checkpoints of legacy workers. Each command has its own tests in its file.
 
+mod history;
 mod legacy_checkpoints;
 mod line;
 mod model;
 mod random;
 mod runs;
 mod steps;
+mod store;
 
 use bytes::Bytes;
 

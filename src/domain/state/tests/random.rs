@@ -10,93 +10,9 @@ use proptest::{
 use super::{
     model::Model,
     steps::{ANSWERS, Entry, Step, steps},
+    store::Store,
     *,
 };
-use crate::codec::value;
-
-/// What a store holds: written by following changes only.
-#[derive(Debug, Default)]
-struct Store {
-    workers: BTreeMap<WorkerId, Vec<u8>>,
-    journals: BTreeMap<JournalId, Vec<u8>>,
-    checkpoints: BTreeMap<(WorkerId, CheckpointId), Vec<u8>>,
-    members: BTreeMap<NodeId, Vec<u8>>,
-    jobs: BTreeMap<JobId, Vec<u8>>,
-    bytes: BTreeMap<JournalId, Vec<u8>>,
-}
-
-/// Writes the record when there is one, else deletes it.
-fn put<K: Ord>(records: &mut BTreeMap<K, Vec<u8>>, key: K, record: Option<Vec<u8>>) {
-    match record {
-        Some(record) => records.insert(key, record),
-        None => records.remove(&key),
-    };
-}
-
-impl Store {
-    fn follow(&mut self, state: &State, change: Change) {
-        match change {
-            Change::Worker(id) => {
-                let record = state.worker_by_id(id).map(value::encode_worker);
-                put(&mut self.workers, id, record);
-            }
-            Change::Journal(id) => {
-                let record = state.journal_by_id(id).map(value::encode_journal);
-                put(&mut self.journals, id, record);
-            }
-            Change::Checkpoint(worker, id) => {
-                let worker_record = state.worker_by_id(worker);
-                let kept = worker_record.and_then(|worker| worker.checkpoints.get(&id));
-                let record = kept.map(value::encode_checkpoint);
-                put(&mut self.checkpoints, (worker, id), record);
-            }
-            Change::Member(node) => {
-                let record = state.member(node).map(value::encode_member);
-                put(&mut self.members, node, record);
-            }
-            Change::Job(id) => {
-                let record = state.job_record(id).map(value::encode_job);
-                put(&mut self.jobs, id, record);
-            }
-            Change::Chunk { journal, at, data } => {
-                let bytes = self.bytes.entry(journal).or_default();
-                assert_eq!(at.0, bytes.len() as u64, "a chunk begins at the tail");
-                bytes.extend_from_slice(&data);
-            }
-            Change::Cut { journal, at } => {
-                let bytes = self.bytes.entry(journal).or_default();
-                assert!(at.0 < bytes.len() as u64, "a cut takes something");
-                bytes.truncate(usize::try_from(at.0).unwrap());
-            }
-            Change::Trim { journal, to } => {
-                let bytes = self.bytes.entry(journal).or_default();
-                bytes[..usize::try_from(to.0).unwrap()].fill(b'?');
-            }
-        }
-    }
-
-    fn load(&self, counters: Counters) -> State {
-        fn all<'a, K, T: 'a>(
-            records: &'a BTreeMap<K, Vec<u8>>,
-            decode: impl Fn(Bytes) -> Result<T, crate::codec::CodecError> + 'a,
-        ) -> impl Iterator<Item = T> + 'a {
-            records
-                .values()
-                .map(move |raw| decode(raw.clone().into()).unwrap())
-        }
-        let workers = self.checkpoints.keys().map(|(worker, _)| *worker);
-        let checkpoints = workers.zip(all(&self.checkpoints, value::decode_checkpoint));
-        let counters = value::decode_counters(value::encode_counters(counters).into()).unwrap();
-        State::from_records(
-            counters,
-            all(&self.workers, value::decode_worker),
-            all(&self.journals, value::decode_journal),
-            checkpoints,
-            all(&self.members, value::decode_member),
-            all(&self.jobs, value::decode_job),
-        )
-    }
-}
 
 /// The first word of what a value prints: its variant.
 fn variant(value: &impl std::fmt::Debug) -> String {
@@ -223,6 +139,10 @@ impl Run {
             let mut ids: Vec<_> = told.checkpoints.iter().map(|kept| kept.id).collect();
             ids.sort_unstable();
             prop_assert!(worker.checkpoints.keys().eq(&ids));
+            let lease = told.lease.as_ref().map(|lease| lease.now());
+            prop_assert_eq!(self.state.leases.get(&worker.id), lease.as_ref());
+            let job = Some(&told.name.job);
+            prop_assert_eq!(self.state.keep_bytes(job), world.keep_bytes(job));
         }
         let mut members = world.members;
         members.sort_by_key(|member| member.node);
@@ -238,7 +158,7 @@ impl Run {
                 }
             }
             if let Ok(line) = self.state.line(&worker.name.job)
-                && worker.is_in_roster()
+                && self.state.line_waits_for(worker)
             {
                 prop_assert!(worker.checkpoints.contains_key(&line.id));
             }

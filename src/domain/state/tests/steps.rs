@@ -11,7 +11,10 @@ use super::{
     model::{Model, ToldJournal, ToldWorker, World},
     *,
 };
-use crate::domain::{JournalName, limits::APPEND_BYTES_MAX};
+use crate::{
+    domain::{JournalName, lease::Runner, limits::APPEND_BYTES_MAX},
+    pb::{Seize, change_lease::Action},
+};
 
 const WORKERS: [&str; 4] = ["j/a", "j/b", "k/a", "nope/never"];
 const JOURNALS: [&str; 2] = ["x", "y"];
@@ -117,6 +120,10 @@ pub(super) enum Step {
     /// The job of this worker, or the defaults.
     Retain(Option<usize>, Option<u32>, Option<u64>),
     Reset(usize),
+    /// The job of this worker, or the defaults.
+    KeepBytes(Option<usize>, Option<u64>),
+    /// Which runner, with the length and the end of its lease. An acquisition counts back from the lease's revision.
+    Lease(usize, Option<Held>, (u64, u64, u64), Action),
     Expire(Vec<u64>),
     /// Where its own bytes begin, seen from the new beginning's end, and how much more is needed.
     Fold(usize, Held, At, u64),
@@ -168,6 +175,14 @@ fn append_step() -> impl Strategy<Value = AppendStep> {
     })
 }
 
+fn action() -> impl Strategy<Value = Action> {
+    prop_oneof![
+        3 => select(vec![0, 0, 1, u64::MAX]).prop_map(Action::Acquire),
+        2 => (1..4u64, 0..3u64).prop_map(|(holder, lease_ms)| Action::Seize(Seize { holder, lease_ms })),
+        4 => select(vec![Action::Renew(true), Action::Release(true), Action::StandBy(true)]),
+    ]
+}
+
 /// Mostly one that is there.
 fn worker() -> impl Strategy<Value = usize> {
     prop_oneof![30 => 0..3usize, 1 => Just(3)]
@@ -197,6 +212,9 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (option::weighted(0.7, worker()), option::of(0..4u32), option::of(0..60u64))
             .prop_map(|(w, checkpoints, time)| Step::Retain(w, checkpoints, time)),
         1 => worker().prop_map(Step::Reset),
+        1 => (option::weighted(0.7, worker()), option::of(0..4u64)).prop_map(|(w, bytes)| Step::KeepBytes(w, bytes)),
+        10 => (worker(), option::weighted(0.3, held()), (1..4u64, 0..3u64, 0..3u64), action())
+            .prop_map(|(w, h, runner, action)| Step::Lease(w, h, runner, action)),
         2 => vec(1..6u64, 1..4).prop_map(Step::Expire),
         4 => (worker(), held(), at(), 0..4u64).prop_map(|(w, h, at, more)| Step::Fold(w, h, at, more)),
         1 => Just(Step::Allocate),
@@ -333,6 +351,29 @@ impl World {
         }
     }
 
+    fn lease(
+        &self,
+        worker: usize,
+        held: Option<Held>,
+        runner: Runner,
+        mut action: Action,
+    ) -> Command {
+        let name = worker_ref(worker);
+        if let Action::Acquire(seen) = &mut action {
+            let told = self.workers.iter().find(|worker| worker.name == name);
+            let lease = told.and_then(|worker| worker.lease.as_ref());
+            *seen = lease
+                .map_or(0, |lease| lease.now().revision)
+                .saturating_sub(*seen);
+        }
+        Command::ChangeLease(ChangeLease {
+            worker: name,
+            runner,
+            action,
+            epoch: held.map(|held| self.epoch(worker, held)),
+        })
+    }
+
     fn close(&self, writers: &[(u64, Held)]) -> Command {
         let writer =
             |(journal, held): &(u64, Held)| (JournalId(*journal), self.token(*journal, *held));
@@ -467,6 +508,21 @@ impl Step {
                     own_from,
                     cut_min: Offset(own_from.0.saturating_add(*more)),
                 })
+            }
+            Self::KeepBytes(worker, bytes) => Command::SetKeepBytes(SetKeepBytes {
+                job: worker.map(|worker| worker_ref(worker).job),
+                bytes: *bytes,
+            }),
+            Self::Lease(worker, held, (id, lease_ms, until_ms), action) => {
+                let runner = Runner {
+                    id: *id,
+                    host: format!("host{id}"),
+                    lease_ms: *lease_ms,
+                    until_ms: *until_ms,
+                    seen_unix_ms: at_unix_ms,
+                    ..Runner::default()
+                };
+                world.lease(*worker, *held, runner, *action)
             }
             Self::Allocate => Command::AllocateNode,
             Self::Raise(nodes) => raise(nodes),

@@ -2,6 +2,8 @@
 //!
 //! Every byte of a journal carries the token that wrote it: a retry is a range of bytes that are all the caller's own.
 
+mod answers;
+mod lease;
 mod refusals;
 
 use super::*;
@@ -42,6 +44,8 @@ pub(super) struct World {
     last_removed_epoch: u64,
     /// By job; `None`: the defaults.
     retentions: BTreeMap<Option<JobName>, Retention>,
+    /// Of those that have a retention.
+    keep_bytes: BTreeMap<Option<JobName>, Option<u64>>,
 }
 
 #[derive(Debug)]
@@ -54,6 +58,7 @@ pub(super) struct ToldWorker {
     pub(super) checkpoints: Vec<ToldCheckpoint>,
     /// Each set of addresses that it ever had.
     endpoints: Vec<(Addresses, String, u64)>,
+    pub(super) lease: Option<lease::ToldLease>,
 }
 
 #[derive(Debug)]
@@ -205,9 +210,10 @@ impl World {
                 }
             }
             Command::SetRetention(set) => {
-                self.retentions
-                    .insert(set.job.clone(), self.retention_by(set));
+                self.tell_retention(set, self.keep_bytes(set.job.as_ref()))
             }
+            Command::SetKeepBytes(set) => self.tell_retention(&unchanged(set), set.bytes),
+            Command::ChangeLease(change) => self.tell_lease(log_index, change),
             Command::ResetRetention(job) => drop(self.retentions.remove(&Some(job.clone()))),
             Command::Expire(expire) => {
                 for id in &expire.workers {
@@ -240,8 +246,11 @@ impl World {
         if self.has_members(&raise.members) {
             let jobs = self.workers.iter().map(|worker| worker.name.job.clone());
             if self.version < ClusterVersion(3) && raise.to >= ClusterVersion(3) {
-                let all = jobs.map(|job| (Some(job), Retention::ALL));
-                self.retentions.extend(all.collect::<Vec<_>>());
+                for job in jobs.map(Some).collect::<Vec<_>>() {
+                    self.keep_bytes
+                        .insert(job.clone(), self.keep_bytes(job.as_ref()));
+                    self.retentions.insert(job, Retention::ALL);
+                }
             }
             self.version = self.version.max(raise.to);
         }
@@ -272,6 +281,19 @@ impl World {
         let own = self.retentions.get(&Some(job.clone()));
         let set = own.or_else(|| self.retentions.get(&None));
         set.copied().unwrap_or_default()
+    }
+
+    pub(super) fn keep_bytes(&self, job: Option<&JobName>) -> Option<u64> {
+        let owner = job
+            .cloned()
+            .filter(|job| self.retentions.contains_key(&Some(job.clone())));
+        self.keep_bytes.get(&owner).copied().flatten()
+    }
+
+    fn tell_retention(&mut self, set: &SetRetention, keep_bytes: Option<u64>) {
+        self.retentions
+            .insert(set.job.clone(), self.retention_by(set));
+        self.keep_bytes.insert(set.job.clone(), keep_bytes);
     }
 
     fn retention_by(&self, set: &SetRetention) -> Retention {
@@ -463,6 +485,7 @@ impl World {
                 }],
                 checkpoints: Vec::new(),
                 endpoints: Vec::new(),
+                lease: None,
             });
         }
     }
@@ -592,7 +615,8 @@ impl World {
     }
 
     fn line(&self, job: &JobName) -> Result<CheckpointId, Rejected> {
-        let of_job = |w: &&ToldWorker| w.name.job == *job && w.retired_at.is_none();
+        let of_job =
+            |w: &&ToldWorker| w.name.job == *job && w.retired_at.is_none() && w.lease.is_none();
         let workers: Vec<_> = self.workers.iter().filter(of_job).collect();
         let has = |worker: &ToldWorker, id| worker.checkpoints.iter().any(|kept| kept.id == id);
         let all = workers.iter().flat_map(|worker| &worker.checkpoints);
@@ -628,8 +652,13 @@ impl World {
     }
 }
 
-fn journals_cut(world: &World, old: &ToldJournal) -> bool {
-    world.journal(&old.name).unwrap().tail() < old.tail()
+/// What a bound of old history does to the rest of a job's retention.
+fn unchanged(set: &SetKeepBytes) -> SetRetention {
+    SetRetention {
+        job: set.job.clone(),
+        checkpoints: None,
+        time_ms: None,
+    }
 }
 
 impl Model {
@@ -678,82 +707,5 @@ impl Model {
             range,
             tail: Offset(journal.tail()),
         })
-    }
-
-    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-    fn answer(&self, before: &World, log_index: u64, command: &Command) -> Outcome {
-        let world = self.world();
-        match command {
-            Command::Append(_) => unreachable!("answered one by one"),
-            Command::OpenWorker(open) => Outcome::WorkerOpened {
-                epoch: Epoch(world.worker(&open.worker).unwrap().epoch()),
-                created: !before.counts(&open.worker),
-            },
-            Command::OpenJournal(open) => {
-                let journal = world.journal(&open.journal).unwrap();
-                Outcome::JournalOpened(OpenedJournal {
-                    journal: world.number_of(&open.journal),
-                    token: journal.token,
-                    tail: Offset(journal.tail()),
-                })
-            }
-            Command::CommitCheckpoint(commit) => {
-                let worker = world.worker(&commit.worker).unwrap();
-                let mut kept = worker.checkpoints.iter();
-                let log_index = kept.find(|kept| kept.id == commit.id).unwrap().log_index;
-                Outcome::CheckpointCommitted { log_index }
-            }
-            Command::Takeover(takeover) => {
-                let worker = &takeover.worker;
-                let journals = world.journals.iter().filter(|j| j.name.owner == *worker);
-                let tail = |journal: &ToldJournal| {
-                    let tail = Offset(journal.tail());
-                    (
-                        journal.name.journal.clone(),
-                        (journal.id, journal.kind, tail),
-                    )
-                };
-                Outcome::TakenOver(TakenOver {
-                    epoch: Epoch(world.worker(worker).unwrap().epoch()),
-                    checkpoint: before.point(takeover).unwrap(),
-                    cut: before
-                        .journals
-                        .iter()
-                        .filter(|old| journals_cut(&world, old))
-                        .filter(|old| old.name.owner == *worker)
-                        .map(|old| (old.name.journal.clone(), Offset(old.tail())))
-                        .collect(),
-                    journals: journals.map(tail).collect(),
-                    log_index,
-                    endpoint: world.worker(worker).unwrap().endpoint(),
-                })
-            }
-            Command::CloseWriters(_) => Outcome::WritersClosed,
-            Command::Truncate(truncate) => Outcome::Truncated { tail: truncate.at },
-            Command::DeleteJournal(_) => Outcome::JournalDeleted,
-            Command::AllocateNode => Outcome::NodeAllocated(NodeId(world.nodes_given)),
-            Command::AnnounceMember(_) => Outcome::MemberAnnounced,
-            Command::RaiseVersion(_) => Outcome::VersionInForce(world.version),
-            Command::RemoveWorker(remove) => Outcome::WorkerRemoved {
-                kept_until: world.kept_until(&remove.worker),
-            },
-            Command::SetRetention(set) => Outcome::RetentionSet(before.retention_by(set)),
-            Command::ResetRetention(job) => Outcome::RetentionSet(world.retention(job)),
-            Command::Expire(_) => Outcome::Expired,
-            Command::FoldJournal(fold) if before.is_folded(fold) => {
-                Outcome::JournalFolded { needed_by: None }
-            }
-            Command::FoldJournal(fold) => Outcome::JournalFolded {
-                needed_by: before.fold_needed_by(fold),
-            },
-            Command::PruneJournal(prune) => Outcome::JournalPruned {
-                needed_by: before.needed_by(&prune.journal),
-            },
-            Command::SetEndpoint(set) => Outcome::EndpointSet {
-                generation: world.worker(&set.worker).unwrap().generation(),
-            },
-            #[allow(unreachable_patterns, reason = "a new command may come without a step")]
-            other => unreachable!("no step makes {other:?}"),
-        }
     }
 }

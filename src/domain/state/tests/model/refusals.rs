@@ -4,6 +4,7 @@ use super::*;
 
 impl World {
     /// Is the command refused? Never asked of appends.
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub(super) fn check(&self, command: &Command) -> Result<(), Rejected> {
         match command {
             Command::Append(_)
@@ -17,12 +18,16 @@ impl World {
                 expected.map_or(Ok(()), |held| worker.fence(held))
             }
             Command::SetRetention(SetRetention { job: Some(job), .. })
+            | Command::SetKeepBytes(SetKeepBytes { job: Some(job), .. })
             | Command::ResetRetention(job)
                 if self.workers.iter().all(|worker| worker.name.job != *job) =>
             {
                 Err(Rejected::UnknownJob { job: job.clone() })
             }
-            Command::SetRetention(_) | Command::ResetRetention(_) => Ok(()),
+            Command::SetRetention(_) | Command::ResetRetention(_) | Command::SetKeepBytes(_) => {
+                Ok(())
+            }
+            Command::ChangeLease(change) => self.check_lease(change),
             Command::OpenWorker(open) => match (self.worker(&open.worker), open.epoch) {
                 (Ok(worker), Some(held)) => worker.fence(held),
                 (Err(_), Some(_)) => Err(Rejected::UnknownWorker {

@@ -1,0 +1,373 @@
+//! Random histories of a worker of `run`, against a model that knows only which files it had when.
+//!
+//! The state does not look into a journal. So here each byte is a record, the files are a hash of the records, and a base is that hash.
+
+use std::cell::RefCell;
+
+use proptest::{
+    prelude::*,
+    sample::{Index, select},
+    test_runner::{Config, TestRunner},
+};
+
+use super::{store::Store, *};
+use crate::{
+    domain::{
+        history::{History, STORE_JOURNAL},
+        lease::Runner,
+    },
+    pb::{
+        self, TrimCause,
+        change_lease::Action,
+        tend_history::{self as tend, Extend, Finish, Report, Trim},
+    },
+};
+
+const KEEP_MS: u64 = 20_000;
+
+#[derive(Debug, Clone)]
+enum Step {
+    Append(u8),
+    Wait(u64),
+    TakeOver,
+    Checkpoint,
+    BeginFold,
+    BeginRewind(Index),
+    /// The next half of the new beginning, or its end.
+    Work,
+    /// The same by a member that has made other bytes.
+    WorkWrongly,
+    GiveUp,
+    Trim(TrimCause, Index),
+    /// The last command of the servers arrives once more.
+    Again,
+}
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let cause = select(vec![
+        TrimCause::Age,
+        TrimCause::Age,
+        TrimCause::Age,
+        TrimCause::Bytes,
+        TrimCause::Space,
+    ]);
+    let step = prop_oneof![
+        8 => any::<u8>().prop_map(Step::Append),
+        6 => (1..4000_u64).prop_map(Step::Wait),
+        3 => select(vec![Step::TakeOver, Step::Checkpoint, Step::WorkWrongly, Step::GiveUp]),
+        3 => Just(Step::BeginFold),
+        1 => any::<Index>().prop_map(Step::BeginRewind),
+        12 => Just(Step::Work),
+        2 => (cause, any::<Index>()).prop_map(|(cause, at)| Step::Trim(cause, at)),
+        2 => Just(Step::Again),
+    ];
+    prop::collection::vec(step, 1..120)
+}
+
+fn changed(files: u64, record: u8) -> u64 {
+    files.wrapping_mul(257).wrapping_add(u64::from(record) + 1)
+}
+
+#[derive(Debug, Default)]
+struct Model {
+    now: u64,
+    /// The files after each change, with its time.
+    files: Vec<(u64, u64)>,
+    /// The new beginning that is being made: its files, how many of its halves are stored, and whether it is a rewind.
+    pending: Option<(u64, usize, bool)>,
+    /// Whether history was dropped for another cause than its age.
+    is_shortened: bool,
+    epoch: u64,
+}
+
+impl Model {
+    fn newest(&self) -> u64 {
+        self.files.last().map_or(0, |(_, files)| *files)
+    }
+
+    fn at(&self, unix_ms: u64) -> Option<(u64, u64)> {
+        self.files.iter().rfind(|(at, _)| *at <= unix_ms).copied()
+    }
+}
+
+#[derive(Debug, Default)]
+struct Run {
+    bench: Bench,
+    store: Store,
+    /// Those of all journals. A rewind leaves a gap that no vector could hold.
+    bytes: BTreeMap<(JournalId, u64), u8>,
+    model: Model,
+    last: Option<Command>,
+    /// Folds, rewinds, and times that were out of reach.
+    seen: [usize; 3],
+}
+
+fn name() -> JournalRef {
+    format!("j/a/{STORE_JOURNAL}").parse().unwrap()
+}
+
+impl Run {
+    fn new() -> Self {
+        let mut run = Self::default();
+        (run.model.now, run.model.epoch) = (1_000_000, 1);
+        run.bench.raise_to_newest();
+        run.accept(Command::ChangeLease(ChangeLease {
+            worker: name().owner,
+            runner: Runner::default(),
+            action: Action::Acquire(0),
+            epoch: None,
+        }));
+        run.accept(set_retention(None, None, Some(KEEP_MS)));
+        run.step(&Step::Append(0));
+        run
+    }
+
+    fn journal(&self) -> &Journal {
+        self.bench.state.journal(&name()).unwrap()
+    }
+
+    fn history(&self) -> &History {
+        self.bench.state.history(self.journal().id).unwrap()
+    }
+
+    fn apply(&mut self, command: &Command) -> bool {
+        let (answer, changes) = self.bench.apply(command);
+        for change in changes {
+            match change {
+                Change::Chunk { journal, at, data } => {
+                    self.bytes
+                        .extend((at.0..).map(|at| (journal, at)).zip(data));
+                }
+                Change::Cut { journal, at } => {
+                    self.bytes.retain(|key, _| key.0 != journal || key.1 < at.0)
+                }
+                Change::Trim { journal, to } => self
+                    .bytes
+                    .retain(|key, _| key.0 != journal || key.1 >= to.0),
+                change => self.store.follow(&self.bench.state, change),
+            }
+        }
+        answer.is_ok()
+    }
+
+    fn accept(&mut self, command: Command) {
+        assert!(self.apply(&command), "{command:?}");
+        if let Command::TendHistory(_)
+        | Command::BeginFold(BeginFold {
+            rewind: Some(_), ..
+        }) = command
+        {
+            self.last = Some(command);
+        }
+    }
+
+    fn tend(&self, step: tend::Step) -> Command {
+        Command::TendHistory(TendHistory {
+            journal: self.journal().id,
+            at_unix_ms: self.model.now,
+            step,
+        })
+    }
+
+    /// The files that the stored bytes make at an offset.
+    fn files_at(&self, at: Offset) -> u64 {
+        let view = self.bench.state.view(self.journal(), at).journal;
+        assert!(
+            (view.own_from()..=view.tail).contains(&at),
+            "{at} in {view:?}"
+        );
+        let base = view
+            .fold
+            .map(|fold| std::array::from_fn(|at| self.bytes[&(fold.base, at as u64)]));
+        let own = (view.own_from().0..at.0).map(|at| self.bytes[&(view.id, at)]);
+        own.fold(base.map_or(0, u64::from_be_bytes), changed)
+    }
+
+    fn begin(&mut self, at: Offset, rewind: Option<pb::Rewind>) {
+        self.accept(Command::BeginFold(BeginFold {
+            journal: name(),
+            epoch: None,
+            cuts: Some(self.journal().end_cuts()),
+            at,
+            rewind,
+        }));
+    }
+
+    fn step(&mut self, step: &Step) {
+        let (now, epoch) = (self.model.now, self.model.epoch);
+        match *step {
+            Step::Append(record) => {
+                self.accept(open_journal(&name().to_string(), epoch, None));
+                let journal = self.journal();
+                let append = Append {
+                    journal: journal.id,
+                    token: journal.token,
+                    at: journal.tail,
+                    data: vec![record; 40].into(),
+                };
+                self.accept(Command::Append(AppendBatch {
+                    appends: vec![append],
+                    at_unix_ms: now,
+                }));
+                let files = [record; 40].into_iter().fold(self.model.newest(), changed);
+                self.model.files.push((now, files));
+            }
+            Step::Wait(ms) => self.model.now += ms,
+            Step::TakeOver => {
+                self.accept(take_over("j/a", None, RestorePoint::Latest));
+                self.model.epoch += 1;
+            }
+            Step::Checkpoint => {
+                let covered = [(STORE_JOURNAL, self.journal().tail.0)];
+                self.accept(commit("j/a", epoch, self.bench.index, &covered));
+            }
+            Step::BeginFold if self.journal().tail > self.journal().own_from() => {
+                self.begin(self.journal().tail, None);
+                let files = self.model.newest();
+                self.model.pending.get_or_insert((files, 0, false));
+            }
+            Step::BeginFold => {}
+            Step::BeginRewind(time) => {
+                let (at, _) = self.model.files[time.index(self.model.files.len())];
+                if let Some(mark) = self.history().marks.at(at).copied() {
+                    let id = self.bench.index;
+                    self.begin(
+                        mark.offset,
+                        Some(pb::Rewind {
+                            id,
+                            ..pb::Rewind::default()
+                        }),
+                    );
+                    self.model.pending = Some((self.files_at(mark.offset), 0, true));
+                }
+            }
+            Step::Work | Step::WorkWrongly | Step::GiveUp => self.work(step),
+            Step::Trim(cause, generation) => {
+                let all = self
+                    .history()
+                    .with_next(self.journal())
+                    .map(|(_, next)| next.0);
+                let all: Vec<_> = all.chain([0, u64::MAX]).collect();
+                self.accept(self.tend(tend::Step::Trim(Trim {
+                    keep_from: all[generation.index(all.len())],
+                    now_unix_ms: now,
+                    cause: cause.into(),
+                })));
+                self.model.is_shortened |= cause != TrimCause::Age;
+            }
+            Step::Again => drop(self.last.clone().map(|command| self.apply(&command))),
+        }
+    }
+
+    fn work(&mut self, step: &Step) {
+        let Some((files, halves, is_rewind)) = self.model.pending else {
+            return;
+        };
+        let pending = self.history().pending.clone().unwrap();
+        let (base, made) = (pending.base.0, files.to_be_bytes());
+        let is_wrong = matches!(step, Step::WorkWrongly);
+        let crc32c = |halves: usize| crc32c::crc32c(&made[..4 * halves]) ^ u32::from(is_wrong);
+        let command = self.tend(match (step, halves) {
+            (Step::GiveUp, _) => tend::Step::Report(Report {
+                base,
+                problem: "a test".into(),
+            }),
+            (_, 2) => tend::Step::Finish(Finish {
+                base,
+                base_end: 8,
+                crc32c: crc32c(2),
+                own_from: pending.at.0,
+            }),
+            _ => tend::Step::Extend(Extend {
+                base,
+                at: 4 * halves as u64,
+                data: Bytes::copy_from_slice(&made[4 * halves..][..4]),
+                crc32c_before: crc32c(halves),
+                crc32c: crc32c(halves + 1),
+            }),
+        });
+        if is_wrong {
+            return assert!(!self.apply(&command));
+        }
+        self.model.pending = Some((files, halves + 1, is_rewind));
+        if halves == 2 || matches!(step, Step::GiveUp) {
+            self.model.pending = None;
+        }
+        self.accept(command);
+        if halves == 2 && matches!(step, Step::Work) {
+            self.seen[usize::from(is_rewind)] += 1;
+            if is_rewind {
+                self.rewound(files);
+            }
+        }
+    }
+
+    fn rewound(&mut self, files: u64) {
+        let undo = self.history().rewound.unwrap().undo_unix_ms;
+        if let Some(mark) = self.history().marks.at(undo) {
+            assert_eq!(
+                self.files_at(mark.offset),
+                self.model.newest(),
+                "it can be undone"
+            );
+        } else {
+            assert!(self.model.is_shortened);
+        }
+        self.model.now = undo + 1;
+        self.model.files.push((self.model.now, files));
+        self.model.epoch += 1;
+    }
+
+    fn check(&mut self) {
+        let (state, model) = (&self.bench.state, &self.model);
+        assert_eq!(self.store.load(state.counters()), *state);
+        let worker = state.worker(&name().owner).unwrap();
+        assert_eq!(worker.epoch.0, model.epoch);
+        assert_eq!(state.kept_bytes(worker), self.bytes.len() as u64);
+        assert_eq!(self.history().pending.is_some(), model.pending.is_some());
+        assert_eq!(self.files_at(self.journal().tail), model.newest());
+        for checkpoint in worker.checkpoints.values() {
+            self.files_at(checkpoint.covered(self.journal().id));
+        }
+        let mut out_of_reach = 0;
+        let mut seconds: Vec<_> = model
+            .files
+            .iter()
+            .map(|(at, _)| at.next_multiple_of(1000))
+            .collect();
+        seconds.dedup();
+        for second in seconds {
+            let is_kept = second + KEEP_MS >= model.now && !model.is_shortened;
+            match self.history().marks.at(second) {
+                Some(mark) => assert_eq!(
+                    Some((mark.unix_ms, self.files_at(mark.offset))),
+                    model.at(second)
+                ),
+                None if is_kept => panic!("{second} is out of reach"),
+                None => out_of_reach += 1,
+            }
+        }
+        self.seen[2] += out_of_reach;
+    }
+}
+
+#[test]
+fn every_second_in_reach_has_the_files_that_the_model_had() {
+    let config = Config {
+        cases: 128,
+        failure_persistence: None,
+        ..Config::default()
+    };
+    let seen = RefCell::new([0; 3]);
+    let outcome = TestRunner::new(config).run(&steps(), |steps| {
+        let mut run = Run::new();
+        for step in &steps {
+            run.step(step);
+            run.check();
+        }
+        seen.replace_with(|seen| std::array::from_fn(|at| seen[at] + run.seen[at]));
+        Ok(())
+    });
+    outcome.unwrap_or_else(|failure| panic!("{failure}"));
+    assert!(seen.borrow().iter().all(|times| *times > 20), "{seen:?}");
+}

@@ -1,0 +1,122 @@
+//! What a store holds that is written by following the changes only.
+
+use super::*;
+use crate::{codec::value, domain::history};
+
+type Record = Vec<u8>;
+
+#[derive(Debug, Default)]
+pub(super) struct Store {
+    workers: BTreeMap<WorkerId, Record>,
+    journals: BTreeMap<JournalId, Record>,
+    checkpoints: BTreeMap<(WorkerId, CheckpointId), Record>,
+    histories: BTreeMap<(JournalId, u64), Record>,
+    members: BTreeMap<NodeId, Record>,
+    jobs: BTreeMap<JobId, Record>,
+    pub(super) bytes: BTreeMap<JournalId, Vec<u8>>,
+}
+
+/// Writes the record when there is one, else deletes it.
+fn put<K: Ord>(records: &mut BTreeMap<K, Record>, key: K, record: Option<Record>) {
+    match record {
+        Some(record) => records.insert(key, record),
+        None => records.remove(&key),
+    };
+}
+
+fn all<'a, K, T: 'a>(
+    records: &'a BTreeMap<K, Record>,
+    decode: impl Fn(Bytes) -> Result<T, crate::codec::CodecError> + 'a,
+) -> impl Iterator<Item = T> + 'a {
+    records
+        .values()
+        .map(move |raw| decode(raw.clone().into()).unwrap())
+}
+
+impl Store {
+    pub(super) fn follow(&mut self, state: &State, change: Change) {
+        match change {
+            Change::Worker(id) => {
+                let encode = |worker| value::encode_leased_worker(worker, state.lease(id));
+                put(&mut self.workers, id, state.worker_by_id(id).map(encode));
+            }
+            Change::Journal(id) => {
+                let record = state.journal_by_id(id).map(value::encode_journal);
+                put(&mut self.journals, id, record);
+            }
+            Change::Checkpoint(worker, id) => match history::journal_of_key(worker) {
+                Some(journal) => {
+                    let encode = |history| value::history::encode(journal, history, id.number);
+                    let record = state.history(journal).and_then(encode);
+                    put(&mut self.histories, (journal, id.number), record);
+                }
+                None => {
+                    let kept = state
+                        .worker_by_id(worker)
+                        .and_then(|it| it.checkpoints.get(&id));
+                    put(
+                        &mut self.checkpoints,
+                        (worker, id),
+                        kept.map(value::encode_checkpoint),
+                    );
+                }
+            },
+            Change::Member(node) => {
+                let record = state.member(node).map(value::encode_member);
+                put(&mut self.members, node, record);
+            }
+            Change::Job(id) => {
+                let encode = |job| value::encode_bounded_job(job, state.keep_bytes_in(id));
+                put(&mut self.jobs, id, state.job_record(id).map(encode));
+            }
+            Change::Chunk { journal, at, data } => {
+                let bytes = self.bytes.entry(journal).or_default();
+                assert_eq!(at.0, bytes.len() as u64, "a chunk begins at the tail");
+                bytes.extend_from_slice(&data);
+            }
+            Change::Cut { journal, at } => {
+                let bytes = self.bytes.entry(journal).or_default();
+                assert!(at.0 < bytes.len() as u64, "a cut takes something");
+                bytes.truncate(usize::try_from(at.0).unwrap());
+            }
+            Change::Trim { journal, to } => {
+                let bytes = self.bytes.entry(journal).or_default();
+                bytes[..usize::try_from(to.0).unwrap()].fill(b'?');
+            }
+        }
+    }
+
+    pub(super) fn load(&self, counters: Counters) -> State {
+        let workers = self.checkpoints.keys().map(|(worker, _)| *worker);
+        let checkpoints = workers.zip(all(&self.checkpoints, value::decode_checkpoint));
+        let counters = value::decode_counters(value::encode_counters(counters).into()).unwrap();
+        let mut state = State::from_records(
+            counters,
+            all(&self.workers, value::decode_worker),
+            all(&self.journals, value::decode_journal),
+            checkpoints,
+            all(&self.members, value::decode_member),
+            all(&self.jobs, value::decode_job),
+        );
+        for (id, lease) in self
+            .workers
+            .keys()
+            .zip(all(&self.workers, value::decode_lease))
+        {
+            lease
+                .into_iter()
+                .for_each(|lease| state.put_lease(*id, lease));
+        }
+        for (id, bytes) in self
+            .jobs
+            .keys()
+            .zip(all(&self.jobs, value::decode_keep_bytes))
+        {
+            state.put_keep_bytes(*id, bytes);
+        }
+        for (journal, _, record) in all(&self.histories, value::history::decode) {
+            state.put_history_record(journal, record);
+        }
+        state
+    }
+}
