@@ -128,7 +128,7 @@ async fn a_fold_is_finished_through_a_takeover_an_election_and_a_restart() {
     let mut standby = b.start("$RUN --standby -- sleep 1000");
     standby.says("has caught up").await;
     let sum = a
-        .sh(&format!("{}; md5sum < /srv/shop/db", noise("db", 49, 1)))
+        .sh(&format!("{}; md5sum < /srv/shop/db", noise("db", 48, 1)))
         .await;
     let begun = eventually("a fold has begun", WITHIN, async || {
         let stat = store(&cluster).await;
@@ -168,7 +168,7 @@ async fn a_history_that_cannot_be_folded_is_a_finding_and_a_metric_until_it_is_r
         let status = cluster.cli(&["status"]).await.stdout;
         let (_, metrics) = cluster.nodes[0].get("/metrics").await?;
         let metric = format!(
-            "dos_job_history_problems{{dos_job=\"shop\"}} {}",
+            "dos_job_history_problems{{job_name=\"shop\"}} {}",
             u8::from(is_so)
         );
         let is_found = status.contains("worker shop/db: the record at offset");

@@ -25,7 +25,7 @@ async fn rm_rf_is_undone_while_the_program_runs_and_so_is_the_rewind() {
     phase("copies fence nobody");
     let epoch = shown(&cluster).await["epoch"].clone();
     let copies = format!(
-        "{COPY} --to now >&2; {COPY} --at {before} --to then | grep -c 'as of'; ls -A now; cat then/orders"
+        "{COPY} --to now >&2; {COPY} --at {before} --to then | grep -c 'AS OF'; ls -A now; cat then/orders"
     );
     assert_eq!(b.sh(&copies).await, "1\nlater\ntea\n");
     let after = shown(&cluster).await;
