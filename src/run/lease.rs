@@ -192,6 +192,15 @@ impl Held {
         self.deadline.has_changed().is_err()
     }
 
+    /// Keeps the lease through a rewind, which has ended its epoch. Returns `None` if another host has it by now.
+    pub(super) async fn resume(self, run: &Run<'_>) -> Option<Self> {
+        let (mut claim, sent) = (self.claim, uptime());
+        drop(self.renewing);
+        claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
+        let holds = time::timeout(RENEW_WITHIN, claim.send(Action::Renew(true), None)).await;
+        matches!(holds, Ok(Ok(true))).then(|| Self::keep(run, claim, sent, self.free_from))
+    }
+
     /// Lets the next holder start at once. Only when the program is gone.
     pub(super) async fn release(self) {
         drop(self.renewing);

@@ -196,14 +196,17 @@ impl Run<'_> {
             .ok_or(Ended::Fenced)
     }
 
-    /// Why this host is fenced: the time to which the worker was rewound, or else an error that says who has it now.
-    async fn fenced(&self) -> Result<u64, ClientError> {
+    /// The time to which the worker was rewound, if that is the last that has happened to it.
+    async fn rewound_to(&self) -> Option<u64> {
+        let stat = self.stat().await.ok()??;
+        let rewound = stat.history?.rewound?;
+        (rewound.epoch == stat.epoch).then_some(rewound.to_unix_ms)
+    }
+
+    /// Says who has the worker now.
+    async fn fenced(&self) -> ClientError {
         let stat = time::timeout(STALLED_AFTER, self.stat()).await;
         let stat = stat.ok().and_then(Result::ok).flatten().unwrap_or_default();
-        let rewound = stat.history.and_then(|history| history.rewound);
-        if let Some(rewound) = rewound.filter(|rewound| rewound.epoch == stat.epoch) {
-            return Ok(rewound.to_unix_ms);
-        }
         let holder = stat
             .lease
             .and_then(|lease| lease.holder)
@@ -214,9 +217,9 @@ impl Run<'_> {
         let why = by.map_or("it was taken over or removed".into(), |by| {
             format!("it was taken over by {by}")
         });
-        Err(self.refuse(format!(
+        self.refuse(format!(
             "{why}; this host is fenced, and the program was ended"
-        )))
+        ))
     }
 }
 
@@ -254,6 +257,14 @@ impl Supervisor<'_> {
             };
             is_first = false;
             let ended = Box::pin(self.hold(copy, &held)).await;
+            if let Err(Ended::Fenced) = ended
+                && !self.is_stopping
+                && let Some(to) = run.rewound_to().await
+            {
+                run.note(format!("worker {} was rewound to {}; the program was ended, and starts again on those files", run.worker, exact_time(to)));
+                seized = held.resume(run).await;
+                continue;
+            }
             let advice = held.advice();
             held.release().await;
             let error = match ended {
@@ -262,15 +273,7 @@ impl Supervisor<'_> {
                     return Ok(code);
                 }
                 Err(Ended::Stopped(code)) => return Ok(code),
-                Err(Ended::Fenced) => match run.fenced().await {
-                    Ok(to) if !self.is_stopping => {
-                        let (worker, to) = (&run.worker, exact_time(to));
-                        run.note(format!("worker {worker} was rewound to {to}; the program was ended, and starts again on those files"));
-                        continue;
-                    }
-                    Ok(_) => run.refuse("it was rewound while the program stopped"),
-                    Err(error) => error,
-                },
+                Err(Ended::Fenced) => run.fenced().await,
                 Err(Ended::Expired) => run.refuse(format!(
                     "its lease ran out, and the program was ended{advice}"
                 )),

@@ -23,6 +23,7 @@ const NO_JSON: [(&str, &str); 14] = [
     ("backup list", "needs S3: see backup/s3.rs"),
     ("backup prune", "needs S3: see backup/s3.rs"),
     ("man-pages", "files for a package"),
+    ("worker rewind", "needs a mount: see run/rewinds.rs"),
     ("journal read", "the bytes of a journal"),
     ("endpoint watch", "a document a line: see endpoint.rs"),
     ("endpoint render", "what --format says: see endpoint.rs"),
@@ -231,6 +232,11 @@ async fn every_command_answers_in_json() {
         "{listed}"
     );
     assert_eq!(w1["newest_checkpoint"], "0:2", "{listed}");
+    let shown = told.done("worker show", &["job/w1"], b"").await;
+    assert_eq!(
+        (&shown["bytes"], &shown["run"]),
+        (&w1["bytes"], &false.into())
+    );
     let taken = told
         .done("worker takeover", &["job/w1", "--at", "line"], b"")
         .await;

@@ -109,7 +109,6 @@ impl State {
 
     fn admits(&self, bytes: usize) -> bool {
         let now = Instant::now();
-
         let is_known = self
             .alone
             .is_some_and(|(took, at)| now < at + took * PROBE_AFTER);

@@ -36,7 +36,8 @@ impl Shop {
         let mut output = BufReader::new(process.stdout.take().unwrap()).lines();
         let (acknowledge, acknowledged) = watch::channel(0);
         tokio::spawn(async move {
-            let mut sql = "pragma journal_mode = wal; pragma synchronous = full; create table orders (data);\n";
+            // A full cluster would take the first MiB after a start.
+            let mut sql = "pragma journal_mode = wal; pragma synchronous = full; create table orders (data); create table stock as select randomblob(1100000);\n";
             while input.write_all(sql.as_bytes()).await.is_ok()
                 && let Ok(Some(line)) = output.next_line().await
             {

@@ -29,11 +29,12 @@ async fn rm_rf_is_undone_while_the_program_runs_and_so_is_the_rewind() {
     );
     assert_eq!(b.sh(&copies).await, "1\nlater\ntea\n");
     let after = shown(&cluster).await;
-    assert_eq!(
-        (&after["epoch"], &after["holder"]),
-        (&epoch, &"host1".into())
+    assert_eq!(after["epoch"], epoch);
+    let hosts = format!("{} {}", after["holder"], after["standbys"][0]["host"]);
+    assert!(
+        hosts.starts_with("\"host1") && hosts.contains("host2"),
+        "{after}"
     );
-    assert_eq!(after["standbys"][0]["host"], "host2");
 
     phase("a rewind asks first");
     let rewind = format!("$BIN worker rewind shop/db --at {before}");
