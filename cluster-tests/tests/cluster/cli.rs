@@ -8,7 +8,7 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 14] = [
+const NO_JSON: [(&str, &str); 15] = [
     ("run", "its output is the program's"),
     ("export", "needs FUSE: see run/file_system.rs"),
     ("serve", "a node: it prints nothing"),

@@ -107,13 +107,13 @@ impl Mirror {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// The most memory that it has had so far (`VmHWM`); `None` once it has ended.
-    fn peak_bytes(&self) -> Option<u64> {
+    /// The memory that it has allocated, without the pages of its unoptimised program; `None` once it has ended.
+    fn allocated_bytes(&self) -> Option<u64> {
         let path = format!("/proc/{}/status", self.child.id());
         let status = std::fs::read_to_string(path).ok()?;
         let line = status
             .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:"))?;
+            .find_map(|line| line.strip_prefix("RssAnon:"))?;
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap();
         Some(kib << 10)
     }
@@ -565,7 +565,7 @@ async fn with_delete_a_removed_file_takes_its_journal_along_and_a_new_one_may_ha
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_file_is_copied_within_a_small_memory() {
     const FILE_BYTES: u64 = 256 << 20;
-    const MEMORY_BYTES_MAX: u64 = 64 << 20;
+    const MEMORY_BYTES_MAX: u64 = 48 << 20;
     let cluster = TestCluster::start(1).await;
     let dir = cluster.dir().join("worker");
     std::fs::create_dir(&dir).unwrap();
@@ -581,8 +581,7 @@ async fn a_large_file_is_copied_within_a_small_memory() {
         if let Some(status) = mirror.child.try_wait().unwrap() {
             break status.code();
         }
-        // It only grows, and is gone with the process: the last value is that of all but its last moment.
-        peak = mirror.peak_bytes().unwrap_or(peak);
+        peak = peak.max(mirror.allocated_bytes().unwrap_or(0));
         assert!(peak < MEMORY_BYTES_MAX, "{peak} bytes");
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
