@@ -93,10 +93,19 @@ impl History {
         gone.last().map_or(Offset::ZERO, |(_, next)| next)
     }
 
-    /// Whether the part since the last fold is far longer than a fold should have let it become.
+    /// Whether the part since the last fold is longer than it should be even while it is folded.
+    pub(crate) fn is_ahead_of_folds(&self, journal: &Journal) -> bool {
+        self.exceeds(journal, 3, 4 * FOLD_BYTES_MIN)
+    }
+
+    /// Whether it is far longer.
     pub(crate) fn has_outgrown_folds(&self, journal: &Journal) -> bool {
+        self.exceeds(journal, 4, KEEP_BYTES_MIN)
+    }
+
+    fn exceeds(&self, journal: &Journal, times_files: u64, more_bytes: u64) -> bool {
         let base_bytes = journal.fold.map_or(0, |fold| fold.base_end.0);
         let files = self.size.peak_bytes.max(base_bytes);
-        self.size.at > 0 && journal.stored_bytes() > 4 * files + KEEP_BYTES_MIN
+        self.size.at > 0 && journal.stored_bytes() > times_files * files + more_bytes
     }
 }

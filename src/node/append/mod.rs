@@ -18,6 +18,6 @@ mod writers;
 
 pub(super) use admission::Admission;
 pub(super) use batcher::AppendQueue;
-pub(super) use room::{Room, is_needed_to_fold};
+pub(super) use room::{Room, is_needed_to_fold, outruns_its_fold};
 pub(super) use stream::serve;
 pub(super) use writers::OpenWriters;

@@ -4,6 +4,7 @@ use tokio::sync::watch;
 
 use crate::{
     domain::{JournalRef, Offset, State, journal},
+    env::time::Duration,
     node::status::NodeError,
     raft::{Disks, NoNewData},
 };
@@ -11,11 +12,18 @@ use crate::{
 /// Most bytes that a stream may append to a full cluster on its way to a removal: the longest backlog of `run`, and a little more.
 const MAKES_ROOM_BYTES_MAX: u64 = 260 << 20;
 
+/// How fast a worker of `run` may append while it outruns its fold. Any fold is faster, so the history has a bound at any write rate.
+const SLOWED_BYTES_PER_SECOND: u64 = 20 << 20;
+/// Shorter appends are commits, which are never slowed.
+const SLOWED_BYTES_MIN: usize = 32 << 10;
+
 /// Follows what the leader decides for one stream. A full cluster still takes what makes room in the end.
 pub(in crate::node) struct Room {
     decided: watch::Receiver<Option<NoNewData>>,
     /// Whether the stream is needed to fold a journal.
     folds: Box<dyn Fn() -> bool + Send>,
+    /// Whether its journal [outruns its fold](outruns_its_fold).
+    outruns: Box<dyn Fn() -> bool + Send>,
     /// Appends that begin before this lead to the removal of files.
     makes_room_until: Offset,
 }
@@ -30,13 +38,32 @@ pub(in crate::node) fn is_needed_to_fold(state: &State, name: &JournalRef) -> bo
         || history.is_some_and(|history| history.pending.is_some())
 }
 
+/// Whether the journal of a worker of `run` has become too long while it is folded.
+pub(in crate::node) fn outruns_its_fold(state: &State, name: &JournalRef) -> bool {
+    state.journal(name).is_ok_and(|journal| {
+        let history = state.history(journal.id);
+        history.is_some_and(|it| it.pending.is_some() && it.is_ahead_of_folds(journal))
+    })
+}
+
 impl Room {
     pub(in crate::node) fn new(disks: &Disks, folds: impl Fn() -> bool + Send + 'static) -> Self {
         Self {
             decided: disks.watch(),
             folds: Box::new(folds),
+            outruns: Box::new(|| false),
             makes_room_until: Offset::ZERO,
         }
+    }
+
+    pub(in crate::node) fn slow_down_while(&mut self, outruns: impl Fn() -> bool + Send + 'static) {
+        self.outruns = Box::new(outruns);
+    }
+
+    /// How long an append of so many bytes must wait.
+    pub(super) fn delay(&self, bytes: usize) -> Option<Duration> {
+        let micros = bytes as u64 * 1_000_000 / SLOWED_BYTES_PER_SECOND;
+        (bytes >= SLOWED_BYTES_MIN && (self.outruns)()).then(|| Duration::from_micros(micros))
     }
 
     /// Takes the word of a worker of `run`, whose journal ends at `tail`, that it makes room up to an offset.
@@ -95,6 +122,17 @@ mod tests {
         disks.decide(None);
         data.check(at).unwrap();
         fold.check(at).unwrap();
+    }
+
+    #[test]
+    fn a_writer_that_outruns_its_fold_is_slowed_but_for_its_commits() {
+        let mut room = Room::new(&Disks::default(), || false);
+        assert_eq!(room.delay(1 << 20), None);
+        room.slow_down_while(|| true);
+        assert_eq!(
+            [1 << 20, 8192].map(|bytes| room.delay(bytes)),
+            [Some(Duration::from_millis(50)), None]
+        );
     }
 
     #[test]

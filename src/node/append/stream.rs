@@ -93,7 +93,7 @@ pub(in crate::node) async fn serve(
                 Ok(())
             }
             message = input.message(), if !ended && refused.is_none() && admitting.is_empty() => match message {
-                Ok(Some(request)) => stream.take(request).map(|next| admitting.push_back(next)),
+                Ok(Some(request)) => stream.take(request, &room).map(|next| admitting.push_back(next)),
                 Ok(None) => {
                     ended = true;
                     stream.has_news = true; // a last progress, even if nothing was sent
@@ -162,6 +162,7 @@ impl StreamSession {
     fn take(
         &mut self,
         request: pb::AppendRequest,
+        room: &Room,
     ) -> Result<BoxFuture<'static, (Append, Permit)>, NodeError> {
         let Some(Wire::Data(pb::AppendData { at, data, crc32c })) = request.request else {
             return Err(
@@ -205,8 +206,11 @@ impl StreamSession {
             at,
             data: own(data),
         };
-        let admission = self.admission.clone();
+        let (admission, delay) = (self.admission.clone(), room.delay(append.data.len()));
         Ok(async move {
+            if let Some(delay) = delay {
+                time::sleep(delay).await;
+            }
             let permit = admission.admit(append.data.len()).await;
             (append, permit)
         }
@@ -317,10 +321,15 @@ mod tests {
         }
     }
 
+    fn room() -> Room {
+        Room::new(&crate::raft::Disks::default(), || false)
+    }
+
     /// The error that ends the stream when its next message is damaged.
     fn damaged(stream: &mut StreamSession) -> pb::ErrorDetail {
         let at = stream.next.0;
-        let Err(error) = stream.take(data(at, 1)) else {
+
+        let Err(error) = stream.take(data(at, 1), &room()) else {
             panic!("taken, and damaged");
         };
         detail_of(&stream.with_stream_effect(error.into())).unwrap()
@@ -333,7 +342,11 @@ mod tests {
         assert_eq!(detail.effect(), pb::Effect::None, "nothing else was sent");
         assert_eq!(detail.code, "bad_request");
 
-        assert!(stream.take(data(10, crc32c::crc32c(b"abc"))).is_ok());
+        assert!(
+            stream
+                .take(data(10, crc32c::crc32c(b"abc")), &room())
+                .is_ok()
+        );
         let detail = damaged(&mut stream);
         assert_eq!(detail.effect(), pb::Effect::None, "not admitted: dropped");
 

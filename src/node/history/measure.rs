@@ -26,6 +26,8 @@ struct Followed {
     cuts: u64,
     /// The largest size that is not recorded yet.
     peak_bytes: u64,
+    /// Whether its last turn did not take the tally to the tail.
+    is_behind: bool,
     read_at: Instant,
     recorded_at: Option<Instant>,
     /// No fold begins before this.
@@ -89,6 +91,7 @@ impl Followed {
             tally: None,
             cuts: 0,
             peak_bytes: 0,
+            is_behind: false,
             read_at: Instant::now(),
             recorded_at: None,
             not_before: Instant::now(),
@@ -98,8 +101,12 @@ impl Followed {
     /// Returns whether there is more to read.
     async fn turn(&mut self, keeper: &Keeper, mut found: Found) -> bool {
         let (id, tail) = (found.journal.id, found.journal.tail);
-        if found.size.at != tail.0 {
-            if self.tally.is_none() && Instant::now() < self.not_before {
+        if found.size.at == tail.0 {
+            self.is_behind = false;
+        } else {
+            let has_failed = self.tally.is_none() && Instant::now() < self.not_before;
+            // A tally that is behind goes on after the fold, which spares it all that is folded.
+            if has_failed || (self.is_behind && found.is_folding) {
                 return false;
             }
             match self.read(keeper, &found.journal).await {
@@ -116,10 +123,10 @@ impl Followed {
         if !found.is_folding {
             self.begin_fold_if_due(keeper, found).await;
         }
-        false
+        self.is_behind
     }
 
-    /// Reads for one turn; returns the size once it has reached the tail.
+    /// Reads for one turn; returns the size where it has got to, unless that is within the base.
     async fn read(
         &mut self,
         keeper: &Keeper,
@@ -128,6 +135,7 @@ impl Followed {
         let goes_on = |it: &Tally| self.cuts == journal.end_cuts() && it.at() >= journal.own_from();
         let tally = self.tally.take().filter(goes_on);
         let mut tally = tally.unwrap_or_else(|| Tally::new(journal));
+        keeper.view().stored().await?;
         let (to, until) = (journal.tail, Instant::now() + TURN);
         while tally.at() < to && Instant::now() < until {
             let stepped;
@@ -138,7 +146,8 @@ impl Followed {
             self.read_at = Instant::now();
         }
         self.peak_bytes = self.peak_bytes.max(tally.take_peak_bytes());
-        let size = (tally.at() >= to).then(|| FilesSize {
+        self.is_behind = tally.at() < to;
+        let size = (tally.at() >= journal.own_from()).then(|| FilesSize {
             at: tally.settled().0,
             bytes: tally.bytes(),
             peak_bytes: self.peak_bytes,
@@ -191,7 +200,11 @@ impl Followed {
             journal: found.name.clone(),
             epoch: None,
             cuts: Some(journal.end_cuts()),
-            at: Offset(size.at),
+            at: if self.is_behind {
+                journal.tail
+            } else {
+                Offset(size.at)
+            },
             rewind: None,
         });
         if let Err(error) = keeper.propose(begin).await {

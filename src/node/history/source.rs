@@ -28,6 +28,8 @@ pub(super) enum Stop {
 
 impl Keeper {
     /// Does one `step` of some `work` on a journal that had this view. After `Changed` the work is worthless: it may have other bytes.
+    ///
+    /// The store must [have](crate::raft::StateView::stored) the view's bytes. Waiting for that at each step would let a busy writer run away.
     pub(super) async fn read<W: Send + 'static, T: Send + 'static>(
         &self,
         view: &Journal,
@@ -35,9 +37,7 @@ impl Keeper {
         step: impl FnOnce(&mut W, Read<'_, Stop>) -> Result<T, Stop> + Send + 'static,
     ) -> (W, Result<T, Stop>) {
         let installs = self.view().installs();
-        if let Err(error) = self.view().stored().await {
-            return (work, Err(error.into()));
-        }
+
         let (store, journal, began) = (self.view().store().clone(), view.clone(), Instant::now());
         let (work, result) = task::blocking(move || {
             let mut read = |range: OffsetRange| -> Result<Vec<Bytes>, Stop> {
@@ -59,10 +59,17 @@ impl Keeper {
             self.view().store().found_damaged(*journal);
             self.context.metrics.damaged();
         }
-        if self.context.admission.expects_small_appends() {
+        if self.context.admission.expects_small_appends() && !self.is_overgrown(view) {
             time::sleep(began.elapsed()).await;
         }
         (work, result)
+    }
+
+    /// Whether a journal is so long that work on it must not yield any more.
+    fn is_overgrown(&self, view: &Journal) -> bool {
+        let state = self.view().read();
+        let found = state.journal_by_id(view.id).zip(state.history(view.id));
+        found.is_some_and(|(journal, history)| history.is_ahead_of_folds(journal))
     }
 
     fn still_has(&self, view: &Journal) -> bool {

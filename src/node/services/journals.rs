@@ -22,7 +22,7 @@ use crate::{
     },
     domain::{
         Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OpenJournal, OpenedJournal,
-        Outcome, Writer,
+        Outcome, State, Writer,
     },
     env::{task, time::Instant},
     node::{
@@ -337,9 +337,14 @@ fn check_room(
             worker.is_ok_and(|worker| state.lease(worker.id).is_some()),
         )
     };
-    let view = group.view().clone();
-    let folds = move || append::is_needed_to_fold(&view.read(), &name);
-    let mut room = append::Room::new(group.peers().disks(), folds);
+    let asks = |question: fn(&State, &JournalRef) -> bool| {
+        let (view, name) = (group.view().clone(), name.clone());
+        move || question(&view.read(), &name)
+    };
+    let mut room = append::Room::new(group.peers().disks(), asks(append::is_needed_to_fold));
+    if is_of_run {
+        room.slow_down_while(asks(append::outruns_its_fold));
+    }
     if let Some(until) = makes_room_until.filter(|_| is_of_run) {
         room.makes_room(tail, until);
     }
