@@ -24,6 +24,8 @@ struct Followed {
     tally: Option<Tally>,
     /// The journal's [`end_cuts`](Journal::end_cuts) when the tally began.
     cuts: u64,
+    /// Where its own bytes began at the tally's last turn.
+    own_from: Offset,
     /// The largest size that is not recorded yet.
     peak_bytes: u64,
     /// Whether its last turn did not take the tally to the tail.
@@ -90,6 +92,7 @@ impl Followed {
         Self {
             tally: None,
             cuts: 0,
+            own_from: Offset::ZERO,
             peak_bytes: 0,
             is_behind: false,
             read_at: Instant::now(),
@@ -132,7 +135,11 @@ impl Followed {
         keeper: &Keeper,
         journal: &Journal,
     ) -> Result<Option<FilesSize>, Stop> {
-        let goes_on = |it: &Tally| self.cuts == journal.end_cuts() && it.at() >= journal.own_from();
+        // A tally goes on in the base that it was reading, or after all that a fold has replaced.
+        let own_from = journal.own_from();
+        let goes_on = |it: &Tally| {
+            self.cuts == journal.end_cuts() && (self.own_from == own_from || it.at() >= own_from)
+        };
         let tally = self.tally.take().filter(goes_on);
         let mut tally = tally.unwrap_or_else(|| Tally::new(journal));
         keeper.view().stored().await?;
@@ -147,12 +154,12 @@ impl Followed {
         }
         self.peak_bytes = self.peak_bytes.max(tally.take_peak_bytes());
         self.is_behind = tally.at() < to;
-        let size = (tally.at() >= journal.own_from()).then(|| FilesSize {
+        let size = (tally.at() >= own_from).then(|| FilesSize {
             at: tally.settled().0,
             bytes: tally.bytes(),
             peak_bytes: self.peak_bytes,
         });
-        (self.tally, self.cuts) = (Some(tally), journal.end_cuts());
+        (self.tally, self.cuts, self.own_from) = (Some(tally), journal.end_cuts(), own_from);
         Ok(size)
     }
 

@@ -129,9 +129,12 @@ async fn a_servers_disk_keeps_to_the_formula() {
     let folds_more = setting("DOS_TEST_FOLDS", 3);
     loop {
         writer.assert_alive();
-        // Files come and go meanwhile, so `du` may fail.
+        // A rehearsal takes only room that is left over. Files come and go meanwhile, so `du` may fail.
         let mut du = Command::new("du");
-        let said = du.arg("-sm").arg(&cluster.nodes[0].data_dir).output();
+        let said = du
+            .args(["-sm", "--exclude=rehearsal"])
+            .arg(&cluster.nodes[0].data_dir)
+            .output();
         let said = String::from_utf8(said.unwrap().stdout).unwrap();
         peak = peak.max(said.split('\t').next().unwrap().parse().unwrap());
         let shown = shown(&cluster).await;
@@ -147,7 +150,7 @@ async fn a_servers_disk_keeps_to_the_formula() {
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let (bound, stat) = (5 * files + keep + 1024, store(&cluster).await);
+    let (bound, stat) = (4 * files + keep + 1024, store(&cluster).await);
     println!(
         "{files} MiB of files, {keep} of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds",
         stat.tail / MIB,
