@@ -37,6 +37,7 @@ impl Marks {
     }
 
     /// The last mark at this time or before.
+    #[cfg(feature = "server")]
     pub(crate) fn at(&self, unix_ms: u64) -> Option<&Mark> {
         let later = self.0.partition_point(|mark| mark.unix_ms <= unix_ms);
         self.0.get(later.checked_sub(1)?)

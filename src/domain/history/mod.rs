@@ -119,12 +119,14 @@ impl History {
     }
 
     /// Where the journal's own bytes begin that are stored.
+    #[cfg(feature = "server")]
     pub(crate) fn kept_from(&self, journal: &Journal) -> Offset {
         let oldest = self.earlier.first();
         oldest.map_or(journal.own_from(), Generation::own_from)
     }
 
     /// The bytes of all earlier generations.
+    #[cfg(feature = "server")]
     pub(crate) fn old_bytes(&self) -> u64 {
         self.earlier.iter().map(Generation::bytes).sum()
     }
