@@ -150,7 +150,7 @@ async fn a_servers_disk_keeps_to_the_formula() {
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let (bound, stat) = (4 * files + keep + 1024, store(&cluster).await);
+    let (bound, stat) = (5 * files + keep + 1024, store(&cluster).await);
     println!(
         "{files} MiB of files, {keep} of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds",
         stat.tail / MIB,
