@@ -177,8 +177,8 @@ backup-soak: build $(DOS_TEST_SERVERS)
 	DOS_TEST_BACKUP_MIB=4096 $(TEST) --test cluster -- --nocapture backup::s3::the_next_backup
 
 # The formula for a server's disk, at its peak: MiB of files, MiB of old history, and folds after the first of it is dropped. As root.
-# Needs 55 GB of temporary space.
-DISK_BENCH = 32,1024,10 2048,4608,1 10240,1024,0
+# Needs 65 GB of temporary space.
+DISK_BENCH = 32,1024,10 2048,4608,0 10240,1024,0
 disk-bench: build programs
 	$(MAKE) release
 	@set -e; for case in $(DISK_BENCH); do IFS=,; set -- $$case; \

@@ -116,9 +116,10 @@ while True: os.pwrite(file, block, random.randrange(blocks) * 65536)'";
 #[tokio::test(flavor = "multi_thread")]
 
 async fn a_servers_disk_keeps_to_the_formula() {
-    let Some((cluster, a, _)) = two_hosts().await else {
+    let Some((mut cluster, a, _)) = two_hosts().await else {
         return;
     };
+    cluster.allow("the rehearsal of a restore is skipped");
     let files = setting("DOS_TEST_FILES_MIB", 32);
     let keep = setting("DOS_TEST_KEEP_MIB", 64);
     a.sh(&format!("$BIN job set --defaults --keep-bytes {keep}MiB"))
