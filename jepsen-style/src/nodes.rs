@@ -18,6 +18,7 @@ use crate::{FinalNode, Floor, Name};
 /// How long a node may take for one call.
 const WITHIN: Duration = Duration::from_secs(3);
 const FINAL_READS_MAX: usize = 10;
+const PADDING_READ_BYTES_MAX: u64 = 256 << 20;
 const POLL: Duration = Duration::from_millis(50);
 
 /// The client address of each node.
@@ -83,7 +84,7 @@ impl NodeClient {
         from: u64,
         floor: Floor,
     ) -> Result<Vec<u8>> {
-        let read = async |channel| read(channel, journal, from, floor).await;
+        let read = async |channel| read(channel, journal, (from, None), floor).await;
         self.call(address, read).await
     }
 }
@@ -159,9 +160,17 @@ async fn add_job(channel: Channel, held: &mut FinalNode, job: &str) -> Result<()
     for stat in journals {
         let journal = stat.journal.context("a journal without a name")?;
         let name = format!("{}/{}", journal.worker, journal.journal).into();
-        let channel = channel.clone();
-        let bytes = read(channel, journal, 0, Floor::Stale).await;
-        let bytes = bytes.with_context(|| format!("cannot read {name}"))?;
+        // Each rewind adds half a GiB of padding, which no node stores.
+        let is_long = |it: &pb::Folded| it.own_from - it.base_end > PADDING_READ_BYTES_MAX;
+        let parts = match stat.folded.filter(is_long) {
+            Some(folded) => vec![(0, Some(folded.base_end)), (folded.own_from, None)],
+            None => vec![(0, None)],
+        };
+        let mut bytes = Vec::new();
+        for part in parts {
+            let read = read(channel.clone(), journal.clone(), part, Floor::Stale).await;
+            bytes.extend(read.with_context(|| format!("cannot read {name}"))?);
+        }
         held.journals.insert(name, bytes.into());
     }
     let checkpoints = pb::ListCheckpointsRequest {
@@ -192,13 +201,13 @@ async fn add_job(channel: Channel, held: &mut FinalNode, job: &str) -> Result<()
 async fn read(
     channel: Channel,
     journal: pb::JournalRef,
-    from: u64,
+    (from, to): (u64, Option<u64>),
     floor: Floor,
 ) -> Result<Vec<u8>> {
     let request = pb::ReadRequest {
         journal: Some(journal),
         from,
-        to: None,
+        to,
         floor: Some(floor_to_pb(floor)),
     };
     let mut answers = JournalsClient::new(channel)
