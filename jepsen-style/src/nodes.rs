@@ -226,7 +226,7 @@ async fn read(
             header.stale
         ));
     }
-    let tail = header.stat.map_or(0, |stat| stat.tail);
+    let tail = to.unwrap_or(header.stat.map_or(0, |stat| stat.tail));
     let mut bytes = Vec::new();
     while let Some(answer) = answers.message().await? {
         let Some(Response::Data(data)) = answer.response else {
