@@ -12,7 +12,8 @@ use crate::{
 /// Most bytes that a stream may append to a full cluster on its way to a removal: the longest backlog of `run`, and a little more.
 const MAKES_ROOM_BYTES_MAX: u64 = 260 << 20;
 
-/// How fast a worker of `run` may append while it outruns its fold. Any fold is faster, so the history has a bound at any write rate.
+/// How fast a worker of `run` may append while it outruns its fold. The history has a bound as long as folds read faster than this; otherwise
+/// `status` says that they do not keep up.
 const SLOWED_BYTES_PER_SECOND: u64 = 20 << 20;
 /// Shorter appends are commits, which are never slowed.
 const SLOWED_BYTES_MIN: usize = 32 << 10;
