@@ -26,7 +26,7 @@ PYTHON = $(TOOLS)/python
 PJDFSTEST = $(TOOLS)/pjdfstest-0.2.2
 FSX = $(TOOLS)/fsx-0.3.2
 # For the tests of `run`.
-RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2 jq=jq
+RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2 jq=jq pgrep=procps mkfs.ext4=e2fsprogs
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e 5b6b70a

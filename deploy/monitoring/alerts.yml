@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: "A program of {{ $labels.job_name }} is gone, and no standby has taken over"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-is-gone
+      - alert: DosStandbyLost
+        expr: min by (job, job_name) (dos_job_lost_standbys) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A program of {{ $labels.job_name }} has lost its last standby"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-has-no-standby
       - alert: DosHistoryUnbounded
         expr: min by (job, job_name) (dos_job_history_problems) > 0
         for: 5m

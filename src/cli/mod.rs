@@ -166,6 +166,8 @@ impl Command {
         match self {
             Self::Serve(command) => Some(command.format.log_format),
             Self::Gateway(command) => Some(command.format.log_format),
+            Self::Run(command) => Some(command.format.log_format),
+            Self::RunGuard(command) => Some(command.format.log_format),
             Self::Mirror(command) => Some(command.format.log_format),
             Self::Endpoint(command) => command.log_format(),
             _ => None,

@@ -239,7 +239,7 @@ fn failure_text(failure: &Failure) -> String {
 }
 
 /// Removes control characters from text that comes from elsewhere: a journal or a worker must not control the terminal.
-fn plain(text: &str) -> Cow<'_, str> {
+pub(super) fn plain(text: &str) -> Cow<'_, str> {
     if !text.contains(char::is_control) {
         return text.into();
     }

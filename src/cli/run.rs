@@ -15,6 +15,7 @@ use glob::Pattern;
 use super::{
     Context, arguments,
     exit::{Exit, Failure, cannot},
+    log::{self, LogFormat, LogFormatArgument},
     output::counted,
     restore::Drawn,
     service_manager, signals, threads_of_node,
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     client::FoldOptions,
     domain::{JobName, WorkerName, WorkerRef},
-    run::{self, Event, Signals, guard},
+    run::{self, Event, Signals, guard, seal},
 };
 
 /// Run any program on a directory that the cluster keeps: what it has fsynced survives the loss of its host
@@ -34,8 +35,8 @@ Examples:
   dos-cluster run --job shop --worker db --dir /srv/shop --standby -- python app.py
 
 Restores the files if this host lacks them, mounts them at DIR with FUSE, and starts the program. An fsync there returns once a
-majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running is
-killed, and `run` exits with its code once all is durable.
+majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
+SIGTERM, and `run` exits with its code once all is durable.
 
 Exit code 4 if the worker has a live holder, the directory is refused, or another host has taken over.")]
 pub(super) struct Run {
@@ -72,6 +73,25 @@ pub(super) struct Run {
     /// Refuse with ENOSPC what would make the files larger than this, such as 10GiB; `df` shows it
     #[arg(long, value_name = "SIZE", value_parser = arguments::bytes)]
     max_size: Option<u64>,
+    /// Give up the lease when this host's disk has not answered for so long, and completes no other writes
+    #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "30s")]
+    disk_timeout: Duration,
+    /// How often a standby compares every byte of its copy with the cluster
+    #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "24h")]
+    verify_every: Duration,
+    /// How long the program's other processes get to finish after it has exited, before they are killed
+    #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, default_value = "30s")]
+    stop_timeout: Duration,
+    /// Log filter: a level, or directives such as warn,dos_cluster=info
+    #[arg(
+        long,
+        value_name = "FILTER",
+        env = "DOS_CLUSTER_LOG",
+        default_value = "warn,fuser=error"
+    )]
+    log: String,
+    #[command(flatten)]
+    pub(super) format: LogFormatArgument,
     /// For tests: fold the history from this size on, whenever that shortens it
     #[arg(long, hide = true, value_parser = arguments::bytes)]
     fold_from: Option<u64>,
@@ -88,6 +108,11 @@ fn lease(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "it must be between 2s and 1h".into())
 }
 
+fn at_least_a_second(text: &str) -> Result<Duration, String> {
+    let time = Some(arguments::positive_duration(text)?).filter(|time| time.as_secs() > 0);
+    time.ok_or_else(|| "it must be at least 1s".into())
+}
+
 fn pattern(text: &str) -> Result<Pattern, String> {
     if text.split('/').any(|part| ["", ".", ".."].contains(&part)) {
         return Err(
@@ -101,10 +126,29 @@ fn pattern(text: &str) -> Result<Pattern, String> {
 }
 
 impl Run {
+    /// The guard writes its notes in the same format.
+    fn guard_flags(&self, context: &Context) -> Vec<String> {
+        let mut flags = vec![format!(
+            "--stop-timeout={}",
+            humantime::format_duration(self.stop_timeout)
+        )];
+        flags.extend(context.output.is_json().then(|| "--output=json".into()));
+        flags.push(format!(
+            "--log-format={}",
+            if self.format.log_format == LogFormat::Json {
+                "json"
+            } else {
+                "text"
+            }
+        ));
+        flags
+    }
+
     /// Returns the program's exit code.
     pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
-        let signals =
-            Signals::install(signals::ignores_hangup()).context("cannot listen for signals")?;
+        let signals = Signals::install(signals::ignored()).context("cannot listen for signals")?;
+        log::start(&self.log)?;
+        let guard_flags = self.guard_flags(context);
         let start = |threads| {
             let mut runtime = tokio::runtime::Builder::new_multi_thread();
             runtime
@@ -152,6 +196,9 @@ impl Run {
                 sync_timeout: self.sync_timeout,
                 sync_writes: self.sync_writes,
                 max_size: self.max_size,
+                disk_timeout: self.disk_timeout,
+                verify_every: self.verify_every,
+                guard_flags,
                 fold,
             };
             Ok(Box::pin(run.run(signals)).await?)
@@ -167,20 +214,37 @@ impl Run {
 #[command(hide = true)]
 pub(super) struct RunGuard {
     /// The descriptor of the pipe from `run`
-    #[arg(long, required_unless_present = "parent")]
+    #[arg(long, required_unless_present_any = ["parent", "unseal"])]
     pipe: Option<u32>,
     /// Become the program, as a child of this guard
     #[arg(long)]
     parent: Option<i32>,
+    /// Lift the seal of the directory that is stdout, when stdin closes
+    #[arg(long)]
+    unseal: bool,
+    /// As for `run`
+    #[arg(long, value_parser = arguments::positive_duration, default_value = "30s")]
+    stop_timeout: Duration,
+    #[command(flatten)]
+    pub(super) format: LogFormatArgument,
     /// The program and its arguments
-    #[arg(last = true, required = true)]
+    #[arg(last = true, required_unless_present = "unseal")]
     command: Vec<OsString>,
 }
 
 impl RunGuard {
     pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
+        if self.unseal {
+            return Ok(seal::keep()
+                .map(|()| 0)
+                .context("cannot unseal the directory")?);
+        }
         if let Some(pipe) = self.pipe {
-            return Ok(guard::guard(pipe, &self.command).context("cannot guard the program")?);
+            // Nobody who fails to read the notes may keep the guard from its deadline.
+            log::never_block()?;
+            let note = |text: &str| context.output.warn(&format!("note: {text}"));
+            return Ok(guard::guard(pipe, &self.command, self.stop_timeout, &note)
+                .context("cannot guard the program")?);
         }
         let error = guard::exec(self.parent.unwrap_or_default(), &self.command);
         context
@@ -216,7 +280,7 @@ impl Export {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (files, is_intact) = run::export(&self.dir, &self.to).await?;
         if !is_intact {
-            context.output.warn("note: the directory was in use when its host went down, so the files may be damaged; `dos-cluster restore` gives the cluster's");
+            context.output.warn("note: the directory was in use when its host or its disk went down, so the files may be damaged; `dos-cluster restore` gives the cluster's");
         }
         let directory = self.to.display().to_string();
         let summary =

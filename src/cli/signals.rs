@@ -106,18 +106,20 @@ fn listen(kind: SignalKind) -> anyhow::Result<Signal> {
 }
 
 /// Whether the process that started this one had it ignore SIGHUP, which must outlive the terminal then.
-pub(super) fn ignores_hangup() -> bool {
-    let status = fs::read("/proc/self/status").unwrap_or_default();
-    is_first_ignored(&String::from_utf8_lossy(&status))
+fn ignores_hangup() -> bool {
+    ignored() & 1 == 1
 }
 
-/// Whether signal 1 is in the mask of ignored signals.
-fn is_first_ignored(status: &str) -> bool {
-    let mask = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 == 1)
+/// The mask of the signals that this process ignores; signal 1 is its lowest bit.
+pub(super) fn ignored() -> u64 {
+    let status = fs::read("/proc/self/status").unwrap_or_default();
+    ignored_in(&String::from_utf8_lossy(&status))
+}
+
+fn ignored_in(status: &str) -> u64 {
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -127,8 +129,7 @@ mod tests {
     #[test]
     fn nohup_is_found_in_the_mask_of_ignored_signals() {
         let status = |mask: &str| format!("Name:\tx\nSigBlk:\t0000000000000001\nSigIgn:\t{mask}\n");
-        assert!(is_first_ignored(&status("0000000000001001")));
-        assert!(!is_first_ignored(&status("0000000000001000")));
-        assert!(!is_first_ignored(""));
+        assert_eq!(ignored_in(&status("0000000000001001")), 0x1001);
+        assert_eq!(ignored_in(""), 0);
     }
 }

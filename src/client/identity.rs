@@ -80,12 +80,6 @@ impl WorkerIdentity {
             .map_err(|why| bad(why, UNUSABLE))
     }
 
-    /// Whether the files have all that was written: the directory was closed, or the machine has not gone down since.
-    #[cfg(feature = "cli")]
-    pub(crate) fn is_intact(&self) -> bool {
-        self.in_use.is_none() || self.in_use == this_boot()
-    }
-
     /// Replaces the identity of a directory. Durable, and all or nothing.
     ///
     /// # Errors
@@ -230,12 +224,17 @@ impl DirectoryLock {
             let path = directory.join(tree::RUN_DIR);
             let failed = |error| ClientError::local("lock", &path, error);
             let file = fs::open(&path).map_err(failed)?;
-            return match fs::lock_exclusive(&file).map_err(failed)? {
-                true => Ok(Some(Self {
-                    _file: Locked(file),
-                })),
-                false => Err(in_use(directory)),
-            };
+            if !fs::lock_exclusive(&file).map_err(failed)? {
+                return Err(in_use(directory));
+            }
+            // A host that went down has left it sealed.
+            #[cfg(feature = "cli")]
+            fs::open(directory)
+                .and_then(tree::seal::lift)
+                .map_err(|error| ClientError::local("unseal", directory, error))?;
+            return Ok(Some(Self {
+                _file: Locked(file),
+            }));
         }
         let path = directory.join(LOCK_FILE);
         match fs::exists(&path) {

@@ -31,6 +31,24 @@ impl Client {
         Ok(self.hedged(what, call).await?.holds)
     }
 
+    /// Says something about this host's copy of a worker. Fails while a server has an earlier release.
+    pub(crate) async fn report_copy(
+        &self,
+        worker: &WorkerRef,
+        host: &str,
+        report: pb::report_copy::Report,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan(format!("report a copy of worker {worker}"), true);
+        let report = pb::ReportCopy {
+            worker: Some(worker_to_pb(worker)),
+            host: host.to_owned(),
+            at_unix_ms: 0,
+            report: Some(report),
+        };
+        unary!(self, plan, WorkersClient.report_copy(report))?;
+        Ok(())
+    }
+
     /// A worker with its lease; `None` if it is not known.
     pub(crate) async fn stat_worker(
         &self,
@@ -45,6 +63,11 @@ impl Client {
             Err(Some(Rejected::UnknownJob { .. } | Rejected::UnknownWorker { .. })) => Ok(None),
             _ => stat.map(Some),
         }
+    }
+
+    /// The id of the cluster that has answered last.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        self.choice().cluster()
     }
 
     /// Finds the leader anew, so that the next call does not wait for one that has vanished.

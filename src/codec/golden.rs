@@ -18,9 +18,9 @@ use crate::{
         ClusterVersion, Command, CommitCheckpoint, Endpoint, Epoch, Expire, FencingToken,
         FoldJournal, GroupId, JobId, JobRecord, Journal, JournalId, JournalKind, JournalRef,
         Member, NodeId, Offset, OpenJournal, OpenWorker, PruneJournal, RaiseVersion, RecordBackup,
-        RemoveWorker, RestorePoint, Retention, RevokeCertificate, SetEndpoint, SetKeepBytes,
-        SetRetention, State, Takeover, TakeoverInfo, TendHistory, Truncate, Worker, WorkerId,
-        WorkerRef, Writer,
+        RemoveWorker, ReportCopy, RestorePoint, Retention, RevokeCertificate, SetEndpoint,
+        SetKeepBytes, SetRetention, State, Takeover, TakeoverInfo, TendHistory, Truncate, Worker,
+        WorkerId, WorkerRef, Writer,
         history::{self, Generation, History, Mark, Marks, Pending},
         journal::Fold,
         lease::Runner,
@@ -360,6 +360,19 @@ fn commands() -> Vec<(&'static str, Command)> {
             Command::SetKeepBytes(SetKeepBytes {
                 job: Some(worker().job),
                 bytes: Some(1000),
+            }),
+        ),
+        (
+            "report-copy",
+            Command::ReportCopy(ReportCopy {
+                worker: worker(),
+                host: "h".into(),
+                at_unix_ms: 3,
+                report: pb::report_copy::Report::Offer(pb::CopyPosition {
+                    epoch: 4,
+                    end: 5,
+                    is_complete: true,
+                }),
             }),
         ),
     ]

@@ -261,6 +261,15 @@ impl Journal {
         self.fold.map_or(Offset::ZERO, |fold| fold.own_from)
     }
 
+    /// The offsets between its base and its own bytes.
+    #[cfg(feature = "server")]
+    pub(crate) fn padding(&self) -> OffsetRange {
+        OffsetRange {
+            from: self.fold.map_or(Offset::ZERO, |fold| fold.base_end),
+            to: self.own_from(),
+        }
+    }
+
     /// How many bytes it takes in the store, with its base.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {

@@ -4,12 +4,12 @@
 //! one [`Lease::revision`] for longer than [`Runner::lease_ms`].
 
 use super::{
-    State, Worker, WorkerId,
+    Epoch, State, Worker, WorkerId,
     wire::{Field, Wire, message},
 };
 use crate::pb;
 
-/// A standby that has not reported for this long is not listed any more.
+/// A standby or an offer that was not reported for this long is not listed any more.
 const STANDBY_SILENCE_MS_MAX: u64 = 15_000;
 
 /// One `dos-cluster run` process.
@@ -39,13 +39,42 @@ pub(crate) struct Lease {
     /// The log index at which it was last acquired, renewed or released.
     pub(crate) revision: u64,
     pub(crate) standbys: Vec<Runner>,
+    pub(crate) copies: Option<pb::Copies>,
 }
 
 impl Lease {
-    /// Drops the standbys that have stopped reporting.
+    /// Drops the standbys and the offer of hosts that have stopped reporting.
     pub(crate) fn drop_silent(&mut self, now_unix_ms: u64) {
         let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
         self.standbys.retain(|it| it.seen_unix_ms >= since);
+        if let Some(copies) = self.copies.as_mut().filter(|it| it.offered_unix_ms < since) {
+            copies.offer = None;
+        }
+    }
+
+    /// Whether its program runs without the standby that it once had.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_lost_standby(&self, now_unix_ms: u64) -> bool {
+        let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        self.holder.is_some()
+            && self.copies.as_ref().is_some_and(|it| it.expects_standby)
+            && !self
+                .standbys
+                .iter()
+                .any(|it| it.caught_up && it.seen_unix_ms >= since)
+    }
+}
+
+impl pb::CopyPosition {
+    pub(crate) fn is_newer_than(self, other: Self) -> bool {
+        (self.epoch, self.end, self.is_complete) > (other.epoch, other.end, other.is_complete)
+    }
+
+    /// Whether this state has every acknowledged change of `other`. Epochs say that only within one cluster.
+    pub(crate) fn covers(self, other: Self) -> bool {
+        Epoch(self.epoch).era() == Epoch(other.epoch).era()
+            && (self.epoch > other.epoch
+                || self.epoch == other.epoch && (self.is_complete || self.end >= other.end))
     }
 }
 
@@ -54,6 +83,29 @@ impl State {
     #[cfg(feature = "server")]
     pub(crate) fn lease(&self, worker: WorkerId) -> Option<&Lease> {
         self.leases.get(&worker)
+    }
+
+    /// Why a call must not propose this command: it is meant for other workers, and would destroy the files of one of `run`.
+    ///
+    /// This is no [`Rejected`](super::Rejected), because all releases must apply a command alike, and because a host of an earlier
+    /// release would upload its files after a rejected fold.
+    #[cfg(feature = "server")]
+    pub(crate) fn harm_to_run(&self, command: &super::Command) -> Option<String> {
+        use super::{Command, RestorePoint, history::STORE_JOURNAL};
+        let is_of_run = |name| {
+            self.worker(name)
+                .is_ok_and(|it| self.leases.contains_key(&it.id))
+        };
+        match command {
+  Command::DeleteJournal(journal) | Command::PruneJournal(super::PruneJournal { journal, .. })
+   if journal.journal.as_str() == STORE_JOURNAL && is_of_run(&journal.owner) => Some(format!(
+   "it has all files of a worker of `dos-cluster run`. To free space, remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` removes the worker", journal.owner)),
+  Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => Some(
+   "a worker of `dos-cluster run` is never cut back; `restore --copy --at` gives its earlier files, and `worker rewind` goes on with them".into()),
+  Command::FoldJournal(it) if self.journal(&it.journal).is_ok_and(|it| self.is_store(it)) => Some(
+   "the servers fold the workers of `dos-cluster run` by themselves".into()),
+  _ => None,
+ }
     }
 
     /// Whether the job's recovery line waits for a worker. Those of `run` make no checkpoints.
@@ -70,7 +122,7 @@ impl State {
 }
 
 message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
-message! { Lease = pb::Lease { holder, revision, standbys } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

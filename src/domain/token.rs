@@ -9,6 +9,13 @@ pub(crate) const EPOCHS_SKIPPED: u64 = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
 
+impl Epoch {
+    /// How often the cluster had been restored or recovered when it gave this epoch.
+    pub(crate) fn era(self) -> u64 {
+        self.0 / EPOCHS_SKIPPED
+    }
+}
+
 /// One opened append stream of a journal, from 1; raised by each open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Writer(pub u64);

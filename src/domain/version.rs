@@ -23,7 +23,7 @@ impl ClusterVersion {
     pub const AGREED_TIME: Self = Self(6);
     /// Workers have [leases](super::ChangeLease), certificates can be revoked, and backups are recorded.
     pub const LEASES: Self = Self(7);
-    /// The servers [fold](super::BeginFold), and keep the earlier states of the workers of `run`.
+    /// The servers [fold](super::BeginFold), keep the earlier states of the workers of `run`, and know of their [copies](super::ReportCopy).
     pub const HISTORY: Self = Self(8);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::HISTORY;

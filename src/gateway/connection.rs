@@ -181,7 +181,7 @@ impl Connection {
                 self.dir = Bytes::copy_from_slice(dir.get(..DIR_BYTES_KEPT).unwrap_or(&dir));
                 self.reply(&Reply::Ok).await?;
             }
-            Request::List => commands::list(self).await?,
+            Request::List => Box::pin(commands::list(self)).await?,
             Request::Sync { name } => commands::sync(self, &name).await?,
             Request::Delete { name } => return commands::delete(self, &name).await,
             Request::Get { name, offset, size } => {

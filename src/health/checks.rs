@@ -25,6 +25,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("certificate_expiry", Warning, "A certificate needs renewal", certificate_expiry),
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
+    ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
     ("history_dropped", Warning, "Old history was dropped to make room", history_dropped),
     ("worker_late", Warning, "A worker is late", worker_late),
@@ -340,11 +341,26 @@ fn holder_silent(report: &Report, found: &mut Finding) {
 }
 
 /// The first worker's name, and "worker j/w1 and 2 more".
-fn concerned(stat: &pb::HistoryProblemStat) -> (String, String) {
+fn concerned(stat: &pb::WorkerProblemStat) -> (String, String) {
     let pb::WorkerRef { job, worker } = stat.worker.clone().unwrap_or_default();
     let name = format!("{job}/{worker}");
     let all = workers(&name, stat.workers);
     (name, all)
+}
+
+fn standby_lost(report: &Report, found: &mut Finding) {
+    for stat in report.lost_standbys.iter().filter(|_| report.healthy) {
+        let (name, all) = concerned(stat);
+        found.fact(format!(
+            "{all} had a standby, and now has none that has caught up"
+        ));
+        found.command(
+            "see whether one is catching up",
+            format!("dos-cluster worker show {}", argument(&name)),
+        );
+    }
+    found.advise("start `dos-cluster run --standby` on another host, or read its log there");
+    found.advise("if no standby is wanted any more, start the holder without --standby");
 }
 
 fn history_unbounded(report: &Report, found: &mut Finding) {

@@ -18,7 +18,11 @@ pub(crate) fn restrict_to_job(status: &mut pb::StatusResponse, job: &JobName) {
     status
         .silent_holders
         .retain(|silent| silent.job == job.as_str());
-    for all in [&mut status.history_problems, &mut status.histories_dropped] {
+    for all in [
+        &mut status.history_problems,
+        &mut status.histories_dropped,
+        &mut status.lost_standbys,
+    ] {
         all.retain(|it| it.worker.as_ref().is_some_and(|it| it.job == job.as_str()));
     }
     status.recent_appends.clear();

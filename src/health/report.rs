@@ -53,9 +53,11 @@ pub(crate) struct Report {
     #[serde(skip)]
     pub(crate) silent_holders: Vec<pb::OverdueStat>,
     #[serde(skip)]
-    pub(crate) history_problems: Vec<pb::HistoryProblemStat>,
+    pub(crate) history_problems: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
-    pub(crate) histories_dropped: Vec<pb::HistoryProblemStat>,
+    pub(crate) histories_dropped: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) lost_standbys: Vec<pb::WorkerProblemStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -201,6 +203,7 @@ impl Report {
             backups: best.and_then(Backups::of),
             late_workers: best.map_or_else(Vec::new, |it| it.late_workers.clone()),
             silent_holders: best.map_or_else(Vec::new, |it| it.silent_holders.clone()),
+            lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
             history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),
             histories_dropped: best.map_or_else(Vec::new, |it| it.histories_dropped.clone()),
             now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),

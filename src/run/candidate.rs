@@ -1,56 +1,63 @@
-//! Waits for a worker's lease. A standby keeps its copy up to date meanwhile.
+//! Waits for a worker's lease: reads it, gathers the facts for the [decision](super::chance), and acquires it.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::{
-    Event, Run, is_transient,
+    Run,
+    chance::{self, Chance, Facts, Holder, WentBack, wait_for},
+    disk::Disk,
     lease::{Claim, Held, RENEW_EVERY, uptime},
+    standby::Standing,
 };
 use crate::{
-    client::{ClientError, restore::StoreCopy},
-    env::{task::JoinSet, time},
+    client::ClientError,
+    env::time,
     pb::{self, change_lease::Action},
 };
 
 /// How often the lease and the journal's end are read.
-const POLL_EVERY: Duration = Duration::from_millis(100);
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// How often a standby has itself listed.
-const REPORT_EVERY: Duration = Duration::from_secs(5);
-/// What a guard gets to end its program after the lease.
-const MARGIN: Duration = Duration::from_millis(500);
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// A process that wants the lease.
 pub(super) struct Candidate<'a> {
     run: &'a Run<'a>,
     pub(super) claim: Claim,
+    /// `None` while another process has the directory.
+    disk: Option<Disk>,
+    pub(super) standing: watch::Sender<Standing>,
     /// Whether the lease is taken from a live holder.
     seizes: bool,
     /// Whether a live holder is waited for.
-    stands_by: bool,
-    /// Whether the worker was seen in its job. If it is removed then, this process must not bring it back.
-    was_active: bool,
-    /// The uptime at the first answer.
-    began: Option<Duration>,
+    pub(super) stands_by: bool,
+    /// The cluster in which the worker was last seen in its job. If it is removed there, this process must not bring it back.
+    active_in: Option<String>,
+    /// Whether this process has seen another cluster before the present one.
+    has_seen_former: bool,
+    /// The uptime at the first answer of the present cluster, and its id.
+    began: Option<(Duration, Option<String>)>,
     /// The lease as it was last read, and since when it is known to have that revision.
     seen: (pb::Lease, Duration),
-    /// The uptime until which the last holder may go first, after the cluster went back.
-    yields_until: Duration,
+    /// What the user was last told that this process waits for.
+    told: Chance,
 }
 
 impl<'a> Candidate<'a> {
-    pub(super) fn new(run: &'a Run<'a>, is_first: bool) -> Self {
+    /// `held_in` is the cluster in which this process has held the lease before, if it has.
+    pub(super) fn new(run: &'a Run<'a>, disk: Option<Disk>, held_in: Option<String>) -> Self {
         Self {
             run,
             claim: Claim::new(run),
-            seizes: run.take_over && is_first,
+            disk,
+            standing: watch::Sender::default(),
+            seizes: run.take_over && held_in.is_none(),
             stands_by: false,
-            was_active: !is_first,
+            active_in: held_in,
+            has_seen_former: false,
             began: None,
             seen: Default::default(),
-            yields_until: Duration::ZERO,
+            told: Chance::Now,
         }
     }
 
@@ -64,91 +71,92 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Gets the lease, through outages, and keeps `copy` up to date until then.
-    pub(super) async fn stand_by(&mut self, copy: &mut StoreCopy) -> Result<Held, ClientError> {
-        let run = self.run;
-        let ((caught_up, reported), mut reporting) = (watch::channel(false), JoinSet::new());
-        self.stands_by = true;
-        reporting.spawn(report(self.claim.clone(), reported));
-        (run.report)(Event::Ready("standing by"));
-        loop {
-            let round = async {
-                run.refresh(copy).await?;
-                tokio::select! {
-                    biased;
-                    chance = self.await_chance() => chance?,
-                    followed = follow(run, copy, &caught_up) => return followed.map(|()| None),
-                }
-                self.try_acquire().await
-            };
-            match round.await {
-                Ok(Some(held)) => return Ok(held),
-                Ok(None) => {}
-                Err(error) if is_transient(&error) => {
-                    if caught_up.send_replace(false) {
-                        run.note(format!("waiting for the cluster: {error}"));
-                    }
-                    time::sleep(POLL_EVERY).await;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Reads the lease until it may be acquired. Cancelling this loses nothing.
-    async fn await_chance(&mut self) -> Result<(), ClientError> {
+    /// Reads the lease until it may be acquired, and this host's disk has just worked. Cancelling this loses nothing.
+    pub(super) async fn await_chance(&mut self) -> Result<(), ClientError> {
         let run = self.run;
         loop {
-            let stat = run.stat().await?;
-            let is_active = stat
-                .as_ref()
-                .is_some_and(|stat| stat.retired_at_unix_ms.is_none());
-            if std::mem::replace(&mut self.was_active, is_active) && !is_active {
-                return Err(run.refuse("it was removed, or the cluster was restored from an older backup; in that case keep the directory, and start again"));
-            }
-            let (lease, now) = (
-                stat.and_then(|stat| stat.lease).unwrap_or_default(),
-                uptime(),
-            );
-            let began = *self.began.get_or_insert(now);
-            if lease.revision != self.seen.0.revision {
-                self.announce(lease.holder.as_ref());
-                self.yields_until = now + self.head_start(&lease);
-                self.seen = (lease, now);
-            }
-            if now < self.yields_until {
-                time::sleep(POLL_EVERY).await;
-                continue;
-            }
-            let (Some(holder), since) = (&self.seen.0.holder, self.seen.1) else {
-                return Ok(());
-            };
-            if self.seizes
-                || holder.id == self.claim.runner.id
-                || now - since >= wait_for(holder.lease_ms)
-            {
-                return Ok(());
-            }
-            // An earlier change may be the last renewal of a holder that has just died.
-            if !self.stands_by && since - began >= 2 * RENEW_EVERY {
-                return Err(run.held_by(holder));
+            let facts = self.gather(run.stat().await?);
+            match chance::decide(&facts) {
+                Chance::Now => break,
+                Chance::Held => {
+                    return Err(run.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
+                }
+                Chance::Removed => return Err(run.refuse("it was removed")),
+                wait => self.tell(wait),
             }
             time::sleep(POLL_EVERY).await;
         }
+        match &self.disk {
+            Some(disk) => disk.prove().await,
+            None => Ok(()),
+        }
     }
 
-    /// How long a standby leaves the changed `lease` to its last holder, whose copy is the newest if the cluster was restored.
-    fn head_start(&self, lease: &pb::Lease) -> Duration {
-        if !self.stands_by || self.seizes || lease.revision > self.seen.0.revision {
-            return Duration::ZERO;
+    fn gather(&mut self, stat: Option<pb::WorkerStat>) -> Facts {
+        let (now, cluster) = (uptime(), self.run.client.cluster_id());
+        if self.began.take_if(|(_, id)| *id != cluster).is_some() {
+            (self.has_seen_former, self.seen) = (true, Default::default());
         }
-        // That host must reconnect, and wait out the lease in the backup.
-        let wait = 3 * wait_for(self.claim.runner.lease_ms);
-        self.run.note(format!(
-            "the cluster went back; waiting {} s for the last holder, whose copy may be newer",
-            wait.as_secs()
-        ));
-        wait
+        let began = self.began.get_or_insert((now, cluster.clone())).0;
+        let is_active = stat
+            .as_ref()
+            .is_some_and(|stat| stat.retired_at_unix_ms.is_none());
+        let is_removed = !is_active && self.active_in.is_some() && self.active_in == cluster;
+        if is_active {
+            self.active_in = cluster;
+        }
+        let stat = stat.unwrap_or_default();
+        let lease = stat.lease.unwrap_or_default();
+        let is_new = lease.revision != self.seen.0.revision;
+        if is_new {
+            self.announce(lease.holder.as_ref());
+        }
+        self.seen = (lease, if is_new { now } else { self.seen.1 });
+        let ((lease, since), former) = (&self.seen, self.standing.borrow().former);
+        let own = former.and_then(|(position, is_ahead)| is_ahead.then_some(position));
+        // A worker that is younger than the backup has no epoch to tell by.
+        let went_back =
+            stat.went_back || stat.bytes == 0 && (self.has_seen_former || own.is_some());
+        let holder = lease
+            .holder
+            .as_ref()
+            .filter(|holder| holder.id != self.claim.runner.id);
+        Facts {
+            stands_by: self.stands_by,
+            seizes: self.seizes,
+            is_removed,
+            holder: holder.map(|holder| Holder {
+                lease_ms: holder.lease_ms,
+                silent_for: now.saturating_sub(*since),
+                // An earlier change may be the last renewal of a holder that has just died.
+                is_alive: since.saturating_sub(began) >= 2 * RENEW_EVERY,
+            }),
+            went_back: went_back.then(|| WentBack {
+                seen_for: now.saturating_sub(began),
+                lease_ms: self.claim.runner.lease_ms,
+                has_followed: former
+                    .map_or(self.has_seen_former, |(position, _)| !position.is_complete),
+            }),
+            offer: lease.copies.as_ref().and_then(|copies| copies.offer),
+            own,
+        }
+    }
+
+    fn tell(&mut self, wait: Chance) {
+        if std::mem::replace(&mut self.told, wait) == wait {
+            return;
+        }
+        match (wait, &self.seen.0.copies) {
+            (Chance::AfterOthers(wait), _) => self.run.note(format!(
+                "the cluster went back; waiting {} s for the last holder, whose copy may be newer",
+                wait.as_secs()
+            )),
+            (Chance::AfterOffer, Some(copies)) => self.run.note(format!(
+                "the cluster went back; waiting for {}, whose copy is newer",
+                copies.offered_by
+            )),
+            _ => {}
+        }
     }
 
     fn announce(&self, holder: Option<&pb::Runner>) {
@@ -176,7 +184,7 @@ impl<'a> Candidate<'a> {
         self.run.note(step + if *guarded { "" } else { warning });
     }
 
-    async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {
+    pub(super) async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {
         let (lease, _) = &self.seen;
         let seized = lease.holder.as_ref().filter(|_| self.seizes);
         let seized_ms = seized.map(|holder| holder.lease_ms);
@@ -192,42 +200,7 @@ impl<'a> Candidate<'a> {
         let sent = uptime();
         let holds = claim.send(action, None).await?;
         let free_from = seized_ms.map_or(Duration::ZERO, |ms| uptime() + wait_for(ms));
-        Ok(holds.then(|| Held::keep(self.run, claim, sent, free_from)))
-    }
-}
-
-/// How long after its last renewal a holder's program is certainly gone. Clocks may differ in speed by a thousandth.
-fn wait_for(lease_ms: u64) -> Duration {
-    let lease = Duration::from_millis(lease_ms);
-    lease + lease / 1000 + MARGIN
-}
-
-/// Returns when the copy must be refreshed.
-async fn follow(
-    run: &Run<'_>,
-    copy: &mut StoreCopy,
-    caught_up: &watch::Sender<bool>,
-) -> Result<(), ClientError> {
-    loop {
-        let follows = copy.catch_up().await?.is_some();
-        if caught_up.send_if_modified(|known| std::mem::replace(known, follows) != follows)
-            && follows
-        {
-            run.note(format!("the copy of worker {} has caught up", run.worker));
-        }
-        time::sleep(if follows { POLL_EVERY } else { RETRY_AFTER }).await;
-        if !follows {
-            return Ok(());
-        }
-    }
-}
-
-/// Has a standby listed, which is for people only.
-async fn report(mut claim: Claim, mut caught_up: watch::Receiver<bool>) {
-    loop {
-        claim.runner.caught_up = *caught_up.borrow_and_update();
-        claim.send(Action::StandBy(true), None).await.ok();
-        time::timeout(REPORT_EVERY, caught_up.changed()).await.ok();
+        Ok(holds.then(|| Held::keep(self.run, claim, self.disk.clone(), (sent, free_from))))
     }
 }
 
@@ -247,17 +220,5 @@ impl Run<'_> {
             "{} holds it; stop that, or use --take-over, or --standby on another host",
             holder.host
         ))
-    }
-
-    /// Restores the local copy if it is stale; fences nobody.
-    pub(super) async fn refresh(&self, copy: &mut StoreCopy) -> Result<(), ClientError> {
-        if self.stat().await?.is_none_or(|stat| stat.bytes == 0) {
-            return Ok(());
-        }
-        let refreshed = copy
-            .refresh(&|progress| (self.report)(Event::Restoring(Some(progress))))
-            .await;
-        (self.report)(Event::Restoring(None));
-        refreshed
     }
 }

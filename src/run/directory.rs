@@ -1,10 +1,11 @@
 //! The directory that is given to `run`, as it is below the mount.
 //!
 //! ```text
-//! DIR/.dos            locked by one process
-//! DIR/.dos/store      the store
-//! DIR/.dos/importing  the id of an import that is not finished
-//! DIR/.dos/imported   the originals of imported files
+//! DIR/.dos                locked by one process
+//! DIR/.dos/store          the store
+//! DIR/.dos/store.damaged  a store that was replaced, but might have had more than the cluster
+//! DIR/.dos/importing      the id of an import that is not finished
+//! DIR/.dos/imported       the originals of imported files
 //! ```
 
 use std::{
@@ -17,7 +18,7 @@ use std::{
 use super::mount;
 use crate::{
     client::{
-        ClientError, WorkerIdentity,
+        ClientError, LocalStore,
         tree::{self, Content, RUN_DIR, STORE_DIR},
     },
     env::fs::{self, File, FileSystem},
@@ -29,6 +30,8 @@ pub(super) struct Directory {
     /// Without links.
     pub(super) path: PathBuf,
     own: File,
+    /// The directory itself, below any mount.
+    bare: File,
 }
 
 /// A directory that another process has, with the source of its mount if it has one.
@@ -50,11 +53,13 @@ impl Directory {
             }
             fs::create_private_dir_all(&path.join(RUN_DIR))?;
             let own = fs::open(&path.join(RUN_DIR))?;
-            Ok(if fs::lock_exclusive(&own)? {
-                Ok(Self { path, own })
-            } else {
-                Err(Busy(None))
-            })
+            if !fs::lock_exclusive(&own)? {
+                return Ok(Err(Busy(None)));
+            }
+            let bare = fs::open(&path)?;
+            // A host that went down has left it sealed.
+            tree::seal::lift(&bare)?;
+            Ok(Ok(Self { path, own, bare }))
         };
         lock.await
             .map_err(|e: io::Error| ClientError::local("use", given, e))
@@ -63,6 +68,11 @@ impl Directory {
     /// The path of `DIR/.dos`, which works below the mount, too.
     pub(super) fn own(&self) -> PathBuf {
         format!("/proc/self/fd/{}/", self.own.as_raw_fd()).into()
+    }
+
+    /// New descriptors of the bare directory and of the lock.
+    pub(super) fn descriptors(&self) -> io::Result<(File, File)> {
+        Ok((self.bare.try_clone()?, self.own.try_clone()?))
     }
 
     pub(super) fn store(&self) -> PathBuf {
@@ -133,7 +143,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     if !store.join(tree::JOURNAL).exists() {
         return Err(no_store());
     }
-    let is_intact = WorkerIdentity::read(&store)?.is_some_and(|identity| identity.is_intact());
+    let is_intact = LocalStore::is_intact(&store).unwrap_or(false);
     let failed = |e| ClientError::local("export to", to, e);
     if is_inside(to, &locked.path) {
         return Err(refuse(

@@ -22,7 +22,7 @@ use fuser::{
     ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use glob::{MatchOptions, Pattern};
-use rustix::fs::{FallocateFlags, FileType as Kind, SeekFrom, Timespec};
+use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, Timespec};
 
 use super::{
     rhythm::Rhythm,
@@ -39,8 +39,10 @@ use crate::{
 const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
 /// Less than what is compared of two journals, which so includes the head of a record.
 const WRITE_BYTES_MAX: u32 = 512 << 10;
-/// The handle of a file whose writes wait like an `fsync`. All others have 0.
-const SYNCED: FileHandle = FileHandle(1);
+/// A bit of a handle: its writes wait like an `fsync`.
+const SYNCED: u64 = 1;
+/// Another one: it is open for reading and writing, so the file may be mapped and changed in memory.
+const MAPPABLE: u64 = 2;
 const SET_GROUP_ID: u32 = 0o2000;
 const SEEK_DATA: i32 = 3;
 
@@ -75,8 +77,8 @@ impl Requests {
         self.rhythm.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A file whose name is not known any more counts as matching.
-    fn handle(&self, store: &Store, number: usize) -> FileHandle {
+    /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
+    fn handle(&self, store: &mut Store, number: usize, flags: i32) -> FileHandle {
         let options = MatchOptions {
             require_literal_separator: true,
             ..MatchOptions::new()
@@ -89,11 +91,16 @@ impl Requests {
                     .any(|name| pattern.matches_with(&name.to_string_lossy(), options))
             })
         };
-        if self.sync_writes.iter().any(matches) {
+        let mut handle = if self.sync_writes.iter().any(matches) {
             SYNCED
         } else {
-            FileHandle(0)
+            0
+        };
+        if OFlags::from_bits_retain(flags.cast_unsigned()) & OFlags::RWMODE == OFlags::RDWR {
+            store.open_mappable(number);
+            handle |= MAPPABLE;
         }
+        FileHandle(handle)
     }
 }
 
@@ -240,14 +247,14 @@ impl Filesystem for Requests {
         name: &OsStr,
         mode: u32,
         _: u32,
-        _: i32,
+        flags: i32,
         _: bool,
         owner: Owner,
         reply: ReplyCreate,
     ) {
         let make = |store: &mut Store| {
             let stat = create(store, parent, name, (mode, 0), owner, &[])?;
-            Ok((attributes(&stat), self.handle(store, stat.number)))
+            Ok((attributes(&stat), self.handle(store, stat.number, flags)))
         };
         let flags = FopenFlags::FOPEN_KEEP_CACHE;
         change!(self, request, reply, make, (file, handle) => reply.created(&CACHED_FOR, &file, Generation(0), handle, flags));
@@ -294,11 +301,32 @@ impl Filesystem for Requests {
         change!(self, request, reply, |store| store.rename(from, to, flags.is_empty()), () => reply.ok());
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let opened = self
             .volume
-            .with(|store| Ok(self.handle(store, number(inode))));
+            .with(|store| Ok(self.handle(store, number(inode), flags.0)));
         answer!(reply, opened, handle => reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
+    }
+
+    /// The kernel sends this when the last mapping is gone too, and its pages are written.
+    fn release(
+        &self,
+        _: &Request,
+        inode: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        let release = |store: &mut Store| {
+            store.close_mappable(number(inode));
+            Ok(())
+        };
+        if handle.0 & MAPPABLE != 0 {
+            self.volume.with(release).ok();
+        }
+        reply.ok();
     }
 
     fn read(
@@ -313,8 +341,14 @@ impl Filesystem for Requests {
         reply: ReplyData,
     ) {
         let (mut buffer, mut length) = (vec![0; size as usize], 0);
-        let file = self.volume.with(|store| store.content(number(inode)));
-        let read = file.and_then(|file| {
+        let file = match self
+            .volume
+            .with(|store| store.read(number(inode), offset..offset + u64::from(size)))
+        {
+            Ok(file) => file,
+            Err(error) => return reply.error(error.into()),
+        };
+        let mut read = || {
             // The kernel takes a short answer for the end of the file.
             while length < buffer.len()
                 && let more @ 1.. =
@@ -323,7 +357,8 @@ impl Filesystem for Requests {
                 length += more;
             }
             Ok(())
-        });
+        };
+        let read = read().inspect_err(|error| self.volume.log(error));
         answer!(reply, read, () => reply.data(&buffer[..length]));
     }
 
@@ -350,7 +385,7 @@ impl Filesystem for Requests {
             }
             Ok((
                 u32::try_from(bytes).unwrap_or(0),
-                (handle == SYNCED).then(|| store.journal().send()),
+                (handle.0 & SYNCED != 0).then(|| store.journal().send()),
             ))
         });
         answer!(reply, written, ((bytes, synced), room) => {
@@ -458,14 +493,9 @@ impl Filesystem for Requests {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let sought = if whence == SEEK_DATA {
-            SeekFrom::Data
-        } else {
-            SeekFrom::Hole
-        };
-        let file = self.volume.with(|store| store.content(number(inode)));
-        let found =
-            file.and_then(|file| Ok(rustix::fs::seek(file, sought(offset.cast_unsigned()))?));
+        let found = self
+            .volume
+            .with(|store| store.seek(number(inode), offset.cast_unsigned(), whence == SEEK_DATA));
         answer!(reply, found, at => reply.offset(at.cast_signed()));
     }
 }

@@ -1,11 +1,12 @@
-//! The guard: a process between `run` and the program. It kills the program with all its descendants when the lease runs out or the
+//! The guard: a process between `run` and the program. It passes signals on, and gives what the program leaves running time to exit.
+//! It kills the program with all its descendants when the lease runs out or the
 //! pipe from `run` closes, so also when `run` is stopped or killed.
 //!
 //! It is a subreaper, so no descendant escapes. It has a name and a session of its own, so what is sent to `run` by name or by
 //! group does not reach it. The program stays in the group of `run`, and with it at the terminal.
 
 use std::{
-    collections::HashMap,
+    collections::HashSet,
     ffi::OsString,
     io::{self, Read},
     os::unix::{net::UnixStream, process::CommandExt},
@@ -16,13 +17,15 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, poll},
-    process::{self, Pid, Signal, WaitOptions},
+    process::{self, Pid, Signal, WaitOptions, WaitStatus},
 };
-use signal_hook::consts::SIGCHLD;
+use rustix_libc_wrappers::process::SignalExt;
+use signal_hook::consts::{SIGCHLD, SIGSTOP};
 
 use super::{
     lease::uptime,
-    signals::{PASSED_ON, exit_code},
+    processes::{self, descendants, kill_descendants},
+    signals::{exit_code, passed_on},
 };
 use crate::env::fs::{self, File};
 
@@ -60,18 +63,25 @@ impl Message {
     }
 }
 
-/// This program as `run-guard FLAG -- COMMAND`, even if its file was replaced since.
-pub(super) fn command(flag: &str, program: &[OsString]) -> Command {
+/// This program as `run-guard FLAGS -- COMMAND`, even if its file was replaced since.
+pub(super) fn command(flags: &[String], program: &[OsString]) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command
         .arg0("dos-guard")
-        .args(["run-guard", flag, "--"])
+        .arg("run-guard")
+        .args(flags)
+        .arg("--")
         .args(program);
     command
 }
 
 /// Runs the program, and returns its exit code once all its processes are gone. `pipe` is an inherited descriptor.
-pub(crate) fn guard(pipe: u32, program: &[OsString]) -> io::Result<u8> {
+pub(crate) fn guard(
+    pipe: u32,
+    program: &[OsString],
+    stop_timeout: Duration,
+    note: &dyn Fn(&str),
+) -> io::Result<u8> {
     rustix::thread::set_name(c"dos-guard")?;
     process::set_child_subreaper(Some(process::getpid()))?;
     let pipe = fs::open(Path::new(&format!("/proc/self/fd/{pipe}")))?;
@@ -79,8 +89,22 @@ pub(crate) fn guard(pipe: u32, program: &[OsString]) -> io::Result<u8> {
     if let Message::Deadline(deadline) = Message::read(&pipe)?
         && uptime() < deadline
     {
-        let child = command(&format!("--parent={}", std::process::id()), program).spawn()?;
-        let watched = watch(&pipe, Pid::from_child(&child), deadline);
+        if processes::is_in_a_container() {
+            processes::skip_to_round_id();
+        }
+        let child = command(&[format!("--parent={}", std::process::id())], program).spawn()?;
+        let mut family = Family {
+            run: process::getppid(),
+            main: Pid::from_child(&child),
+            has_terminal: fs::open(Path::new("/dev/tty")).is_ok(),
+            stop_timeout,
+            note,
+            terminated: HashSet::new(),
+            is_asked_to_stop: false,
+            has_stopped_run: false,
+            exited: None,
+        };
+        let watched = watch(&pipe, &mut family, deadline);
         while !kill_descendants(&[]).is_empty() {
             std::thread::park_timeout(Duration::from_millis(5));
         }
@@ -95,22 +119,19 @@ pub(crate) fn guard(pipe: u32, program: &[OsString]) -> io::Result<u8> {
     Ok(code.unwrap_or(u8::MAX))
 }
 
-/// Returns the exit code of the child, or `None` at the deadline.
-fn watch(pipe: &File, child: Pid, mut deadline: Duration) -> io::Result<Option<u8>> {
+/// Returns the exit code of the program, or `None` at the deadline.
+fn watch(pipe: &File, family: &mut Family<'_>, mut deadline: Duration) -> io::Result<Option<u8>> {
     // A process group is not enough: the program's exit would then orphan the group of `run`, and the kernel hangs up such a group if a
     // member is stopped.
     process::setsid()?;
     // Signals only wake the guard: a service manager may send them to all processes.
     let (mut woken, waker) = UnixStream::pair()?;
-    for signal in PASSED_ON.into_iter().chain([SIGCHLD]) {
+    for signal in passed_on().chain([SIGCHLD]) {
         signal_hook::low_level::pipe::register(signal, waker.try_clone()?)?;
     }
     loop {
-        while let Some((pid, status)) = process::wait(WaitOptions::NOHANG)? {
-            if pid == child {
-                let code = status.exit_status().and_then(|code| code.try_into().ok());
-                return Ok(code.or(status.terminating_signal().map(exit_code)));
-            }
+        if let Some(code) = family.reap()? {
+            return Ok(Some(code));
         }
         let Some(left) = deadline.checked_sub(uptime()) else {
             return Ok(None);
@@ -127,14 +148,114 @@ fn watch(pipe: &File, child: Pid, mut deadline: Duration) -> io::Result<Option<u
         }
         match has_message.then(|| Message::read(pipe)).transpose()? {
             Some(Message::Deadline(at)) => deadline = at,
-            Some(Message::Signal(number)) => {
-                if let Some(signal) = Signal::from_named_raw(number) {
-                    process::kill_process(child, signal).ok();
-                }
-            }
+            Some(Message::Signal(number)) => Signal::from_raw(number)
+                .into_iter()
+                .for_each(|signal| family.pass_on(signal)),
             None => {}
         }
     }
+}
+
+/// The processes of the program.
+struct Family<'a> {
+    run: Option<Pid>,
+    /// The one that the guard has started.
+    main: Pid,
+    has_terminal: bool,
+    stop_timeout: Duration,
+    note: &'a dyn Fn(&str),
+    /// Those that got SIGTERM from the guard.
+    terminated: HashSet<Pid>,
+    is_asked_to_stop: bool,
+    has_stopped_run: bool,
+    /// The exit code of the main process, and the uptime at which the others are killed.
+    exited: Option<(u8, Duration)>,
+}
+
+impl Family<'_> {
+    /// A shell script does not pass a request to stop on to its server, so all processes get that, as from a terminal or from systemd.
+    fn pass_on(&mut self, signal: Signal) {
+        let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
+        self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
+        let pids = if is_for_all || self.exited.is_some() {
+            descendants(&[])
+        } else {
+            vec![self.main]
+        };
+        for pid in &pids {
+            send(*pid, signal);
+        }
+        if signal == Signal::TERM {
+            self.terminated = pids.into_iter().collect();
+        }
+    }
+
+    /// Returns the program's exit code once its last process has exited, or has had its time.
+    fn reap(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            match process::wait(
+                WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED,
+            ) {
+                Ok(Some((pid, status))) if pid == self.main && self.exited.is_none() => {
+                    self.follow(status)
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(rustix::io::Errno::CHILD) => return Ok(self.exited.map(|(code, _)| code)),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let Some((code, _)) = self.exited.filter(|(_, until)| uptime() >= *until) else {
+            return Ok(None);
+        };
+        if let Some(names) = processes::names(&descendants(&[])) {
+            let waited = humantime::format_duration(self.stop_timeout);
+            (self.note)(&format!(
+                "killing {names}: still running {waited} after the program's exit (--stop-timeout)"
+            ));
+        }
+        Ok(Some(code))
+    }
+
+    /// Lets `run` stop and continue with the main process, because a shell sees only `run`. Begins the end when that has exited.
+    fn follow(&mut self, status: WaitStatus) {
+        if let Some(signal) = status.stopping_signal() {
+            // Without a terminal SIGSTOP comes from a debugger or the like, and the mount must go on.
+            self.has_stopped_run = self.has_terminal || signal != SIGSTOP;
+            self.run
+                .filter(|_| self.has_stopped_run)
+                .inspect(|run| send(*run, Signal::STOP));
+            return;
+        }
+        if std::mem::take(&mut self.has_stopped_run) {
+            // A shell continues both by itself, and `run` would pass a second signal on.
+            self.run
+                .filter(|run| processes::is_stopped(*run))
+                .inspect(|run| send(*run, Signal::CONT));
+        }
+        let code = status.exit_status().and_then(|code| code.try_into().ok());
+        let Some(code) = code.or(status.terminating_signal().map(exit_code)) else {
+            return;
+        };
+        self.exited = Some((code, uptime().saturating_add(self.stop_timeout)));
+        let rest = descendants(&[]);
+        if let Some(names) = processes::names(&rest).filter(|_| !self.is_asked_to_stop) {
+            (self.note)(&format!(
+                "the program has exited and left {names} running; sending SIGTERM. A daemon must be told to stay in the foreground"
+            ));
+        }
+        for pid in rest {
+            if !self.terminated.contains(&pid) {
+                send(pid, Signal::TERM);
+            }
+            send(pid, Signal::CONT);
+        }
+    }
+}
+
+/// This fails if the process is gone, or is another user's by now: then it is waited for all the same.
+fn send(pid: Pid, signal: Signal) {
+    process::kill_process(pid, signal).ok();
 }
 
 /// Becomes the program, which the kernel then kills if the guard `parent` is killed together with `run`.
@@ -149,38 +270,4 @@ pub(crate) fn exec(parent: i32, program: &[OsString]) -> io::Error {
         }
         _ => io::Error::other("its guard is gone"),
     }
-}
-
-/// All descendants of this process, parents first, but for `spared` and theirs.
-pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
-    let parent_of = |pid: Pid| {
-        let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        Pid::from_raw(stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?)
-    };
-    let mut children = HashMap::<_, Vec<_>>::new();
-    for name in fs::list_dir(Path::new("/proc")).unwrap_or_default() {
-        let pid = name
-            .to_str()
-            .and_then(|name| Pid::from_raw(name.parse().ok()?));
-        if let Some(pid) = pid.filter(|pid| !spared.contains(pid)) {
-            children.entry(parent_of(pid)).or_default().push(pid);
-        }
-    }
-    let (mut found, mut next) = (vec![process::getpid()], 0);
-    while let Some(&parent) = found.get(next) {
-        found.extend(children.remove(&Some(parent)).unwrap_or_default());
-        next += 1;
-    }
-    found.split_off(1)
-}
-
-/// Kills the [`descendants`], and reaps those that have exited. To be repeated until it returns none.
-pub(super) fn kill_descendants(spared: &[Pid]) -> Vec<Pid> {
-    let found = descendants(spared);
-    for pid in &found {
-        process::kill_process(*pid, Signal::KILL).ok();
-        process::waitpid(Some(*pid), WaitOptions::NOHANG).ok();
-    }
-    found
 }

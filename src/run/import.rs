@@ -19,7 +19,9 @@ use tokio::runtime::Handle;
 
 use super::{
     Run,
+    access::Dropped,
     directory::Directory,
+    seal::Seal,
     volume::{BACKLOG_BYTES_MAX, Store},
 };
 use crate::{
@@ -112,6 +114,7 @@ impl Run<'_> {
     pub(super) async fn complete(
         &self,
         directory: &Directory,
+        seal: &mut Seal,
         mut store: Store,
     ) -> Result<Store, ClientError> {
         let (mut names, own) = (directory.plain_files()?, directory.own());
@@ -134,6 +137,10 @@ impl Run<'_> {
             }
             _ => {}
         }
+        // The seal would change the mode that is copied, and keep the originals in place.
+        if store.origin().is_none() || !names.is_empty() {
+            seal.lift();
+        }
         if store.origin().is_none() {
             if names.is_empty() && store.list(ROOT, 0).next().is_some() {
                 return Err(self.refuse("its import was interrupted; repeat it with --import on the host that has the files"));
@@ -142,6 +149,7 @@ impl Run<'_> {
             let import = Import {
                 store,
                 linked: HashMap::new(),
+                dropped: Dropped::default(),
                 runtime: Handle::current(),
             };
             let (top, names, origin) = (
@@ -155,7 +163,9 @@ impl Run<'_> {
                 let sent = journal.mirror().wait_durable(journal.send());
                 time::timeout(FAILURE_SENT_WITHIN, sent).await.ok();
             }
-            store = imported?;
+            let dropped;
+            (store, dropped) = imported?;
+            dropped.notes().for_each(|note| self.note(note));
         }
         if !names.is_empty() {
             let journal = store.journal();
@@ -205,20 +215,37 @@ struct Import {
     store: Store,
     /// The new inodes of files with several names, by their old ones.
     linked: HashMap<(u64, u64), usize>,
+    dropped: Dropped,
     runtime: Handle,
 }
 
 impl Import {
-    fn run(mut self, top: &Path, names: Vec<OsString>, origin: &str) -> Result<Store, ClientError> {
+    fn run(
+        mut self,
+        top: &Path,
+        names: Vec<OsString>,
+        origin: &str,
+    ) -> Result<(Store, Dropped), ClientError> {
         let failed = |e| ClientError::local("import", top, e);
-        let root = inode_of(&fs::metadata(top).map_err(failed)?);
+        let root = fs::metadata(top)
+            .and_then(|found| self.kept_inode(top, &found))
+            .map_err(failed)?;
         self.store
             .set_inode(ROOT, root)
             .and_then(|()| self.clear(ROOT))
             .map_err(failed)?;
         self.copy_all(top, names, ROOT)?;
         self.store.finish_creation(origin).map_err(failed)?;
-        Ok(self.store)
+        Ok((self.store, self.dropped))
+    }
+
+    /// The attributes that a file gets in the store.
+    fn kept_inode(&mut self, path: &Path, found: &fs::Metadata) -> io::Result<Inode> {
+        let mode = self.dropped.mode_without_attributes(path, found.mode())?;
+        Ok(Inode {
+            mode,
+            ..inode_of(found)
+        })
     }
 
     /// Removes what an interrupted import has copied.
@@ -248,9 +275,8 @@ impl Import {
             if found.is_dir() {
                 self.copy_all(&path, fs::list_dir(&path).map_err(failed)?, number)?;
             }
-            self.store
-                .set_inode(number, inode_of(&found))
-                .map_err(failed)?;
+            let inode = self.kept_inode(&path, &found).map_err(failed)?;
+            self.store.set_inode(number, inode).map_err(failed)?;
         }
         Ok(())
     }

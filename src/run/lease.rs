@@ -9,12 +9,12 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
-use super::Run;
+use super::{Run, disk::Disk};
 use crate::{
     client::{Client, ClientError},
     domain::{ChangeLease, Epoch, WorkerRef, lease::Runner},
     env::{rng, task::JoinSet, time},
-    pb::change_lease::Action,
+    pb::{change_lease::Action, report_copy::Report},
 };
 
 pub(super) const RENEW_EVERY: Duration = Duration::from_millis(500);
@@ -72,8 +72,8 @@ impl Pace {
 /// One candidacy for a lease. Each has its own id, so that a late command of an earlier one has no effect.
 #[derive(Debug, Clone)]
 pub(super) struct Claim {
-    client: Client,
-    worker: WorkerRef,
+    pub(super) client: Client,
+    pub(super) worker: WorkerRef,
     pub(super) runner: Runner,
 }
 
@@ -110,6 +110,25 @@ impl Claim {
             .await
     }
 
+    pub(super) async fn report(&self, report: Report) -> Result<(), ClientError> {
+        self.client
+            .report_copy(&self.worker, &self.runner.host, report)
+            .await
+    }
+
+    /// Sets whether it is a finding if the worker has no standby.
+    pub(super) async fn expect_standby(&self, expects: bool) -> Result<(), ClientError> {
+        let lease = self
+            .client
+            .stat_worker(&self.worker)
+            .await?
+            .and_then(|stat| stat.lease);
+        if lease.is_some_and(|it| it.copies.unwrap_or_default().expects_standby != expects) {
+            self.report(Report::ExpectsStandby(expects)).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn release(&self) {
         time::timeout(RELEASE_WITHIN, self.send(Action::Release(true), None))
             .await
@@ -117,10 +136,11 @@ impl Claim {
     }
 }
 
-/// A lease that is renewed until this is dropped.
+/// A lease that is renewed while the disk works, until this is dropped.
 #[derive(Debug)]
 pub(super) struct Held {
     claim: Claim,
+    disk: Arc<OnceLock<Disk>>,
     /// The [`uptime`] at which it runs out. Closed when a renewal is refused.
     pub(super) deadline: watch::Receiver<Duration>,
     /// The [`uptime`] until which the previous holder's program may run.
@@ -132,7 +152,13 @@ pub(super) struct Held {
 
 impl Held {
     /// Keeps a lease whose acquisition was `sent` at that uptime.
-    pub(super) fn keep(run: &Run<'_>, claim: Claim, sent: Duration, free_from: Duration) -> Self {
+    pub(super) fn keep(
+        run: &Run<'_>,
+        claim: Claim,
+        disk: Option<Disk>,
+        (sent, free_from): (Duration, Duration),
+    ) -> Self {
+        let disk = Arc::new(disk.map(OnceLock::from).unwrap_or_default());
         let (renewed, deadline) = watch::channel(sent + Pace::default().lease(run.lease));
         let (paced, pace) = watch::channel(Pace::default());
         let (epoch, mut renewing) = (Arc::<OnceLock<_>>::default(), JoinSet::new());
@@ -144,18 +170,32 @@ impl Held {
             },
             run.lease,
             free_from,
-            epoch.clone(),
+            (epoch.clone(), disk.clone()),
             (renewed, paced),
         );
         renewing.spawn_on(renewals, &runtime);
+        if !run.standby {
+            let claim = claim.clone();
+            renewing.spawn(async move {
+                if let Err(error) = claim.expect_standby(false).await {
+                    tracing::debug!(%error, "a standby stays expected");
+                }
+            });
+        }
         Self {
             claim,
+            disk,
             deadline,
             free_from,
             epoch,
             pace,
             renewing,
         }
+    }
+
+    /// For a lease that was seized to get the directory.
+    pub(super) fn depend_on(&self, disk: &Disk) {
+        self.disk.get_or_init(|| disk.clone());
     }
 
     /// From now on a takeover of the worker ends the lease, too.
@@ -198,7 +238,8 @@ impl Held {
         drop(self.renewing);
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
         let holds = time::timeout(RENEW_WITHIN, claim.send(Action::Renew(true), None)).await;
-        matches!(holds, Ok(Ok(true))).then(|| Self::keep(run, claim, sent, self.free_from))
+        matches!(holds, Ok(Ok(true)))
+            .then(|| Self::keep(run, claim, self.disk.get().cloned(), (sent, self.free_from)))
     }
 
     /// Lets the next holder start at once. Only when the program is gone.
@@ -215,7 +256,7 @@ async fn renew(
     mut claim: Claim,
     lease: Option<Duration>,
     mut until: Duration,
-    epoch: Arc<OnceLock<Epoch>>,
+    (epoch, disk): (Arc<OnceLock<Epoch>>, Arc<OnceLock<Disk>>),
     (deadline, pace): (watch::Sender<Duration>, watch::Sender<Pace>),
 ) {
     let (mut ticks, mut unanswered) = (time::interval(RENEW_EVERY), FuturesUnordered::new());
@@ -224,6 +265,9 @@ async fn renew(
     loop {
         tokio::select! {
             _ = ticks.tick() => {
+                if !disk.get().is_none_or(Disk::works) {
+                    continue;
+                }
                 // IMPORTANT: a renewal counts from before it was sent, and covers all earlier ones.
                 let (sent, epoch) = (uptime(), epoch.get().copied());
                 until = until.max(sent + pace.borrow().lease(lease));

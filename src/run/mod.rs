@@ -2,26 +2,37 @@
 //!
 //! ```text
 //! supervisor   the steps: get the lease, promote the local copy, mount, run the program, hand over
-//! directory    what is in DIR below the mount          import   takes existing files in
-//! candidate    waits for the lease, as a standby too   lease    keeps it
+//! directory    what is in DIR below the mount          seal     keeps other files out of it
+//! disk         proves that this host's disk works      import   takes existing files in
+//! standby      keeps a copy while it waits             access   what an import keeps of permissions
+//! candidate    waits for the lease                     chance   decides when it may be taken
+//! lease        keeps it                                signals  those that are passed on
 //! program      starts and ends the guard               guard    the program's parent, which ends it with the lease
-//! mount        mounts and unmounts                     fuse     the kernel's requests
-//! volume       when requests are answered              store    the file system itself
-//! rhythm       predicts an fsync
+//! processes    finds the program's processes           mount    mounts and unmounts
+//! fuse         the kernel's requests                   volume   when they are answered
+//! store        the file system itself                  rhythm   predicts an fsync
+//! stall        says when changes wait
 //! ```
 //!
 //! The format of a store is in [`client::tree`](crate::client::tree), because restores read it, too. No simulation runs this module.
 
+mod access;
 mod candidate;
+mod chance;
 mod directory;
+mod disk;
 mod fuse;
 pub(crate) mod guard;
 mod import;
 mod lease;
 mod mount;
+mod processes;
 mod program;
 mod rhythm;
+pub(crate) mod seal;
 mod signals;
+mod stall;
+mod standby;
 mod store;
 mod supervisor;
 mod volume;
@@ -55,6 +66,10 @@ pub(crate) struct Run<'a> {
     pub(crate) sync_timeout: Option<Duration>,
     pub(crate) sync_writes: Vec<glob::Pattern>,
     pub(crate) max_size: Option<u64>,
+    pub(crate) disk_timeout: Duration,
+    pub(crate) verify_every: Duration,
+    /// Options of `run-guard` that are passed on.
+    pub(crate) guard_flags: Vec<String>,
     /// For tests: when to ask for a fold, beside those that the servers decide on.
     pub(crate) fold: Option<FoldOptions>,
 }

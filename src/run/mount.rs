@@ -10,6 +10,8 @@ use crate::{
     domain::WorkerRef,
     env::{fs, task, time},
 };
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use std::path::PathBuf;
 
 const DEVICE: &str = "/dev/fuse";
 /// A mount that does not answer in this time belongs to a process that is stopped.
@@ -21,12 +23,62 @@ const CURES: &str = "`run` needs FUSE.
   In Docker: --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined
   In Kubernetes: a device plugin for /dev/fuse and the capability SYS_ADMIN, or `privileged: true`; a hostPath alone is not enough";
 
-/// Dropping the result unmounts. Both block.
+/// Unmounts when it is dropped, without waiting for processes that still use the mount.
+#[derive(Debug)]
+pub(super) struct Mounted {
+    session: Option<BackgroundSession>,
+    path: PathBuf,
+    device: Option<(u32, u32)>,
+}
+
+impl Mounted {
+    /// Whether its path still leads to it. After `umount -l` it lives on as long as a file is open.
+    pub(super) fn is_in_place(&self) -> bool {
+        device_at(&self.path) == self.device
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        if self.is_in_place()
+            && let Err(error) = detach(&self.path)
+        {
+            tracing::warn!(%error, directory = %self.path.display(), "cannot unmount");
+        }
+        // Dropping a live session would unmount whatever is at the path by then.
+        let session = self.session.take();
+        std::thread::Builder::new()
+            .spawn(move || session.map(BackgroundSession::join))
+            .ok();
+    }
+}
+
+/// Sends no request to a mount.
+fn device_at(path: &Path) -> Option<(u32, u32)> {
+    let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
+    Some((found.stx_dev_major, found.stx_dev_minor))
+}
+
+fn detach(path: &Path) -> io::Result<()> {
+    let Err(error) = rustix::mount::unmount(path, UnmountFlags::DETACH) else {
+        return Ok(());
+    };
+    let helped = Command::new("fusermount3")
+        .args(["-uzq", "--"])
+        .arg(path)
+        .status();
+    match helped.is_ok_and(|status| status.success()) {
+        true => Ok(()),
+        false => Err(error.into()),
+    }
+}
+
+/// Blocks.
 pub(super) fn mount(
     requests: impl Filesystem,
     worker: &WorkerRef,
     path: &Path,
-) -> Result<BackgroundSession, ClientError> {
+) -> Result<Mounted, ClientError> {
     let failed = |why| ClientError::LocalState {
         path: path.to_owned(),
         why,
@@ -45,11 +97,16 @@ pub(super) fn mount(
     }
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     config.n_threads = Some((processors / 2).clamp(1, THREADS_MAX));
-    fuser::spawn_mount(requests, path, &config).map_err(|error| {
+    let session = fuser::spawn_mount(requests, path, &config).map_err(|error| {
         failed(format!(
             "it cannot be mounted: {}",
             error.to_string().trim()
         ))
+    })?;
+    Ok(Mounted {
+        session: Some(session),
+        path: path.to_owned(),
+        device: device_at(path),
     })
 }
 
@@ -74,15 +131,7 @@ pub(super) async fn clear_dead(path: &Path) -> io::Result<Option<String>> {
         if !matches!(answer, Ok(Err(Errno::NOTCONN | Errno::CONNABORTED))) {
             return Ok(Some(source));
         }
-        if let Err(error) = rustix::mount::unmount(path, UnmountFlags::DETACH) {
-            let helped = Command::new("fusermount3")
-                .args(["-uzq", "--"])
-                .arg(path)
-                .status();
-            if !helped.is_ok_and(|status| status.success()) {
-                return Err(error.into());
-            }
-        }
+        detach(path)?;
     }
     Ok(None)
 }

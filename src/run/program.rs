@@ -19,6 +19,7 @@ use super::{
     directory::is_inside,
     guard::{self, EXPIRED, Message},
     lease::Held,
+    processes,
     signals::exit_code,
 };
 use crate::env::{fs, task::JoinSet, time};
@@ -79,16 +80,18 @@ impl Program {
         } else {
             send(&pipe, Message::Deadline(Duration::MAX));
         }
-        let mut command = Command::from(guard::command(
-            &format!("--pipe={}", inherited.as_raw_fd()),
-            &run.command,
-        ));
+        let flags = [
+            &run.guard_flags[..],
+            &[format!("--pipe={}", inherited.as_raw_fd())],
+        ]
+        .concat();
+        let mut command = Command::from(guard::command(&flags, &run.command));
         command.env_remove("NOTIFY_SOCKET");
         if let Some(directory) = directory {
             command.current_dir(directory);
         }
         Ok(Self {
-            others: guard::descendants(&[]),
+            others: processes::descendants(&[]),
             guard: command.spawn()?,
             pipe,
             _deadlines: deadlines,
@@ -112,11 +115,11 @@ impl Program {
     /// Kills what is left of the program, without relying on the guard, and waits until it is gone.
     pub(super) async fn end(mut self) {
         // The guard goes last, in case this process is killed meanwhile.
-        for pid in guard::descendants(&self.others).into_iter().rev() {
+        for pid in processes::descendants(&self.others).into_iter().rev() {
             process::kill_process(pid, process::Signal::KILL).ok();
         }
         self.wait().await;
-        while !guard::kill_descendants(&self.others).is_empty() {
+        while !processes::kill_descendants(&self.others).is_empty() {
             time::sleep(Duration::from_millis(5)).await;
         }
     }

@@ -5,20 +5,46 @@ use std::{
     thread,
 };
 
+use rustix::process::Signal;
+use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::{
-    consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2},
+    consts::signal::*,
     iterator::{SignalsInfo, exfiltrator::WithRawSiginfo},
 };
 use tokio::sync::mpsc;
 
-pub(super) const PASSED_ON: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+/// These are passed on even if `run` was started with them ignored, as a script's `&` does: the program may handle them all the same.
+const ALWAYS: [i32; 5] = [SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
+/// Most signals that wait to be passed on; the kernel keeps further ones.
+const WAITING_MAX: usize = 16;
 /// The `si_code` of a signal that no process has sent.
 const SI_KERNEL: i32 = 0x80;
+
+/// All signals that can be caught, but for those by which the kernel tells a process of its own faults, limits, children and I/O.
+pub(super) fn passed_on() -> impl Iterator<Item = i32> {
+    let others = [
+        SIGHUP,
+        SIGABRT,
+        SIGALRM,
+        SIGCONT,
+        SIGTSTP,
+        SIGURG,
+        SIGVTALRM,
+        SIGPROF,
+        SIGWINCH,
+        SIGIO,
+        Signal::POWER.as_raw(),
+    ];
+    ALWAYS
+        .into_iter()
+        .chain(others)
+        .chain(Signal::rt_min().as_raw()..=Signal::rt_max().as_raw())
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
     pub(super) number: i32,
-    /// Whether it was typed at the terminal, which sends it to the program, too.
+    /// Whether it comes from the terminal, which sends it to the program, too.
     pub(super) is_typed: bool,
 }
 
@@ -40,13 +66,12 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// An ignored SIGHUP stays so, for the program to inherit.
-    pub(crate) fn install(ignores_hangup: bool) -> io::Result<Self> {
-        let wanted = PASSED_ON
-            .into_iter()
-            .filter(|signal| !ignores_hangup || *signal != SIGHUP);
+    /// The signals in the mask `ignored` stay so, for the program to inherit.
+    pub(crate) fn install(ignored: u64) -> io::Result<Self> {
+        let wanted = passed_on()
+            .filter(|signal| ALWAYS.contains(signal) || ignored >> (signal - 1) & 1 == 0);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(wanted)?;
-        let (sender, received) = mpsc::channel(PASSED_ON.len());
+        let (sender, received) = mpsc::channel(WAITING_MAX);
         thread::Builder::new().spawn(move || {
             for info in &mut signals {
                 let (number, is_typed) = (
@@ -76,6 +101,9 @@ impl Signals {
             let signal = self.next().await;
             if signal.asks_to_stop() || signal.number == SIGHUP && self.has_terminal {
                 return exit_code(signal.number);
+            }
+            if signal.number == SIGTSTP {
+                signal_hook::low_level::emulate_default_handler(SIGTSTP).ok();
             }
         }
     }

@@ -5,7 +5,7 @@
 //! acquire     the lease; a standby's copy follows meanwhile
 //! promote     take the worker over, and complete the local copy
 //! serve       mount, and run the program until it exits, is fenced, or its lease runs out
-//! hand over   unmount, wait until all is durable, release the lease; a standby that was ended begins again
+//! hand over   wait until all is durable, release the lease, and only then unmount and sync; a standby that was ended begins again
 //! ```
 
 use std::{
@@ -21,18 +21,22 @@ use super::{
     Event, Run, Signals,
     candidate::Candidate,
     directory::{Busy, Directory},
+    disk::Disk,
     fuse::Requests,
     is_transient,
     lease::{Held, uptime, whoami},
-    mount,
+    mount::{self, Mounted},
     program::Program,
+    seal::Seal,
+    stall::Stall,
     volume::{Store, Volume},
 };
 use crate::{
     client::{
-        AppendPhase, ClientError, Effect, LocalStore, MirrorHandle, Tried,
+        ClientError, Effect, LocalStore, Tried,
         history::exact_time,
         restore::{RestoreOptions, StoreCopy, mounts},
+        tree::Tree,
     },
     domain::Offset,
     env::{
@@ -44,8 +48,8 @@ use crate::{
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// How long a process that was just killed may keep its directory.
 const EXIT_WITHIN: Duration = Duration::from_secs(1);
-/// How long changes may wait for the cluster before the user is told.
-const STALLED_AFTER: Duration = Duration::from_secs(3);
+/// How long the cluster is asked why a turn has ended.
+const ASK_WITHIN: Duration = Duration::from_secs(3);
 
 /// Why a turn as the holder ended before the program did.
 enum Ended {
@@ -70,6 +74,10 @@ impl From<ClientError> for Ended {
 
 struct Supervisor<'a> {
     run: &'a Run<'a>,
+    /// Dropped before the directory, which is removed if it is empty.
+    seal: Seal,
+    mounted: Option<Mounted>,
+    disk: Disk,
     directory: Directory,
     /// The working directory, if the mount hides it.
     hidden: Option<PathBuf>,
@@ -87,16 +95,22 @@ impl Run<'_> {
             code = signals.stop() => return Ok(code),
         };
         let hidden = working.filter(|path| path.starts_with(&directory.path));
+        let disk = Disk::watch(&directory, self.disk_timeout)
+            .map_err(|e| ClientError::local("write to", &directory.path, e))?;
+        held.iter().for_each(|held| held.depend_on(&disk));
         let mut supervisor = Supervisor {
             run: self,
+            seal: Seal::new(&directory)?,
+            mounted: None,
+            disk,
             directory,
             hidden,
             signals,
             is_stopping: false,
         };
         let ended = Box::pin(supervisor.run(held)).await;
-        // The cluster may be gone, and this copy the only one. If it cannot be synced, it counts until the next reboot.
-        LocalStore::park(&supervisor.directory.store()).await.ok();
+        supervisor.mounted = None;
+        supervisor.park().await;
         ended.map_err(|error| supervisor.directory.explain(error))
     }
 
@@ -119,7 +133,7 @@ impl Run<'_> {
                 // One with --standby would keep the directory.
                 Some(holder) if !holder.guarded => {
                     self.check_program(&self.dir)?;
-                    held = Some(Candidate::new(self, true).acquire().await?);
+                    held = Some(Candidate::new(self, None, None).acquire().await?);
                 }
                 _ => {
                     let dir = self.dir.display();
@@ -139,7 +153,7 @@ impl Run<'_> {
 
     async fn acquire(
         &self,
-        directory: &Directory,
+        (directory, disk): (&Directory, &Disk),
         candidate: &mut Candidate<'_>,
         copy: &mut StoreCopy,
         is_first: bool,
@@ -149,16 +163,16 @@ impl Run<'_> {
                 directory,
                 self.stat().await?.is_some_and(|stat| stat.bytes > 0),
             )?;
-            // A fold at this moment only puts the comparison off.
-            if let Err(error) = copy.examine().await
-                && !is_transient(&error)
-            {
-                return Err(error);
-            }
         }
+        // A fold at this moment only puts the comparison off.
+        let is_of_former = match copy.examine().await {
+            Ok(found) => found.former.is_some() && found.backup.is_some(),
+            Err(error) if is_transient(&error) => false,
+            Err(error) => return Err(error),
+        };
         // Files that replace the cluster's must do so now or never: not after another holder has worked for weeks.
-        if self.standby && !LocalStore::begins_anew(&directory.store())? {
-            return candidate.stand_by(copy).await;
+        if self.standby && (is_of_former || !LocalStore::begins_anew(&directory.store())?) {
+            return self.stand_by(candidate, copy, disk).await;
         }
         // The holder goes on while the files are fetched, and if they do not fit.
         if self.take_over
@@ -167,33 +181,40 @@ impl Run<'_> {
         {
             return Err(error);
         }
-        candidate.acquire().await
+        self.wait_alone(candidate, copy, disk).await
     }
 
-    /// Makes the local copy the worker's store, and waits until the program may start.
+    /// Makes the local copy the worker's store. If its tables are damaged, restores it first.
     async fn promote(
         &self,
         directory: &Directory,
-        copy: StoreCopy,
+        copy: &mut StoreCopy,
         held: &Held,
-    ) -> Result<Store, Ended> {
-        let promoted =
-            Box::pin(copy.promote(&|progress| (self.report)(Event::Restoring(Some(progress)))))
-                .await;
-        (self.report)(Event::Restoring(None));
-        let (journal, epoch) = promoted?;
-        held.bind_to(epoch);
-        self.fold.inspect(|options| journal.fold_when(*options));
-        let mut store = Store::load(&directory.store(), Arc::new(journal))?;
-        if let Some(bytes) = self.max_size {
-            let limited = store.limit(bytes);
-            limited.map_err(|e| ClientError::local("measure the files of", &self.dir, e))?;
+    ) -> Result<Store, ClientError> {
+        let mut is_restored = false;
+        loop {
+            let promoted =
+                Box::pin(copy.promote(&|progress| (self.report)(Event::Restoring(Some(progress)))))
+                    .await;
+            (self.report)(Event::Restoring(None));
+            let (journal, epoch) = promoted?;
+            self.fold.inspect(|options| journal.fold_when(*options));
+            match Store::load(&directory.store(), Arc::new(journal)) {
+                Ok(store) => {
+                    held.bind_to(epoch);
+                    tracing::info!(worker = %self.worker, %epoch, "took the worker over");
+                    return Ok(store);
+                }
+                Err(error) if std::mem::replace(&mut is_restored, true) => return Err(error),
+                Err(error) => copy.give_up(Tree::damage(&error))?,
+            }
         }
-        let store = self.complete(directory, store).await?;
-        held.await_start(self)
-            .await
-            .then_some(store)
-            .ok_or(Ended::Fenced)
+    }
+
+    /// Whether another cluster answers now than the one with this id.
+    async fn is_restored_since(&self, cluster: Option<&String>) -> bool {
+        time::timeout(ASK_WITHIN, self.stat()).await.ok();
+        self.client.cluster_id().as_ref() != cluster
     }
 
     /// The time to which the worker was rewound, if that is the last that has happened to it.
@@ -205,7 +226,7 @@ impl Run<'_> {
 
     /// Says who has the worker now.
     async fn fenced(&self) -> ClientError {
-        let stat = time::timeout(STALLED_AFTER, self.stat()).await;
+        let stat = time::timeout(ASK_WITHIN, self.stat()).await;
         let stat = stat.ok().and_then(Result::ok).flatten().unwrap_or_default();
         let holder = stat
             .lease
@@ -226,26 +247,23 @@ impl Run<'_> {
 impl Supervisor<'_> {
     async fn run(&mut self, mut seized: Option<Held>) -> Result<u8, ClientError> {
         let run = self.run;
-        run.check_program(&self.directory.path)?;
-        // Files that are not to be imported may be in use: they are refused below, without being hidden first.
-        let has_files = !self.directory.plain_files()?.is_empty();
-        if run.import || !has_files {
-            mount::rehearse(&run.worker, &self.directory.path)?;
-        }
+        self.check()?;
         let mut options = RestoreOptions::new(
             run.worker.clone(),
             self.directory.store(),
             format!("dos-cluster run on {}", whoami()),
         );
         options.endpoint = run.addresses.clone();
-        let mut is_first = true;
+        let mut held_in = None;
         loop {
-            let mut copy = StoreCopy::new(run.client.clone(), options.clone());
-            let mut candidate = Candidate::new(run, is_first);
+            let mut copy = StoreCopy::new(run.client.clone(), options.clone(), whoami());
+            let is_first = held_in.is_none();
+            let mut candidate = Candidate::new(run, Some(self.disk.clone()), held_in.take());
             let held = match seized.take() {
                 Some(held) => held,
                 None => tokio::select! {
-                    held = Box::pin(run.acquire(&self.directory, &mut candidate, &mut copy, is_first)) => held?,
+                    held = Box::pin(run.acquire((&self.directory, &self.disk), &mut candidate, &mut copy, is_first)) => held?,
+                    failure = self.disk.failed() => return Err(failure),
                     code = self.signals.stop() => {
                         // A lease that may just have been seized must run out.
                         if !run.take_over {
@@ -255,31 +273,31 @@ impl Supervisor<'_> {
                     }
                 },
             };
-            is_first = false;
+            held_in = Some(run.client.cluster_id().unwrap_or_default());
             let ended = Box::pin(self.hold(copy, &held)).await;
             if let Err(Ended::Fenced) = ended
                 && !self.is_stopping
                 && let Some(to) = run.rewound_to().await
             {
                 run.note(format!("worker {} was rewound to {}; the program was ended, and starts again on those files", run.worker, exact_time(to)));
-                seized = held.resume(run).await;
+                (self.mounted, seized) = (None, held.resume(run).await);
                 continue;
             }
             let advice = held.advice();
             held.release().await;
+            self.mounted = None;
             let error = match ended {
-                Ok((code, store)) => {
-                    self.close(store).await;
-                    return Ok(code);
-                }
-                Err(Ended::Stopped(code)) => return Ok(code),
-                Err(Ended::Fenced) => run.fenced().await,
-                Err(Ended::Expired) => run.refuse(format!(
-                    "its lease ran out, and the program was ended{advice}"
-                )),
-                Err(Ended::Failed(error)) if is_transient(&error) => error,
-                Err(Ended::Failed(error)) => return Err(error),
-            };
+   Ok((code, store)) => {
+    self.close(store).await;
+    return Ok(code);
+   }
+   Err(Ended::Stopped(code)) => return Ok(code),
+   Err(Ended::Failed(_) | Ended::Fenced) if run.is_restored_since(held_in.as_ref()).await => run.refuse("the cluster was restored or recovered, so the program was ended; the local copy is kept, and the next start sends it"),
+   Err(Ended::Fenced) => run.fenced().await,
+   Err(Ended::Expired) => run.refuse(format!("its lease ran out, and the program was ended{advice}")),
+   Err(Ended::Failed(error)) if is_transient(&error) => error,
+   Err(Ended::Failed(error)) => return Err(error),
+  };
             if !run.standby || self.is_stopping {
                 return Err(error);
             }
@@ -287,11 +305,40 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Checks the program and FUSE, and seals the directory.
+    fn check(&mut self) -> Result<(), ClientError> {
+        self.run.check_program(&self.directory.path)?;
+        // Files that are not to be imported may be in use: they are refused later, without being hidden first.
+        let has_files = !self.directory.plain_files()?.is_empty();
+        if self.run.import || !has_files {
+            mount::rehearse(&self.run.worker, &self.directory.path)?;
+        }
+        if !has_files {
+            self.seal.set();
+        }
+        Ok(())
+    }
+
     /// One turn as the holder. Returns the program's exit code and the store, in which all is durable.
-    async fn hold(&mut self, copy: StoreCopy, held: &Held) -> Result<(u8, Store), Ended> {
-        let run = self.run;
+    async fn hold(&mut self, mut copy: StoreCopy, held: &Held) -> Result<(u8, Store), Ended> {
+        let (run, directory) = (self.run, &self.directory);
+        let prepare = async {
+            self.disk.settled().await;
+            let mut store = run.promote(directory, &mut copy, held).await?;
+            if let Some(bytes) = run.max_size {
+                store
+                    .limit(bytes)
+                    .map_err(|e| ClientError::local("measure the files of", &run.dir, e))?;
+            }
+            let store = run.complete(directory, &mut self.seal, store).await?;
+            held.await_start(run)
+                .await
+                .then_some(store)
+                .ok_or(Ended::Fenced)
+        };
         let store = tokio::select! {
-            store = run.promote(&self.directory, copy, held) => store?,
+            store = prepare => store?,
+            failure = self.disk.failed() => return Err(failure.into()),
             code = self.signals.stop() => return Err(Ended::Stopped(code)),
         };
         let volume = Volume::start(store, run.sync_timeout)
@@ -303,7 +350,8 @@ impl Supervisor<'_> {
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
         };
-        let mounted = mount::mount(requests, &run.worker, &self.directory.path)?;
+        let mount = || mount::mount(requests, &run.worker, &self.directory.path);
+        self.mounted = Some(self.seal.for_mounting(mount)?);
         let program = Program::start(run, held, self.hidden.as_deref());
         let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
         (run.report)(Event::Ready("running the program"));
@@ -314,7 +362,7 @@ impl Supervisor<'_> {
         // The kill comes first. A process that is exiting may wait for the volume.
         let stopped = volume.clone();
         let ((), store) = futures::join!(program.end(), task::blocking(move || stopped.stop()));
-        drop(mounted);
+
         let (code, mut store) = (ended?, store.expect("a volume is stopped once"));
         self.is_stopping = true;
         store.tidy().ok();
@@ -345,10 +393,13 @@ impl Supervisor<'_> {
             if held.is_lost() {
                 return Err(Ended::Fenced);
             }
+            self.disk.check()?;
             if let Some(failure) = volume.failure() {
                 return Err(failure.into());
             }
-            if is_unmounted.load(Ordering::Relaxed) {
+            if is_unmounted.load(Ordering::Relaxed)
+                || !self.mounted.as_ref().is_some_and(Mounted::is_in_place)
+            {
                 return Err(self
                     .run
                     .refuse("its directory was unmounted, so the program was ended")
@@ -389,53 +440,29 @@ impl Supervisor<'_> {
         })
     }
 
+    /// Syncs a copy that is still in use: the cluster may be gone, and this copy the only one. If that fails, it is restored when in doubt.
+    async fn park(&self) {
+        let store = self.directory.store();
+        if LocalStore::is_in_use(&store) {
+            let parked = async {
+                self.disk.sync().await?;
+                LocalStore::park(&store).await
+            };
+            if let Err(error) = parked.await {
+                tracing::warn!(error = %self.directory.explain(error), "the local copy was not synced");
+            }
+        }
+    }
+
     /// Syncs the local copy, which spares a restore after a reboot. The cluster has everything, so a failure is only reported.
     async fn close(&self, store: Store) {
         let journal = store.journal().clone();
         drop(store);
-        if let Some(journal) = Arc::into_inner(journal)
+        if self.disk.sync().await.is_ok()
+            && let Some(journal) = Arc::into_inner(journal)
             && let Err(error @ ClientError::Local { .. }) = journal.close().await
         {
             self.run.note(self.directory.explain(error).to_string());
-        }
-    }
-}
-
-/// Tells the user when changes wait for the cluster, and when that is over.
-struct Stall<'a> {
-    run: &'a Run<'a>,
-    mirror: &'a MirrorHandle,
-    /// What is durable, and since when more is waiting.
-    progress: (Offset, Instant),
-    is_reported: bool,
-}
-
-impl<'a> Stall<'a> {
-    fn new(run: &'a Run<'a>, mirror: &'a MirrorHandle) -> Self {
-        Self {
-            run,
-            mirror,
-            progress: (mirror.durable(), Instant::now()),
-            is_reported: false,
-        }
-    }
-
-    fn check(&mut self) {
-        let status = self.mirror.status();
-        if status.lag_bytes() == 0 || status.progress.durable > self.progress.0 {
-            self.progress = (status.progress.durable, Instant::now());
-            if std::mem::take(&mut self.is_reported) {
-                self.run.note("the cluster takes changes again".into());
-            }
-        } else if self.progress.1.elapsed() >= STALLED_AFTER
-            && !std::mem::replace(&mut self.is_reported, true)
-        {
-            let why = match status.phase {
-                AppendPhase::Reconnecting { reason, .. } => reason,
-                _ => "see `dos-cluster status`".into(),
-            };
-            self.run
-                .note(format!("changes are waiting for the cluster: {why}"));
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::{
     domain::Offset,
     env::{fs, time},
 };
+use std::{collections::HashSet, fmt::Display};
 
 pub(super) type Store = store::Store<StoreJournal>;
 
@@ -35,6 +36,19 @@ const TIDY_EVERY: Duration = Duration::from_millis(500);
 /// How often a waiting request checks whether its process was killed.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
+const CAUSES_MAX: usize = 64;
+/// Answers that any file system gives in its normal work.
+const ORDINARY: [Errno; 8] = [
+    Errno::NOENT,
+    Errno::EXIST,
+    Errno::NOTEMPTY,
+    Errno::NAMETOOLONG,
+    Errno::NXIO,
+    Errno::MLINK,
+    Errno::FBIG,
+    Errno::STALE,
+];
+
 /// What the threads of a mount share.
 #[derive(Debug)]
 pub(super) struct Volume {
@@ -44,6 +58,20 @@ pub(super) struct Volume {
     mirror: MirrorHandle,
     runtime: Handle,
     sync_timeout: Option<Duration>,
+    causes: Arc<Causes>,
+}
+
+/// Logs why requests fail, each cause once.
+#[derive(Debug, Default)]
+struct Causes(Mutex<HashSet<String>>);
+
+impl Causes {
+    fn log(&self, cause: &impl Display) {
+        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.len() < CAUSES_MAX && logged.insert(cause.to_string()) {
+            tracing::error!("a request to the mount has failed: {cause}");
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -63,6 +91,7 @@ impl Volume {
             is_stopped: watch::channel(false).0,
             mirror: journal.mirror().clone(),
             runtime: Handle::current(),
+            causes: Arc::default(),
             sync_timeout,
         });
         let ((changed, changes), (tidying, stop)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
@@ -109,7 +138,15 @@ impl Volume {
     }
 
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Store) -> io::Result<T>) -> io::Result<T> {
-        work(&mut self.lock().as_mut().ok_or(Errno::IO)?.store)
+        let done = work(&mut self.lock().as_mut().ok_or(Errno::IO)?.store);
+        done.inspect_err(|error| self.log(error))
+    }
+
+    /// Logs why a request has failed, unless that is ordinary or was logged before.
+    pub(super) fn log(&self, error: &io::Error) {
+        if !Errno::from_io_error(error).is_some_and(|errno| ORDINARY.contains(&errno)) {
+            self.causes.log(error);
+        }
     }
 
     /// Makes a change; also returns what must be durable before the backlog has room for the next one.
@@ -121,9 +158,11 @@ impl Volume {
         let open = open.as_mut().ok_or(Errno::IO)?;
         let end = open.store.journal().end();
         if end.since(self.mirror.durable()) > 2 * BACKLOG_BYTES_MAX {
+            self.causes
+                .log(&"too many changes are waiting for the cluster");
             return Err(Errno::IO.into());
         }
-        let done = work(&mut open.store);
+        let done = work(&mut open.store).inspect_err(|error| self.log(error));
         open.changed.try_send(()).ok();
         let backlog = match open.store.take_has_removed() {
             true => BACKLOG_BYTES_FOR_REMOVALS,
@@ -145,18 +184,23 @@ impl Volume {
         }
         let (mirror, mut is_stopped) = (self.mirror.clone(), self.is_stopped.subscribe());
         let deadline = time::deadline(self.sync_timeout.unwrap_or(Duration::MAX));
+        let causes = self.causes.clone();
         let given_up = async move {
             loop {
                 time::sleep_until(deadline.min(time::deadline(CHECK_EVERY))).await;
-                if time::Instant::now() >= deadline || is_killed(caller) {
+                if time::Instant::now() >= deadline {
+                    return causes.log(&"the cluster has not answered within --sync-timeout");
+                }
+                if is_killed(caller) {
                     return;
                 }
             }
         };
+        let causes = self.causes.clone();
         self.runtime.spawn(async move {
             answer(tokio::select! {
                 biased;
-                durable = mirror.wait_durable(end) => durable.is_ok(),
+                durable = mirror.wait_durable(end) => durable.inspect_err(|error| causes.log(error)).is_ok(),
                 _ = is_stopped.wait_for(|is_stopped| *is_stopped) => false,
                 () = given_up => false,
             });
@@ -168,7 +212,10 @@ impl Volume {
         while stop.recv_timeout(TIDY_EVERY) == Err(RecvTimeoutError::Timeout) {
             self.change(Store::tidy).ok();
             if let Ok(journal) = self.with(|store| Ok(store.journal().clone())) {
-                journal.trim().ok();
+                journal
+                    .trim()
+                    .inspect_err(|error| self.causes.log(error))
+                    .ok();
             }
         }
     }

@@ -77,8 +77,8 @@ def check() -> None:
     assert os.path.samefile("hard", "soft") and Path("soft").is_symlink()
     assert (Path("hard").read_text(), NOT_UTF8.read_text()) == ("moved", "bytes")
     assert Path("fifo").is_fifo() and not {"gone", "d", ".dos"} & set(os.listdir())
-    assert os.pread(create("sparse"), 9, HOLE - 1) == b"\0end"
     assert os.lseek(create("sparse"), 0, os.SEEK_DATA) == HOLE
+    assert os.pread(create("sparse"), 9, HOLE - 1) == b"\0end"
     for name in "mapped", "direct":
         assert Path(name).read_bytes() == b"shared".ljust(8192, b"\0")
 

@@ -21,7 +21,7 @@ use super::{
     records::{self, NoRecords, WholeRecords},
 };
 use crate::{
-    client::{AppendOptions, AppendStream, Client, ClientError, Effect, Floor},
+    client::{AppendOptions, AppendStream, Client, ClientError, Effect, Floor, tree::is_store},
     domain::{Epoch, JournalKind, JournalRef, Offset, Rejected},
     env::fs,
 };
@@ -69,11 +69,28 @@ struct Appended {
 }
 
 impl Append {
-    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let (mut input, bytes) = open(&self.file)?;
+    /// Opens the input, after all checks that need no cluster.
+    fn open_input(&self) -> Result<(Input, Option<u64>), Failure> {
+        if is_store(&self.journal.journal) {
+            let message = format!(
+                "cannot append to {}: only `dos-cluster run` writes a journal of this name, and other records would destroy the worker's files",
+                self.journal
+            );
+            return Err(Failure {
+                effect: Some(Effect::None),
+                ..Failure::refused(message).try_next("write to the files in the mount of `run`")
+            });
+        }
+        let (input, bytes) = open(&self.file)?;
         if self.kind == Some(JournalKind::Ops) && bytes.is_some() {
             self.check_records()?;
         }
+        Ok((input, bytes))
+    }
+
+    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let (mut input, bytes) = self.open_input()?;
+
         let client = context.client()?;
         let kind = match self.kind {
             Some(kind) => kind,

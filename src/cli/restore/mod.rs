@@ -15,7 +15,7 @@ use super::{
     Context,
     arguments::{self, PathRule, worker_name},
     exit::{Exit, Failure, or_what_is_there},
-    output::{Column, counted, fields, or_dash, table, whoami},
+    output::{Column, counted, fields, or_dash, plain, table, whoami},
     progress::Progress,
     when::{self, At},
 };
@@ -31,6 +31,7 @@ use crate::{
         },
     },
     domain::{Addresses, JobName, JournalKind, RestorePoint, WorkerName, WorkerRef},
+    pb,
 };
 
 /// Take a worker over, or all workers of a job, and restore the verified files into a directory, all or nothing
@@ -255,6 +256,9 @@ impl Restore {
             copy: is_copy,
             ..Summary::of(&worker, report)?
         };
+        if !is_copy {
+            say_if_it_runs_again(context, client, &worker).await;
+        }
         context.output.show(&summary, text)?;
         verdict(context, std::slice::from_ref(&summary))
     }
@@ -310,6 +314,20 @@ fn needs_copy() -> Failure {
         .try_next(
             "dos-cluster worker rewind JOB/WORKER --at TIME, to have the worker go on with them",
         )
+}
+
+/// Says so if the fence of a restore does not last, because a host of `run` stands by.
+async fn say_if_it_runs_again(context: &Context, client: &Client, worker: &WorkerRef) {
+    let Ok(Some(pb::WorkerStat {
+        lease: Some(lease), ..
+    })) = client.stat_worker(worker).await
+    else {
+        return;
+    };
+    let holder = lease.holder.iter().filter(|holder| holder.guarded);
+    if let Some(runner) = holder.chain(&lease.standbys).next() {
+        context.output.talk(&format!("note: {} has --standby, so it starts the program again unless it is stopped; --copy gives the files without a restart", plain(&runner.host)));
+    }
 }
 
 /// Names the workers that a restore of their whole job leaves out.

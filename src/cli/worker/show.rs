@@ -27,6 +27,8 @@ struct Shown {
     /// `null`: nobody runs it.
     holder: Option<String>,
     standbys: Vec<Standby>,
+    /// The last time that a host found its copy damaged, and restored it.
+    last_repair: Option<Repair>,
     /// `null` for other workers.
     history: Option<History>,
 }
@@ -35,6 +37,13 @@ struct Shown {
 struct Standby {
     host: String,
     caught_up: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Repair {
+    host: String,
+    at_unix_ms: u64,
+    damage: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -147,6 +156,14 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         holder: lease.holder.map(|holder| holder.host),
         standbys: lease.standbys.into_iter().map(standby).collect(),
         history: stat.history.map(History::of),
+        last_repair: lease
+            .copies
+            .filter(|it| !it.repaired.is_empty())
+            .map(|it| Repair {
+                host: it.repaired_by,
+                at_unix_ms: it.repaired_unix_ms,
+                damage: it.repaired,
+            }),
     };
     context
         .output
@@ -173,6 +190,12 @@ fn text(shown: &Shown, silent: &str) -> String {
         let standbys = standbys.reduce(|all, next| format!("{all}; {next}"));
         lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
         lines.push(("standbys", or_dash(standbys)));
+        lines.extend(shown.last_repair.iter().map(|it| {
+            (
+                "last repair",
+                format!("{} on {}: {}", moment(it.at_unix_ms), it.host, it.damage),
+            )
+        }));
     } else {
         lines.push(("journals", row.journals.to_string()));
         lines.push(("checkpoint", or_dash(row.newest_checkpoint.as_ref())));

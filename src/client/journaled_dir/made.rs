@@ -46,6 +46,15 @@ impl MadeFiles {
         self.0.len() as u64
     }
 
+    #[cfg(feature = "cli")]
+    pub(super) fn contains(&self, path: &[u8]) -> bool {
+        self.0.contains(path)
+    }
+
+    pub(super) fn retain(&mut self, keep: impl FnMut(&Bytes) -> bool) {
+        self.0.retain(keep);
+    }
+
     pub(super) fn extend(&mut self, more: Self) {
         self.0.extend(more.0);
     }

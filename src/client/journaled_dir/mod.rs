@@ -21,8 +21,7 @@ mod made;
 mod new_beginning;
 mod open;
 mod provenance;
-#[cfg(feature = "cli")]
-mod replica;
+
 #[cfg(feature = "cli")]
 mod store;
 mod went_back;
@@ -56,7 +55,7 @@ pub(super) use made::{Beginning, MadeFiles};
 pub(super) use open::COMPARED_BYTES;
 pub(super) use provenance::Provenance;
 #[cfg(feature = "cli")]
-pub(crate) use {replica::LocalStore, store::StoreJournal};
+pub(crate) use store::{Examined, LocalStore, StoreJournal};
 
 /// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.
 pub(super) const RESTORE: &str =

@@ -30,11 +30,13 @@ use crate::{
         identity::{self, ADOPT_FILE, SENDING_FILE},
         local_journal::Segments,
         replay::PathMap,
+        tree::is_store,
     },
     codec::ops::{GroupMark, Op, OpReader, OpenGroup, Record},
     domain::{Epoch, JournalKind, JournalName, Offset, RestorePoint},
     env::{fs, rng, task},
 };
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// Most takeovers that are made to pass the epoch that the directory holds. A cluster that is further behind has a new id.
 const TAKEOVERS_MAX: u64 = 1024;
@@ -42,6 +44,19 @@ const TAKEOVERS_MAX: u64 = 1024;
 /// Whether a new beginning was interrupted, or the operator has asked for one.
 pub(super) fn is_due(directory: &Path) -> Result<bool, ClientError> {
     Ok(has(directory, SENDING_FILE)? || has(directory, ADOPT_FILE)?)
+}
+
+/// How the new beginning that was interrupted signs its takeovers; `None` if there is none.
+#[cfg(feature = "cli")]
+pub(super) fn signature(
+    directory: &Path,
+    journal: &JournalName,
+) -> Result<Option<String>, ClientError> {
+    Ok(Beginning::read_from(SENDING_FILE, directory, journal)?.map(|noted| signed(noted.at.0)))
+}
+
+fn signed(number: u64) -> String {
+    format!("its own directory, for a new beginning ({number:x})")
 }
 
 fn has(directory: &Path, name: &str) -> Result<bool, ClientError> {
@@ -57,7 +72,7 @@ impl Opening<'_> {
         let noted = self.read_note()?;
         // The note's number identifies the takeover, whose answer a crash may lose.
         let number = noted.as_ref().map_or(rng::u64() >> 1, |noted| noted.at.0);
-        let by = format!("its own directory, for a new beginning ({number:x})");
+        let by = signed(number);
         let found = InCluster::ask(client, worker, &by).await?;
         let mut identity = WorkerIdentity::read(directory)?
             .unwrap_or_else(|| new_identity(worker, found.epoch.unwrap_or_default()));
@@ -81,7 +96,8 @@ impl Opening<'_> {
                 note.made
             }
         };
-        tracing::warn!(%worker, directory = %directory.display(), "the cluster lacks the worker's history; sending its files as a new beginning");
+        let shown = fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned());
+        tracing::warn!(%worker, directory = %shown.display(), "the cluster lacks the worker's history; sending its files as a new beginning");
         identity.epoch = self
             .take_over(&found, identity.epoch, &provenance, &by)
             .await?;
@@ -101,6 +117,10 @@ impl Opening<'_> {
         let removed = old.paths();
         made.extend(old);
         let at = self.send(&identity, tail, removed, made.paths()).await?;
+        // A store takes a missing file for damage.
+        if is_store(name) {
+            made.retain(|path| directory.join(OsStr::from_bytes(path)).exists());
+        }
         let (directory, name) = (directory.to_owned(), name.clone());
         task::blocking(move || finish(&directory, &name, &journals, &Beginning { at, made })).await
     }

@@ -6,6 +6,8 @@
 //! #: cluster ID
 //! #: current-at UNIX_MS
 //! #: rolled-back EPOCH CHECKPOINT
+//! #: journal ID
+//! #: written EPOCH
 //! ```
 
 use std::{fmt, path::Path};
@@ -20,22 +22,54 @@ use crate::{
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::client) struct Provenance {
     /// The id of the cluster.
-    pub(super) cluster: Option<String>,
-    /// The last restore, open or fold, by this machine's clock.
+    pub(in crate::client) cluster: Option<String>,
+    /// The last restore, open or fold, by this machine's clock. Of a store: the last takeover, by a server's.
     pub(super) current_at_unix_ms: Option<u64>,
     /// The epoch and the checkpoint of the restore that made the directory, if it went back to a checkpoint.
     pub(in crate::client) rolled_back: Option<(Epoch, CheckpointId)>,
+    /// Of a store: the id of its journal, which is another one after a removal.
+    pub(super) journal: Option<u64>,
+    /// Of a store: the epoch that this host has taken last.
+    pub(in crate::client) written: Option<Epoch>,
 }
 
 impl Provenance {
-    /// Of a directory that is current in this cluster.
+    /// Of a store that is current. `journal` is the id of its journal, or 0 if that is not there yet.
     #[cfg(feature = "cli")]
-    pub(in crate::client) fn now(cluster: Option<String>) -> Self {
-        Self {
-            cluster,
-            current_at_unix_ms: Some(time::unix_millis()),
+    pub(in crate::client) async fn of_store(
+        client: &Client,
+        worker: &crate::domain::WorkerRef,
+        journal: u64,
+    ) -> Result<Self, ClientError> {
+        let takeover = client
+            .stat_worker(worker)
+            .await?
+            .and_then(|stat| stat.succession);
+        Ok(Self {
+            current_at_unix_ms: takeover.map(|it| it.at_unix_ms),
+            journal: Some(journal).filter(|id| *id != 0),
             ..Self::default()
-        }
+        })
+    }
+
+    /// Adds the id of a store's journal, if that did not exist when the store was made.
+    #[cfg(feature = "cli")]
+    pub(in crate::client) async fn learn_journal(
+        client: &Client,
+        journal: &crate::domain::JournalRef,
+        directory: &Path,
+    ) -> Result<(), ClientError> {
+        let mut provenance = Self::read(directory)?;
+        let Some(identity) =
+            identity::WorkerIdentity::read(directory)?.filter(|_| provenance.journal.is_none())
+        else {
+            return Ok(());
+        };
+        provenance.journal = crate::client::mirror::stat(client, journal)
+            .await?
+            .stat
+            .map(|it| it.id);
+        identity.write_with(directory, &provenance)
     }
 
     pub(super) fn read(directory: &Path) -> Result<Self, ClientError> {
@@ -82,6 +116,10 @@ impl Provenance {
             cluster: value("cluster").map(str::to_owned),
             current_at_unix_ms: value("current-at").and_then(|at| at.parse().ok()),
             rolled_back: value("rolled-back").and_then(rolled_back),
+            journal: value("journal").and_then(|id| id.parse().ok()),
+            written: value("written")
+                .and_then(|epoch| epoch.parse().ok())
+                .map(Epoch),
         }
     }
 }
@@ -96,6 +134,12 @@ impl fmt::Display for Provenance {
         }
         if let Some((epoch, checkpoint)) = self.rolled_back {
             writeln!(f, "#: rolled-back {epoch} {checkpoint}")?;
+        }
+        if let Some(id) = self.journal {
+            writeln!(f, "#: journal {id}")?;
+        }
+        if let Some(epoch) = self.written {
+            writeln!(f, "#: written {epoch}")?;
         }
         Ok(())
     }
@@ -122,6 +166,7 @@ mod tests {
         for stored in [
             "",
             "#: cluster ab12\n#: current-at 17\n#: rolled-back 3 0:5\n",
+            "#: journal 7\n#: written 4\n",
         ] {
             let read = Provenance::parse(&format!("# cluster x\nepoch 3\n{stored}"));
             assert_eq!(read.to_string(), stored);

@@ -23,14 +23,18 @@ pub(super) struct InCluster {
     /// Whether the worker was only registered, and has written nothing.
     is_blank: bool,
     /// Whether the last takeover was this directory's.
-    is_ours: bool,
+    pub(super) is_ours: bool,
+    /// Whether it is a worker of `run`, and what its hosts have reported.
+    is_of_run: bool,
+    #[cfg(feature = "cli")]
+    pub(super) copies: crate::pb::Copies,
     /// The newest checkpoint, or takeover by somebody else.
     active_at_unix_ms: u64,
 }
 
 /// Why a directory is not taken for the worker's current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Doubt {
+pub(super) enum Doubt {
     OtherCluster,
     Removed,
     Fenced,
@@ -71,6 +75,14 @@ impl InCluster {
             return Ok(found);
         };
         let takeover = stat.succession.unwrap_or_default();
+        found.is_of_run = stat.lease.is_some();
+        #[cfg(feature = "cli")]
+        {
+            found.copies = stat
+                .lease
+                .and_then(|lease| lease.copies)
+                .unwrap_or_default();
+        }
         (found.epoch, found.bytes) = (Some(Epoch(stat.epoch)), stat.bytes);
         found.is_blank = takeover.by == OpenWorker::FIRST_OPEN && stat.bytes == 0;
         found.is_ours = takeover.by == by;
@@ -131,7 +143,13 @@ impl InCluster {
         })
     }
 
-    fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
+    /// Whether the cluster was restored or recovered, and the worker has not gone on since.
+    pub(super) fn is_restored(&self) -> bool {
+        let era = Epoch(self.first_epoch).era();
+        era > 0 && (self.is_blank || self.epoch.is_none_or(|epoch| epoch.era() < era))
+    }
+
+    pub(super) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
         let is_same = provenance.cluster.as_ref().map(|id| *id == self.cluster);
         // Only `recover` and `backup restore` give a cluster a new id, and both skip epochs.
         if is_same == Some(false) && (1..EPOCHS_SKIPPED).contains(&self.first_epoch) {
@@ -147,6 +165,10 @@ impl InCluster {
         }
         if is_newer {
             return Some(Doubt::Fenced);
+        }
+        // Every host of `run` takes the worker over before it writes, so the epoch tells whether one has.
+        if self.is_of_run && is_same == Some(false) {
+            return (!self.is_restored() && !self.is_ours).then_some(Doubt::UsedSince);
         }
         // Clocks only ever add a refusal to what epochs and offsets say.
         let current_at = provenance.current_at_unix_ms;
@@ -173,7 +195,7 @@ mod tests {
         let provenance = Provenance {
             cluster: Some("own".into()),
             current_at_unix_ms: Some(100),
-            rolled_back: None,
+            ..Provenance::default()
         };
         for (cluster, first_epoch, epoch, active_at_unix_ms, doubt) in [
             ("own", 1, Some(3), 99, None),

@@ -21,8 +21,9 @@
 //! worker continues in another journal, which a restore replays after this one if its name sorts after it. This happens only with
 //! a checkpoint that was committed at an offset within a record; [`JournaledDir`](super::JournaledDir) commits none.
 
-#[cfg(feature = "cli")]
 mod copy;
+#[cfg(feature = "cli")]
+mod earlier;
 mod fetch;
 mod job;
 mod legacy;
@@ -47,7 +48,7 @@ mod suggest;
 mod takeover;
 
 #[cfg(feature = "cli")]
-pub(crate) use copy::Earlier;
+pub(crate) use earlier::Earlier;
 pub use job::JobRestoreOptions;
 #[cfg(feature = "cli")]
 pub(crate) use job::of_job;
@@ -101,6 +102,9 @@ impl Client {
     ) -> Result<RestoreReport, ClientError> {
         let restore = Restore::new(self, options, &|_| {}).await?;
         let found = Found::find(self, &restore.options).await?;
+        if found.is_store() {
+            return self.copy_files(restore.options, &|_| {}).await;
+        }
         let report = match self.restore_found(restore, found).await {
             Err(ClientError::AfterTakeover { source, .. }) => return Err(*source),
             restored => restored?,
@@ -114,9 +118,19 @@ impl Client {
         restore: Restore<'_>,
         found: Found,
     ) -> Result<RestoreReport, ClientError> {
+        let copy = found
+            .is_store()
+            .then(|| (restore.options.clone(), restore.on_progress));
         let checked = Checked::new(restore, found).await?;
         Checked::rehearse(self, std::slice::from_ref(&checked)).await?;
         let taken = checked.take_over().await?;
+        // A standby or a restarted host may take the worker again at once. The plain files have no epoch that this would end.
+        if let Some((options, on_progress)) = copy {
+            drop(checked);
+            let worker = options.worker.clone();
+            let copied = self.copy_files(options, on_progress).await;
+            return copied.map_err(|error| takeover::after(&worker, taken.epoch, error));
+        }
         Box::pin(checked.finish(taken)).await
     }
 

@@ -103,7 +103,7 @@ pub(super) struct Restore<'a> {
     pub(super) options: RestoreOptions,
     /// The address of the only member to fetch from.
     pub(super) from: Option<String>,
-    on_progress: OnProgress<'a>,
+    pub(super) on_progress: OnProgress<'a>,
     pub(super) began: Instant,
     /// Set if nobody is fenced and nothing may change in the cluster: the journals as they were listed.
     unfenced: Option<Vec<pb::JournalStat>>,

@@ -24,6 +24,8 @@ const READ_BYTES: u64 = 64 << 20;
 /// Most files whose sizes are known; further ones are not counted.
 const FILES_MAX: usize = 1 << 20;
 
+const MAKE_ROOM: &str = "make room, or choose a directory on a larger disk";
+
 /// A journal that needs room.
 #[derive(Debug, Clone)]
 pub(super) struct Needed {
@@ -110,8 +112,14 @@ pub(super) async fn check(
     Err(ClientError::LocalState {
         path: directory.to_owned(),
         why: format!("there is room for {room} bytes, and the restore needs at least {needed}"),
-        next: "make room, or choose a directory on a larger disk".into(),
+        next: MAKE_ROOM.into(),
     })
+}
+
+/// Whether this is the error of [`check`].
+#[cfg(feature = "cli")]
+pub(super) fn is_refusal(error: &ClientError) -> bool {
+    matches!(error, ClientError::LocalState { next, .. } if next == MAKE_ROOM)
 }
 
 /// The size of a file that operations make.

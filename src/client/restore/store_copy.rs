@@ -1,7 +1,7 @@
 //! Keeps a local copy of a [store](crate::client::tree) up to date, and promotes it to the one that is written. A standby, a restart
 //! and a start on a new host all take this path.
 
-use std::path::PathBuf;
+use std::{io, path::Path, time::Duration};
 
 use super::{
     options::{OnProgress, Restore, RestoreOptions},
@@ -15,98 +15,163 @@ use crate::{
         Client, ClientError,
         beginning::Hold,
         identity::{FOLDED_FILE, IDENTITY_FILE, this_boot},
-        journaled_dir::{LocalStore, Provenance, StoreJournal},
+        journaled_dir::{Examined, LocalStore, Provenance, StoreJournal},
         tree,
     },
     domain::{Epoch, JournalRef, Offset, TakenOver},
-    env::fs,
+    env::{fs, task, time},
+    pb::{CopyPosition, report_copy::Report},
 };
+
+/// How often a copy is offered while it is sent.
+const OFFER_EVERY: Duration = Duration::from_secs(5);
 
 /// The copy in the directory `options.to`. The caller keeps other processes out of it and of its parent.
 #[derive(Debug)]
 pub(crate) struct StoreCopy {
     client: Client,
     options: RestoreOptions,
+    /// This process, for people.
+    host: String,
     /// `None`: to be examined.
-    known: Option<LocalStore>,
+    known: Option<Examined>,
+    /// Where the copy was when its cluster was found to have gone back.
+    former: Option<CopyPosition>,
+    /// What was found wrong with it, until it is restored.
+    damage: Option<String>,
     /// Keeps the records after a restored copy in the cluster, until the copy follows them.
     hold: Option<Hold>,
 }
 
 impl StoreCopy {
-    pub(crate) fn new(client: Client, options: RestoreOptions) -> Self {
+    pub(crate) fn new(client: Client, options: RestoreOptions, host: String) -> Self {
         Self {
             client,
             options,
+            host,
             known: None,
+            former: None,
+            damage: None,
             hold: None,
         }
     }
 
     /// Compares the copy with the cluster, unless that was done. Refuses one that must not be replaced.
-    pub(crate) async fn examine(&mut self) -> Result<&mut LocalStore, ClientError> {
-        let known = match self.known.take() {
+    pub(crate) async fn examine(&mut self) -> Result<&mut Examined, ClientError> {
+        let cluster = self.client.cluster_id();
+        let known = match self
+            .known
+            .take()
+            .filter(|it| Some(&it.cluster) == cluster.as_ref())
+        {
             Some(known) => known,
             None => {
-                Box::pin(LocalStore::examine(
+                let mut found = Box::pin(LocalStore::examine(
                     &self.client,
                     &self.options.worker,
                     &self.options.to,
                 ))
-                .await?
+                .await?;
+                self.former = found.former.or(self.former);
+                self.note_damage(found.damage.take());
+                found
             }
         };
         Ok(self.known.insert(known))
     }
 
+    /// Where the copy was when its cluster went back, and whether it has changes to send since.
+    pub(crate) fn former(&self) -> Option<(CopyPosition, bool)> {
+        let known = self.known.as_ref();
+        let is_ahead =
+            known.is_some_and(|it| it.former.is_some() && matches!(it.store, LocalStore::Ahead));
+        self.former.map(|position| (position, is_ahead))
+    }
+
+    /// Has a copy that waits for its turn, or for another host, examined anew at its next use.
+    pub(crate) fn reconsider(&mut self) {
+        self.known
+            .take_if(|it| matches!(it.store, LocalStore::Ahead | LocalStore::Overtaken));
+    }
+
+    /// Has the copy restored at its next use.
+    pub(crate) fn give_up(&mut self, damage: String) -> Result<(), ClientError> {
+        self.known = None;
+        self.note_damage(Some(damage));
+        LocalStore::distrust(&self.options.to)
+    }
+
+    fn note_damage(&mut self, found: Option<String>) {
+        if let Some(damage) = found.filter(|_| self.damage.is_none()) {
+            tracing::warn!(worker = %self.options.worker, "the local copy is damaged: {damage}");
+            self.damage = Some(damage);
+        }
+    }
+
     /// Replaces a stale copy by the cluster's. Fences nobody.
     pub(crate) async fn refresh(&mut self, on_progress: OnProgress<'_>) -> Result<(), ClientError> {
-        if let LocalStore::Stale = self.examine().await? {
-            Box::pin(self.seed(None, on_progress)).await?;
+        if let LocalStore::Stale = self.examine().await?.store {
+            Box::pin(self.restore(None, on_progress)).await?;
         }
         Ok(())
     }
 
     /// Applies what is new in the cluster; returns the copy's end, or `None` if it does not follow. Cancelling this loses nothing.
-    pub(crate) async fn catch_up(&mut self) -> Result<Option<Offset>, ClientError> {
+    async fn catch_up(&mut self) -> Result<Option<Offset>, ClientError> {
         // A cut of a torn record or a new cluster id ends the first attempt, but may have left the copy valid.
         for _ in 0..2 {
-            let LocalStore::Follows(replica) = self.examine().await? else {
-                self.known = None;
+            let LocalStore::Follows(replica) = &mut self.examine().await?.store else {
                 return Ok(None);
             };
-            match Box::pin(replica.catch_up()).await {
-                Ok(Some(end)) => {
+            match (Box::pin(replica.catch_up()).await, replica.damage.take()) {
+                (_, Some(damage)) => self.give_up(damage)?,
+                (Ok(Some(end)), None) => {
                     self.hold = None;
                     return Ok(Some(end));
                 }
-                Ok(None) | Err(ClientError::JournalCut { .. }) => self.known = None,
-                Err(error) => return Err(error),
+                (Ok(None) | Err(ClientError::JournalCut { .. }), None) => self.known = None,
+                (Err(error), None) => return Err(error),
             }
         }
-        self.known = Some(LocalStore::Stale);
+        let known = self.examine().await?;
+        if let LocalStore::Follows(_) = known.store {
+            known.store = LocalStore::Stale;
+        }
         Ok(None)
+    }
+
+    /// Catches up, and does the checks that are due. Returns whether the copy could be promoted as it is. Cancelling this loses nothing.
+    pub(crate) async fn follow(&mut self, verify_every: Duration) -> Result<bool, ClientError> {
+        if self.catch_up().await?.is_none() {
+            return Ok(false);
+        }
+        if let LocalStore::Follows(replica) = &mut self.examine().await?.store {
+            replica.watch(verify_every).await;
+            if let Some(damage) = replica.damage.take() {
+                return self.give_up(damage).map(|()| false);
+            }
+        }
+        Ok(true)
     }
 
     /// Takes the worker over, and opens the copy with everything that is durable. Neither syncs nor reads the files.
     pub(crate) async fn promote(
-        mut self,
+        &mut self,
         on_progress: OnProgress<'_>,
     ) -> Result<(StoreJournal, Epoch), ClientError> {
         let (client, options, journal) =
             (self.client.clone(), self.options.clone(), self.journal());
         client.find_leader().await;
+        self.known
+            .take_if(|it| !matches!(it.store, LocalStore::Follows(_)));
+        if let LocalStore::Follows(replica) = &mut self.examine().await?.store {
+            replica.check(false).await;
+        }
         // IMPORTANT: before the takeover. What is known may be of a cluster that was restored since.
-        if self.catch_up().await?.is_none() {
-            self.known = None;
-        }
-        if let LocalStore::Ahead = self.examine().await? {
-            LocalStore::send(&client, &options.worker, &options.to).await?;
-            self.known = None;
-            self.examine().await?;
-        }
+        self.catch_up().await?;
+        self.send_if_ahead().await?;
         let mut taken = takeover::take_over(&client, &options).await?;
-        match (self.catch_up().await?, self.known.take()) {
+        match (self.catch_up().await?, self.known.take().map(|it| it.store)) {
             (Some(end), Some(LocalStore::Follows(mut replica))) => {
                 if taken
                     .journals
@@ -115,18 +180,90 @@ impl StoreCopy {
                 {
                     takeover::cut(&client, &mut taken, &journal, end, &options.by).await?;
                 }
-                replica.set_epoch(taken.epoch)?;
+                replica.mark(taken.epoch, Some(taken.epoch)).await?;
             }
-            _ => Box::pin(self.seed(Some(&mut taken), on_progress)).await?,
+            _ => Box::pin(self.restore(Some(&mut taken), on_progress)).await?,
         }
-        Ok((
-            StoreJournal::open(&client, &options.worker, &options.to).await?,
-            taken.epoch,
-        ))
+        let opened = StoreJournal::open(&client, &options.worker, &options.to).await?;
+        Provenance::learn_journal(&client, &journal, &options.to).await?;
+        Ok((opened, taken.epoch))
+    }
+
+    /// Sends what the cluster lacks. If that went back, tells the other hosts which of their copies it has now.
+    async fn send_if_ahead(&mut self) -> Result<(), ClientError> {
+        let known = self.examine().await?;
+        let (former, mut continued) = (known.former, known.backup);
+        match known.store {
+            LocalStore::Ahead => {
+                let offer = async {
+                    while let Some(position) = former {
+                        self.report(Report::Offer(position)).await;
+                        time::sleep(OFFER_EVERY).await;
+                    }
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    sent = LocalStore::send(&self.client, &self.options.worker, &self.options.to) => sent?,
+                    () = offer => {}
+                }
+                (continued, self.known) = (former, None);
+            }
+            LocalStore::Overtaken => {
+                return Err(ClientError::Refused {
+                    what: format!("take worker {} over", self.options.worker),
+                    why: "another host is sending a newer copy; wait for that".into(),
+                });
+            }
+            LocalStore::Stale | LocalStore::Follows(_) => {}
+        }
+        if let Some(position) = continued {
+            self.report(Report::Continued(position)).await;
+        }
+        self.examine().await.map(drop)
+    }
+
+    /// Without a report no data is lost, so a failure is only logged.
+    async fn report(&self, report: Report) {
+        if let Err(error) = self
+            .client
+            .report_copy(&self.options.worker, &self.host, report)
+            .await
+        {
+            tracing::warn!(%error, "the cluster was not told about the local copy");
+        }
     }
 
     fn journal(&self) -> JournalRef {
         self.options.worker.journal(tree::journal_name())
+    }
+
+    /// Replaces the copy, which holds nothing that the cluster lacks. It stays until the new one is whole, unless its space is needed.
+    async fn restore(
+        &mut self,
+        mut taken: Option<&mut TakenOver>,
+        on_progress: OnProgress<'_>,
+    ) -> Result<(), ClientError> {
+        let store = self.options.to.clone();
+        match self.seed(taken.as_deref_mut(), on_progress).await {
+            Err(error) if lacks_space(&error) && store.exists() => {
+                tracing::warn!(
+                    "the stale local copy is removed, because its space is needed for the restore"
+                );
+                let removed = task::blocking({
+                    let store = store.clone();
+                    move || discard(&store)
+                })
+                .await;
+                removed.map_err(|e| ClientError::local("remove", store, e))?;
+                self.seed(taken, on_progress).await?;
+            }
+            seeded => seeded?,
+        }
+        if let Some(damage) = self.damage.take() {
+            tracing::warn!(worker = %self.options.worker, "the damaged local copy was repaired from the cluster");
+            self.report(Report::Repaired(damage)).await;
+        }
+        Ok(())
     }
 
     /// Restores the store, without syncing it. Only after a takeover is an incomplete end cut off in the cluster, too.
@@ -135,6 +272,7 @@ impl StoreCopy {
         taken: Option<&mut TakenOver>,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ClientError> {
+        let cluster = self.client.cluster_id();
         self.known = None;
         let options = &RestoreOptions {
             endpoint: None,
@@ -145,6 +283,7 @@ impl StoreCopy {
         let mut restore = Restore::new(client, self.options.clone(), on_progress).await?;
         let found = Found::find(client, options).await?;
         let mut unfenced = None;
+        let written = taken.is_some();
         let taken = match taken {
             Some(taken) => taken,
             None => unfenced.insert(restore.without_takeover(&found).await?),
@@ -160,15 +299,29 @@ impl StoreCopy {
         let Strategy::Native(native) = strategy else {
             unreachable!("the options ask for a native worker");
         };
+        let id = found.answer.journals.iter().find(|it| {
+            it.journal
+                .as_ref()
+                .is_some_and(|it| it.journal == tree::JOURNAL)
+        });
+        let mut provenance =
+            Provenance::of_store(client, &options.worker, id.map_or(0, |it| it.id)).await?;
+        // IMPORTANT: the old copy may be newer than a cluster that was restored meanwhile.
+        if client.cluster_id() != cluster {
+            return Err(ClientError::JournalCut {
+                journal: self.journal(),
+            });
+        }
+        (provenance.cluster, provenance.written) = (cluster, written.then_some(taken.epoch));
         // Not on another thread, which would go on after this is cancelled.
-        let provenance = Provenance::now(client.choice().cluster());
+        LocalStore::note_restored(&staging.files())?;
         native.add_journals(options, &staging, taken, &provenance, this_boot())?;
-        replace(&staging, options.to.clone())
+        replace(&staging, &options.to)
     }
 }
 
 /// Puts the staged store into place; the old one is removed with the staging directory.
-fn replace(staging: &Staging, store: PathBuf) -> Result<(), ClientError> {
+fn replace(staging: &Staging, store: &Path) -> Result<(), ClientError> {
     let replace = || {
         // IMPORTANT: after a power loss these two must be whole, to show that the rest is not.
         for name in [IDENTITY_FILE, FOLDED_FILE] {
@@ -177,10 +330,25 @@ fn replace(staging: &Staging, store: PathBuf) -> Result<(), ClientError> {
                 fs::open(&path)?.sync_all()?;
             }
         }
-        if fs::exists(&store)? {
-            fs::rename(&store, &staging.journals().join("replaced"))?;
+        if fs::exists(store)? {
+            fs::rename(store, &staging.journals().join("replaced"))?;
         }
-        fs::rename(&staging.files(), &store)
+        fs::rename(&staging.files(), store)
     };
-    replace().map_err(|e| ClientError::local("replace", &store, e))
+    replace().map_err(|e| ClientError::local("replace", store, e))
+}
+
+fn lacks_space(error: &ClientError) -> bool {
+    room::is_refusal(error)
+        || matches!(error, ClientError::Local { source, .. } if fs::is_full(source))
+}
+
+/// Removes a store. After a crash the next restore takes the rest for its own leftover.
+fn discard(store: &Path) -> io::Result<()> {
+    let rest = store.with_extension("restoring-0");
+    if fs::exists(&rest)? {
+        fs::remove_tree(&rest)?;
+    }
+    fs::rename(store, &rest)?;
+    fs::remove_tree(&rest)
 }

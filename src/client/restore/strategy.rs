@@ -96,6 +96,11 @@ impl Found {
         })
     }
 
+    /// Whether it is a worker of `run`.
+    pub(super) fn is_store(&self) -> bool {
+        self.listed.keys().any(crate::client::tree::is_store)
+    }
+
     /// What needs room of the journals to fetch.
     pub(super) fn needed(&self) -> Vec<Needed> {
         Needed::all(&self.journals, &self.listed)

@@ -48,6 +48,13 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn report_copy(
+        &self,
+        _: Request<pb::ReportCopy>,
+    ) -> Result<Response<pb::WorkerOpened>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn locate(
         &self,
         _: Request<pb::LocateRequest>,

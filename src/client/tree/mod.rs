@@ -12,6 +12,8 @@
 //! does not exist.
 
 mod export;
+#[cfg(feature = "cli")]
+pub(crate) mod seal;
 mod slots;
 
 use std::{
@@ -37,6 +39,7 @@ pub(crate) const JOURNAL: &str = crate::domain::history::STORE_JOURNAL;
 pub(crate) const RUN_DIR: &str = ".dos";
 /// The store in that.
 pub(crate) const STORE_DIR: &str = "store";
+pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = "format";
 /// The first line of that file.
 pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
@@ -64,7 +67,7 @@ pub(crate) fn home_in(directory: &Path) -> PathBuf {
 }
 
 pub(crate) fn data_path(inode: usize) -> String {
-    format!("data/{inode}")
+    format!("{DATA_DIR}/{inode}")
 }
 
 /// The tables of a store.
@@ -97,6 +100,16 @@ impl Tree {
         });
         Self::read(store, origin.transpose()?)
             .map_err(|e| ClientError::local("load the store", store, e))
+    }
+
+    /// What an error of [`Tree::load`] says about the store, without its path.
+    #[cfg(feature = "cli")]
+    pub(crate) fn damage(error: &ClientError) -> String {
+        match error {
+            ClientError::Local { source, .. } => source.to_string(),
+            ClientError::LocalState { why, .. } => why.clone(),
+            other => other.to_string(),
+        }
     }
 
     fn read(store: &Path, origin: Option<String>) -> io::Result<Self> {

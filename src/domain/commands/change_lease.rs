@@ -3,7 +3,7 @@
 use super::{OpenWorker, Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, Epoch, Rejected, State, WorkerRef,
+        Change, Epoch, Rejected, State, Worker, WorkerRef,
         lease::{Lease, Runner},
         limits::STANDBYS_MAX,
         wire::{CodecError, Field, required},
@@ -30,26 +30,46 @@ impl State {
         changes: &mut Vec<Change>,
     ) -> Result<Outcome, Rejected> {
         let is_first = change.action == Action::Acquire(0);
-        if is_first && self.worker(&change.worker).is_err() {
-            let open = OpenWorker {
-                worker: change.worker.clone(),
-                epoch: change.epoch,
-                at_unix_ms: change.runner.seen_unix_ms,
-            };
-            self.open_worker(log_index, &open, changes)?;
+        if is_first {
+            let at_unix_ms = change.runner.seen_unix_ms;
+            self.open_for_run(log_index, &change.worker, change.epoch, at_unix_ms, changes)?;
         }
         let worker = self.worker(&change.worker)?;
         let (id, epoch) = (worker.id, worker.epoch);
         worker.fence(change.epoch.unwrap_or(epoch))?;
-        // A worker that has written without a lease is another program's.
-        let new = (is_first && worker.journals.is_empty()).then(Lease::default);
         let mut created = false;
-        if let Some(mut lease) = self.leases.get(&id).cloned().or(new) {
+        if let Some(mut lease) = self.lease_or_new(worker, is_first) {
             created = change.apply_to(&mut lease, log_index);
             self.put_lease(id, lease);
             changes.push(Change::Worker(id));
         }
         Ok(Outcome::WorkerOpened { epoch, created })
+    }
+
+    /// Registers a worker, unless it is known.
+    pub(super) fn open_for_run(
+        &mut self,
+        log_index: u64,
+        worker: &WorkerRef,
+        epoch: Option<Epoch>,
+        at_unix_ms: u64,
+        changes: &mut Vec<Change>,
+    ) -> Result<(), Rejected> {
+        if self.worker(worker).is_err() {
+            let open = OpenWorker {
+                worker: worker.clone(),
+                epoch,
+                at_unix_ms,
+            };
+            self.open_worker(log_index, &open, changes)?;
+        }
+        Ok(())
+    }
+
+    /// A worker's lease, or an empty one if it `may_be_new`. A worker that has written without a lease is another program's.
+    pub(super) fn lease_or_new(&self, worker: &Worker, may_be_new: bool) -> Option<Lease> {
+        let new = (may_be_new && worker.journals.is_empty()).then(Lease::default);
+        self.leases.get(&worker.id).cloned().or(new)
     }
 }
 

@@ -20,6 +20,7 @@ mod prune_journal;
 mod raise_version;
 mod record_backup;
 mod remove_worker;
+mod report_copy;
 mod reset_retention;
 mod revoke_certificate;
 mod set_endpoint;
@@ -45,6 +46,7 @@ pub use prune_journal::PruneJournal;
 pub use raise_version::RaiseVersion;
 pub use record_backup::RecordBackup;
 pub use remove_worker::RemoveWorker;
+pub use report_copy::ReportCopy;
 pub use revoke_certificate::RevokeCertificate;
 pub use set_endpoint::SetEndpoint;
 pub use set_keep_bytes::SetKeepBytes;
@@ -161,6 +163,8 @@ commands! { |state, log_index, it, changes|
     TendHistory(TendHistory) since HISTORY => state.tend_history(log_index, it, changes);
     /// Bounds the old history of a job's workers.
     SetKeepBytes(SetKeepBytes) since HISTORY => state.set_keep_bytes(it, changes);
+    /// Records what a host of `run` says about its local copy.
+    ReportCopy(ReportCopy) since HISTORY => state.report_copy(log_index, it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -175,6 +179,7 @@ impl Command {
             | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
             | Self::RecordBackup(RecordBackup { at_unix_ms, .. })
             | Self::TendHistory(TendHistory { at_unix_ms, .. })
+            | Self::ReportCopy(ReportCopy { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),
             Self::ChangeLease(change) => Some(&mut change.runner.seen_unix_ms),
             _ => None,

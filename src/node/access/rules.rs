@@ -77,6 +77,7 @@ rules! {
     "Workers/Open" => Write, |r: OpenWorker| worker(r.worker.as_ref()?);
     "Workers/Takeover" => Write audited, |r: Takeover| worker(r.worker.as_ref()?);
     "Workers/ChangeLease" => Write audited, |r: ChangeLease| lease(r)?;
+    "Workers/ReportCopy" => Write, |r: ReportCopy| worker(r.worker.as_ref()?);
     "Workers/SetEndpoint" => Write, |r: SetEndpoint| worker(r.worker.as_ref()?);
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" => View, |r: WorkerRef| worker(r);

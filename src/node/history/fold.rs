@@ -106,7 +106,7 @@ impl Fold {
         }
         let began = Instant::now();
         self.keeper.view().stored().await.map_err(|_| End::Left)?;
-        let mut folder = Folder::new(&self.view, self.pending.at, Bounds::DEFAULT);
+        let mut folder = Folder::new(self.view.padding(), self.pending.at, Bounds::DEFAULT);
         let mut failed_reads = 0;
         let own_from = loop {
             self.stored()?;

@@ -252,6 +252,10 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
         "job_histories_dropped",
         "Workers whose old history was dropped in the last hour, because disks were short of space",
     );
+    let lost = scrape.labelled(
+        "job_lost_standbys",
+        "Workers of `run` that had a standby, and have none that has caught up",
+    );
     let line_age = scrape.labelled(
         "recovery_line_age_seconds",
         "Time since the last worker of a job made the checkpoint that is its recovery line",
@@ -269,7 +273,11 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
         workers.get_or_create(&label).inc_by(job.workers);
         late.get_or_create(&label).inc_by(job.late.count);
         silent.get_or_create(&label).inc_by(job.silent.count);
-        for (family, first) in [(&unbounded, &job.unbounded), (&dropped, &job.dropped)] {
+        for (family, first) in [
+            (&unbounded, &job.unbounded),
+            (&dropped, &job.dropped),
+            (&lost, &job.lost_standby),
+        ] {
             let workers = first.as_ref().map_or(0, |first| first.workers);
             family.get_or_create(&label).inc_by(workers);
         }

@@ -42,6 +42,8 @@ pub(in crate::node) struct WorkerSummary<'a> {
     pub(in crate::node) history_problem: Option<String>,
     /// Whether old history has lately been dropped for lack of space.
     was_dropped: bool,
+    /// Whether it had a standby, and has none that has caught up.
+    pub(in crate::node) has_lost_standby: bool,
 }
 
 impl<'a> WorkerSummary<'a> {
@@ -77,6 +79,7 @@ impl<'a> WorkerSummary<'a> {
             reach,
             history_problem: history::stat::problem(state, worker),
             was_dropped: history::stat::was_dropped(state, worker, now),
+            has_lost_standby: holder.is_some() && lease.is_some_and(|it| it.has_lost_standby(now)),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))
@@ -117,8 +120,9 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) line: Option<Aged>,
     pub(in crate::node) late: Overdue,
     pub(in crate::node) silent: Overdue,
-    pub(in crate::node) unbounded: Option<pb::HistoryProblemStat>,
-    pub(in crate::node) dropped: Option<pb::HistoryProblemStat>,
+    pub(in crate::node) unbounded: Option<pb::WorkerProblemStat>,
+    pub(in crate::node) dropped: Option<pb::WorkerProblemStat>,
+    pub(in crate::node) lost_standby: Option<pb::WorkerProblemStat>,
 }
 
 impl JobSummary {
@@ -132,6 +136,7 @@ impl JobSummary {
             silent: Overdue::default(),
             unbounded: None,
             dropped: None,
+            lost_standby: None,
         }
     }
 
@@ -149,9 +154,13 @@ impl JobSummary {
         for (first, why) in [
             (&mut self.unbounded, summary.history_problem.clone()),
             (&mut self.dropped, dropped),
+            (
+                &mut self.lost_standby,
+                summary.has_lost_standby.then(String::new),
+            ),
         ] {
             if let Some(why) = why {
-                let new = || pb::HistoryProblemStat {
+                let new = || pb::WorkerProblemStat {
                     worker: Some(worker_to_pb(&worker.name)),
                     workers: 0,
                     why,

@@ -67,7 +67,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     let mut status = status(context);
     status.late_workers = jobs::overdue(jobs, |job| &job.late);
     status.silent_holders = jobs::overdue(jobs, |job| &job.silent);
-    let named = |kind: fn(&JobSummary) -> Option<pb::HistoryProblemStat>| {
+    let named = |kind: fn(&JobSummary) -> Option<pb::WorkerProblemStat>| {
         jobs.iter()
             .filter_map(kind)
             .take(jobs::JOBS_NAMED_MAX)
@@ -75,6 +75,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     };
     status.history_problems = named(|job| job.unbounded.clone());
     status.histories_dropped = named(|job| job.dropped.clone());
+    status.lost_standbys = named(|job| job.lost_standby.clone());
     context.metrics.appends().describe(&mut status);
     status
 }

@@ -47,6 +47,7 @@ pub(super) fn worker_stat(state: &State, worker: &Worker) -> pb::WorkerStat {
             .newest_checkpoint()
             .map(|checkpoint| checkpoint_id_to_pb(checkpoint.id)),
         retired_at_unix_ms: worker.retired_at_unix_ms,
+        went_back: worker.epoch.era() < state.counters().first_epoch.era(),
         lease: state.lease(worker.id).cloned().map(|mut lease| {
             lease.drop_silent(time::unix_millis());
             lease.into()

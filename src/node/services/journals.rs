@@ -228,17 +228,6 @@ impl pb::journals_server::Journals for Journals {
         &self,
         request: Request<pb::FoldJournal>,
     ) -> Result<Response<pb::JournalFolded>, Status> {
-        let name = journal_from_pb(request.get_ref().journal.clone()).map_err(NodeError::from)?;
-        let is_store = {
-            let active = self.context.active()?;
-            let state = active.router.group().view().read();
-            state.journal(&name).is_ok_and(|it| state.is_store(it))
-        };
-        // No rejection: after one, a host of an earlier release would upload its files all the same.
-        if is_store {
-            let why = "the servers fold the workers of `dos-cluster run` by themselves";
-            return Err(NodeError::Refused(why.to_owned()).into());
-        }
         propose!(&self.context, request, FoldJournal => JournalFolded)
     }
 

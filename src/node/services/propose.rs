@@ -41,6 +41,9 @@ pub(super) async fn decide<R, C: TryFrom<R, Error = CodecError>, A>(
         *date = time::unix_millis();
     }
     let active = context.active()?;
+    if let Some(why) = active.router.group().view().read().harm_to_run(&command) {
+        return Err(NodeError::Refused(why).into());
+    }
     // Boxed, or each call that awaits it would contain all of it.
     let proposed = Box::pin(active.router.propose(command, until)).await?;
     let pb::Outcome { outcome } = outcome_to_pb(Ok(proposed.answer.map_err(NodeError::from)?));

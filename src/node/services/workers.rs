@@ -121,6 +121,13 @@ impl pb::workers_server::Workers for Workers {
         }))
     }
 
+    async fn report_copy(
+        &self,
+        request: Request<pb::ReportCopy>,
+    ) -> Result<Response<pb::WorkerOpened>, Status> {
+        propose!(&self.context, request, ReportCopy => WorkerOpened)
+    }
+
     async fn stat(
         &self,
         request: Request<pb::WorkerRef>,

@@ -58,7 +58,7 @@ pub(super) struct Files<J> {
 
 impl<J: Journal> Files<J> {
     pub(super) fn open(directory: &Path, journal: Arc<J>) -> io::Result<Self> {
-        fs::create_dir_all(&directory.join("data"))?;
+        fs::create_dir_all(&directory.join(crate::client::tree::DATA_DIR))?;
         Ok(Self {
             journal,
             directory: fs::open(directory)?,

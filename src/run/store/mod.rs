@@ -13,7 +13,7 @@ mod tests;
 use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
 use rustix::{
-    fs::{FallocateFlags, Timespec},
+    fs::{FallocateFlags, SeekFrom, Timespec},
     io::Errno,
     time::{ClockId, clock_gettime},
 };
@@ -27,6 +27,7 @@ use crate::{
 };
 use files::Files;
 pub(super) use files::Journal;
+use std::ops::Range;
 
 /// The longest file of ext4: every host must be able to restore it.
 const FILE_BYTES_MAX: u64 = (1 << 44) - 4096;
@@ -42,6 +43,10 @@ struct References {
     subdirectories: u32,
     /// The kernel's count. The number is not reused before it is 0.
     lookups: u64,
+    /// The open handles through which pages may have been changed that the kernel has not written yet.
+    mappable: u32,
+    /// From the first to the last offset that the kernel has read since it knows the inode.
+    read: (u64, u64),
     /// The slot of the name that was used last.
     slot: usize,
 }
@@ -166,7 +171,8 @@ impl<J: Journal> Store<J> {
             inode,
             links,
             bytes,
-            blocks,
+            // `tar --sparse` takes a file without blocks for one hole.
+            blocks: blocks.max(u64::from(references.mappable > 0 && bytes > 0)),
         })
     }
 
@@ -180,12 +186,72 @@ impl<J: Journal> Store<J> {
     pub(super) fn forget(&mut self, number: usize, lookups: u64) {
         if let Some(references) = self.references.get_mut(number).filter(|it| it.lookups > 0) {
             references.lookups = references.lookups.saturating_sub(lookups);
+            if references.lookups == 0 {
+                references.read = (0, 0);
+            }
             self.collect(number);
         }
     }
 
-    /// The content of a file, for reading.
-    pub(super) fn content(&mut self, number: usize) -> io::Result<Arc<File>> {
+    pub(super) fn open_mappable(&mut self, number: usize) {
+        if let Some(references) = self.references.get_mut(number) {
+            references.mappable += 1;
+        }
+    }
+
+    pub(super) fn close_mappable(&mut self, number: usize) {
+        if let Some(references) = self.references.get_mut(number) {
+            references.mappable = references.mappable.saturating_sub(1);
+        }
+    }
+
+    /// The content of a file, of which the kernel is about to cache this range.
+    pub(super) fn read(&mut self, number: usize, range: Range<u64>) -> io::Result<Arc<File>> {
+        if let Some(References {
+            read: (from, to), ..
+        }) = self.references.get_mut(number)
+        {
+            *from = if *to == 0 {
+                range.start
+            } else {
+                range.start.min(*from)
+            };
+            *to = range.end.max(*to);
+        }
+        self.content(number)
+    }
+
+    /// The first offset from `at` on that is in data, or in a hole.
+    ///
+    /// A page of a mapping may have data that only the kernel knows. The kernel must have read that page first, so what it has read
+    /// counts as data while the file may be mapped.
+    pub(super) fn seek(&mut self, number: usize, at: u64, wants_data: bool) -> io::Result<u64> {
+        let (bytes, file) = (self.stat(number)?.bytes, self.content(number)?);
+        let References {
+            mappable,
+            read: (from, to),
+            ..
+        } = self.references[number];
+        let mapped = if mappable > 0 {
+            from.max(at)..to.min(bytes)
+        } else {
+            0..0
+        };
+        if wants_data {
+            return Ok(match rustix::fs::seek(file, SeekFrom::Data(at)) {
+                Ok(found) if found < mapped.start => found,
+                Ok(_) | Err(Errno::NXIO) if !mapped.is_empty() => mapped.start,
+                found => found?,
+            });
+        }
+        Ok(match rustix::fs::seek(&file, SeekFrom::Hole(at))? {
+            hole if !mapped.contains(&hole) => hole,
+            _ if mapped.end == bytes => bytes,
+            _ => rustix::fs::seek(&file, SeekFrom::Hole(mapped.end))?,
+        })
+    }
+
+    fn content(&mut self, number: usize) -> io::Result<Arc<File>> {
         self.files.file(&data_path(number))
     }
 

@@ -1,9 +1,8 @@
-//! The command: exit codes and signals, mistakes, and the places where it runs.
+//! The command: mistakes, and the places where it runs.
 
 use dos_cluster_tests::{ClusterOptions, TestCluster, phase};
-use rustix::process::Signal;
 
-use super::site::{self, Host, WITHIN, two_hosts};
+use super::site::{self, Host, two_hosts};
 
 #[tokio::test]
 async fn a_mistake_costs_nothing() {
@@ -105,134 +104,6 @@ async fn a_mistake_costs_nothing() {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_newer_than_the_cluster_is_never_overwritten() {
-    let Some((mut cluster, a, b)) = two_hosts().await else {
-        return;
-    };
-    cluster.allow("backup");
-    let write = |word| format!("$RUN -- sh -c 'echo {word} >> /srv/shop/f'");
-    a.sh(&write("saved")).await;
-    a.sh("$BIN backup create backup").await;
-    a.sh(&write("newer")).await;
-    let go_back = async |cluster: &mut TestCluster| {
-        cluster.kill9_all();
-        cluster.nodes[0].wipe();
-        a.sh("$BIN backup restore backup --data-dir node1").await;
-        cluster.start_all();
-        cluster.ready().await;
-    };
-
-    phase("it is sent to the restored cluster");
-    go_back(&mut cluster).await;
-    for host in [&a, &b] {
-        assert_eq!(host.sh("$RUN -- cat /srv/shop/f").await, "saved\nnewer\n");
-    }
-
-    phase("also by a standby that has followed the lost cluster, and finds the lease free");
-    let holder = a.hold("--lease 1m", "", "").await;
-    let mut standby = b.start("$RUN --standby --lease 2s -- cat /srv/shop/f");
-    standby.says("has caught up").await;
-    drop(holder);
-    go_back(&mut cluster).await;
-    standby.exits_with(0, "saved\nnewer\n").await;
-
-    phase("a standby that is behind lets the last holder go first");
-    a.sh("umount -l /srv/shop; rm -r /srv/shop").await;
-    let mut holder = a.hold("--lease 1m", "", "echo newest > g").await;
-    let mut standby = b.start("$RUN --standby --lease 1m -- true");
-    standby.says("has caught up").await;
-    standby.signal(Signal::STOP);
-    holder.go_on();
-    holder.exits_with(0, "").await;
-    go_back(&mut cluster).await;
-    standby.signal(Signal::CONT);
-    standby.says("the cluster went back").await;
-    a.sh("$RUN -- true").await;
-    standby.exits_with(4, "newer than the cluster's").await;
-    let anew = "rm -r /srv/shop; $RUN --standby -- cat /srv/shop/g";
-    assert_eq!(b.sh(anew).await, "newest\n");
-
-    phase("it is refused once the worker has gone on elsewhere, and by another cluster");
-    go_back(&mut cluster).await;
-    b.sh(&format!("rm -r /srv/shop; {}", write("other"))).await;
-    a.fails("$RUN -- true", 4, &["newer than the cluster's", "export"])
-        .await;
-    a.fails("$RUN --standby -- true", 4, &["newer than the cluster's"])
-        .await;
-    let other = cluster.beside(ClusterOptions::new(1)).await;
-    a.fails(
-        &format!("$RUN --endpoints {} -- true", other.endpoints()),
-        4,
-        &["was used with cluster"],
-    )
-    .await;
-    other.finish().await;
-    let holder = b.hold("--lease 2s", "", "").await;
-    a.fails(
-        "touch /srv/shop/.dos/store/.dos-worker.adopt; $RUN --standby -- true",
-        4,
-        &["host2"],
-    )
-    .await;
-    a.sh("$RUN --take-over -- true").await;
-    holder.exits_with(4, "host1").await;
-    assert_eq!(b.sh("$RUN -- cat /srv/shop/f").await, "saved\nnewer\n");
-    cluster.finish().await;
-}
-
-#[tokio::test]
-async fn signals_and_exit_codes_pass_and_no_process_is_left() {
-    let Some((cluster, a, _)) = two_hosts().await else {
-        return;
-    };
-    a.fails("$RUN -- sh -c 'exit 42'", 42, &[]).await;
-    a.fails("$RUN -- /srv/shop/missing", 127, &["missing"])
-        .await;
-    a.fails(
-        "unshare -pf --mount-proc $RUN -- sh -c 'trap \"exit 9\" TERM; kill 1; sleep 100 & wait'",
-        9,
-        &[],
-    )
-    .await;
-
-    let path = cluster.dir().join("notify");
-    let manager = tokio::net::UnixDatagram::bind(&path).unwrap();
-    let program =
-        "trap \"echo reload\" HUP; trap \"exit 3\" INT; echo up; while :; do sleep 0.1; done";
-    let mut run = a.start(&format!(
-        "env --default-signal NOTIFY_SOCKET={} $RUN -- sh -c '{program}'",
-        path.display()
-    ));
-    let mut told = [0; 7];
-    tokio::time::timeout(WITHIN, manager.recv(&mut told))
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(&told, b"READY=1");
-    run.says("up").await;
-    run.signal(Signal::HUP);
-    run.says("reload").await;
-    run.signal(Signal::INT);
-    run.exits_with(3, "").await;
-
-    phase("a stopped process of a script without a terminal is not hung up");
-    a.sh("setsid --wait sh -c 'sleep 1000 & kill -STOP $!; $RUN -- sleep 0.3 && grep stopped /proc/$!/status; code=$?; kill -9 $!; exit $code'")
-        .await;
-
-    phase("a daemon ends with the program, with the guard, and with run");
-    let daemon = "exec 9> /srv/lock; flock 9; setsid -f sleep 1000";
-    for (end, code) in [("true", 0), ("kill -9 $PPID; sleep 1000", 137)] {
-        a.fails(&format!("$RUN -- sh -c '{daemon}; {end}'"), code, &[])
-            .await;
-        a.sh("flock -n /srv/lock true").await;
-    }
-    let run = a.hold("", daemon, "").await;
-    run.signal(Signal::KILL);
-    a.sh("flock /srv/lock true").await;
-    cluster.finish().await;
-}
-
-#[tokio::test]
 async fn a_user_who_is_not_root_runs_it_with_a_writers_certificate() {
     if !site::is_possible() {
         return;
@@ -262,6 +133,21 @@ async fn a_user_who_is_not_root_runs_it_with_a_writers_certificate() {
         "mine\nmine\n"
     );
     host.fails("grep ' /srv/[ab] ' /proc/mounts", 1, &[]).await;
+
+    phase("the directory of a standby takes no files of that user");
+    let mut holder = host.start(&format!("{line} --dir a -- sh -c 'echo up; cat'"));
+    holder.says("up").await;
+    let mut standby = host.start(&format!("{line} --standby --dir b -- true"));
+    standby.says("has caught up").await;
+    host.fails(
+        "setpriv --reuid 65534 touch /srv/b/stray",
+        1,
+        &["Permission denied"],
+    )
+    .await;
+    holder.go_on();
+    standby.exits_with(0, "").await;
+    host.sh("setpriv --reuid 65534 rm -r /srv/b").await;
     cluster.finish().await;
 }
 

@@ -5,6 +5,10 @@ use dos_cluster_tests::{TestCluster, eventually, phase, wait::check};
 use super::site::{
     Host, WITHIN, folds, is_folded, is_possible, noise, shown, shows, store, two_hosts,
 };
+use dos_cluster::{
+    client::{AppendOptions, AppendStream},
+    domain::JournalKind,
+};
 
 const MIB: u64 = 1 << 20;
 const COPY: &str =
@@ -162,8 +166,17 @@ async fn a_history_that_cannot_be_folded_is_a_finding_and_a_metric_until_it_is_r
     a.sh("$RUN -- sh -c 'echo kept > /srv/shop/f'").await;
     let before = super::site::next_second().await;
     // A record of an operation that no release knows.
-    a.sh(r"printf '\0\0\0\14\0\77\0\0\0\0\0\0\0\0\0\1' | $BIN journal append shop/db/dos-run.store --kind ops")
-        .await;
+    let (client, journal) = (cluster.client(), crate::journal("shop/db/dos-run.store"));
+    let (epoch, _) = client.open_worker(&journal.owner, None).await.unwrap();
+    let options = AppendOptions::of(&client);
+    let mut stream = AppendStream::open(&client, &journal, JournalKind::Ops, epoch, None, options)
+        .await
+        .unwrap();
+    stream
+        .append(vec![0, 0, 0, 12, 0, 63, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1].into())
+        .await
+        .unwrap();
+    stream.close().await.unwrap();
     let is_reported = async |is_so: bool| {
         let status = cluster.cli(&["status"]).await.stdout;
         let (_, metrics) = cluster.nodes[0].get("/metrics").await?;

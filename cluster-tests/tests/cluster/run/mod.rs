@@ -1,12 +1,16 @@
 //! `dos-cluster run`, on hosts that have a network and mounts of their own.
 
 mod command;
+mod copies;
 mod file_system;
 mod folds;
 mod moments;
+mod parent;
 mod restores;
 mod rewinds;
 mod rounds;
 pub(crate) mod site;
+mod slips;
 mod slow;
 mod space;
+mod went_back;

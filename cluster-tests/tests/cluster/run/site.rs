@@ -19,6 +19,9 @@ use rustix::{
 };
 
 pub(super) const WITHIN: Duration = Duration::from_secs(120);
+/// Mounts the disk of [`Host::add_disk`].
+pub(super) const MOUNT_DISK: &str =
+    "mount -o loop /srv/image /srv/shop; mount --bind /srv/shop /srv/below";
 /// Exists in the test's namespaces only.
 const SUBNET: &str = "10.84.0";
 
@@ -175,8 +178,30 @@ impl Host {
         self.output(script).await.done().stdout
     }
 
+    /// For destructors.
+    pub(super) fn sh_blocking(&self, script: &str) {
+        assert!(
+            self.command(script).status().unwrap().success() || std::thread::panicking(),
+            "{script}"
+        );
+    }
+
     pub(super) async fn fails(&self, script: &str, code: i32, words: &[&str]) {
         let _ = self.output(script).await.exits_with(code, words);
+    }
+
+    /// Gives the host an ext4 of so many MiB at `/srv/shop`. `/srv/below` shows it without the mount of `run`.
+    pub(super) async fn add_disk(&self, mib: u64) {
+        self.sh(&format!("cd /srv; truncate -s {mib}M image; mkfs.ext4 -q -b 4096 -E lazy_itable_init=0,lazy_journal_init=0 image; mkdir shop below\n{MOUNT_DISK}")).await;
+    }
+
+    /// Starts `run --standby` with a program that prints its files, and waits until it has caught up.
+    pub(super) async fn stand_by(&self, flags: &str) -> Running {
+        let mut running = self.start(&format!(
+            "$RUN --standby {flags} -- sh -c 'cd /srv/shop; grep -r . . | sort; echo holding; cat'"
+        ));
+        running.says("has caught up").await;
+        running
     }
 
     /// Starts one command in the background.
@@ -233,8 +258,14 @@ impl Running {
     }
 
     pub(super) async fn says(&mut self, words: &str) {
+        self.says_again(words, 1).await;
+    }
+
+    /// Waits until it has said something so often.
+    pub(super) async fn says_again(&mut self, words: &str, times: usize) {
         eventually(words, WITHIN, async || {
-            check(self.said().contains(words), String::new).inspect_err(|_| self.assert_alive())
+            check(self.said().matches(words).count() >= times, String::new)
+                .inspect_err(|_| self.assert_alive())
         })
         .await;
     }
@@ -301,6 +332,17 @@ pub(super) async fn shows(
     eventually(what, WITHIN, async || {
         let shown = shown(cluster).await;
         check(holds(&shown), || shown.to_string())
+    })
+    .await;
+}
+
+/// Waits until `status` has a finding, or has it no more.
+pub(super) async fn finds(cluster: &TestCluster, name: &str, is_found: bool) {
+    eventually(name, WITHIN, async || {
+        let status = cluster.cli(&["status", "-o", "json"]).await.done().stdout;
+        check(status.contains(&format!("\"{name}\"")) == is_found, || {
+            status
+        })
     })
     .await;
 }

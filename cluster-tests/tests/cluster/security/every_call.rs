@@ -28,8 +28,7 @@ use super::{admin, files::forge, secured};
 const PROBE: &str = "Health/Check";
 const ANY_ROLE: &str = "Health/ ServerReflection/ Cluster/Status";
 const LISTS: &str = "/List /Scan /Stat /WatchEndpoints /Locate Line";
-const WRITES: &str =
-    "Journals/ Checkpoints/ Workers/Open Workers/Takeover Workers/SetEndpoint Workers/ChangeLease";
+const WRITES: &str = "Journals/ Checkpoints/ Workers/Open Workers/Takeover Workers/SetEndpoint Workers/ChangeLease Workers/ReportCopy";
 const CLIENT_PORT: &str = "Journals/ Checkpoints/ Workers/ Jobs/ Backups/ Cluster/";
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}

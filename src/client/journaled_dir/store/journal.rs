@@ -8,9 +8,15 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use super::{Beginning, COMPARED_BYTES, JournaledDir, JournaledDirOptions, Local};
 use crate::{
-    client::{Client, ClientError, MirrorHandle, local_journal::SEGMENT_BYTES, tree::journal_name},
+    client::{
+        Client, ClientError, MirrorHandle,
+        journaled_dir::{
+            Beginning, COMPARED_BYTES, FoldOptions, JournaledDir, JournaledDirOptions, Local,
+        },
+        local_journal::SEGMENT_BYTES,
+        tree::journal_name,
+    },
     codec::ops::{Op, OpRecord},
     domain::{Offset, WorkerRef},
     env::fs,
@@ -19,6 +25,8 @@ use crate::{
 /// The local journal is trimmed in steps of at least this, and of at least [`STEP_BYTES_PER_FILE`]: each step lists all files.
 const STEP_BYTES: u64 = 16 << 20;
 const STEP_BYTES_PER_FILE: u64 = 1024;
+/// The upper half of a record's tag is the epoch that wrote it.
+pub(super) const EPOCH_SHIFT: u32 = 32;
 /// Unsent changes are sent at this size in any case.
 const GATHERED_BYTES_MAX: u64 = 256 << 10;
 const LARGE_REMOVAL_BYTES: u64 = 4 << 20;
@@ -109,7 +117,7 @@ impl StoreJournal {
         // The caller writes the files, so closing must sync all of them.
         dir.unclean = true;
         // Records of two epochs always differ, so the end of a journal tells whose it is.
-        dir.local().next_tag = dir.epoch().0 << 32 | 1;
+        dir.local().next_tag = dir.epoch().0 << EPOCH_SHIFT | 1;
         Ok(Self {
             dir,
             marks: Mutex::default(),
@@ -118,7 +126,7 @@ impl StoreJournal {
     }
 
     /// As [`JournaledDir::fold_when`].
-    pub(crate) fn fold_when(&self, options: super::FoldOptions) {
+    pub(crate) fn fold_when(&self, options: FoldOptions) {
         self.dir.fold_when(options);
     }
 

@@ -1,53 +1,44 @@
-//! The local copy of a [store](crate::client::tree) that another host may be writing: what it is worth, and how it follows the cluster.
-//!
-//! ```text
-//! a prefix of the cluster's journal                                    follows
-//! longer, and nobody has taken over since                              is ahead: opening it sends the rest
-//! different, from an older epoch or boot; dropped, or rewound       is stale: it holds nothing acknowledged that the cluster lacks
-//! different, and the cluster went back or is another one               is refused
-//! ```
+//! A copy whose journal is a prefix of the cluster's: applies what another host writes, and watches itself for damage.
 
 use std::{
+    collections::HashSet,
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
 
+use bytes::Bytes;
+
 use super::{
-    Beginning, COMPARED_BYTES, Local, Provenance, new_beginning,
-    open::{open_local, settle},
-    replay_error,
-    store::{Marks, StoreJournal, trim},
-    went_back::{InCluster, how_to_adopt},
+    PARKED_FILE,
+    journal::{Marks, trim},
+    remove, trust,
+    verify::{self, Verification},
 };
 use crate::{
     client::{
-        Client, ClientError, Floor, WorkerIdentity,
-        files::sync_tree,
-        identity,
-        local_journal::{LocalJournal, Scan},
-        mirror, small_file,
-        tree::journal_name,
+        Client, ClientError, Floor, WorkerIdentity, identity,
+        journaled_dir::{Local, Provenance, replay_error},
+        local_journal::Scan,
+        mirror,
+        tree::{DATA_DIR, Tree, journal_name},
     },
-    codec::ops::{OpReader, Record},
-    domain::{Epoch, JournalRef, Offset, WorkerRef},
-    env::fs,
+    codec::ops::{OpReader, OpRecord, Record},
+    domain::{Epoch, JournalRef, Offset},
+    env::{
+        fs, task,
+        time::{Duration, Instant},
+    },
     pb,
 };
 
-/// Exists in a store that was synced and closed although the cluster may lack its last changes.
-const PARKED_FILE: &str = "parked";
+/// How often the tables are checked, unless that takes more than a hundredth of the time.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// How long after a verification that did not come to its end the next one begins.
+const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// What a directory holds.
-#[derive(Debug)]
-pub(crate) enum LocalStore {
-    /// Nothing, or a copy that may be replaced.
-    Stale,
-    /// Changes that continue the cluster's.
-    Ahead,
-    Follows(Box<Replica>),
-}
-
-/// A copy whose journal is a prefix of the cluster's. The caller keeps other processes out of its directory.
+/// The caller keeps other processes out of its directory.
 #[derive(Debug)]
 pub(crate) struct Replica {
     client: Client,
@@ -59,220 +50,49 @@ pub(crate) struct Replica {
     /// The cluster and its journal, when they were last known to continue this copy.
     cluster: Option<String>,
     seen: pb::JournalStat,
-}
-
-impl LocalStore {
-    /// Whether opening the store replaces the cluster's files by its own.
-    pub(crate) fn begins_anew(directory: &Path) -> Result<bool, ClientError> {
-        new_beginning::is_due(directory)
-    }
-
-    /// Opens a store that is ahead, until the cluster has all of it.
-    pub(crate) async fn send(
-        client: &Client,
-        worker: &WorkerRef,
-        directory: &Path,
-    ) -> Result<(), ClientError> {
-        match StoreJournal::open(client, worker, directory).await {
-            Ok(journal) => journal
-                .mirror()
-                .wait_durable(journal.send())
-                .await
-                .map(drop),
-            Err(ClientError::Rejected { .. }) if Self::begins_anew(directory)? => {
-                Err(newer(worker, directory, true))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Syncs a store that was left in use, so that it still counts after a reboot. Blocks.
-    pub(crate) async fn park(directory: &Path) -> Result<(), ClientError> {
-        let identity = WorkerIdentity::read(directory)?;
-        let Some(mut identity) = identity.filter(|it| it.in_use.is_some() && it.is_intact()) else {
-            return Ok(());
-        };
-        let _lock = identity::DirectoryLock::take(directory)?;
-        let (_, local, scan) = open_local(directory, &journal_name()).await?;
-        settle(directory, local, scan, Offset::ZERO, &identity)?;
-        small_file::write_unsynced(&directory.join(PARKED_FILE), &[])?;
-        sync_tree(directory).map_err(|(path, e)| ClientError::local("sync", path, e))?;
-        identity.in_use = None;
-        identity.write_with(directory, &Provenance::read(directory)?)
-    }
-
-    /// Compares a directory with the cluster, which is not changed.
-    pub(crate) async fn examine(
-        client: &Client,
-        worker: &WorkerRef,
-        directory: &Path,
-    ) -> Result<Self, ClientError> {
-        let Some(identity) = WorkerIdentity::read(directory)? else {
-            return Ok(Self::Stale);
-        };
-        check_owner(&identity, worker, directory)?;
-        let is_intact = identity.is_intact();
-        if is_intact && new_beginning::is_due(directory)? {
-            return Ok(Self::Ahead);
-        }
-        let (journal, provenance) = (worker.journal(journal_name()), Provenance::read(directory)?);
-        let found = InCluster::ask(client, worker, "").await?;
-        let mut seen = pb::JournalStat::default();
-        if found.epoch.is_some() {
-            let answer = mirror::stat(client, &journal).await?;
-            seen = answer.stat.unwrap_or_default();
-        }
-        let went_back = provenance
-            .cluster
-            .as_ref()
-            .is_some_and(|id| *id != found.cluster)
-            || found.epoch < Some(identity.epoch)
-            || Beginning::read(directory, &journal.journal)?.at.0 > seen.tail;
-        let stale_unless = |is_needed| match is_needed {
-            true => Err(newer(worker, directory, is_intact)),
-            false => Ok(Self::Stale),
-        };
-        if !is_intact {
-            return stale_unless(went_back);
-        }
-        let (_, local, scan) = open_local(directory, &journal.journal).await?;
-        let (end, tail) = (scan.whole, Offset(seen.tail));
-        let is_current = found.epoch <= Some(identity.epoch);
-        if end > tail && (is_current || tail == Offset::ZERO && went_back) {
-            if went_back {
-                match found
-                    .check(client, worker, directory, identity.epoch, &provenance)
-                    .await
-                {
-                    Err(ClientError::LocalState { .. }) => return stale_unless(true),
-                    checked => checked?,
-                }
-            }
-            return Ok(Self::Ahead);
-        }
-        let was_durable = identity.in_use.is_none() && !directory.join(PARKED_FILE).exists();
-        let seen = with_records_before(client, &journal, seen, end).await?;
-        match is_prefix(client, (&journal, &seen), (&local, &scan), is_current).await? {
-            Some(true) => {}
-            Some(false) => {
-                return stale_unless(went_back || is_current || was_durable);
-            }
-            None => return stale_unless(went_back),
-        }
-        let mut replica = Replica {
-            client: client.clone(),
-            local: Mutex::new(settle(directory, local, scan, tail, &identity)?),
-            directory: directory.to_owned(),
-            marks: Mutex::default(),
-            journal,
-            identity,
-            cluster: Some(found.cluster),
-            seen,
-        };
-        replica.mark(found.epoch.unwrap_or_default())?;
-        Ok(Self::Follows(Box::new(replica)))
-    }
-}
-
-fn check_owner(
-    identity: &WorkerIdentity,
-    worker: &WorkerRef,
-    directory: &Path,
-) -> Result<(), ClientError> {
-    if identity.worker != *worker {
-        return Err(ClientError::Refused {
-            what: format!("use {} for worker {worker}", directory.display()),
-            why: format!(
-                "it belongs to worker {}; give each worker a directory of its own",
-                identity.worker
-            ),
-        });
-    }
-    Ok(())
-}
-
-/// The journal with a beginning after which its own records lead up to `end`, if the cluster still has one; else as it is `now`.
-async fn with_records_before(
-    client: &Client,
-    journal: &JournalRef,
-    now: pb::JournalStat,
-    end: Offset,
-) -> Result<pb::JournalStat, ClientError> {
-    if end > now.own_from() || now.folded.is_none() {
-        return Ok(now);
-    }
-    for at in [Offset(end.0.saturating_sub(1)), end] {
-        let earlier = mirror::stat(&client.with_beginning(at), journal)
-            .await?
-            .stat;
-        let leads_there = |it: &pb::JournalStat| !it.rewound && it.own_from() <= at;
-        if let Some(earlier) = earlier.filter(leads_there) {
-            return Ok(earlier);
-        }
-    }
-    Ok(now)
-}
-
-/// Whether the cluster's journal begins with the local one; `None` if a fold has left nothing to compare.
-async fn is_prefix(
-    client: &Client,
-    (journal, seen): (&JournalRef, &pb::JournalStat),
-    (local, scan): (&LocalJournal, &Scan),
-    is_current: bool,
-) -> Result<Option<bool>, ClientError> {
-    let (end, own_from) = (scan.whole, seen.folded.unwrap_or_default().own_from);
-    if end.0 > seen.tail {
-        return Ok(Some(false));
-    }
-    let from = Offset(end.0.saturating_sub(COMPARED_BYTES).max(own_from)).max(scan.own_from);
-    if from >= end {
-        return Ok((from == end && (is_current || end == Offset::ZERO)).then_some(true));
-    }
-    let there = client
-        .with_beginning(from)
-        .read(journal, from, Some(end), Floor::Linearizable)
-        .await?;
-    let now = there.header().and_then(|header| header.stat.as_ref());
-    if !now.is_some_and(|now| seen.goes_on(now, from.0)) {
-        return Err(ClientError::JournalCut {
-            journal: journal.clone(),
-        });
-    }
-    let file = local.file();
-    let difference = mirror::compare(there, &file, file.path(), |_| {}).await?;
-    Ok(Some(difference.is_none()))
-}
-
-/// The refusal to replace a copy that may be the only one.
-fn newer(worker: &WorkerRef, directory: &Path, is_intact: bool) -> ClientError {
-    let adopt = if is_intact {
-        format!("; or, {}", how_to_adopt(directory))
-    } else {
-        String::new()
-    };
-    ClientError::Refused {
-        what: format!("replace {}", directory.display()),
-        why: format!(
-            "it may be newer than the cluster's copy of worker {worker}: the cluster was restored or recovered, or is another one. \
-             Save the files with `dos-cluster export`, and remove the directory to go on with the cluster's{adopt}"
-        ),
-    }
+    /// Once this is set, the copy does not follow any more.
+    pub(crate) damage: Option<String>,
+    verification: Option<Verification>,
+    check_at: Instant,
+    verify_not_before: Instant,
 }
 
 impl Replica {
-    /// Applies the whole records that the cluster has by now, and returns their end; `None` if the journal may not continue this copy.
-    /// Blocks on the disk, so that cancelling loses nothing.
+    pub(super) fn new(
+        client: &Client,
+        directory: &Path,
+        identity: WorkerIdentity,
+        local: Local,
+        (cluster, seen): (String, pb::JournalStat),
+    ) -> Self {
+        Self {
+            client: client.clone(),
+            journal: identity.worker.journal(journal_name()),
+            directory: directory.to_owned(),
+            identity,
+            local: Mutex::new(local),
+            marks: Mutex::default(),
+            cluster: Some(cluster),
+            seen,
+            damage: None,
+            verification: None,
+            check_at: Instant::now(),
+            verify_not_before: Instant::now(),
+        }
+    }
+
+    /// Applies the whole records that the cluster has by now, and returns their end; `None` if the journal may not continue this copy,
+    /// or that is damaged. Blocks on the disk, so that cancelling loses nothing.
     pub(crate) async fn catch_up(&mut self) -> Result<Option<Offset>, ClientError> {
-        let from = self.local().journal.length();
+        let from = self.end();
         let client = self.client.with_beginning(from);
         let now = mirror::stat(&client, &self.journal)
             .await?
             .stat
             .unwrap_or_default();
-        if !self.continues(&now, from) {
+        if !self.is_continued_by(&now).await? {
             return Ok(None);
         }
-        self.set_epoch(Epoch(now.token.unwrap_or_default().epoch))?;
         if now.tail == from.0 {
             return Ok(Some(from));
         }
@@ -283,66 +103,172 @@ impl Replica {
             .header()
             .and_then(|header| header.stat.clone())
             .unwrap_or_default();
-        if !self.continues(&now, from) {
+        if !self.is_continued_by(&now).await? {
             return Ok(None);
         }
+        let malformed = |source| ClientError::MalformedJournal {
+            journal: journal_name(),
+            source,
+        };
         let mut records = OpReader::new(from.0);
         while let Some((at, bytes)) = read.next().await? {
             records.push(bytes);
-            while let Some(record) =
-                records
-                    .next_record()
-                    .map_err(|source| ClientError::MalformedJournal {
-                        journal: journal_name(),
-                        source,
-                    })?
-            {
+            let mut present = HashSet::new();
+            while let Some(record) = records.next_record().map_err(malformed)? {
                 // The mark of a new beginning, which counts only as a whole.
                 let Record::Op { offset, record } = record else {
                     return Ok(None);
                 };
-                let local = self.local.get_mut().unwrap_or_else(PoisonError::into_inner);
-                local.journal.append(&record)?;
-                local
-                    .files
-                    .apply(offset, &record)
-                    .map_err(|e| replay_error(&self.directory, e))?;
-                local.made.note(&record.op);
-                self.marks
-                    .get_mut()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .note(Offset(offset));
+                // A write would create a missing file anew, and hide that it is empty.
+                let path = record.op.path();
+                if present.insert(path.clone())
+                    && self.local().made.contains(path)
+                    && !is_there(&self.directory, path)
+                {
+                    self.damage = Some(missing(path));
+                    return Ok(None);
+                }
+                self.apply(offset, &record)?;
             }
             trim(&self.directory, &self.local, &self.marks, at)?;
         }
-        Ok(Some(self.local().journal.length()))
+        Ok(Some(self.end()))
     }
 
-    fn continues(&self, now: &pb::JournalStat, end: Offset) -> bool {
-        self.cluster == self.client.choice().cluster()
-            && !now.rewound
-            && now.tail >= end.0
-            && self.seen.goes_on(now, end.0)
-    }
-
-    /// Records a newer epoch whose changes the copy has.
-    pub(crate) fn set_epoch(&mut self, epoch: Epoch) -> Result<(), ClientError> {
-        if epoch > self.identity.epoch {
-            self.mark(epoch)?;
+    fn apply(&mut self, offset: u64, record: &OpRecord) -> Result<(), ClientError> {
+        if let Some(verification) = &self.verification {
+            verification.leave_out(&record.op);
         }
+        let local = self.local.get_mut().unwrap_or_else(PoisonError::into_inner);
+        local.journal.append(record)?;
+        local
+            .files
+            .apply(offset, record)
+            .map_err(|e| replay_error(&self.directory, e))?;
+        local.made.note(&record.op);
+        self.marks
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .note(Offset(offset));
         Ok(())
     }
 
-    /// Marks the copy as in use: from now on it counts only during this boot.
-    fn mark(&mut self, epoch: Epoch) -> Result<(), ClientError> {
+    /// Whether the journal as it is `now` continues this copy; records its epoch if so.
+    async fn is_continued_by(&mut self, now: &pb::JournalStat) -> Result<bool, ClientError> {
+        let end = self.end().0;
+        let continues = self.damage.is_none()
+            && self.cluster == self.client.cluster_id()
+            && !now.rewound
+            && now.tail >= end
+            && self.seen.goes_on(now, end);
+        let epoch = Epoch(now.token.unwrap_or_default().epoch);
+        if continues && epoch > self.identity.epoch {
+            self.mark(epoch, None).await?;
+        }
+        Ok(continues)
+    }
+
+    /// Looks whether all files are there; with `tables` it reads those, too. Cancelling this loses nothing.
+    pub(crate) async fn check(&mut self, tables: bool) {
+        let made = self.local().made.paths();
+        let found = find_damage(&self.directory, made, tables).await;
+        let lost = || {
+            (!trust::is_noted(&self.directory))
+                .then(|| "it may have lost pages that were not synced".to_owned())
+        };
+        self.damage = self.damage.take().or(found).or_else(lost);
+    }
+
+    /// Does the checks that are due. Cancelling this loses nothing.
+    pub(crate) async fn watch(&mut self, verify_every: Duration) {
+        let began = Instant::now();
+        if began >= self.check_at {
+            self.check(true).await;
+            self.check_at = Instant::now() + CHECK_EVERY.max(100 * began.elapsed());
+        }
+        if let Some(ended) = self.verification.take_if(|it| it.is_finished()) {
+            match ended.outcome().await {
+                Ok(None) => tracing::info!("the local copy is the same as the cluster's"),
+                Ok(damage) => self.damage = damage,
+                Err(error) => {
+                    tracing::warn!(%error, "the comparison of the local copy with the cluster is put off")
+                }
+            }
+            self.verify_not_before = Instant::now() + VERIFY_AGAIN_AFTER.min(verify_every);
+        } else if self.verification.is_none()
+            && began >= self.verify_not_before
+            && verify::is_due(&self.directory, verify_every)
+        {
+            let end = self.end();
+            self.verification = Some(Verification::start(
+                &self.client,
+                &self.journal,
+                &self.directory,
+                end,
+            ));
+        }
+    }
+
+    /// Marks the copy as in use under an epoch whose changes it has; `written` is the newest that this host has taken itself.
+    pub(crate) async fn mark(
+        &mut self,
+        epoch: Epoch,
+        written: Option<Epoch>,
+    ) -> Result<(), ClientError> {
+        let mut provenance =
+            Provenance::of_store(&self.client, &self.journal.owner, self.seen.id).await?;
+        (provenance.cluster, provenance.written) = (self.cluster.clone(), written);
         (self.identity.epoch, self.identity.in_use) = (epoch, identity::this_boot());
-        self.identity
-            .write_with(&self.directory, &Provenance::now(self.cluster.clone()))?;
-        fs::remove_file(self.directory.join(PARKED_FILE)).ok();
-        Ok(())
+        self.identity.write_with(&self.directory, &provenance)?;
+        remove(&self.directory, PARKED_FILE)
+    }
+
+    fn end(&mut self) -> Offset {
+        self.local().journal.length()
     }
 
     fn local(&mut self) -> &mut Local {
         self.local.get_mut().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// What is wrong with a store that must have the files `made`, as far as that shows without reading them.
+pub(super) async fn find_damage(
+    directory: &Path,
+    made: Vec<Bytes>,
+    tables: bool,
+) -> Option<String> {
+    let directory = directory.to_owned();
+    let find = move || {
+        // Listing the files is much quicker than asking for each.
+        let listed = fs::list_dir(&directory.join(DATA_DIR)).unwrap_or_default();
+        let listed: HashSet<_> = listed
+            .into_iter()
+            .map(|name| Path::new(DATA_DIR).join(name))
+            .collect();
+        let is_missing = |path: &&Bytes| {
+            !listed.contains(Path::new(OsStr::from_bytes(path))) && !is_there(&directory, path)
+        };
+        let missing = made.iter().find(is_missing).map(|path| missing(path));
+        missing.or_else(|| {
+            Some(Tree::damage(
+                &tables.then(|| Tree::load(&directory))?.err()?,
+            ))
+        })
+    };
+    task::blocking(find).await
+}
+
+/// Says so if the file of a journal's last record is missing: applying that record again would hide it.
+pub(super) fn find_last_missing(directory: &Path, scan: &Scan) -> Option<String> {
+    let path = scan.last.as_ref()?.1.op.path();
+    (scan.made.contains(path) && !is_there(directory, path)).then(|| missing(path))
+}
+
+fn is_there(directory: &Path, path: &[u8]) -> bool {
+    directory.join(OsStr::from_bytes(path)).is_file()
+}
+
+fn missing(path: &[u8]) -> String {
+    format!("its file {} is missing", path.escape_ascii())
 }

@@ -51,7 +51,6 @@ impl Native {
         })
     }
 
-    #[cfg(feature = "cli")]
     pub(super) fn make_plain(&mut self, left_out: Segmented) {
         self.plain = Some(left_out);
     }

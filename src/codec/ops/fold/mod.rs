@@ -82,17 +82,9 @@ enum Phase {
     Copy(Plan),
 }
 
-fn padding_of(journal: &Journal) -> OffsetRange {
-    OffsetRange {
-        from: journal.fold.map_or(Offset::ZERO, |fold| fold.base_end),
-        to: journal.own_from(),
-    }
-}
-
 impl Folder {
-    /// Folds a journal up to `to`, or to the last offset before it that is neither within a record nor within a group.
-    pub(crate) fn new(journal: &Journal, to: Offset, bounds: Bounds) -> Self {
-        let padding = padding_of(journal);
+    /// Folds a journal with this `padding` up to `to`, or to the last offset before it that is neither within a record nor within a group.
+    pub(crate) fn new(padding: OffsetRange, to: Offset, bounds: Bounds) -> Self {
         let live = Live::exact(Key::default(), bounds.ranges);
         Self {
             padding,
@@ -138,7 +130,7 @@ pub(crate) struct Tally(Scan);
 impl Tally {
     pub(crate) fn new(journal: &Journal) -> Self {
         let live = Live::in_blocks(Bounds::DEFAULT.ranges);
-        Self(Scan::new(padding_of(journal), live))
+        Self(Scan::new(journal.padding(), live))
     }
 
     /// Everything before this offset was read.

@@ -185,7 +185,10 @@ fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -
         };
         html!("<div><bdi>{}</bdi>{}</div>", standby.host, state)
     };
-    let standbys = (!lease.standbys.is_empty()).then(|| all(lease.standbys.iter().map(standby)));
+    let lost = summary.has_lost_standby.then(|| badge("warning", "lost"));
+    let standbys = (!lease.standbys.is_empty())
+        .then(|| all(lease.standbys.iter().map(standby)))
+        .or(lost);
     let reach = summary.reach.map(|(age_ms, is_shortened)| {
         let shortened = is_shortened.then(|| badge("", "shortened"));
         html!("{}{}", span(age_ms / 1000), all(shortened))

@@ -1,0 +1,108 @@
+//! An operator's slips around a worker of `run` lose nothing.
+
+use dos_cluster_tests::phase;
+use rustix::process::Signal;
+
+use super::site::{self, two_hosts};
+
+#[tokio::test]
+async fn commands_for_other_workers_do_not_harm_it() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let mut holder = a
+        .hold("--standby --lease 2s", "echo kept > f; sync f", "")
+        .await;
+    let epoch = site::shown(&cluster).await["epoch"].clone();
+    b.sh(&format!(
+        "$BIN checkpoint commit shop/db 1 --epoch {epoch} dos-run.store=0"
+    ))
+    .await;
+    for (line, cure) in [
+        (
+            "journal rm --yes shop/db/dos-run.store",
+            "worker rm shop/db",
+        ),
+        (
+            "journal append shop/db/dos-run.store < /dev/null",
+            "in the mount",
+        ),
+        ("worker takeover shop/db --at 1", "worker rewind"),
+        (
+            "restore --job shop --worker db --at 1 --to /srv/cut",
+            "--copy",
+        ),
+    ] {
+        b.fails(&format!("$BIN {line}"), 4, &[cure]).await;
+    }
+    a.sh("echo more >> /srv/shop/f; sync /srv/shop/f").await;
+    assert_eq!(site::shown(&cluster).await["epoch"], epoch);
+
+    phase("a restore gives the files, although a standby takes over meanwhile");
+    a.sh(&site::noise("large", 60, 1)).await;
+    let standby = b.stand_by("--lease 2s").await;
+    let restore = "$BIN restore --job shop --worker db --to /srv/plain; grep -q more /srv/plain/f";
+    b.fails(restore, 0, &["starts the program again"]).await;
+    drop(standby);
+
+    phase("the copy of a removed worker is not given up for a new one of that name");
+    holder.signal(Signal::KILL);
+    holder.exits().await;
+    b.sh("$BIN worker rm shop/db --now --yes; $BIN run --job shop --worker db --dir /srv/new -- true").await;
+    a.fails("$RUN --standby -- true", 4, &["was removed", "export"])
+        .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_bare_directory_takes_no_files() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let orders = "exec 9> /srv/shop/lock; echo up; for i in $(seq 100000); do echo $i > /srv/shop/order$i && sync /srv/shop && echo $i > /srv/acked; done";
+    let mut holder = a.start(&format!("$RUN -- sh -c '{orders}'"));
+    holder.says("up").await;
+    let mut standby = b.stand_by("").await;
+    b.fails("echo stray > /srv/shop/f", 2, &["not permitted"])
+        .await;
+
+    a.sh("umount -l /srv/shop").await;
+    holder.exits_with(4, "its directory was unmounted").await;
+    assert_eq!(a.sh("ls -A /srv/shop").await, ".dos\n");
+    standby.says("holding").await;
+    let acked = a.sh("cat /srv/acked").await;
+    b.sh(&format!("test -s /srv/shop/order{acked}")).await;
+
+    phase("the seal goes when run is killed, and else at the next start");
+    drop(standby);
+    b.sh("umount -l /srv/shop; flock /srv/shop/.dos rm -r /srv/shop")
+        .await;
+    a.sh("chattr +i /srv/shop; $RUN -- true; chattr +i /srv/shop; $BIN restore --job shop --worker db --to /srv/shop --force; touch /srv/shop/plain").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn an_import_widens_no_access_and_lists_what_it_drops() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    // As `setfacl -m u:1000:rw` leaves it.
+    let acl = "bytes([2, 0, 0, 0]) + b\"\".join(struct.pack(\"<HHi\", *it) for it in [(1, 6, -1), (2, 6, 1000), (4, 0, -1), (16, 6, -1), (32, 0, -1)])";
+    a.sh(&format!(
+        "mkdir /srv/shop; cd /srv/shop; touch secret noted; chmod 600 secret
+        python3 -c 'import os, struct; os.setxattr(\"secret\", \"system.posix_acl_access\", {acl}); os.setxattr(\"noted\", \"user.origin\", b\"x\")'
+        test $(stat -c %a secret) = 660"
+    )).await;
+    let import = "$RUN --import -- sh -c 'test $(stat -c %a /srv/shop/secret) = 600'";
+    a.fails(
+        import,
+        0,
+        &[
+            "not kept: the ACL",
+            "/srv/shop/secret",
+            "user.origin of /srv/shop/noted",
+        ],
+    )
+    .await;
+    cluster.finish().await;
+}

@@ -1,0 +1,420 @@
+//! Gathers the facts about a local copy, and carries out the [verdict](super::verdict) on it.
+
+use std::path::Path;
+
+use super::{
+    LocalStore, PARKED_FILE, Replica, consent,
+    journal::EPOCH_SHIFT,
+    replica::{find_damage, find_last_missing},
+    trust,
+    verdict::{Bytes, Facts, Lineage, Local, Verdict, decide},
+};
+use crate::{
+    client::{
+        Client, ClientError, Floor, WorkerIdentity,
+        journaled_dir::{
+            Beginning, COMPARED_BYTES, Provenance, new_beginning,
+            open::{open_local, settle},
+            went_back::{Doubt, InCluster},
+        },
+        local_journal::{LocalJournal, Scan},
+        mirror,
+        tree::{JOURNAL, journal_name},
+    },
+    domain::{Epoch, JournalRef, Offset, WorkerRef},
+    env::fs,
+    pb::{self, CopyPosition},
+};
+
+/// The extension of a store that was set aside.
+const KEPT: &str = "damaged";
+
+/// The result of an examination.
+#[derive(Debug)]
+pub(crate) struct Examined {
+    pub(crate) store: LocalStore,
+    /// The id of the cluster that this is true for.
+    pub(crate) cluster: String,
+    /// Where the copy is, if its cluster has gone back since.
+    pub(crate) former: Option<CopyPosition>,
+    /// Where the cluster is, if it was restored and the worker has not gone on since.
+    pub(crate) backup: Option<CopyPosition>,
+    pub(crate) damage: Option<String>,
+}
+
+/// A copy and its cluster.
+struct Examination<'a> {
+    client: &'a Client,
+    journal: JournalRef,
+    directory: &'a Path,
+    found: InCluster,
+    seen: pb::JournalStat,
+    /// The same with an earlier beginning, if the copy ends before the newest one.
+    earlier: Option<pb::JournalStat>,
+    provenance: Provenance,
+    /// The local journal, if the copy is sound.
+    opened: Option<(LocalJournal, Scan)>,
+    damage: Option<String>,
+}
+
+impl LocalStore {
+    /// Compares a directory with the cluster, which is not changed. Refuses one that can be neither used nor replaced.
+    pub(crate) async fn examine(
+        client: &Client,
+        worker: &WorkerRef,
+        directory: &Path,
+    ) -> Result<Examined, ClientError> {
+        let (identity, damage) = match WorkerIdentity::read(directory) {
+            Ok(None) if directory.join(JOURNAL).exists() => {
+                (None, Some("its identity file is missing".into()))
+            }
+            Ok(identity) => (identity, None),
+            Err(ClientError::LocalState { why, .. }) => {
+                (None, Some(format!("its identity file is damaged: {why}")))
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(identity) = &identity {
+            check_owner(identity, worker, directory)?;
+        }
+        let journal = worker.journal(journal_name());
+        let by = new_beginning::signature(directory, &journal.journal)?;
+        let found = InCluster::ask(client, worker, by.as_deref().unwrap_or_default()).await?;
+        let seen = match found.epoch {
+            Some(_) => mirror::stat(client, &journal).await?.stat,
+            None => None,
+        };
+        let mut examination = Examination {
+            client,
+            journal,
+            directory,
+            found,
+            damage,
+            seen: seen.unwrap_or_default(),
+            provenance: Provenance::default(),
+            earlier: None,
+            opened: None,
+        };
+        let mut facts = examination.of_cluster();
+        if let Some(identity) = &identity {
+            examination
+                .add_copy(&mut facts, identity, by.is_some())
+                .await?;
+        }
+        examination.check_before_sending(&mut facts).await;
+        examination.conclude(&facts, identity).await
+    }
+}
+
+impl Examination<'_> {
+    fn of_cluster(&self) -> Facts {
+        Facts {
+            copy: self.damage.as_ref().map(|_| Local::Unidentified),
+            lineage: if self.found.is_restored() {
+                Lineage::Restored
+            } else {
+                Lineage::Same
+            },
+            cluster: CopyPosition {
+                epoch: self.found.epoch.unwrap_or_default().0,
+                end: self.seen.tail,
+                is_complete: false,
+            },
+            bytes: Bytes::Unknown,
+            continued: self.found.copies.continued,
+            offer: self.found.copies.offer,
+            begins_anew: false,
+        }
+    }
+
+    async fn add_copy(
+        &mut self,
+        facts: &mut Facts,
+        identity: &WorkerIdentity,
+        is_sending: bool,
+    ) -> Result<(), ClientError> {
+        let directory = self.directory;
+        self.provenance = Provenance::read(directory)?;
+        facts.lineage = self.lineage(identity)?;
+        let is_intact = trust::is_intact(identity, directory);
+        if is_intact {
+            trust::note(directory)?;
+            facts.begins_anew = is_sending && self.found.is_ours
+                || consent::is_given(directory, &self.state())?
+                || is_sending && matches!(facts.lineage, Lineage::Restored | Lineage::RolledBack);
+        }
+        // A new beginning needs no journal, and may have removed it.
+        if is_intact && !(is_sending && facts.begins_anew) {
+            match open_local(directory, &self.journal.journal).await {
+                Ok((_, local, scan)) => {
+                    self.damage = find_last_missing(directory, &scan);
+                    self.opened = Some((local, scan));
+                }
+                Err(ClientError::LocalState { why, .. }) => {
+                    self.damage = Some(format!("its journal is damaged: {why}"))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let scan = self.opened.as_ref().map(|(_, scan)| scan);
+        let is_complete = self.provenance.written == Some(identity.epoch);
+        // A standby may know of an epoch before it has all changes of the previous one.
+        let written = scan
+            .and_then(|scan| scan.last.as_ref())
+            .map(|(_, record)| record.tag >> EPOCH_SHIFT);
+        let written = written.filter(|epoch| !is_complete && (1..identity.epoch.0).contains(epoch));
+        facts.copy = Some(Local::Known {
+            epoch: identity.epoch.0,
+            position: CopyPosition {
+                epoch: written.unwrap_or(identity.epoch.0),
+                end: scan.map_or(u64::MAX, |scan| scan.whole.0),
+                is_complete,
+            },
+            is_sound: is_intact && self.damage.is_none(),
+            was_durable: identity.in_use.is_none() && !directory.join(PARKED_FILE).exists(),
+        });
+        if let Some((local, scan)) = self
+            .opened
+            .as_ref()
+            .filter(|(_, scan)| scan.whole.0 <= self.seen.tail)
+        {
+            let seen =
+                with_records_before(self.client, &self.journal, &self.seen, scan.whole).await?;
+            facts.bytes = compare(
+                self.client,
+                (&self.journal, seen.as_ref().unwrap_or(&self.seen)),
+                (local, scan),
+            )
+            .await?;
+            self.earlier = seen;
+        }
+        Ok(())
+    }
+
+    fn lineage(&self, identity: &WorkerIdentity) -> Result<Lineage, ClientError> {
+        let (found, provenance) = (&self.found, &self.provenance);
+        let has_new_id = provenance
+            .cluster
+            .as_ref()
+            .is_some_and(|id| *id != found.cluster);
+        let has_epoch = !has_new_id && found.epoch >= Some(identity.epoch);
+        if has_epoch && provenance.journal.is_some_and(|id| id != self.seen.id) {
+            return Ok(Lineage::Removed);
+        }
+        if has_epoch
+            && Beginning::read(self.directory, &self.journal.journal)?.at.0 <= self.seen.tail
+        {
+            return Ok(Lineage::Same);
+        }
+        Ok(match found.doubt(identity.epoch, provenance) {
+            Some(Doubt::OtherCluster) => Lineage::Other,
+            Some(Doubt::Removed) => Lineage::Removed,
+            _ if has_new_id && found.is_restored() => Lineage::Restored,
+            None if !found.is_ours => Lineage::RolledBack,
+            _ => Lineage::WentOn,
+        })
+    }
+
+    /// Looks for damage in a copy that would be sent: the cluster could not repair it afterwards.
+    async fn check_before_sending(&mut self, facts: &mut Facts) {
+        if decide(facts) != Verdict::Send {
+            return;
+        }
+        let made = self.opened.as_ref().map(|(_, scan)| scan.made.paths());
+        self.damage = find_damage(self.directory, made.unwrap_or_default(), true).await;
+        if let Some(Local::Known { is_sound, .. }) = &mut facts.copy {
+            *is_sound = self.damage.is_none();
+        }
+    }
+
+    async fn conclude(
+        mut self,
+        facts: &Facts,
+        identity: Option<WorkerIdentity>,
+    ) -> Result<Examined, ClientError> {
+        let (directory, verdict) = (self.directory, decide(facts));
+        let cluster = self.found.cluster.clone();
+        let backup = self.found.is_restored().then_some(facts.cluster);
+        tracing::debug!(?facts, ?verdict, "examined the local copy");
+        let store = match (verdict, identity, self.opened.take()) {
+            (Verdict::Follow, Some(identity), Some((local, scan))) => {
+                let local = settle(directory, local, scan, Offset(self.seen.tail), &identity)?;
+                let seen = self.earlier.take().unwrap_or(self.seen);
+                let mut replica = Replica::new(
+                    self.client,
+                    directory,
+                    identity,
+                    local,
+                    (self.found.cluster, seen),
+                );
+                replica
+                    .mark(Epoch(facts.cluster.epoch), self.provenance.written)
+                    .await?;
+                LocalStore::Follows(Box::new(replica))
+            }
+            (Verdict::Send, ..) => LocalStore::Ahead,
+            (Verdict::Wait, ..) => LocalStore::Overtaken,
+            (Verdict::Refuse, ..) => return Err(self.refusal(facts)?),
+            (Verdict::SetAside, ..) => {
+                let damage = self
+                    .damage
+                    .take()
+                    .unwrap_or_else(|| "its journal differs from the cluster's".into());
+                set_aside(directory, &damage)?;
+                self.damage = Some(damage);
+                LocalStore::Stale
+            }
+            (_, identity, _) => {
+                if identity.is_some_and(|it| !trust::is_intact(&it, directory)) {
+                    tracing::info!(
+                        "the local copy may have lost pages that were not synced, so it is restored"
+                    );
+                }
+                LocalStore::Stale
+            }
+        };
+        let former = match facts.copy {
+            Some(Local::Known { position, .. }) if facts.lineage != Lineage::Same => Some(position),
+            _ => None,
+        };
+        Ok(Examined {
+            store,
+            cluster,
+            former,
+            backup,
+            damage: self.damage,
+        })
+    }
+
+    fn state(&self) -> String {
+        consent::state(&self.found.cluster, &self.seen)
+    }
+
+    /// The refusal to replace a copy that may be the only one.
+    fn refusal(&self, facts: &Facts) -> Result<ClientError, ClientError> {
+        let cause = match facts.lineage {
+            Lineage::Other => format!(
+                "it was used with cluster {}, but the endpoints lead to cluster {}",
+                self.provenance.cluster.as_deref().unwrap_or_default(),
+                self.found.cluster
+            ),
+            Lineage::Removed => {
+                "that worker was removed, or the endpoints lead to another cluster".into()
+            }
+            Lineage::Same => "the cluster lacks some of its changes".into(),
+            Lineage::WentOn => {
+                "the cluster was restored or recovered, and the worker has gone on elsewhere".into()
+            }
+            Lineage::Restored | Lineage::RolledBack => {
+                "the cluster was restored or recovered".into()
+            }
+        };
+        let other_way = match (facts.copy, &self.damage) {
+            (Some(Local::Known { is_sound: true, .. }), _) => format!("; or, {}", consent::ask(self.directory, &self.state())?),
+            (_, Some(damage)) => format!(". It cannot be sent, because {damage}"),
+            _ => ". It cannot be sent, because it may have lost pages that were not synced; start the other hosts first".into(),
+        };
+        Ok(ClientError::Refused {
+            what: format!("replace {}", self.directory.display()),
+            why: format!(
+                "it may be newer than the cluster's copy of worker {}: {cause}. \
+                 Save the files with `dos-cluster export`, and remove the directory to go on with the cluster's{other_way}",
+                self.journal.owner
+            ),
+        })
+    }
+}
+
+/// Keeps a store beside the place of its successor. Only one is kept, and none is deleted.
+fn set_aside(directory: &Path, damage: &str) -> Result<(), ClientError> {
+    let kept = directory.with_extension(KEPT);
+    if kept.exists() {
+        return Err(ClientError::LocalState {
+            path: directory.to_owned(),
+            why: format!(
+                "{damage}, and {} has an earlier damaged copy",
+                kept.display()
+            ),
+            next: "check this host's disk, and remove both".into(),
+        });
+    }
+    fs::rename(directory, &kept).map_err(|e| ClientError::local("move", directory, e))?;
+    tracing::warn!(
+        "the local copy is kept as .dos/store.{KEPT} until you remove it, because {damage}"
+    );
+    Ok(())
+}
+
+fn check_owner(
+    identity: &WorkerIdentity,
+    worker: &WorkerRef,
+    directory: &Path,
+) -> Result<(), ClientError> {
+    if identity.worker != *worker {
+        return Err(ClientError::Refused {
+            what: format!("use {} for worker {worker}", directory.display()),
+            why: format!(
+                "it belongs to worker {}; give each worker a directory of its own",
+                identity.worker
+            ),
+        });
+    }
+    Ok(())
+}
+
+/// The journal with an earlier beginning than it has `now`, if the cluster still has one whose own records lead up to `end`.
+async fn with_records_before(
+    client: &Client,
+    journal: &JournalRef,
+    now: &pb::JournalStat,
+    end: Offset,
+) -> Result<Option<pb::JournalStat>, ClientError> {
+    if end > now.own_from() || now.folded.is_none() {
+        return Ok(None);
+    }
+    for at in [Offset(end.0.saturating_sub(1)), end] {
+        let earlier = mirror::stat(&client.with_beginning(at), journal)
+            .await?
+            .stat;
+        if let Some(earlier) = earlier.filter(|it| !it.rewound && it.own_from() <= at) {
+            return Ok(Some(earlier));
+        }
+    }
+    Ok(None)
+}
+
+/// Compares the end of a local journal with the cluster's, which is at least as long.
+async fn compare(
+    client: &Client,
+    (journal, seen): (&JournalRef, &pb::JournalStat),
+    (local, scan): (&LocalJournal, &Scan),
+) -> Result<Bytes, ClientError> {
+    let end = scan.whole;
+    let from = Offset(end.0.saturating_sub(COMPARED_BYTES))
+        .max(seen.own_from())
+        .max(scan.own_from);
+    if from >= end {
+        return Ok(if from == end {
+            Bytes::NoneToCompare
+        } else {
+            Bytes::Unknown
+        });
+    }
+    let there = client
+        .with_beginning(from)
+        .read(journal, from, Some(end), Floor::Linearizable)
+        .await?;
+    let now = there.header().and_then(|header| header.stat.as_ref());
+    if !now.is_some_and(|now| seen.goes_on(now, from.0)) {
+        return Err(ClientError::JournalCut {
+            journal: journal.clone(),
+        });
+    }
+    let file = local.file();
+    let difference = mirror::compare(there, &file, file.path(), |_| {}).await?;
+    Ok(if difference.is_none() {
+        Bytes::Equal
+    } else {
+        Bytes::Differ
+    })
+}

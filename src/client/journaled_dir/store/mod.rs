@@ -1,0 +1,134 @@
+//! The local copy of a [store](crate::client::tree). It is a cache of the cluster's, and counts only as far as it is known to be sound.
+//!
+//! ```text
+//! examine   gathers the facts about a copy         verdict   decides what becomes of it
+//! trust     whether its unsynced pages are there   consent   the operator's leave to replace the cluster's files
+//! replica   follows the cluster                    verify    compares all its bytes with the cluster's
+//! journal   writes it
+//! ```
+
+mod consent;
+mod examine;
+mod journal;
+mod replica;
+mod trust;
+mod verdict;
+mod verify;
+
+use std::path::Path;
+
+use super::{
+    Provenance, new_beginning,
+    open::{open_local, settle},
+};
+use crate::{
+    client::{
+        Client, ClientError, WorkerIdentity, files::sync_tree, identity, small_file,
+        tree::journal_name,
+    },
+    domain::{Offset, WorkerRef},
+    env::fs,
+};
+use replica::Replica;
+pub(crate) use {examine::Examined, journal::StoreJournal};
+
+/// Exists in a store that was synced and closed although the cluster may lack its last changes.
+const PARKED_FILE: &str = "parked";
+
+/// What a directory holds.
+#[derive(Debug)]
+pub(crate) enum LocalStore {
+    /// Nothing, or a copy that may be replaced.
+    Stale,
+    /// Changes that continue the cluster's, or files that the operator wants to replace them.
+    Ahead,
+    /// A copy that may be replaced once another host has sent a newer one.
+    Overtaken,
+    Follows(Box<Replica>),
+}
+
+impl LocalStore {
+    /// Whether opening the store replaces the cluster's files by its own.
+    pub(crate) fn begins_anew(directory: &Path) -> Result<bool, ClientError> {
+        new_beginning::is_due(directory)
+    }
+
+    /// Opens a store that is ahead, until the cluster has all of it.
+    pub(crate) async fn send(
+        client: &Client,
+        worker: &WorkerRef,
+        directory: &Path,
+    ) -> Result<(), ClientError> {
+        let journal = StoreJournal::open(client, worker, directory).await?;
+        journal
+            .mirror()
+            .wait_durable(journal.send())
+            .await
+            .map(drop)
+    }
+
+    /// Whether a store was left without being synced.
+    pub(crate) fn is_in_use(directory: &Path) -> bool {
+        WorkerIdentity::read(directory)
+            .is_ok_and(|found| found.is_some_and(|it| it.in_use.is_some()))
+    }
+
+    /// Syncs a store that was left in use, so that it still counts after a reboot. Blocks.
+    pub(crate) async fn park(directory: &Path) -> Result<(), ClientError> {
+        let identity = WorkerIdentity::read(directory)?;
+        let Some(mut identity) =
+            identity.filter(|it| it.in_use.is_some() && trust::is_intact(it, directory))
+        else {
+            return Ok(());
+        };
+        let _lock = identity::DirectoryLock::take(directory)?;
+        let (_, local, scan) = open_local(directory, &journal_name()).await?;
+        if replica::find_last_missing(directory, &scan).is_some() {
+            return trust::withdraw(directory);
+        }
+        settle(directory, local, scan, Offset::ZERO, &identity)?;
+        small_file::write_unsynced(&directory.join(PARKED_FILE), &[])?;
+        sync_tree(directory).map_err(|(path, e)| ClientError::local("sync", path, e))?;
+        identity.in_use = None;
+        identity.write_with(directory, &Provenance::read(directory)?)
+    }
+
+    /// Whether a store has all that was written to it, as far as that can be known without the cluster.
+    pub(crate) fn is_intact(directory: &Path) -> Result<bool, ClientError> {
+        Ok(WorkerIdentity::read(directory)?.is_some_and(|it| trust::is_intact(&it, directory)))
+    }
+
+    /// Notes that a store has just been made from the cluster's bytes.
+    pub(crate) fn note_restored(directory: &Path) -> Result<(), ClientError> {
+        trust::note(directory)?;
+        verify::note_done(directory)
+    }
+
+    /// Makes a store that is in use count as damaged.
+    pub(crate) fn distrust(directory: &Path) -> Result<(), ClientError> {
+        trust::withdraw(directory)
+    }
+}
+
+/// Removes a file of a store, unless it is missing.
+fn remove(directory: &Path, name: &str) -> Result<(), ClientError> {
+    let path = directory.join(name);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(ClientError::local("remove", path, error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Replaces the text of a file of a store, without a sync. Losing it, or half of it, must do no harm.
+fn write(directory: &Path, name: &str, text: &str) -> Result<(), ClientError> {
+    remove(directory, name)?;
+    small_file::write_unsynced(&directory.join(name), text.as_bytes())
+}
+
+/// Whether a file of a store has this text.
+fn has_text(directory: &Path, name: &str, text: &str) -> bool {
+    small_file::read(&directory.join(name), 4096, "")
+        .is_ok_and(|found| found.as_deref() == Some(text))
+}

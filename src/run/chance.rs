@@ -1,0 +1,131 @@
+//! Decides, from facts alone, whether a process may take the lease and so start the program.
+
+use std::time::Duration;
+
+use crate::pb::CopyPosition;
+
+/// What a guard gets to end its program after the lease.
+const MARGIN: Duration = Duration::from_millis(500);
+/// How long the hosts that are running get to offer their copies to a cluster that went back.
+const GATHER_FOR: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Facts {
+    pub(super) stands_by: bool,
+    /// Whether the lease is taken from a live holder.
+    pub(super) seizes: bool,
+    /// Whether this process has seen the worker go out of its job.
+    pub(super) is_removed: bool,
+    /// `None`: the lease is free, or this process has it.
+    pub(super) holder: Option<Holder>,
+    /// `None`: the cluster has not gone back, or the worker has gone on since.
+    pub(super) went_back: Option<WentBack>,
+    /// The newest copy that any host has offered.
+    pub(super) offer: Option<CopyPosition>,
+    /// This host's copy, if it is newer than the cluster.
+    pub(super) own: Option<CopyPosition>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Holder {
+    pub(super) lease_ms: u64,
+    /// How long the lease is known to have had its revision.
+    pub(super) silent_for: Duration,
+    /// Whether it was seen to renew the lease.
+    pub(super) is_alive: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WentBack {
+    pub(super) seen_for: Duration,
+    /// This process's own lease.
+    pub(super) lease_ms: u64,
+    /// Whether this host has followed another one, which then has the last commits.
+    pub(super) has_followed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Chance {
+    Now,
+    /// The holder's program may be running.
+    AfterLease,
+    /// A host with a newer copy goes first.
+    AfterOffer,
+    /// A host with a newer copy may yet come, within so long of the cluster's return.
+    AfterOthers(Duration),
+    Held,
+    Removed,
+}
+
+pub(super) fn decide(facts: &Facts) -> Chance {
+    let holder = facts
+        .holder
+        .filter(|it| it.silent_for < wait_for(it.lease_ms));
+    let is_outdone = facts
+        .offer
+        .is_some_and(|offer| facts.own.is_none_or(|own| offer.is_newer_than(own)));
+    let head_start = facts.went_back.and_then(|it| {
+        // The last holder must be started again, and wait out the lease in the backup.
+        let wait = if facts.stands_by && it.has_followed {
+            3 * wait_for(it.lease_ms)
+        } else {
+            GATHER_FOR
+        };
+        (it.seen_for < wait).then_some(wait)
+    });
+    match (holder, head_start) {
+        _ if facts.is_removed => Chance::Removed,
+        _ if facts.seizes => Chance::Now,
+        (Some(holder), _) if holder.is_alive && !facts.stands_by => Chance::Held,
+        _ if is_outdone => Chance::AfterOffer,
+        (_, Some(wait)) => Chance::AfterOthers(wait),
+        (Some(_), None) => Chance::AfterLease,
+        (None, None) => Chance::Now,
+    }
+}
+
+/// How long after its last renewal a holder's program is certainly gone. Clocks may differ in speed by a thousandth.
+pub(super) fn wait_for(lease_ms: u64) -> Duration {
+    let lease = Duration::from_millis(lease_ms);
+    lease + lease / 1000 + MARGIN
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Chance::*, *};
+
+    #[test]
+    #[rustfmt::skip]
+    fn a_program_starts_only_when_no_other_runs_and_no_newer_copy_is_expected() {
+        let ms = Duration::from_millis;
+        let holder = |silent_ms, is_alive| Some(Holder { lease_ms: 2_000, silent_for: ms(silent_ms), is_alive });
+        let back = |seen_ms, has_followed| Some(WentBack { seen_for: ms(seen_ms), lease_ms: 2_000, has_followed });
+        let at = |epoch, end| Some(CopyPosition { epoch, end, is_complete: false });
+        let alone = Facts::default();
+        let standby = Facts { stands_by: true, ..alone };
+        let seizing = Facts { seizes: true, ..alone };
+        for (what, facts, chance) in [
+            ("a free lease", alone, Now),
+            ("a live holder", Facts { holder: holder(0, true), ..alone }, Held),
+            ("a live holder, for a standby", Facts { holder: holder(0, true), ..standby }, AfterLease),
+            ("a live holder, with --take-over", Facts { holder: holder(0, true), ..seizing }, Now),
+            ("a holder that may be dead", Facts { holder: holder(2_501, false), ..alone }, AfterLease),
+            ("a dead holder", Facts { holder: holder(2_502, false), ..alone }, Now),
+            ("a holder that has died", Facts { holder: holder(2_502, true), ..standby }, Now),
+            ("a removed worker", Facts { is_removed: true, ..seizing }, Removed),
+            ("the last holder lets the others speak", Facts { went_back: back(2_999, false), ..standby }, AfterOthers(ms(3_000))),
+            ("and then goes", Facts { went_back: back(3_000, false), own: at(5, 9), offer: at(5, 9), ..standby }, Now),
+            ("a standby waits for the last holder", Facts { went_back: back(7_505, true), ..standby }, AfterOthers(ms(7_506))),
+            ("whatever its lease does", Facts { went_back: back(7_505, true), holder: holder(9_000, true), ..standby }, AfterOthers(ms(7_506))),
+            ("but not for ever", Facts { went_back: back(7_506, true), ..standby }, Now),
+            ("the lease in the backup", Facts { went_back: back(9_000, true), holder: holder(100, false), ..standby }, AfterLease),
+            ("a longer copy", Facts { went_back: back(99_000, true), own: at(5, 8), offer: at(5, 9), ..standby }, AfterOffer),
+            ("a later epoch", Facts { went_back: back(99_000, false), own: at(4, 90), offer: at(5, 9), ..alone }, AfterOffer),
+            ("an older copy", Facts { went_back: back(99_000, true), own: at(5, 9), offer: at(5, 8), ..standby }, Now),
+            ("no copy", Facts { offer: at(5, 9), ..alone }, AfterOffer),
+            ("--take-over waits for no copy", Facts { went_back: back(0, true), offer: at(5, 9), ..seizing }, Now),
+        ] {
+            assert_eq!(decide(&facts), chance, "{what}");
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Watches the disk of the local copy. A host whose disk hangs must not keep the lease, and one whose disk has lost a write must not
+//! use its copy.
+
+use std::{
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    thread,
+    time::Duration,
+};
+
+use rustix::fs::{major, minor};
+use tokio::sync::watch;
+
+use super::{directory::Directory, lease::uptime};
+use crate::{
+    client::{ClientError, LocalStore},
+    env::{
+        fs::{self, File, FileSystem},
+        task,
+    },
+};
+
+const PROBE_FILE: &str = "probe";
+/// How many probes are made in one `--disk-timeout`.
+const PROBES: u32 = 10;
+/// After so many timeouts a probe hangs, even if the device completes other writes.
+const TIMEOUTS_MAX: u32 = 10;
+/// Only a sync of the file system tells that the kernel has dropped a page. By default it writes pages of this age anyway.
+const SYNC_EVERY: Duration = Duration::from_secs(30);
+
+/// Cheap to clone. The threads end after the last clone.
+#[derive(Debug, Clone)]
+pub(super) struct Disk(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// As the user knows it.
+    path: PathBuf,
+    store: PathBuf,
+    timeout: Duration,
+    /// A file without a name; `None` if the disk was too full for one.
+    probed: Option<File>,
+    /// Locked from a sync until its failure is noted, because each failure is reported only once.
+    file_system: Mutex<FileSystem>,
+    /// The statistics of the block device in sysfs.
+    statistics: PathBuf,
+    waiting: Mutex<Option<Waiting>>,
+    /// Whether what an earlier process has left was synced, or found damaged.
+    is_settled: watch::Sender<bool>,
+    failure: watch::Sender<Option<ClientError>>,
+}
+
+/// A probe that has not returned yet.
+#[derive(Debug, Clone, Copy)]
+struct Waiting {
+    since: Duration,
+    /// The writes that the device has completed, and the uptime at which that was first seen.
+    writes: (Option<u64>, Duration),
+    is_reported: bool,
+}
+
+impl Waiting {
+    /// A slow disk goes on completing writes. One that is frozen may complete a few, too.
+    fn hangs(&mut self, writes: Option<u64>, now: Duration, timeout: Duration) -> bool {
+        if writes != self.writes.0 {
+            self.writes = (writes, now);
+        }
+        let waited = now.saturating_sub(self.since);
+        waited >= timeout && now.saturating_sub(self.writes.1) >= timeout / 3
+            || waited >= timeout.saturating_mul(TIMEOUTS_MAX)
+    }
+}
+
+impl Disk {
+    pub(super) fn watch(directory: &Directory, timeout: Duration) -> io::Result<Self> {
+        let (own, store) = (directory.own(), directory.store());
+        let probed = match fs::open_or_create(&own.join(PROBE_FILE)) {
+            Ok(file) => fs::remove_file(own.join(PROBE_FILE)).map(|()| Some(file))?,
+            Err(error) if fs::is_full(&error) => None,
+            Err(error) => return Err(error),
+        };
+        let device = fs::metadata(&own)?.dev();
+        let shared = Arc::new(Shared {
+            path: directory.path.clone(),
+            is_settled: watch::Sender::new(!LocalStore::is_in_use(&store)),
+            store,
+            timeout,
+            probed,
+            file_system: Mutex::new(FileSystem::of(&own)?),
+            statistics: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)).into(),
+            waiting: Mutex::default(),
+            failure: watch::Sender::default(),
+        });
+        repeat(
+            Arc::downgrade(&shared),
+            timeout / PROBES,
+            Shared::probe_in_time,
+        )?;
+        let mut is_first = true;
+        repeat(Arc::downgrade(&shared), SYNC_EVERY, move |it| {
+            it.sync_in_background(std::mem::take(&mut is_first))
+        })?;
+        Ok(Self(shared))
+    }
+
+    /// Whether the disk neither hangs nor has failed. Never waits for it.
+    pub(super) fn works(&self) -> bool {
+        let shared = &self.0;
+        let mut waiting = lock(&shared.waiting);
+        let hanging = waiting.as_mut().and_then(|it| {
+            it.hangs(shared.writes(), uptime(), shared.timeout)
+                .then_some(it)
+        });
+        let Some(hanging) = hanging else {
+            return shared.failure.borrow().is_none();
+        };
+        if !std::mem::replace(&mut hanging.is_reported, true) {
+            tracing::error!(directory = %shared.path.display(), "the disk has not answered for {:?}; this host neither takes nor renews the lease until it does", shared.timeout);
+        }
+        false
+    }
+
+    /// Waits until the disk has made a write durable.
+    pub(super) async fn prove(&self) -> Result<(), ClientError> {
+        let shared = self.0.clone();
+        task::blocking(move || shared.probe()).await;
+        self.check()
+    }
+
+    /// Waits until it is known whether the pages that an earlier process has left could be written.
+    pub(super) async fn settled(&self) {
+        self.0.is_settled.subscribe().wait_for(|is| *is).await.ok();
+    }
+
+    /// Syncs the file system; fails if any write to it has failed since this began.
+    pub(super) async fn sync(&self) -> Result<(), ClientError> {
+        let shared = self.0.clone();
+        task::blocking(move || shared.sync(Shared::fail)).await;
+        self.check()
+    }
+
+    pub(super) fn check(&self) -> Result<(), ClientError> {
+        self.0.failure.borrow().clone().map_or(Ok(()), Err)
+    }
+
+    /// Resolves when a write has failed.
+    pub(super) async fn failed(&self) -> ClientError {
+        let mut failure = self.0.failure.subscribe();
+        let failure = failure.wait_for(Option::is_some).await;
+        failure
+            .ok()
+            .and_then(|it| it.clone())
+            .expect("the sender is here")
+    }
+}
+
+impl Shared {
+    /// A full disk has answered, and the program is told of it.
+    fn probe(&self) {
+        let written = match &self.probed {
+            Some(file) => fs::write_all_at(file, &[0], 0).and_then(|()| file.sync_data()),
+            None => fs::sync_dir(self.store.parent().unwrap_or(Path::new(""))),
+        };
+        if let Some(error) = written.err().filter(|error| !fs::is_full(error)) {
+            self.fail(&error);
+        }
+    }
+
+    fn probe_in_time(&self) {
+        let since = uptime();
+        *lock(&self.waiting) = Some(Waiting {
+            since,
+            writes: (self.writes(), since),
+            is_reported: false,
+        });
+        self.probe();
+        if lock(&self.waiting).take().is_some_and(|it| it.is_reported) {
+            tracing::warn!(directory = %self.path.display(), "the disk answers again");
+        }
+    }
+
+    fn writes(&self) -> Option<u64> {
+        let statistics = String::from_utf8(fs::read(&self.statistics).ok()?).ok()?;
+        statistics.split_whitespace().nth(4)?.parse().ok()
+    }
+
+    /// The first sync may report a failure from long before this process, which concerns only a copy that was left in use.
+    fn sync_in_background(&self, is_first: bool) {
+        self.sync(if is_first { Self::distrust } else { Self::fail });
+        self.is_settled.send_replace(true);
+    }
+
+    fn sync(&self, failed: fn(&Self, &io::Error)) {
+        let file_system = lock(&self.file_system);
+        if let Err(error) = file_system.sync() {
+            failed(self, &error);
+        }
+    }
+
+    fn distrust(&self, cause: &io::Error) {
+        // A file system that refuses this must be mounted anew, which has the same effect.
+        if let Err(error) = LocalStore::distrust(&self.store) {
+            tracing::debug!(%cause, %error, "the local copy cannot be marked as damaged");
+        }
+    }
+
+    fn fail(&self, error: &io::Error) {
+        self.distrust(error);
+        self.failure.send_replace(Some(ClientError::LocalState {
+            path: self.path.clone(),
+            why: format!("a write to its disk has failed: {error}"),
+            next:
+                "repair the disk and start again; the local copy is then restored from the cluster"
+                    .into(),
+        }));
+    }
+}
+
+/// Starts a thread that does some work at once, and again after each pause.
+fn repeat(
+    shared: Weak<Shared>,
+    pause: Duration,
+    mut work: impl FnMut(&Shared) + Send + 'static,
+) -> io::Result<()> {
+    let repeating = move || {
+        while let Some(shared) = shared.upgrade() {
+            work(&shared);
+            drop(shared);
+            thread::park_timeout(pause);
+        }
+    };
+    thread::Builder::new()
+        .name("disk".into())
+        .spawn(repeating)
+        .map(drop)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first second at which a probe hangs, on a device that has completed so many writes by each second.
+    fn hangs_at(writes: fn(u64) -> Option<u64>) -> Option<u64> {
+        let mut waiting = Waiting {
+            since: Duration::ZERO,
+            writes: (writes(0), Duration::ZERO),
+            is_reported: false,
+        };
+        (0..1000).find(|at| {
+            waiting.hangs(
+                writes(*at),
+                Duration::from_secs(*at),
+                Duration::from_secs(30),
+            )
+        })
+    }
+
+    #[test]
+    fn a_disk_that_completes_writes_is_slow_and_does_not_hang() {
+        assert_eq!(hangs_at(|_| Some(7)), Some(30));
+        assert_eq!(hangs_at(|_| None), Some(30));
+        assert_eq!(hangs_at(|at| Some(at.min(50))), Some(60));
+        assert_eq!(hangs_at(|at| Some(at / 9)), Some(300));
+    }
+}

@@ -1,0 +1,108 @@
+//! Finds, names and kills the descendants of this process.
+
+use std::{collections::HashMap, path::Path};
+
+use rustix::process::{self, Pid, Signal, WaitOptions};
+
+use crate::env::fs;
+
+/// Most processes that a message names.
+const NAMED_MAX: usize = 8;
+/// In a container the program's id is the next multiple of this.
+const ID_STEP: i32 = 256;
+
+/// What `/proc` says of a process.
+struct Stat {
+    name: String,
+    state: char,
+    parent: Option<Pid>,
+}
+
+fn stat(pid: Pid) -> Option<Stat> {
+    let text = fs::read(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
+    let text = String::from_utf8_lossy(&text);
+    let (name, rest) = text.split_once('(')?.1.rsplit_once(") ")?;
+    Some(Stat {
+        name: name.to_owned(),
+        state: rest.chars().next()?,
+        parent: Pid::from_raw(rest.split(' ').nth(1)?.parse().ok()?),
+    })
+}
+
+pub(super) fn is_stopped(pid: Pid) -> bool {
+    stat(pid).is_some_and(|it| it.state == 'T')
+}
+
+/// Such as `redis-server (pid 12), sh (pid 9)`; `None` if all have exited.
+pub(super) fn names(pids: &[Pid]) -> Option<String> {
+    let alive = pids
+        .iter()
+        .filter_map(|pid| Some((pid, stat(*pid).filter(|it| it.state != 'Z')?)));
+    let mut names: Vec<_> = alive
+        .map(|(pid, it)| format!("{} (pid {})", it.name.escape_debug(), pid.as_raw_pid()))
+        .collect();
+    if let Some(more @ 1..) = names.len().checked_sub(NAMED_MAX) {
+        names.splice(NAMED_MAX.., [format!("{more} more")]);
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// All descendants of this process, parents first, but for `spared` and theirs.
+pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
+    let mut children = HashMap::<_, Vec<_>>::new();
+    for name in fs::list_dir(Path::new("/proc")).unwrap_or_default() {
+        let pid = name
+            .to_str()
+            .and_then(|name| Pid::from_raw(name.parse().ok()?));
+        if let Some(pid) = pid.filter(|pid| !spared.contains(pid)) {
+            children
+                .entry(stat(pid).and_then(|it| it.parent))
+                .or_default()
+                .push(pid);
+        }
+    }
+    let (mut found, mut next) = (vec![process::getpid()], 0);
+    while let Some(&parent) = found.get(next) {
+        found.extend(children.remove(&Some(parent)).unwrap_or_default());
+        next += 1;
+    }
+    found.split_off(1)
+}
+
+/// Kills the [`descendants`], and reaps those that have exited. To be repeated until it returns none.
+pub(super) fn kill_descendants(spared: &[Pid]) -> Vec<Pid> {
+    let found = descendants(spared);
+    for pid in &found {
+        process::kill_process(*pid, Signal::KILL).ok();
+        process::waitpid(Some(*pid), WaitOptions::NOHANG).ok();
+    }
+    found
+}
+
+/// Whether this process has a PID namespace of its own.
+pub(super) fn is_in_a_container() -> bool {
+    const INITIAL: &str = "pid:[4026531836]";
+    fs::read_link(Path::new("/proc/self/ns/pid")).is_ok_and(|it| it != Path::new(INITIAL))
+}
+
+/// Uses up process ids, so that the next one is a round number.
+///
+/// Containers count from 1, so the id in a lock file of the last host's program would else be that of a thread of `run` here.
+/// PostgreSQL, for one, takes that for a live server.
+pub(super) fn skip_to_round_id() {
+    let use_one = || {
+        std::thread::Builder::new()
+            .spawn(|| rustix::thread::gettid().as_raw_pid())
+            .ok()?
+            .join()
+            .ok()
+    };
+    let Some(first) = use_one() else { return };
+    let last = (first / ID_STEP + 1) * ID_STEP - 1;
+    let mut used = first;
+    while (first..last).contains(&used)
+        && let Some(next) = use_one()
+    {
+        used = next;
+    }
+}

@@ -1,0 +1,177 @@
+//! What a host does with its copy while it waits for the lease: it keeps it up to date, and tells the cluster about it.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::{
+    Event, Run,
+    candidate::{Candidate, POLL_EVERY},
+    disk::Disk,
+    is_transient,
+    lease::{Claim, Held},
+};
+use crate::{
+    client::{ClientError, restore::StoreCopy},
+    env::{task::JoinSet, time},
+    pb::{CopyPosition, change_lease::Action, report_copy::Report},
+};
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+
+/// What a waiting host's copy is worth.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Standing {
+    /// Whether it follows the cluster, and no check has found damage.
+    caught_up: bool,
+    /// As [`StoreCopy::former`].
+    pub(super) former: Option<(CopyPosition, bool)>,
+}
+
+/// Returns whether the copy had caught up before.
+fn publish(standing: &watch::Sender<Standing>, copy: &StoreCopy, caught_up: bool) -> bool {
+    let (before, now) = (
+        *standing.borrow(),
+        Standing {
+            caught_up,
+            former: copy.former(),
+        },
+    );
+    standing.send_if_modified(|known| std::mem::replace(known, now) != now);
+    before.caught_up
+}
+
+impl Run<'_> {
+    /// Gets the lease, and offers the copy meanwhile if it is newer than the cluster.
+    pub(super) async fn wait_alone(
+        &self,
+        candidate: &mut Candidate<'_>,
+        copy: &StoreCopy,
+        disk: &Disk,
+    ) -> Result<Held, ClientError> {
+        publish(&candidate.standing, copy, false);
+        let _reporting = self.start_reports(candidate, disk);
+        candidate.acquire().await
+    }
+
+    /// Gets the lease, through outages, and keeps the copy up to date until then.
+    pub(super) async fn stand_by(
+        &self,
+        candidate: &mut Candidate<'_>,
+        copy: &mut StoreCopy,
+        disk: &Disk,
+    ) -> Result<Held, ClientError> {
+        candidate.stands_by = true;
+        let (standing, _reporting) = (
+            candidate.standing.clone(),
+            self.start_reports(candidate, disk),
+        );
+        (self.report)(Event::Ready("standing by"));
+        loop {
+            let round = async {
+                copy.reconsider();
+                self.refresh(copy).await?;
+                copy.examine().await?;
+                let caught_up = standing.borrow().caught_up;
+                publish(&standing, copy, caught_up);
+                tokio::select! {
+                    biased;
+                    chance = candidate.await_chance() => chance?,
+                    followed = self.follow(copy, &standing) => return followed.map(|()| None),
+                }
+                candidate.try_acquire().await
+            };
+            match round.await {
+                Ok(Some(held)) => return Ok(held),
+                Ok(None) => {}
+                Err(error) if is_transient(&error) => {
+                    if publish(&standing, copy, false) {
+                        self.note(format!("waiting for the cluster: {error}"));
+                    }
+                    time::sleep(POLL_EVERY).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns when the copy must be restored or examined again.
+    async fn follow(
+        &self,
+        copy: &mut StoreCopy,
+        standing: &watch::Sender<Standing>,
+    ) -> Result<(), ClientError> {
+        loop {
+            let follows = copy.follow(self.verify_every).await?;
+            if !publish(standing, copy, follows) && follows {
+                self.note(format!("the copy of worker {} has caught up", self.worker));
+            }
+            time::sleep(if follows { POLL_EVERY } else { RETRY_AFTER }).await;
+            if !follows {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Restores the local copy if it is stale; fences nobody.
+    pub(super) async fn refresh(&self, copy: &mut StoreCopy) -> Result<(), ClientError> {
+        if self.stat().await?.is_none_or(|stat| stat.bytes == 0) {
+            return Ok(());
+        }
+        let refreshed = copy
+            .refresh(&|progress| (self.report)(Event::Restoring(Some(progress))))
+            .await;
+        (self.report)(Event::Restoring(None));
+        refreshed
+    }
+
+    /// Reports on the thread of the renewals, which a hanging disk does not hold up.
+    fn start_reports(&self, candidate: &Candidate<'_>, disk: &Disk) -> JoinSet<()> {
+        let ((client, runtime), mut reporting) = (self.renewals.clone(), JoinSet::new());
+        let claim = Claim {
+            client,
+            ..candidate.claim.clone()
+        };
+        reporting.spawn_on(
+            report(
+                claim,
+                candidate.stands_by,
+                candidate.standing.subscribe(),
+                disk.clone(),
+            ),
+            &runtime,
+        );
+        reporting
+    }
+}
+
+/// Has a standby listed and a newer copy offered, as long as the disk works. A report that fails is repeated by the next.
+async fn report(
+    mut claim: Claim,
+    stands_by: bool,
+    mut standing: watch::Receiver<Standing>,
+    disk: Disk,
+) {
+    loop {
+        let Standing { caught_up, former } = *standing.borrow_and_update();
+        let works = disk.works();
+        let reports = async {
+            if let Some((position, true)) = former.filter(|_| works) {
+                claim.report(Report::Offer(position)).await?;
+            }
+            if stands_by {
+                claim.runner.caught_up = caught_up && works;
+                claim.send(Action::StandBy(true), None).await?;
+            }
+            match stands_by && caught_up {
+                true => claim.expect_standby(true).await,
+                false => Ok(()),
+            }
+        };
+        if let Err(error) = reports.await {
+            tracing::debug!(%error, "a report is put off");
+        }
+        time::timeout(REPORT_EVERY, standing.changed()).await.ok();
+    }
+}
