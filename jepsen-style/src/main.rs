@@ -62,8 +62,10 @@ enum Command {
     /// The program under `dos-cluster run`.
     #[command(hide = true)]
     Mounted {
+        name: String,
         dir: PathBuf,
-        seed: u64,
+        /// By default its process id: one `run` may start it many times.
+        seed: Option<u64>,
     },
     /// Waits until stdin closes, then removes what the run has made.
     #[command(hide = true)]
@@ -78,7 +80,9 @@ fn main() -> ExitCode {
         Command::Check { history } => verdict::of_file(&history).map(|findings| findings.print()),
         Command::Faults => Ok(faults::list()),
         Command::Worker(arguments) => clients::file_process::work(arguments),
-        Command::Mounted { dir, seed } => clients::mounted::work(&dir, seed),
+        Command::Mounted { name, dir, seed } => {
+            clients::mounted::work(&name, &dir, seed.unwrap_or(std::process::id().into()))
+        }
         Command::CleanUp { run } => hosts::leftovers::clean_up_after(run),
     };
     match ended {

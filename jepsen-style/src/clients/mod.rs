@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `file_process` | runs each life of a worker with files as a process, and kills it |
 //! | `mounted` | a program under `dos-cluster run`, which is killed |
+//! | `standbys` | the same on two hosts, whose disks hang, are cut off and are damaged |
 //! | `bulk` | large journals, which come and go |
 //! | `legacy` | a worker of Wallaroo, behind a gateway that is killed |
 
@@ -11,6 +12,7 @@ mod bulk;
 pub mod file_process;
 mod legacy;
 pub mod mounted;
+mod standbys;
 
 use std::{cell::Cell, fs::File, io, path::PathBuf, rc::Rc};
 
@@ -49,7 +51,7 @@ pub fn journals() -> Vec<Name> {
 pub fn jobs(round: &str) -> Vec<String> {
     let of_files = FILE_WORKERS
         .iter()
-        .chain([&mounted::NAME])
+        .chain([&mounted::NAME, &standbys::NAME])
         .map(|worker| files::job(round, worker));
     std::iter::once(round.to_owned()).chain(of_files).collect()
 }
@@ -86,6 +88,7 @@ impl Clients {
             tasks.spawn_local(file_process::run(self.clone(), load.clone(), name));
         }
         tasks.spawn_local(mounted::run(self.clone(), load.clone()));
+        tasks.spawn_local(standbys::run(self.clone(), load.clone()));
         tasks.spawn_local(legacy::run(self, load.clone()));
         tasks.spawn_local(bulk::run(load));
         while let Some(ended) = tasks.join_next().await {

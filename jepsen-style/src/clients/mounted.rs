@@ -103,7 +103,7 @@ async fn rewind(clients: &Clients, job: &str, at: &str, undoes: bool) -> Result<
 }
 
 /// Where a mount is removed however the run ends.
-fn place() -> PathBuf {
+pub(super) fn place() -> PathBuf {
     leftovers::dir_of(std::process::id())
 }
 
@@ -114,7 +114,7 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         .args(["--job", job, "--worker", NAME, "--dir", job])
         .args(["--lease", "2s", "--fold-from", "20000", "--"])
         .arg(std::env::current_exe()?)
-        .args(["mounted", job, &dice.number().to_string()])
+        .args(["mounted", NAME, job, &dice.number().to_string()])
         .envs(clients.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
         .current_dir(place())
         .stdin(Stdio::null())
@@ -145,9 +145,11 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
 }
 
 /// The program: works until it is killed.
-pub fn work(dir: &Path, seed: u64) -> Result<Verdict> {
+pub fn work(name: &str, dir: &Path, seed: u64) -> Result<Verdict> {
     let print = |event: FileEvent| println!("{}", serde_json::json!(event));
-    let (worker, mut dice) = (|| Name::from(NAME), Dice::new(seed, NAME));
+    let (worker, mut dice) = (|| Name::from(name), Dice::new(seed, name));
+    // Its predecessor may have been killed within a line.
+    println!();
     print(FileEvent::Restoring {
         worker: worker(),
         checkpoint: None,

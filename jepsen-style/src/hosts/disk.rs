@@ -37,21 +37,36 @@ impl PowerSwitch {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Disk {
     image: PathBuf,
     mounted_at: PathBuf,
+    options: &'static str,
 }
 
 impl Disk {
     /// Makes and mounts one.
     pub fn make(image: PathBuf, mounted_at: PathBuf) -> Result<Self> {
+        // The file system's own sync, every 300 s, is no part of what is tested.
+        Self::with_options(image, mounted_at, "loop,data=journal,commit=300")
+    }
+
+    /// The same with the usual options, with which a sync of one file does not save the others.
+    pub fn make_ordinary(image: PathBuf, mounted_at: PathBuf) -> Result<Self> {
+        Self::with_options(image, mounted_at, "loop")
+    }
+
+    fn with_options(image: PathBuf, mounted_at: PathBuf, options: &'static str) -> Result<Self> {
         let file =
             File::create(&image).with_context(|| format!("cannot create {}", image.display()))?;
         file.set_len(BYTES)?;
         fs::create_dir_all(&mounted_at)
             .with_context(|| format!("cannot create {}", mounted_at.display()))?;
-        let disk = Self { image, mounted_at };
+        let disk = Self {
+            image,
+            mounted_at,
+            options,
+        };
         disk.format()?;
         disk.mount()?;
         disk.write_witness()?;
@@ -77,8 +92,7 @@ impl Disk {
 
     pub fn mount(&self) -> Result<()> {
         let mut command = Command::new("mount");
-        // The file system's own sync, every 300 s, is no part of what is tested.
-        command.args(["-o", "loop,data=journal,commit=300"]);
+        command.args(["-o", self.options]);
         run(command.arg(&self.image).arg(&self.mounted_at))?;
         Ok(())
     }
@@ -96,13 +110,19 @@ impl Disk {
     /// IMPORTANT: a process that was started meanwhile in a mount namespace of its own keeps the file system there, and what is then done
     /// to the image would damage it. So this waits until nobody has it.
     pub fn unmount(&self) -> Result<()> {
-        sh(&format!("umount {}", self.mounted_at.display()))?;
+        // With the dead mounts of `run` in it, and while its last processes exit.
+        sh(&format!("umount --lazy {}", self.mounted_at.display()))?;
         let image = self.image.display();
         let what = format!("{image} is mounted in no other namespace");
         await_some(&what, RELEASED_WITHIN, || {
             let devices = run(Command::new("losetup").arg("--associated").arg(&self.image))?;
             Ok(devices.is_empty().then_some(()))
         })
+    }
+
+    pub fn remove(&self) -> Result<()> {
+        self.unmount()?;
+        Ok(fs::remove_file(&self.image)?)
     }
 
     /// An empty disk instead of this one.

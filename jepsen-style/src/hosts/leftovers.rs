@@ -138,7 +138,8 @@ fn remove(run: u32) -> Result<()> {
         }
         Ok((alive == 0).then_some(()))
     })?;
-    for (mounted_at, image) in disks {
+    // A mount of `run` goes before its disk.
+    for (mounted_at, image) in disks.into_iter().rev() {
         let unmount = format!("umount {}", mounted_at.display());
         await_some("a disk is unmounted", GONE_WITHIN, || Ok(sh(&unmount).ok()))?;
         if let Some(image) = image {
@@ -149,6 +150,8 @@ fn remove(run: u32) -> Result<()> {
     for namespace in &namespaces {
         sh(&format!("ip netns del {namespace}"))?;
     }
+    // A `run` that was killed with all its processes has left its directory sealed. Most files have no such flag, and say so.
+    let _ = sh(&format!("chattr -R -f -i {}", dir_of(run).display()));
     match fs::remove_dir_all(dir_of(run)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             bail!("cannot remove {}: {error}", dir_of(run).display())
