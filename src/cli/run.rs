@@ -147,6 +147,7 @@ impl Run {
     /// Returns the program's exit code.
     pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
         let signals = Signals::install(signals::ignored()).context("cannot listen for signals")?;
+        let interrupt = signals.interrupt();
         log::start(&self.log)?;
         let guard_flags = self.guard_flags(context);
         let start = |threads| {
@@ -205,7 +206,7 @@ impl Run {
         });
         runtime.shutdown_background();
         renewals.shutdown_background();
-        ended
+        ended.inspect(|code| interrupt.pass_up(*code))
     }
 }
 

@@ -102,6 +102,8 @@ impl State {
    "it has all files of a worker of `dos-cluster run`. To free space, remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` removes the worker", journal.owner)),
   Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => Some(
    "a worker of `dos-cluster run` is never cut back; `restore --copy --at` gives its earlier files, and `worker rewind` goes on with them".into()),
+  Command::OpenJournal(it) if it.journal.journal.as_str() != STORE_JOURNAL && is_of_run(&it.journal.owner) => Some(
+   "a worker of `dos-cluster run` has no other journal than its own; choose another worker".into()),
   Command::FoldJournal(it) if self.journal(&it.journal).is_ok_and(|it| self.is_store(it)) => Some(
    "the servers fold the workers of `dos-cluster run` by themselves".into()),
   _ => None,

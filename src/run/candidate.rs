@@ -71,13 +71,13 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Reads the lease until it may be acquired, and this host's disk has just worked. Cancelling this loses nothing.
+    /// Reads the lease until it may be acquired. Cancelling this loses nothing.
     pub(super) async fn await_chance(&mut self) -> Result<(), ClientError> {
         let run = self.run;
         loop {
             let facts = self.gather(run.stat().await?);
             match chance::decide(&facts) {
-                Chance::Now => break,
+                Chance::Now => return Ok(()),
                 Chance::Held => {
                     return Err(run.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
                 }
@@ -85,10 +85,6 @@ impl<'a> Candidate<'a> {
                 wait => self.tell(wait),
             }
             time::sleep(POLL_EVERY).await;
-        }
-        match &self.disk {
-            Some(disk) => disk.prove().await,
-            None => Ok(()),
         }
     }
 
@@ -121,6 +117,12 @@ impl<'a> Candidate<'a> {
             .holder
             .as_ref()
             .filter(|holder| holder.id != self.claim.runner.id);
+        // An earlier change may be the last renewal of a holder that has just died.
+        let is_alive = since.saturating_sub(began) >= 2 * RENEW_EVERY;
+        if is_alive && holder.is_some() {
+            self.standing
+                .send_if_modified(|it| !std::mem::replace(&mut it.has_seen_holder, true));
+        }
         Facts {
             stands_by: self.stands_by,
             seizes: self.seizes,
@@ -128,14 +130,12 @@ impl<'a> Candidate<'a> {
             holder: holder.map(|holder| Holder {
                 lease_ms: holder.lease_ms,
                 silent_for: now.saturating_sub(*since),
-                // An earlier change may be the last renewal of a holder that has just died.
-                is_alive: since.saturating_sub(began) >= 2 * RENEW_EVERY,
+                is_alive,
             }),
             went_back: went_back.then(|| WentBack {
                 seen_for: now.saturating_sub(began),
                 lease_ms: self.claim.runner.lease_ms,
-                has_followed: former
-                    .map_or(self.has_seen_former, |(position, _)| !position.is_complete),
+                was_holder: former.is_some_and(|(it, _)| it.is_complete && it.epoch >= stat.epoch),
             }),
             offer: lease.copies.as_ref().and_then(|copies| copies.offer),
             own,
@@ -184,7 +184,12 @@ impl<'a> Candidate<'a> {
         self.run.note(step + if *guarded { "" } else { warning });
     }
 
+    /// Asks for the lease as it was last read, once this host's disk has worked.
     pub(super) async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {
+        if let Some(disk) = &self.disk {
+            disk.settled().await;
+            disk.prove().await?;
+        }
         let (lease, _) = &self.seen;
         let seized = lease.holder.as_ref().filter(|_| self.seizes);
         let seized_ms = seized.map(|holder| holder.lease_ms);

@@ -40,8 +40,8 @@ pub(super) struct WentBack {
     pub(super) seen_for: Duration,
     /// This process's own lease.
     pub(super) lease_ms: u64,
-    /// Whether this host has followed another one, which then has the last commits.
-    pub(super) has_followed: bool,
+    /// Whether this host was the last holder, as far as it and the cluster know.
+    pub(super) was_holder: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub(super) fn decide(facts: &Facts) -> Chance {
         .is_some_and(|offer| facts.own.is_none_or(|own| offer.is_newer_than(own)));
     let head_start = facts.went_back.and_then(|it| {
         // The last holder must be started again, and wait out the lease in the backup.
-        let wait = if facts.stands_by && it.has_followed {
+        let wait = if facts.stands_by && !it.was_holder {
             3 * wait_for(it.lease_ms)
         } else {
             GATHER_FOR
@@ -99,7 +99,7 @@ mod tests {
     fn a_program_starts_only_when_no_other_runs_and_no_newer_copy_is_expected() {
         let ms = Duration::from_millis;
         let holder = |silent_ms, is_alive| Some(Holder { lease_ms: 2_000, silent_for: ms(silent_ms), is_alive });
-        let back = |seen_ms, has_followed| Some(WentBack { seen_for: ms(seen_ms), lease_ms: 2_000, has_followed });
+        let back = |seen_ms, has_followed: bool| Some(WentBack { seen_for: ms(seen_ms), lease_ms: 2_000, was_holder: !has_followed });
         let at = |epoch, end| Some(CopyPosition { epoch, end, is_complete: false });
         let alone = Facts::default();
         let standby = Facts { stands_by: true, ..alone };

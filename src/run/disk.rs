@@ -141,6 +141,13 @@ impl Disk {
         self.check()
     }
 
+    /// Fails if the directory was moved, so that it could not be mounted. Only for a host that has not mounted it.
+    pub(super) fn check_place(&self) -> Result<(), ClientError> {
+        fs::metadata(&self.0.path)
+            .map(drop)
+            .map_err(|e| ClientError::local("find", &self.0.path, e))
+    }
+
     pub(super) fn check(&self) -> Result<(), ClientError> {
         self.0.failure.borrow().clone().map_or(Ok(()), Err)
     }

@@ -173,12 +173,12 @@ struct Family<'a> {
 }
 
 impl Family<'_> {
-    /// A shell script does not pass a request to stop on to its server, so all processes get that, as from a terminal or from systemd.
+    /// A shell script does not pass a request to stop on to its server, so that gets it too. A server stops its own processes.
     fn pass_on(&mut self, signal: Signal) {
         let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
         self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
         let pids = if is_for_all || self.exited.is_some() {
-            descendants(&[])
+            processes::recipients(signal)
         } else {
             vec![self.main]
         };
@@ -244,10 +244,12 @@ impl Family<'_> {
                 "the program has exited and left {names} running; sending SIGTERM. A daemon must be told to stay in the foreground"
             ));
         }
-        for pid in rest {
+        for pid in processes::recipients(Signal::TERM) {
             if !self.terminated.contains(&pid) {
                 send(pid, Signal::TERM);
             }
+        }
+        for pid in rest {
             send(pid, Signal::CONT);
         }
     }

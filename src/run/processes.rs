@@ -47,8 +47,40 @@ pub(super) fn names(pids: &[Pid]) -> Option<String> {
     (!names.is_empty()).then(|| names.join(", "))
 }
 
+/// Whether a process stops its own children at this signal, as far as that shows: it catches or awaits the signal, and is no shell.
+fn handles(pid: Pid, signal: Signal) -> bool {
+    const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
+    let proc = Path::new("/proc").join(pid.as_raw_pid().to_string());
+    let is_shell = fs::read_link(&proc.join("exe"))
+        .is_ok_and(|it| SHELLS.iter().any(|shell| it.ends_with(shell)));
+    let status = fs::read(proc.join("status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let mut masks = status.lines().filter_map(|line| {
+        line.strip_prefix("SigCgt:")
+            .or(line.strip_prefix("SigBlk:"))
+    });
+    let is_caught = masks.any(|mask| {
+        u64::from_str_radix(mask.trim(), 16).is_ok_and(|it| it >> (signal.as_raw() - 1) & 1 == 1)
+    });
+    // The masks do not show what `sigwait` is waiting for.
+    let awaits = || {
+        fs::read(proc.join("wchan"))
+            .is_ok_and(|it| String::from_utf8_lossy(&it).contains("sigtimedwait"))
+    };
+    !is_shell && (is_caught || awaits())
+}
+
+/// The descendants that must get a request to stop: all but those below a process that handles it.
+pub(super) fn recipients(signal: Signal) -> Vec<Pid> {
+    walk(&[], |pid| !handles(pid, signal))
+}
+
 /// All descendants of this process, parents first, but for `spared` and theirs.
 pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
+    walk(spared, |_| true)
+}
+
+fn walk(spared: &[Pid], enters: impl Fn(Pid) -> bool) -> Vec<Pid> {
     let mut children = HashMap::<_, Vec<_>>::new();
     for name in fs::list_dir(Path::new("/proc")).unwrap_or_default() {
         let pid = name
@@ -63,7 +95,9 @@ pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
     }
     let (mut found, mut next) = (vec![process::getpid()], 0);
     while let Some(&parent) = found.get(next) {
-        found.extend(children.remove(&Some(parent)).unwrap_or_default());
+        if next == 0 || enters(parent) {
+            found.extend(children.remove(&Some(parent)).unwrap_or_default());
+        }
         next += 1;
     }
     found.split_off(1)

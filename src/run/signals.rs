@@ -11,6 +11,10 @@ use signal_hook::{
     consts::signal::*,
     iterator::{SignalsInfo, exfiltrator::WithRawSiginfo},
 };
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 use tokio::sync::mpsc;
 
 /// These are passed on even if `run` was started with them ignored, as a script's `&` does: the program may handle them all the same.
@@ -63,6 +67,20 @@ pub(super) fn exit_code(signal: i32) -> u8 {
 pub(crate) struct Signals {
     received: mpsc::Receiver<Received>,
     has_terminal: bool,
+    interrupt: Interrupt,
+}
+
+/// Remembers a Ctrl-C.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// Ends this process by SIGINT if Ctrl-C has ended the program with this code. Only then does a shell give up its loop or script.
+    pub(crate) fn pass_up(&self, code: u8) {
+        if code == exit_code(SIGINT) && self.0.load(Ordering::Relaxed) {
+            signal_hook::low_level::emulate_default_handler(SIGINT).ok();
+        }
+    }
 }
 
 impl Signals {
@@ -72,19 +90,29 @@ impl Signals {
             .filter(|signal| ALWAYS.contains(signal) || ignored >> (signal - 1) & 1 == 0);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(wanted)?;
         let (sender, received) = mpsc::channel(WAITING_MAX);
+        let interrupt = Interrupt::default();
+        let typed = interrupt.clone();
         thread::Builder::new().spawn(move || {
             for info in &mut signals {
                 let (number, is_typed) = (
                     info.si_signo,
                     info.si_code == SI_KERNEL && info.si_signo != SIGHUP,
                 );
+                typed
+                    .0
+                    .fetch_or(is_typed && number == SIGINT, Ordering::Relaxed);
                 sender.blocking_send(Received { number, is_typed }).ok();
             }
         })?;
         Ok(Self {
             received,
             has_terminal: io::stderr().is_terminal(),
+            interrupt,
         })
+    }
+
+    pub(crate) fn interrupt(&self) -> Interrupt {
+        self.interrupt.clone()
     }
 
     pub(super) async fn next(&mut self) -> Received {

@@ -27,17 +27,18 @@ pub(super) struct Standing {
     caught_up: bool,
     /// As [`StoreCopy::former`].
     pub(super) former: Option<(CopyPosition, bool)>,
+    /// Whether another process was seen to renew the lease. A host that only waits out its own is nobody's standby.
+    pub(super) has_seen_holder: bool,
 }
 
 /// Returns whether the copy had caught up before.
 fn publish(standing: &watch::Sender<Standing>, copy: &StoreCopy, caught_up: bool) -> bool {
-    let (before, now) = (
-        *standing.borrow(),
-        Standing {
-            caught_up,
-            former: copy.former(),
-        },
-    );
+    let before = *standing.borrow();
+    let now = Standing {
+        caught_up,
+        former: copy.former(),
+        ..before
+    };
     standing.send_if_modified(|known| std::mem::replace(known, now) != now);
     before.caught_up
 }
@@ -78,7 +79,7 @@ impl Run<'_> {
                 tokio::select! {
                     biased;
                     chance = candidate.await_chance() => chance?,
-                    followed = self.follow(copy, &standing) => return followed.map(|()| None),
+                    followed = self.follow(copy, &standing, disk) => return followed.map(|()| None),
                 }
                 candidate.try_acquire().await
             };
@@ -101,8 +102,10 @@ impl Run<'_> {
         &self,
         copy: &mut StoreCopy,
         standing: &watch::Sender<Standing>,
+        disk: &Disk,
     ) -> Result<(), ClientError> {
         loop {
+            disk.check_place()?;
             let follows = copy.follow(self.verify_every).await?;
             if !publish(standing, copy, follows) && follows {
                 self.note(format!("the copy of worker {} has caught up", self.worker));
@@ -154,7 +157,11 @@ async fn report(
     disk: Disk,
 ) {
     loop {
-        let Standing { caught_up, former } = *standing.borrow_and_update();
+        let Standing {
+            caught_up,
+            former,
+            has_seen_holder,
+        } = *standing.borrow_and_update();
         let works = disk.works();
         let reports = async {
             if let Some((position, true)) = former.filter(|_| works) {
@@ -164,7 +171,7 @@ async fn report(
                 claim.runner.caught_up = caught_up && works;
                 claim.send(Action::StandBy(true), None).await?;
             }
-            match stands_by && caught_up {
+            match stands_by && caught_up && has_seen_holder {
                 true => claim.expect_standby(true).await,
                 false => Ok(()),
             }

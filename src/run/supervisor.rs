@@ -382,7 +382,8 @@ impl Supervisor<'_> {
             tokio::select! {
                 code = program.wait() => exited = Some(code.ok_or(Ended::Expired)),
                 signal = self.signals.next() => {
-                    self.is_stopping |= signal.asks_to_stop();
+                    // Some programs go on after SIGQUIT, as a JVM does.
+                    self.is_stopping |= signal.asks_to_stop() && signal.number != signal_hook::consts::SIGQUIT;
                     if !signal.is_typed {
                         program.signal(signal.number);
                     }

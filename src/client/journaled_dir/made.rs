@@ -1,6 +1,6 @@
 //! What is still known of the beginning of a local journal, once it was folded: where the rest begins, and which files there were.
 
-use std::{collections::HashSet, io, path::Path};
+use std::{collections::HashMap, io, path::Path};
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,7 +11,7 @@ use crate::{
         local_journal::{Segments, read_block},
         small_file,
     },
-    codec::ops::{self, Op, OpReader, OpRecord, Record},
+    codec::ops::{self, Op, OpReader, OpRecord, Record, Tail},
     domain::{JournalName, Offset},
     env::fs,
 };
@@ -21,24 +21,31 @@ const RELEASED_BYTES_MIN: u64 = 1 << 20;
 /// So many bytes before the rest are left as they were: the mirror compares them before it sends the next ones.
 const LEFT_BYTES: u64 = 64 << 10;
 
-/// The paths of the files that a journal has made, as its records name them. Some may be gone, but none is missing.
+/// The files that a journal has made, as its records name them, each with the length that it has at least. Some may be gone, but none
+/// is missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::client) struct MadeFiles(HashSet<Bytes>);
+pub(in crate::client) struct MadeFiles(HashMap<Bytes, u64>);
 
 impl MadeFiles {
-    /// Follows an operation.
-    pub(in crate::client) fn note(&mut self, op: &Op) {
-        let path = op.path();
-        match op {
+    /// Follows an operation. Returns the length that the file has at least, whether or not the operation was applied.
+    pub(in crate::client) fn note(&mut self, op: &Op) -> u64 {
+        let (path, known) = (op.path(), self.0.get_mut(op.path()));
+        let before = known.as_deref().copied().unwrap_or(0);
+        let length = match op {
             Op::Remove { .. } => {
                 self.0.remove(path);
+                return 0;
             }
-            Op::SetLength { .. } | Op::WriteV { .. } if !self.0.contains(path) => {
-                // A copy, for the path in a record keeps all of its bytes.
-                self.0.insert(Bytes::copy_from_slice(path));
-            }
-            Op::SetLength { .. } | Op::WriteV { .. } => {}
+            Op::SetLength { length, .. } => *length,
+            Op::WriteV { data, .. } if data.is_empty() => before,
+            Op::WriteV { offset, data, .. } => before.max(offset.saturating_add(data.len() as u64)),
+        };
+        match known {
+            Some(known) => *known = length,
+            // A copy, for the path in a record keeps all of its bytes.
+            None => drop(self.0.insert(Bytes::copy_from_slice(path), length)),
         }
+        before.min(length)
     }
 
     #[cfg(feature = "cli")]
@@ -47,23 +54,34 @@ impl MadeFiles {
     }
 
     #[cfg(feature = "cli")]
-    pub(super) fn contains(&self, path: &[u8]) -> bool {
-        self.0.contains(path)
+    pub(super) fn least_length(&self, path: &[u8]) -> Option<u64> {
+        self.0.get(path).copied()
     }
 
-    pub(super) fn retain(&mut self, keep: impl FnMut(&Bytes) -> bool) {
-        self.0.retain(keep);
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Bytes) -> bool) {
+        self.0.retain(|path, _| keep(path));
     }
 
     pub(super) fn extend(&mut self, more: Self) {
         self.0.extend(more.0);
     }
 
+    /// Adds files of which only the names are known.
+    pub(super) fn add_paths(&mut self, paths: &[Bytes]) {
+        for path in paths {
+            self.0.entry(path.clone()).or_default();
+        }
+    }
+
     /// The paths, in order.
     pub(super) fn paths(&self) -> Vec<Bytes> {
-        let mut paths: Vec<_> = self.0.iter().cloned().collect();
+        let mut paths: Vec<_> = self.0.keys().cloned().collect();
         paths.sort_unstable();
         paths
+    }
+
+    pub(super) fn lengths(&self) -> Vec<(Bytes, u64)> {
+        self.0.clone().into_iter().collect()
     }
 }
 
@@ -94,20 +112,30 @@ impl Beginning {
         let mut reader = OpReader::new(0);
         reader.push(fs::read(&path).map_err(failed)?.into());
         let mut found: Option<Self> = None;
-        // It was replaced as a whole, so it is whole.
-        while let Ok(Some(Record::Op { record, .. })) = reader.next_record() {
+        let damaged = || ClientError::LocalState {
+            path: path.clone(),
+            why: format!("the list of files in {file} cannot be read"),
+            next: format!("it is damaged: {}", super::RESTORE),
+        };
+        while let Some(record) = reader.next_record().map_err(|_| damaged())? {
+            let Record::Op { record, .. } = record else {
+                return Err(damaged());
+            };
             match (&mut found, &record.op) {
-                (Some(found), op) => found.made.note(op),
+                (Some(found), op) => drop(found.made.note(op)),
                 (None, Op::SetLength { path, length }) if *path == journal.as_str() => {
                     found = Some(Self {
                         at: Offset(*length),
                         made: MadeFiles::default(),
                     });
                 }
-                (None, _) => break, // of another journal
+                (None, _) => return Ok(None), // of another journal
             }
         }
-        Ok(found)
+        match reader.finish() {
+            Tail::Clean => Ok(found),
+            Tail::Torn { .. } => Err(damaged()),
+        }
     }
 
     /// Whether what is before it is worth giving back.
@@ -146,7 +174,8 @@ impl Beginning {
             Bytes::copy_from_slice(journal.as_str().as_bytes()),
             self.at.0,
         );
-        let files = self.made.paths().into_iter().map(|path| (path, 0));
+        let mut files = self.made.lengths();
+        files.sort_unstable();
         let mut content = BytesMut::new();
         for (name, length) in std::iter::once(begin).chain(files) {
             let op = Op::SetLength { path: name, length };

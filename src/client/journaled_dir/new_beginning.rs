@@ -115,7 +115,7 @@ impl Opening<'_> {
             }
         }
         let removed = old.paths();
-        made.extend(old);
+        made.add_paths(&removed);
         let at = self.send(&identity, tail, removed, made.paths()).await?;
         // A store takes a missing file for damage.
         if is_store(name) {

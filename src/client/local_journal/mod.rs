@@ -55,6 +55,8 @@ pub(super) struct Scan {
     pub(super) last: Option<(u64, OpRecord)>,
     /// The files that its records have made.
     pub(super) made: MadeFiles,
+    /// The length that the file of the last record has at least: that record may not have been applied.
+    pub(super) last_length: u64,
 }
 
 /// Reads the records in the first `length` bytes of a file, and calls `each` with every record and its offset. Needs memory for
@@ -149,11 +151,11 @@ impl LocalJournal {
                 "it ends at {length}, before its first record"
             )));
         }
-        let (mut last, mut made) = (None, begin.made);
+        let (mut last, mut last_length, mut made) = (None, 0, begin.made);
         let remember = |record| {
             last = match record {
                 Record::Op { offset, record } => {
-                    made.note(&record.op);
+                    last_length = made.note(&record.op);
                     Some((offset, record))
                 }
                 Record::Unknown(_) => None,
@@ -184,6 +186,7 @@ impl LocalJournal {
             length: Offset(length),
             last,
             made,
+            last_length,
         };
         Ok((journal, scan))
     }

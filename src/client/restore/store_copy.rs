@@ -39,6 +39,8 @@ pub(crate) struct StoreCopy {
     former: Option<CopyPosition>,
     /// What was found wrong with it, until it is restored.
     damage: Option<String>,
+    /// The damage for which it was restored, until it has passed a check.
+    repaired: Option<String>,
     /// Keeps the records after a restored copy in the cluster, until the copy follows them.
     hold: Option<Hold>,
 }
@@ -52,6 +54,7 @@ impl StoreCopy {
             known: None,
             former: None,
             damage: None,
+            repaired: None,
             hold: None,
         }
     }
@@ -147,9 +150,15 @@ impl StoreCopy {
         }
         if let LocalStore::Follows(replica) = &mut self.examine().await?.store {
             replica.watch(verify_every).await;
-            if let Some(damage) = replica.damage.take() {
-                return self.give_up(damage).map(|()| false);
-            }
+            match (replica.damage.take(), self.repaired.take()) {
+ (Some(damage), Some(repaired)) if damage == repaired => return Err(ClientError::LocalState {
+   path: self.options.to.clone(),
+   why: format!("{damage}, also after it was restored from the cluster"),
+   next: "if this host's disk and version are right, the cluster has the damage too: go back with `dos-cluster worker rewind`".into(),
+ }),
+ (Some(damage), _) => return self.give_up(damage).map(|()| false),
+ (None, _) => {}
+}
         }
         Ok(true)
     }
@@ -184,17 +193,29 @@ impl StoreCopy {
             }
             _ => Box::pin(self.restore(Some(&mut taken), on_progress)).await?,
         }
-        let opened = StoreJournal::open(&client, &options.worker, &options.to).await?;
+        let open = || StoreJournal::open(&client, &options.worker, &options.to);
+        let opened = match open().await {
+            Err(ClientError::LocalState { why, .. }) => {
+                self.give_up(format!("its journal is damaged: {why}"))?;
+                Box::pin(self.restore(Some(&mut taken), on_progress)).await?;
+                open().await?
+            }
+            opened => opened?,
+        };
         Provenance::learn_journal(&client, &journal, &options.to).await?;
         Ok((opened, taken.epoch))
     }
 
     /// Sends what the cluster lacks. If that went back, tells the other hosts which of their copies it has now.
     async fn send_if_ahead(&mut self) -> Result<(), ClientError> {
+        let store = self.options.to.clone();
         let known = self.examine().await?;
         let (former, mut continued) = (known.former, known.backup);
         match known.store {
             LocalStore::Ahead => {
+                if let Some(position) = former {
+                    LocalStore::note_sent(&store, position)?;
+                }
                 let offer = async {
                     while let Some(position) = former {
                         self.report(Report::Offer(position)).await;
@@ -214,23 +235,30 @@ impl StoreCopy {
                     why: "another host is sending a newer copy; wait for that".into(),
                 });
             }
-            LocalStore::Stale | LocalStore::Follows(_) => {}
+            LocalStore::Follows(_) => {
+                continued = continued.or_else(|| LocalStore::sent_from(&store))
+            }
+            LocalStore::Stale => {}
         }
-        if let Some(position) = continued {
-            self.report(Report::Continued(position)).await;
+        if let Some(position) = continued
+            && self.report(Report::Continued(position)).await
+        {
+            LocalStore::forget_sent(&store)?;
         }
         self.examine().await.map(drop)
     }
 
-    /// Without a report no data is lost, so a failure is only logged.
-    async fn report(&self, report: Report) {
-        if let Err(error) = self
+    /// Returns whether the cluster has the report. Without it no data is lost, so a failure is only logged.
+    async fn report(&self, report: Report) -> bool {
+        let reported = self
             .client
             .report_copy(&self.options.worker, &self.host, report)
-            .await
-        {
-            tracing::warn!(%error, "the cluster was not told about the local copy");
-        }
+            .await;
+        reported
+            .inspect_err(
+                |error| tracing::warn!(%error, "the cluster was not told about the local copy"),
+            )
+            .is_ok()
     }
 
     fn journal(&self) -> JournalRef {
@@ -261,6 +289,7 @@ impl StoreCopy {
         }
         if let Some(damage) = self.damage.take() {
             tracing::warn!(worker = %self.options.worker, "the damaged local copy was repaired from the cluster");
+            self.repaired = Some(damage.clone());
             self.report(Report::Repaired(damage)).await;
         }
         Ok(())

@@ -121,7 +121,14 @@ fn set_attributes(inode: &Inode, path: &Path) -> io::Result<()> {
     }
     match inode.kind() {
         FileType::Symlink => {}
-        FileType::Directory => fs::set_mode(path, inode.mode & 0o7777)?,
+        FileType::Directory => match fs::set_mode(path, inode.mode & 0o7777) {
+            // systemd's `RestrictSUIDSGID`, which `DynamicUser` implies, forbids these bits.
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied && inode.mode & 0o6000 != 0 => {
+                tracing::warn!(directory = ?path, "this process may not set the setgid or setuid bit, so it is left out");
+                fs::set_mode(path, inode.mode & 0o1777)?;
+            }
+            set => set?,
+        },
         _ => fs::set_mode(path, inode.mode & 0o1777)?,
     }
     let times = Timestamps {

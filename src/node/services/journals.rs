@@ -364,10 +364,11 @@ async fn open_journal(
         expected_writer: open.over.map(Writer),
         open_id: open.opener,
     };
-    let proposed = active
-        .router
-        .propose(Command::OpenJournal(open), until)
-        .await?;
+    let command = Command::OpenJournal(open);
+    if let Some(why) = active.router.group().view().read().harm_to_run(&command) {
+        return Err(NodeError::Refused(why));
+    }
+    let proposed = active.router.propose(command, until).await?;
     match proposed.answer? {
         Outcome::JournalOpened(opened) => Ok((opened, proposed.log_index)),
         other => Err(NodeError::LeaderLost {

@@ -36,6 +36,11 @@ pub(in crate::run) trait Journal {
 
     /// As [`StoreJournal::freed`].
     fn freed(&self, _bytes: u64) {}
+
+    /// As [`StoreJournal::check_length`].
+    fn check_length(&self, _path: &str, _length: Option<u64>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Journal for StoreJournal {
@@ -45,6 +50,10 @@ impl Journal for StoreJournal {
 
     fn freed(&self, bytes: u64) {
         self.freed(bytes);
+    }
+
+    fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
+        self.check_length(path, length)
     }
 }
 
@@ -72,6 +81,7 @@ impl<J: Journal> Files<J> {
         if let Some(file) = self.open.get(path) {
             return Ok(file.clone());
         }
+        self.size(path)?;
         if self.open.len() >= OPEN_MAX {
             self.open.clear();
         }
@@ -84,16 +94,19 @@ impl<J: Journal> Files<J> {
             .clone())
     }
 
-    /// A file's bytes, and its blocks of 512.
+    /// A file's bytes, and its blocks of 512. Fails if it has lost its end.
     pub(super) fn size(&self, path: &str) -> io::Result<(u64, u64)> {
-        match rustix::fs::statat(&self.directory, path, AtFlags::empty()) {
-            Ok(stat) => Ok((
+        let size = match rustix::fs::statat(&self.directory, path, AtFlags::empty()) {
+            Ok(stat) => Some((
                 stat.st_size.unsigned_abs(),
                 stat.st_blocks.try_into().unwrap_or(0),
             )),
-            Err(Errno::NOENT) => Ok((0, 0)),
-            Err(error) => Err(error.into()),
-        }
+            Err(Errno::NOENT) => None,
+            Err(error) => return Err(error.into()),
+        };
+        self.journal
+            .check_length(path, size.map(|(bytes, _)| bytes))?;
+        Ok(size.unwrap_or_default())
     }
 
     /// Bounds the size of these files from now on.

@@ -161,7 +161,13 @@ async fn a_damaged_copy_is_restored_when_it_is_promoted() {
         return;
     };
     a.sh("$RUN -- sh -c 'echo one > /srv/shop/f'").await;
-    for damage in [flip("names", 20), format!("rm {STORE}/data/2")] {
+    for damage in [
+        flip("names", 20),
+        format!("rm {STORE}/data/2"),
+        format!(": > {STORE}/data/2"),
+        format!("rm {STORE}/dos-run.store"),
+        flip("dos-run.store", -1),
+    ] {
         let mut holder = a.hold("", "", "").await;
         let mut standby = b.stand_by("").await;
         b.sh(&damage).await;
@@ -170,6 +176,19 @@ async fn a_damaged_copy_is_restored_when_it_is_promoted() {
         standby.go_on();
         standby.exits_with(0, "was repaired").await;
     }
+
+    phase("the holder's program does not append to a file that has lost its end");
+    let holder = a.hold("", "", "").await;
+    a.sh("mkdir /srv/bare; mount --bind /srv /srv/bare; : > /srv/bare/shop/.dos/store/data/2; echo two >> /srv/shop/g; sync /srv/shop/g; stat --cached=never /srv/shop/f || true").await;
+    holder
+        .exits_with(1, "data/2 has 0 bytes, and must have 4")
+        .await;
+    assert_eq!(
+        a.sh("$RUN -- sh -c 'cat /srv/shop/f; rm /srv/shop/g'")
+            .await,
+        "one\n"
+    );
+    b.sh("$RUN -- touch /srv/shop/f").await;
 
     phase("what may be more than damage is kept");
     let read = "$RUN -- grep -q one /srv/shop/f";

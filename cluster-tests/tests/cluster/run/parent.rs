@@ -79,6 +79,14 @@ async fn all_processes_get_time_to_finish_and_those_that_are_killed_are_named() 
             "saved"
         );
     }
+    // A server that handles the signal stops its own children, as PostgreSQL does.
+    let parent = "import signal as s, subprocess as p; c = p.Popen([\"sleep\", \"1000\"]); s.pthread_sigmask(s.SIG_BLOCK, [15]); print(\"serving\", flush=True); s.sigwait([15]); c.send_signal(s.SIGRTMIN); print(\"child\", c.wait())";
+    let mut run = a.start(&format!(
+        "$RUN -- sh -c 'python3 -c \"$0\"; echo never' '{parent}'"
+    ));
+    run.says("serving").await;
+    run.signal(Signal::TERM);
+    run.exits_with(143, "child -34").await;
     let daemon = "$RUN --stop-timeout 1s -- sh -c 'trap \"\" TERM; setsid -f sleep 1000; until pgrep -P $PPID -x sleep; do :; done'";
     a.fails(
         daemon,

@@ -27,6 +27,10 @@ async fn commands_for_other_workers_do_not_harm_it() {
             "journal append shop/db/dos-run.store < /dev/null",
             "in the mount",
         ),
+        (
+            "journal append shop/db/other < /dev/null",
+            "no other journal",
+        ),
         ("worker takeover shop/db --at 1", "worker rewind"),
         (
             "restore --job shop --worker db --at 1 --to /srv/cut",
@@ -104,5 +108,17 @@ async fn an_import_widens_no_access_and_lists_what_it_drops() {
         ],
     )
     .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_backup_with_a_setgid_directory_restores_where_that_bit_is_forbidden() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- mkdir -m 2775 /srv/shop/shared; $BIN backup create backup")
+        .await;
+    let verify = "python3 $PROGRAMS/no_setgid.py sh -c 'chmod g+s . || $BIN backup verify backup --restore --scratch /srv'";
+    a.fails(verify, 0, &["not permitted"]).await;
     cluster.finish().await;
 }

@@ -86,6 +86,31 @@ async fn of_two_standbys_the_one_that_is_further_wins_whichever_starts_first() {
 }
 
 #[tokio::test]
+async fn a_winner_that_is_killed_while_it_sends_still_lets_the_others_follow() {
+    let Some((mut cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let holder = a.hold("--lease 2s", "echo saved > f; sync f", "").await;
+    a.sh("$BIN backup create backup").await;
+    a.sh(&site::noise("large", 64, 1)).await;
+    commit(&a, "newer").await;
+    let standby = b.stand_by("").await;
+    standby.signal(Signal::TERM);
+    standby.exits_with(0, "").await;
+    drop(holder);
+    go_back(&mut cluster, &a).await;
+    let mut sender = a.start(READ);
+    sender.says("as a new beginning").await;
+    drop(sender);
+    a.sh("test -e /srv/shop/.dos/store/.dos-worker.sending")
+        .await;
+    for host in [&a, &b] {
+        assert_eq!(host.sh(READ).await, "saved\nnewer\n");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn no_clock_decides_and_a_crashed_standby_follows_again() {
     let Some((mut cluster, a, b)) = two_hosts().await else {
         return;

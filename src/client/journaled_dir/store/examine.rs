@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{
     LocalStore, PARKED_FILE, Replica, consent,
     journal::EPOCH_SHIFT,
-    replica::{find_damage, find_last_missing},
+    replica::{find_damage, find_last_missing, is_journal_lost},
     trust,
     verdict::{Bytes, Facts, Lineage, Local, Verdict, decide},
 };
@@ -146,6 +146,9 @@ impl Examination<'_> {
         // A new beginning needs no journal, and may have removed it.
         if is_intact && !(is_sending && facts.begins_anew) {
             match open_local(directory, &self.journal.journal).await {
+                Ok((_, _, scan)) if is_journal_lost(directory, &scan) => {
+                    self.damage = Some("its journal is missing".into());
+                }
                 Ok((_, local, scan)) => {
                     self.damage = find_last_missing(directory, &scan);
                     self.opened = Some((local, scan));
@@ -201,9 +204,12 @@ impl Examination<'_> {
         if has_epoch && provenance.journal.is_some_and(|id| id != self.seen.id) {
             return Ok(Lineage::Removed);
         }
-        if has_epoch
-            && Beginning::read(self.directory, &self.journal.journal)?.at.0 <= self.seen.tail
-        {
+        let begins_at = match Beginning::read(self.directory, &self.journal.journal) {
+            // Opening the journal reports this damage.
+            Err(ClientError::LocalState { .. }) => Offset::ZERO,
+            read => read?.at,
+        };
+        if has_epoch && begins_at.0 <= self.seen.tail {
             return Ok(Lineage::Same);
         }
         Ok(match found.doubt(identity.epoch, provenance) {
@@ -220,7 +226,16 @@ impl Examination<'_> {
         if decide(facts) != Verdict::Send {
             return;
         }
-        let made = self.opened.as_ref().map(|(_, scan)| scan.made.paths());
+        // The file of the last record was checked already, and that record may not have been applied.
+        let made = self.opened.as_ref().map(|(_, scan)| {
+            let mut made = scan.made.lengths();
+            made.retain(|(path, _)| {
+                scan.last
+                    .as_ref()
+                    .is_none_or(|(_, last)| last.op.path() != path)
+            });
+            made
+        });
         self.damage = find_damage(self.directory, made.unwrap_or_default(), true).await;
         if let Some(Local::Known { is_sound, .. }) = &mut facts.copy {
             *is_sound = self.damage.is_none();
@@ -273,8 +288,14 @@ impl Examination<'_> {
                 LocalStore::Stale
             }
         };
+        let is_same = facts.lineage == Lineage::Same;
         let former = match facts.copy {
-            Some(Local::Known { position, .. }) if facts.lineage != Lineage::Same => Some(position),
+            Some(Local::Known { position, .. })
+                if verdict == Verdict::Send && (is_same || position.end == u64::MAX) =>
+            {
+                LocalStore::sent_from(directory)
+            }
+            Some(Local::Known { position, .. }) if !is_same => Some(position),
             _ => None,
         };
         Ok(Examined {

@@ -210,6 +210,26 @@ impl StoreJournal {
         }
     }
 
+    /// Fails for good if a file is shorter than its changes have made it: the program would append over what the cluster has.
+    pub(crate) fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
+        let mut local = self.dir.local();
+        let least = local.made.least_length(path.as_bytes());
+        let Some(damage) =
+            least.and_then(|least| super::replica::shortness(path.as_bytes(), length, least))
+        else {
+            return Ok(());
+        };
+        let error = super::trust::withdraw(self.dir.path())
+            .err()
+            .unwrap_or_else(|| ClientError::LocalState {
+                path: self.dir.path().to_owned(),
+                why: format!("the local copy is damaged: {damage}"),
+                next: "start again; it is then restored from the cluster".into(),
+            });
+        local.broken = Some(error.clone());
+        Err(io::Error::other(error))
+    }
+
     /// The offset after the last change.
     pub(crate) fn end(&self) -> Offset {
         self.dir.local().journal.length()

@@ -4,13 +4,14 @@
 //! examine   gathers the facts about a copy         verdict   decides what becomes of it
 //! trust     whether its unsynced pages are there   consent   the operator's leave to replace the cluster's files
 //! replica   follows the cluster                    verify    compares all its bytes with the cluster's
-//! journal   writes it
+//! journal   writes it                              sent      where it was before it was sent
 //! ```
 
 mod consent;
 mod examine;
 mod journal;
 mod replica;
+mod sent;
 mod trust;
 mod verdict;
 mod verify;

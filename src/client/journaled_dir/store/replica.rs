@@ -19,10 +19,10 @@ use super::{
 use crate::{
     client::{
         Client, ClientError, Floor, WorkerIdentity, identity,
-        journaled_dir::{Local, Provenance, replay_error},
+        journaled_dir::{Local, Provenance, open::open_local, replay_error},
         local_journal::Scan,
         mirror,
-        tree::{DATA_DIR, Tree, journal_name},
+        tree::{Name, Slot, Tree, journal_name},
     },
     codec::ops::{OpReader, OpRecord, Record},
     domain::{Epoch, JournalRef, Offset},
@@ -37,6 +37,9 @@ use crate::{
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How long after a verification that did not come to its end the next one begins.
 const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(60);
+
+/// More files would delay a promotion. Each is checked at its first use in any case.
+const FILES_AT_PROMOTION_MAX: u64 = 10_000;
 
 /// The caller keeps other processes out of its directory.
 #[derive(Debug)]
@@ -119,13 +122,13 @@ impl Replica {
                 let Record::Op { offset, record } = record else {
                     return Ok(None);
                 };
-                // A write would create a missing file anew, and hide that it is empty.
+                // A write would create or lengthen the file, and hide what it lacks.
                 let path = record.op.path();
                 if present.insert(path.clone())
-                    && self.local().made.contains(path)
-                    && !is_there(&self.directory, path)
+                    && let Some(least) = self.local().made.least_length(path)
+                    && let Some(damage) = find_short(&self.directory, path, least)
                 {
-                    self.damage = Some(missing(path));
+                    self.damage = Some(damage);
                     return Ok(None);
                 }
                 self.apply(offset, &record)?;
@@ -168,15 +171,33 @@ impl Replica {
         Ok(continues)
     }
 
-    /// Looks whether all files are there; with `tables` it reads those, too. Cancelling this loses nothing.
+    /// Looks whether the files have their lengths; with `tables` it reads those and the journal, too. Cancelling this loses nothing.
     pub(crate) async fn check(&mut self, tables: bool) {
-        let made = self.local().made.paths();
-        let found = find_damage(&self.directory, made, tables).await;
+        let made = &self.local().made;
+        let made = if tables || made.count() <= FILES_AT_PROMOTION_MAX {
+            made.lengths()
+        } else {
+            Vec::new()
+        };
+        let mut found = find_damage(&self.directory, made, tables).await;
+        if tables && found.is_none() {
+            found = self.find_damage_in_journal().await;
+        }
         let lost = || {
             (!trust::is_noted(&self.directory))
                 .then(|| "it may have lost pages that were not synced".to_owned())
         };
         self.damage = self.damage.take().or(found).or_else(lost);
+    }
+
+    async fn find_damage_in_journal(&mut self) -> Option<String> {
+        let why = match open_local(&self.directory, &self.journal.journal).await {
+            Ok((_, _, scan)) if scan.whole == self.end() => return None,
+            Ok((_, _, scan)) => format!("its records end at {}", scan.whole.0),
+            Err(ClientError::LocalState { why, .. }) => why,
+            Err(error) => error.to_string(),
+        };
+        Some(format!("its journal is damaged: {why}"))
     }
 
     /// Does the checks that are due. Cancelling this loses nothing.
@@ -235,21 +256,14 @@ impl Replica {
 /// What is wrong with a store that must have the files `made`, as far as that shows without reading them.
 pub(super) async fn find_damage(
     directory: &Path,
-    made: Vec<Bytes>,
+    made: Vec<(Bytes, u64)>,
     tables: bool,
 ) -> Option<String> {
     let directory = directory.to_owned();
     let find = move || {
-        // Listing the files is much quicker than asking for each.
-        let listed = fs::list_dir(&directory.join(DATA_DIR)).unwrap_or_default();
-        let listed: HashSet<_> = listed
-            .into_iter()
-            .map(|name| Path::new(DATA_DIR).join(name))
-            .collect();
-        let is_missing = |path: &&Bytes| {
-            !listed.contains(Path::new(OsStr::from_bytes(path))) && !is_there(&directory, path)
-        };
-        let missing = made.iter().find(is_missing).map(|path| missing(path));
+        let missing = made
+            .iter()
+            .find_map(|(path, least)| find_short(&directory, path, *least));
         missing.or_else(|| {
             Some(Tree::damage(
                 &tables.then(|| Tree::load(&directory))?.err()?,
@@ -259,16 +273,34 @@ pub(super) async fn find_damage(
     task::blocking(find).await
 }
 
-/// Says so if the file of a journal's last record is missing: applying that record again would hide it.
+/// Says so if the file of a journal's last record is missing or short: applying that record again would hide it.
 pub(super) fn find_last_missing(directory: &Path, scan: &Scan) -> Option<String> {
     let path = scan.last.as_ref()?.1.op.path();
-    (scan.made.contains(path) && !is_there(directory, path)).then(|| missing(path))
+    scan.made.least_length(path)?;
+    find_short(directory, path, scan.last_length)
 }
 
-fn is_there(directory: &Path, path: &[u8]) -> bool {
-    directory.join(OsStr::from_bytes(path)).is_file()
+/// Whether a store has files, but no record that could have made them.
+pub(super) fn is_journal_lost(directory: &Path, scan: &Scan) -> bool {
+    scan.length == Offset::ZERO
+        && fs::metadata(directory.join(Name::FILE)).is_ok_and(|it| it.len() > 0)
 }
 
-fn missing(path: &[u8]) -> String {
-    format!("its file {} is missing", path.escape_ascii())
+fn find_short(directory: &Path, path: &[u8], least: u64) -> Option<String> {
+    let found = fs::metadata(directory.join(OsStr::from_bytes(path))).ok();
+    shortness(
+        path,
+        found.filter(|it| it.is_file()).map(|it| it.len()),
+        least,
+    )
+}
+
+/// The damage of a file with this length, if any.
+pub(super) fn shortness(path: &[u8], length: Option<u64>, least: u64) -> Option<String> {
+    let path = path.escape_ascii();
+    match length {
+        None => Some(format!("its file {path} is missing")),
+        Some(length) => (length < least)
+            .then(|| format!("its file {path} has {length} bytes, and must have {least}")),
+    }
 }

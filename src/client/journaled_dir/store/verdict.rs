@@ -112,6 +112,9 @@ pub(super) fn decide(facts: &Facts) -> Verdict {
             Verdict::Follow
         }
         _ if position.end == 0 => Verdict::Replace,
+        Lineage::Same if !is_sound && is_longer && was_durable && position.end != u64::MAX => {
+            Verdict::Refuse
+        }
         Lineage::Same if !is_sound => Verdict::Replace,
         Lineage::Same if is_longer && is_current => Verdict::Send,
         Lineage::Same if is_longer && was_durable => Verdict::Refuse,
@@ -257,7 +260,15 @@ mod tests {
             is_sound: true,
             was_durable: true,
         };
+        let damaged = |end| Local::Known {
+            epoch: 5,
+            position: at(5, end),
+            is_sound: false,
+            was_durable: true,
+        };
         for (copy, lineage, cluster, bytes, verdict) in [
+            (damaged(110), Same, at(5, 100), Unknown, Refuse),
+            (damaged(100), Same, at(5, 100), Equal, Replace),
             (closed, Same, at(6, 100), Unknown, Refuse),
             (closed, Same, at(6, 200), Differ, SetAside),
             (Local::Unidentified, Same, at(6, 100), Unknown, SetAside),

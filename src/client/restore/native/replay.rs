@@ -183,7 +183,10 @@ impl OneJournal<'_> {
             return Ok(());
         }
         match self.replayer.apply(offset, record) {
-            Ok(Applied::SetLength | Applied::Written) if is_known => Ok(()),
+            Ok(Applied::SetLength | Applied::Written) if is_known => {
+                self.begin.made.note(&record.op);
+                Ok(())
+            }
             Ok(applied) => {
                 self.begin.made.note(&record.op);
                 self.count_file(path, applied);
