@@ -31,7 +31,7 @@ use super::{
     state_machine::{StateMachine, StateView},
     status::{GroupStatus, Role, millis, status_of},
     timers::{Timers, patience},
-    types::{Answer, Peer, Proposal, TypeConfig},
+    types::{Answer, LeaderId, Peer, Proposal, TypeConfig},
 };
 use crate::{
     codec::wire::encode_command,
@@ -138,7 +138,7 @@ const FAILED_WITHIN: Duration = Duration::from_millis(100);
 /// One replicated group of this node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Group {
-    raft: RaftHandle,
+    pub(super) raft: RaftHandle,
     view: StateView,
     wal: Wal,
     peers: PeerBook,
@@ -146,6 +146,8 @@ pub struct Group {
     pub(super) pings: Pings,
     receiver: SnapshotReceiver,
     leader_contact: LeaderContact,
+
+    election_timeout: Duration,
     fast_election: FastElection,
     stop: Arc<Notify>,
 }
@@ -210,6 +212,7 @@ impl Group {
         );
         let pings = Pings::new(peers.clone(), view.clone(), wal.clone());
         let leader_contact = LeaderContact::new(options.election_timeout);
+
         let network = Network {
             peers: peers.clone(),
             promises: promises.clone(),
@@ -290,6 +293,7 @@ impl Group {
             pings: timers.pings,
             receiver,
             leader_contact: timers.contact,
+            election_timeout: timers.election_timeout,
             stop,
         }
     }
@@ -421,11 +425,29 @@ impl Group {
     /// # Errors
     /// `NotLeader`, `NoQuorum` or `Stopped`.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
-        if self.leader_contact.is_cut_off() {
-            return Err(ProposeError::NoQuorum);
+        let (began, give_up_at) = (
+            self.leader_contact.confirmations.ticket(),
+            time::Instant::now() + patience(self.election_timeout),
+        );
+        while !self.leader_contact.is_cut_off() && time::Instant::now() < give_up_at {
+            let (leader, index) = self.unconfirmed_read_index().await?;
+            let membership = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
+            let majority = self.leader_contact.confirmations.majority(
+                membership.membership().get_joint_config(),
+                leader,
+                began,
+            );
+            // Asking again finds out whether this node was deposed.
+            if time::timeout(self.election_timeout, majority).await.is_ok() {
+                return Ok(index);
+            }
         }
+        Err(ProposeError::NoQuorum)
+    }
+
+    async fn unconfirmed_read_index(&self) -> Result<(LeaderId, u64), ProposeError> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => Ok(read.index()),
+            Ok((read, _)) => Ok((*read.committed_leader_id(), read.index())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader {
                     leader: forward.leader_id.map(NodeId),

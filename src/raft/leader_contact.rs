@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::types::LeaderId;
+use super::{confirmations::Confirmations, types::LeaderId};
 use crate::{domain::NodeId, env::time::Instant, storage::wal::Wal};
 
 /// After this many election timeouts of silence, the leader is reported as lost.
@@ -16,6 +16,7 @@ const ELECTION_TIMEOUTS: u32 = 2;
 #[derive(Debug, Clone)]
 pub(super) struct LeaderContact {
     known: Arc<Mutex<Known>>,
+    pub(super) confirmations: Confirmations,
     election_timeout: Duration,
 }
 
@@ -33,6 +34,7 @@ impl LeaderContact {
     pub(super) fn new(election_timeout: Duration) -> Self {
         Self {
             known: Arc::default(),
+            confirmations: Confirmations::default(),
             election_timeout,
         }
     }

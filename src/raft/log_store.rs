@@ -103,7 +103,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         match self.read(from, to, REPLICATION_BYTES_MAX).await {
             // Purged after openraft had begun to send it to a member that went back or fell behind, and is to get a snapshot now. An error
             // would end this node; for nothing, openraft sends a heartbeat, and then looks what to send instead.
-            Err(_) if from < self.first() => {
+            // Or this node was deposed, and its successor has just cut the log.
+            Err(_) if from < self.first() || self.bounds(&(from..to)).1 < to => {
                 time::sleep(PURGED_PAUSE).await;
                 Ok(Vec::new())
             }

@@ -20,6 +20,7 @@
 mod build_snapshot;
 mod clocks;
 mod compaction;
+mod confirmations;
 mod connection;
 mod disks;
 mod fast_election;

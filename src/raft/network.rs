@@ -78,6 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             transfers: self.transfers.clone(),
             pings: self.pings.clone(),
             contact: self.contact.clone(),
+
             compared_at: None,
             target: NodeId(target),
             joined_at: node.peer_address.clone(),
@@ -94,6 +95,7 @@ pub(super) struct PeerClient {
     transfers: Transfers,
     pings: Pings,
     contact: LeaderContact,
+
     /// The time of the last answer, if the histories were compared and every call since was answered: else the member may run on other
     /// data by now.
     compared_at: Option<Instant>,
@@ -174,6 +176,7 @@ impl PeerClient {
         message.differs_at = self.peers.state_check().differs_at(self.target);
         message.disk = Some(self.peers.disks().to_tell(self.target));
         let mut client = self.compared().await?;
+        let sent = self.contact.confirmations.ticket();
         let answer = self.call(option.hard_ttl(), client.heartbeat(message));
         let mut answer = answer.await?;
         self.compared_at = Some(Instant::now());
@@ -182,6 +185,11 @@ impl PeerClient {
         self.peers.state_check().hear(self.target, samples);
         self.peers.disks().hear(self.target, answer.disk.take());
         let result = append_result(answer);
+        if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = result {
+            self.contact
+                .confirmations
+                .accept(self.target.0, leader, sent);
+        }
         note_log(&self.promises, self.target, leader, &result);
         result
     }

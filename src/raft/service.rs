@@ -188,15 +188,22 @@ fn append_request(
         }
         entry_from_pb(entry, payloads.split_to(bytes))
     };
+    let vote = vote_from_pb(request.vote)?;
+    // IMPORTANT: a deposed leader of openraft 0.10.0-alpha.37 may send its successor's commit. The entries here at those indexes
+    // may be others, which were never committed.
+    let commit = request
+        .commit
+        .map(log_id_from_pb)
+        .filter(|it| it.leader_id <= vote.leader_id);
     Ok(AppendEntriesRequest {
-        vote: vote_from_pb(request.vote)?,
+        vote,
         prev_log_id: request.previous.map(log_id_from_pb),
         entries: request
             .entries
             .iter()
             .map(entry)
             .collect::<Result<_, _>>()?,
-        leader_commit: request.commit.map(log_id_from_pb),
+        leader_commit: commit,
     })
 }
 
@@ -431,15 +438,22 @@ impl pb::raft_server::Raft for RaftService {
         // Goes on when the sender has gone: it will offer the snapshot again, and find it installed.
         let installed = task::spawn(async move {
             let (snapshot, lock) = received.into_parts();
+            // openraft 0.10.0-alpha.37 stops applying after a snapshot that ends inside its log. Told of the commit, it skips that snapshot.
+            let commit = AppendEntriesRequest {
+                vote,
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: meta.last_log_id,
+            };
+            raft.append_entries(commit).await.map_err(stopped)?;
             let snapshot = SnapshotOf::<TypeConfig, SnapshotHandle> { meta, snapshot };
             let response = raft.install_full_snapshot(vote, snapshot).await;
             drop(lock);
-            response
+            response.map_err(stopped)
         });
         let response = installed
             .await
-            .map_err(|error| Status::internal(error.to_string()))?
-            .map_err(stopped)?;
+            .map_err(|error| Status::internal(error.to_string()))??;
         tracing::info!(index, files, "installed a snapshot");
         Ok(Response::new(pb::RaftSnapshotResponse {
             vote: Some(vote_to_pb(&response.vote)),

@@ -1,6 +1,7 @@
 //! openraft's own storage suite over our log and state machine, and the contracts that it does not check.
 
 mod damaged_images;
+mod deposed;
 mod promises;
 pub(super) mod slow_store;
 mod snapshots;
@@ -126,7 +127,7 @@ async fn what_was_purged_is_no_error_for_a_member_that_needs_it() {
     assert_eq!(log.limited_get_log_entries(4, 8).await.unwrap(), []);
     let held = log.limited_get_log_entries(6, 8).await.unwrap();
     assert_eq!(held, [blank(1, 6), blank(1, 7)]);
-    assert!(log.limited_get_log_entries(8, 12).await.is_err());
+    assert_eq!(log.limited_get_log_entries(8, 12).await.unwrap(), []);
 }
 
 /// openraft releases the answers to appends of an older vote as soon as a newer vote is saved (its `io_ordering.md`).
