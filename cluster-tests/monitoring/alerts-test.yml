@@ -263,5 +263,77 @@ tests:
         exp_alerts:
           - exp_labels: { job: dos-cluster, severity: warning, instance: n1 }
             exp_annotations:
-              summary: "The certificate of n1 expires within 30 days"
+              summary: "The certificate of n1 needs renewal"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates
+  # Under the name that a ServiceMonitor gives: one server after the other leaves service discovery.
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="dos", instance="n1"}', values: 1x30 stale }
+      - { series: 'dos_ready{job="dos", instance="n1"}', values: 1x30 stale }
+      - { series: 'dos_raft_voters{job="dos", instance="n1"}', values: 3x30 stale }
+      - { series: 'up{job="dos", instance="n2"}', values: 1x60 stale }
+      - { series: 'dos_ready{job="dos", instance="n2"}', values: 1x60 stale }
+      - { series: 'dos_raft_voters{job="dos", instance="n2"}', values: 3x60 stale }
+      - { series: 'up{job="dos", instance="n3"}', values: 1x90 stale }
+      - { series: 'dos_ready{job="dos", instance="n3"}', values: 1x90 stale }
+      - { series: 'dos_raft_voters{job="dos", instance="n3"}', values: 3x90 stale }
+    alert_rule_test:
+      - { alertname: DosMemberMissing, eval_time: 35m, exp_alerts: [] }
+      - alertname: DosMemberMissing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: warning }
+            exp_annotations:
+              summary: "The cluster has more members than Prometheus has targets for it"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-down
+      - { alertname: DosMajorityDown, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosMajorityDown
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: critical }
+            exp_annotations:
+              summary: "Half of the servers or more do not answer"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-cluster-does-not-serve
+      - { alertname: DosClusterMissing, eval_time: 90m, exp_alerts: [] }
+      - alertname: DosClusterMissing
+        eval_time: 95m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: critical }
+            exp_annotations:
+              summary: "Prometheus gets metrics from no server of the cluster"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-cluster-does-not-serve
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="dos", instance="n1"}', values: 1x60 0x120 }
+      - { series: 'dos_ready{job="dos", instance="n1"}', values: 1x60 stale }
+      - { series: 'dos_restore_failed_workers{job="dos", instance="n1"}', values: 0x30 1x29 stale _x4 1x60 }
+    alert_rule_test:
+      - { alertname: DosMemberDown, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosMemberDown
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: warning, instance: n1 }
+            exp_annotations:
+              summary: "n1 is down, or not ready"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-down
+      - { alertname: DosRestoreFails, eval_time: 30m, exp_alerts: [] }
+      - alertname: DosRestoreFails
+        eval_time: 67m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: critical }
+            exp_annotations:
+              summary: "A worker cannot be restored"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
+  - interval: 1m
+    input_series:
+      - { series: 'dos_certificate_expiry_timestamp_seconds{job="dos", instance="n1"}', values: 86400x181 }
+      - { series: 'dos_certificate_renew_timestamp_seconds{job="dos", instance="n1"}', values: 3600x181 }
+    alert_rule_test:
+      - { alertname: DosCertificateExpires, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosCertificateExpires
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: warning, instance: n1 }
+            exp_annotations:
+              summary: "The certificate of n1 needs renewal"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates

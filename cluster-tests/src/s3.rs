@@ -25,6 +25,14 @@ pub enum Fault {
     None,
     /// Answers with this status.
     Status(u16),
+    /// Answers with this status, type and body.
+    Answer(u16, &'static str, &'static str),
+    /// Answers with this status and error code of S3.
+    Error(u16, &'static str),
+    /// Refuses it unless it has a checksum, or with `false` if it has one.
+    Checksum(bool),
+    /// Passes it on, and says that all listed objects are in an archive.
+    Archived,
     /// Passes it on after a while.
     Slow(Duration),
     /// Keeps it until the rule says something else.
@@ -101,6 +109,35 @@ impl S3 {
         })
         .await;
         Some(s3)
+    }
+
+    /// Starts a port that ends TLS with the files `tls.crt` and `tls.key` in `dir`, and leads to this server.
+    pub async fn behind_tls(&self, dir: &std::path::Path) -> u16 {
+        use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+        let chain = vec![CertificateDer::from_pem_file(dir.join("tls.crt")).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(dir.join("tls.key")).unwrap();
+        #[allow(deprecated, reason = "a test needs no post-quantum key exchange")]
+        let config = rustls::ServerConfig::builder_with_provider(
+            rustls::crypto::ring::default_provider().into(),
+        );
+        let config = config
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(chain, key);
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+        let (listener, to) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), self.port);
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let accepted = acceptor.accept(client);
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect(("127.0.0.1", to)).await?;
+                    tokio::io::copy_bidirectional(&mut accepted.await?, &mut server).await
+                });
+            }
+        });
+        port
     }
 
     /// Gives a command static keys for this server, and no way to any other.
@@ -195,6 +232,7 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
         .unwrap()
         .requests
         .push((line.to_owned(), body.len() as u64));
+    let mut is_archived = false;
     let cut = loop {
         let fault = (proxy.lock().unwrap().rule)(line);
         match fault {
@@ -206,10 +244,25 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
                 tokio::time::sleep(wait).await;
                 break 0;
             }
-            Fault::Status(status) => {
-                let answer = format!("HTTP/1.1 {status} No\r\nconnection: close\r\n\r\n");
-                return client.write_all(answer.as_bytes()).await;
+            Fault::Archived => {
+                is_archived = true;
+                break 0;
             }
+            Fault::Checksum(is_wanted) if head.contains("x-amz-checksum-sha256:") == is_wanted => {
+                break 0;
+            }
+            Fault::Checksum(_) => {
+                return refuse(
+                    client,
+                    400,
+                    "InvalidRequest",
+                    "the header x-amz-checksum-sha256",
+                )
+                .await;
+            }
+            Fault::Error(status, code) => return refuse(client, status, code, "no").await,
+            Fault::Answer(status, kind, body) => return answer(client, status, kind, body).await,
+            Fault::Status(status) => return answer(client, status, "text/plain", "").await,
         }
     };
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
@@ -217,8 +270,39 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
     server.write_all(&[head.as_bytes(), &body].concat()).await?;
     let mut answer = Vec::new();
     server.read_to_end(&mut answer).await?;
+    if is_archived {
+        // The length stays the same.
+        answer = String::from_utf8_lossy(&answer)
+            .replace("STANDARD</StorageClass>", "GLACIER</StorageClass> ")
+            .into();
+    }
     client
         .write_all(&answer[..answer.len().saturating_sub(cut)])
+        .await
+}
+
+async fn refuse(
+    client: BufReader<TcpStream>,
+    status: u16,
+    code: &str,
+    message: &str,
+) -> io::Result<()> {
+    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    answer(client, status, "application/xml", &body).await
+}
+
+async fn answer(
+    mut client: BufReader<TcpStream>,
+    status: u16,
+    kind: &str,
+    body: &str,
+) -> io::Result<()> {
+    let head = format!(
+        "HTTP/1.1 {status} No\r\nconnection: close\r\ncontent-type: {kind}\r\ncontent-length: {}",
+        body.len()
+    );
+    client
+        .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
         .await
 }
 

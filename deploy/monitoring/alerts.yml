@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Each cluster is one scrape job, with "dos-cluster" in its name.
+# Alert rules for Prometheus. Each cluster is one scrape job. With "dos-cluster" in its name, a target that has never answered counts too.
 # The runbook is the manual as the Debian package installs it; it is src/docs/monitoring.md in the source.
 groups:
   - name: dos-cluster
@@ -18,19 +18,40 @@ groups:
           summary: "A majority of the disks is full: appends wait"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#when-disks-fill-up
       - alert: DosMajorityDown
-        expr: avg by (job) (up{job=~".*dos-cluster.*"}) <= 0.5
+        expr: >-
+          avg by (job) (up{job=~".*dos-cluster.*"}) <= 0.5
+          or count by (job) (dos_ready) / max by (job) (dos_raft_voters) <= 0.5
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Half of the servers or more do not answer"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-cluster-does-not-serve
       - alert: DosMemberDown
-        expr: up{job=~".*dos-cluster.*"} == 0 or dos_ready == 0
+        expr: >-
+          up{job=~".*dos-cluster.*"} == 0
+          or (up == 0 and on (job, instance) last_over_time(dos_ready[1d]))
+          or dos_ready == 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is down, or not ready"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-down
+      - alert: DosMemberMissing
+        expr: max by (job) (dos_raft_voters) > count by (job) (up)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has more members than Prometheus has targets for it"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-down
+      - alert: DosClusterMissing
+        expr: >-
+          (count by (job) (last_over_time(dos_ready[1d])) unless on (job) dos_ready)
+          or absent(last_over_time(dos_ready[1d]))
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus gets metrics from no server of the cluster"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-cluster-does-not-serve
       - alert: DosMemberBehind
         expr: max by (job, member) (dos_member_lag_entries) > 1000
         for: 5m
@@ -109,7 +130,7 @@ groups:
           summary: "Old history of {{ $labels.job_name }} was dropped to make room"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#old-history-was-dropped-to-make-room
       - alert: DosRestoreFails
-        expr: max by (job) (dos_restore_failed_workers) > 0
+        expr: max by (job) (last_over_time(dos_restore_failed_workers[10m])) > 0
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -144,9 +165,10 @@ groups:
           summary: "No backup of the last eight days was restored as a test"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-newest-backup-is-old
       - alert: DosCertificateExpires
-        expr: dos_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        # A server of an earlier release has only the second metric.
+        expr: (dos_certificate_renew_timestamp_seconds or dos_certificate_expiry_timestamp_seconds - 30 * 86400) - time() < 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within 30 days"
+          summary: "The certificate of {{ $labels.instance }} needs renewal"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates

@@ -14,6 +14,7 @@ use crate::{
     env::{fs, net::Dialer, task, time},
     node::Rehearsals,
     pb::{self, DiskBand, NodeState},
+    storage::crashsafe,
 };
 
 /// How long after its start a server begins, unless workers are to be tried more often than that.
@@ -32,6 +33,8 @@ pub(super) struct Rehearse {
     pub(super) endpoint: String,
     /// Scratch space, emptied first.
     pub(super) dir: PathBuf,
+    /// The file in which failures outlive the process.
+    pub(super) failures: PathBuf,
     /// How often each worker is tried.
     pub(super) every: Duration,
 }
@@ -43,6 +46,10 @@ pub(super) fn start(
     results: Rehearsals,
 ) -> Result<(), ClientError> {
     let client = Client::with_dialer(ClientOptions::new([rehearse.endpoint.clone()]), dialer)?;
+    match crashsafe::read(&rehearse.failures) {
+        Ok(found) => results.recall(&String::from_utf8_lossy(&found.unwrap_or_default())),
+        Err(error) => tracing::warn!(%error, "the failures of earlier rehearsals are not known"),
+    }
     task::spawn(async move {
         // What a process has left that was killed.
         clean_up(&rehearse).await;
@@ -51,6 +58,7 @@ pub(super) fn start(
             if let Err(error) = round(&client, &rehearse, &results).await {
                 tracing::debug!(%error, "no rehearsal of a restore for now");
             }
+            save(&rehearse, &results).await;
             time::sleep(LOOK_EVERY.min(rehearse.every)).await;
         }
     });
@@ -69,16 +77,32 @@ async fn round(
         .iter()
         .filter_map(|(_, answer)| answer.as_ref().ok())
         .filter(|node| node.cluster_id == own.cluster_id);
-    if chosen(nodes) != Some(NodeId(own.node_id)) {
-        results.hand_over();
-        return Ok(());
+    let turn = chosen(nodes.clone());
+    let has_turn = turn == Some(NodeId(own.node_id));
+    if !has_turn {
+        let other = nodes
+            .into_iter()
+            .find(|node| Some(NodeId(node.node_id)) == turn);
+        results.step_aside(
+            &other
+                .and_then(|it| it.rehearsals.clone())
+                .unwrap_or_default(),
+        );
+        // A worker that has failed may have been removed since.
+        if results.failures().is_empty() {
+            return Ok(());
+        }
     }
     let listed = client.list_workers(None, Floor::Linearizable).await?;
     let workers = listed.workers.into_iter();
     let workers = workers.filter(|worker| worker.retired_at_unix_ms.is_none());
     let workers = workers.filter_map(|worker| wire::worker_from_pb(worker.worker).ok());
     let workers: Vec<WorkerRef> = workers.collect();
-    for worker in results.due(&workers, rehearse.every) {
+    for worker in results
+        .due(&workers, rehearse.every)
+        .into_iter()
+        .filter(|_| has_turn)
+    {
         let began = time::Instant::now();
         let bytes = bytes_at_most(client, &worker).await?;
         if let Err(why) = results.check_room(bytes).await {
@@ -94,12 +118,25 @@ async fn round(
             () = try_worker(client, rehearse, results, &worker) => {}
             why = out_of_room(results) => results.skip(&worker, format!("it was stopped, because {why}"), true),
         }
+        save(rehearse, results).await;
         clean_up(rehearse).await;
         time::sleep(began.elapsed() * REST).await;
     }
     // A replay that was stopped may have written its last files since.
     clean_up(rehearse).await;
     Ok(())
+}
+
+/// Writes the failures, if they have changed.
+async fn save(rehearse: &Rehearse, results: &Rehearsals) {
+    let (path, failures) = (rehearse.failures.clone(), results.failures());
+    let save = move || match crashsafe::read(&path)?.unwrap_or_default() == failures.as_bytes() {
+        true => Ok(()),
+        false => crashsafe::replace(&path, failures.as_bytes()),
+    };
+    if let Err(error) = task::blocking(save).await {
+        tracing::warn!(%error, "the results of the rehearsals will not outlive a restart");
+    }
 }
 
 async fn clean_up(rehearse: &Rehearse) {

@@ -93,6 +93,7 @@ impl Serve {
             let rehearse = Rehearse {
                 endpoint: endpoint.clone(),
                 dir: data_dir.join("rehearsal"),
+                failures: data_dir.join("rehearsal-failures"),
                 every,
             };
             rehearsal::start(rehearse, node.own_dialer(), node.rehearsals())?;

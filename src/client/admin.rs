@@ -25,6 +25,7 @@ impl Client {
     /// `CannotConnect` or `Timeout` when that node does not answer in time; `BadRequest` when the endpoint is no address.
     pub async fn status_of(&self, endpoint: &str) -> Result<pb::StatusResponse, ClientError> {
         let address = leader::authority(endpoint)?;
+        crate::env::net::await_name(&address, self.options().timeout).await;
         let plan = Plan {
             is_for_any_node: true,
             only: vec![address.clone()],

@@ -38,7 +38,6 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("certificates", Note, "Certificates", certificates),
 ];
 
-const RENEW_WITHIN_MS: u64 = 30 * 86_400_000;
 const START: &str = "sudo systemctl restart dos-cluster";
 const LOG: &str = "journalctl -u dos-cluster -p warning -n 50";
 const JOBS: &str = "dos-cluster job list";
@@ -253,12 +252,19 @@ fn secured(report: &Report) -> impl Iterator<Item = (&NodeRow, &TlsRow)> {
         .filter_map(|node| Some((node, node.tls.as_ref()?)))
 }
 
+fn needs_renewal(tls: &TlsRow, now_unix_ms: u64) -> bool {
+    let of_earlier_release = tls
+        .expires_unix_ms
+        .saturating_sub(1000 * crate::env::tls::RENEW_WITHIN_S_MAX);
+    now_unix_ms > tls.renew_unix_ms.max(of_earlier_release)
+}
+
 fn certificate_expiry(report: &Report, found: &mut Finding) {
     let now = report.now_unix_ms;
     for (node, tls) in secured(report) {
         let when = match tls.expires_unix_ms {
             end if end < now => format!("expired {} ago", span((now - end) / 1000)),
-            end if end - now < RENEW_WITHIN_MS => {
+            end if needs_renewal(tls, now) => {
                 format!("expires in {}", span((end - now) / 1000))
             }
             _ => continue,
@@ -266,7 +272,7 @@ fn certificate_expiry(report: &Report, found: &mut Finding) {
         found.fact(format!("{}: its certificate {when}", node.named()));
     }
     found.command(
-        "renew it where the CA's key is",
+        "renew it with its issuer; for the cluster's own CA, where its key is",
         "dos-cluster certs renew --dir certs",
     );
     found.advise("copy the server's folder to it again; it needs no restart");
@@ -275,7 +281,7 @@ fn certificate_expiry(report: &Report, found: &mut Finding) {
 fn certificates(report: &Report, found: &mut Finding) {
     let ends = secured(report).map(|(_, tls)| tls.expires_unix_ms);
     let left = ends.min().unwrap_or(0).saturating_sub(report.now_unix_ms);
-    if left >= RENEW_WITHIN_MS {
+    if left > 0 && !secured(report).any(|(_, tls)| needs_renewal(tls, report.now_unix_ms)) {
         found.fact(format!(
             "the first of the servers' certificates expires in {}",
             span(left / 1000)

@@ -58,6 +58,7 @@ pub(crate) struct TlsRow {
     mode: String,
     serial: String,
     pub(super) expires_unix_ms: u64,
+    pub(super) renew_unix_ms: u64,
     pub(super) unusable: Option<String>,
     pub(super) plaintext_clients: u64,
 }
@@ -225,6 +226,7 @@ pub(super) fn answered_row(address: &str, status: &pb::StatusResponse) -> NodeRo
             mode: tls.mode,
             serial: tls.serial,
             expires_unix_ms: tls.expires_unix_ms,
+            renew_unix_ms: tls.renew_unix_ms,
             unusable: tls.unusable,
             plaintext_clients: tls.plaintext_clients,
         }),

@@ -59,6 +59,7 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
         .dialer()
         .channel(address, Default::default())
         .map_err(|e| peer(format!("no host:port: {e}")))?;
+    net::await_name(address, STEP_WITHIN).await;
     let mut client = ClusterClient::new(channel);
     let status = match time::timeout(STEP_WITHIN, client.status(pb::StatusRequest {})).await {
         Ok(Ok(response)) => response.into_inner(),
@@ -68,6 +69,7 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
         }
         Err(_) => return Err(peer(format!("no answer within {STEP_WITHIN:?}"))),
     };
+    net::await_name(&status.peer_address, STEP_WITHIN).await;
     let deadline = Instant::now() + STEP_WITHIN;
     let probed = loop {
         let probed = context.links.probe(&status.peer_address).await;

@@ -26,6 +26,7 @@ struct Last {
     verified: Option<(u64, Duration)>,
     /// Why it did not work this time.
     failed: Option<String>,
+    failed_unix_ms: u64,
     /// Why it was skipped when it was last due.
     skipped: Option<String>,
 }
@@ -57,7 +58,7 @@ impl Rehearsals {
         (last.tried_unix_ms, last.skipped) = (now, None);
         match result {
             Ok(took) => (last.verified, last.failed) = (Some((now, took)), None),
-            Err(why) => last.failed = Some(why),
+            Err(why) => (last.failed, last.failed_unix_ms) = (Some(why), now),
         }
     }
 
@@ -100,6 +101,57 @@ impl Rehearsals {
             last.tried_unix_ms = 0;
             last.skipped.is_none() && last.failed.is_none()
         });
+    }
+
+    /// Leaves the rehearsals to the node with these results. A failure is kept until that has found one too, or has restored all workers since.
+    #[cfg(feature = "cli")]
+    pub(crate) fn step_aside(&self, other: &pb::Rehearsals) {
+        let has_all = other.workers > 0 && other.verified_workers >= other.workers;
+        self.results().last.retain(|_, last| {
+            let was_skipped = last.skipped.take().is_some();
+            last.tried_unix_ms = 0;
+            match last.failed {
+                Some(_) => {
+                    other.failed_workers == 0
+                        && !(has_all && other.oldest_unix_ms > last.failed_unix_ms)
+                }
+                None => !was_skipped,
+            }
+        });
+    }
+
+    /// A line for each worker that could not be restored, for [`Self::recall`].
+    #[cfg(feature = "cli")]
+    pub(crate) fn failures(&self) -> String {
+        let results = self.results();
+        let lines = results.last.iter().filter_map(|(worker, last)| {
+            Some(format!(
+                "{}\t{worker}\t{}\n",
+                last.failed_unix_ms,
+                last.failed.as_ref()?.replace('\n', " ")
+            ))
+        });
+        lines.collect()
+    }
+
+    /// Takes over the failures of an earlier process. Those workers are due.
+    #[cfg(feature = "cli")]
+    pub(crate) fn recall(&self, failures: &str) {
+        self.results()
+            .last
+            .extend(failures.lines().filter_map(|line| {
+                let mut parts = line.splitn(3, '\t');
+                let (failed_unix_ms, worker) =
+                    (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+                Some((
+                    worker,
+                    Last {
+                        failed: Some(parts.next()?.to_owned()),
+                        failed_unix_ms,
+                        ..Last::default()
+                    },
+                ))
+            }));
     }
 
     /// Forgets workers that are there no more, and returns those that are due, the one tried longest ago first.
@@ -158,6 +210,36 @@ impl Rehearsals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(feature = "cli")]
+    #[test]
+    fn a_failure_is_kept_until_another_node_knows_better() {
+        let recalled = Rehearsals::default();
+        for (verified_workers, oldest_unix_ms, failed_workers, is_kept) in [
+            (0, 0, 0, true),
+            (1, 9, 0, true),
+            (2, 4, 0, true),
+            (2, 9, 0, false),
+            (0, 0, 1, false),
+        ] {
+            recalled.recall("5\tj/b\tit is\tdamaged\nno line\n");
+            recalled.step_aside(&pb::Rehearsals {
+                workers: 2,
+                verified_workers,
+                oldest_unix_ms,
+                failed_workers,
+                ..Default::default()
+            });
+            assert_eq!(
+                recalled.failures(),
+                if is_kept {
+                    "5\tj/b\tit is\tdamaged\n"
+                } else {
+                    ""
+                }
+            );
+        }
+    }
 
     #[test]
     fn every_worker_has_its_turn_and_a_failure_is_told_until_it_works() {

@@ -56,6 +56,7 @@ mod run;
 mod security;
 mod shell;
 mod slow;
+mod slow_dns;
 mod surroundings;
 mod tidy;
 mod worker;

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use dos_cluster::{
+    client::{AppendOptions, AppendStream},
+    domain::{Epoch, JournalKind},
+};
 use dos_cluster_tests::{
     ClusterOptions, TestCluster, eventually,
     load::{Load, LoadOptions},
@@ -72,5 +76,46 @@ async fn a_follower_restores_every_worker_for_a_trial_and_harms_none() {
     cluster.nodes[first].start();
     load.stop().await;
     cluster.ready().await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failure_outlives_a_restart_and_what_is_unknown_is_no_metric() {
+    let mut cluster = TestCluster::start(1).await;
+    cluster.allow("cannot be restored");
+    let metrics = async |cluster: &TestCluster| cluster.nodes[0].get("/metrics").await.unwrap().1;
+    assert!(!metrics(&cluster).await.contains("dos_restore_"));
+    let client = cluster.client();
+    crate::append(&cluster, "job/a/log", b"one").await;
+    let files = "job/a/files".parse().unwrap();
+    let stream = AppendStream::open(
+        &client,
+        &files,
+        JournalKind::Ops,
+        Epoch(1),
+        None,
+        AppendOptions::of(&client),
+    );
+    let mut stream = stream.await.unwrap();
+    stream
+        .append(b"\0\0\0\x08no record"[..].into())
+        .await
+        .unwrap();
+    stream.close().await.unwrap();
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].start_after("export DOS_CLUSTER_REHEARSE_EVERY=1s");
+    let saved = cluster.nodes[0].data_dir.join("rehearsal-failures");
+    eventually("the failure is saved", WITHIN, async || {
+        check(saved.exists(), String::new)
+    })
+    .await;
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    let after = metrics(&cluster).await;
+    assert!(
+        after.contains("dos_restore_failed_workers 1") && !after.contains("dos_restore_duration"),
+        "{after}"
+    );
     cluster.finish().await;
 }

@@ -144,12 +144,25 @@ enum Location {
 
 fn location() -> impl TypedValueParser<Value = Location> {
     PathBufValueParser::new().try_map(|path| match path.to_str() {
-        // A mistyped URL must not become a backup on the local disk.
-        Some(text) if text.starts_with("s3:/") || text.contains("://") => {
-            text.parse().map(Location::Bucket)
-        }
+        Some(text) if text.starts_with("s3://") => text.parse().map(Location::Bucket),
+        Some(text) if looks_like_url(text) => Err(format!(
+            "expected s3://BUCKET/PREFIX; for a directory of this name, write ./{text}"
+        )),
         _ => Ok(Location::Directory(path)),
     })
+}
+
+/// A mistyped URL, or the spelling of rclone and restic, must not become a backup on the local disk. A time of day is no scheme.
+fn looks_like_url(text: &str) -> bool {
+    let Some((scheme, rest)) = text.split_once(':') else {
+        return text.to_lowercase().starts_with("s3//");
+    };
+    let (scheme, is_digit) = (scheme.trim_start().to_lowercase(), |c: char| {
+        c.is_ascii_digit()
+    });
+    let is_time = scheme != "s3" && scheme.ends_with(is_digit) && rest.starts_with(is_digit);
+    let is_explicit = text.starts_with(['.', '/']);
+    !is_explicit && (rest.starts_with("//") || !scheme.contains('/') && !is_time)
 }
 
 /// The backup to read.
@@ -322,6 +335,36 @@ impl From<BackupError> for Failure {
                 Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
             }
             BackupError::Storage(_) => Failure::error(message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn what_looks_like_a_url_is_no_path() {
+        for url in [
+            "s3:backups/prod",
+            "S3://b",
+            "s3:/b",
+            "s3:2026",
+            "s3//b/p",
+            " s3://b",
+            "gs://b",
+            "my-remote:b/p",
+            "s3:https://h/b",
+        ] {
+            assert!(super::looks_like_url(url), "{url}");
+        }
+        for path in [
+            "s3",
+            "s3/prod",
+            "./s3:backups",
+            "/backups/a:b",
+            "at-2026-12-26T15:00:00",
+            "15:00",
+        ] {
+            assert!(!super::looks_like_url(path), "{path}");
         }
     }
 }

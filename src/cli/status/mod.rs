@@ -173,6 +173,7 @@ async fn ask_each(client: &Client, patience: Patience) -> Vec<Asked> {
     // First the endpoints, then the members that they name. A third round could only find nodes that were just added.
     for _ in 0..2 {
         let answers = next.iter().map(|address| async move {
+            crate::env::net::await_name(address, client.options().timeout).await;
             let answer = ask::status(client.dialer(), address, patience).await;
             (address.clone(), answer)
         });

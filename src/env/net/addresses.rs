@@ -3,23 +3,29 @@
 use std::{future::Future, io, net::SocketAddr, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 use crate::env::time;
 
 /// How long the addresses tried so far may be silent before the next one is tried beside them.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// Most addresses of a name that are tried.
-const ADDRESSES_MAX: usize = 64;
 
-/// Connects to the first address of `authority` that answers. The caller waits for as long as `within`, so that all addresses are
-/// tried before that.
-pub(super) async fn connect(authority: &str, within: Duration) -> io::Result<TcpStream> {
-    first(resolve(authority).await?, within, dial).await
-}
-
-pub(super) async fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(lookup_host(authority).await?.take(ADDRESSES_MAX).collect())
+/// Connects to the first address of `authority` that answers. With a `deadline`, the time for the lookup comes on top of it.
+pub(super) async fn connect(authority: &str, deadline: Option<Duration>) -> io::Result<TcpStream> {
+    // The lookup ends before the caller's patience, so that the error names DNS. The next attempt gets the answer.
+    let addresses =
+        super::dns::resolve(authority, deadline.map_or(Duration::MAX, |it| it / 2)).await?;
+    match deadline {
+        Some(within) => time::timeout(within, first(addresses, within, dial)).await?,
+        None => {
+            first(
+                addresses,
+                super::ChannelOptions::default().connect_timeout,
+                dial,
+            )
+            .await
+        }
+    }
 }
 
 async fn dial(address: SocketAddr) -> io::Result<TcpStream> {

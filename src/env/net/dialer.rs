@@ -57,9 +57,9 @@ impl Dialer {
         self
     }
 
-    /// Connects to `address`. The time for a handshake comes on top of `within`.
+    /// Connects to `address`. The time for a lookup and a handshake comes on top of `within`.
     pub(crate) async fn connect(&self, address: &str, within: Duration) -> io::Result<Transport> {
-        let connection = time::timeout(within, connect_within(address, within)).await??;
+        let connection = connect_within(address, Some(within)).await?;
         let Some(credentials) = &self.credentials else {
             return Ok(connection.into());
         };
@@ -97,7 +97,7 @@ impl Dialer {
             Some(rustls::Error::InvalidMessage(_)) => {
                 untrusted("the server speaks plaintext: start it with --certs, or connect without a certificate")
             }
-            Some(alert @ rustls::Error::AlertReceived(_)) => untrusted(&format!("{alert}: is this the right port?")),
+            Some(alert @ rustls::Error::AlertReceived(_)) => untrusted(&format!("{}: is this the right port?", tls::describe(alert))),
             Some(cause) => refused(tls::explain(cause)),
             None => io::Error::other(format!("the TLS handshake broke off ({error}): does the server run with --certs?")),
         })?;

@@ -4,14 +4,18 @@
 mod addresses;
 mod coalesced_io;
 mod dialer;
+#[cfg(not(sim))]
+mod dns;
 mod places;
 mod transport;
 
-use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::{
+    io,
+    net::SocketAddr,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -177,17 +181,36 @@ fn is_hidden(address: &str, bound: SocketAddr) -> bool {
 
 /// Connects to `authority` (`host:port`). Without a deadline of its own: wrap it in [`super::time::timeout`].
 pub async fn connect(authority: &str) -> io::Result<Connection> {
-    connect_within(authority, ChannelOptions::default().connect_timeout).await
+    connect_within(authority, None).await
 }
 
-/// Connects to `authority`; if its name has several addresses, tries all of them in a time that the caller waits for anyway.
-async fn connect_within(authority: &str, within: Duration) -> io::Result<Connection> {
+/// Waits for the first lookup of a name, ahead of a single attempt to connect. That attempt reports a failure.
+pub(crate) async fn await_name(authority: &str, within: Duration) {
     #[cfg(not(sim))]
-    let stream = addresses::connect(authority, within).await?;
+    dns::resolve(authority, within).await.ok();
     #[cfg(sim)]
-    let stream = {
-        let _ = within; // a simulated name has one address
-        TcpStream::connect(authority).await?
+    let _ = (authority, within);
+}
+
+/// Says so if no connection to `authority` can be made yet, because DNS is slow.
+pub(crate) fn unanswered_lookup(authority: &str) -> Option<String> {
+    #[cfg(not(sim))]
+    return dns::is_awaited(authority).then(|| dns::unanswered(authority));
+    #[cfg(sim)]
+    {
+        let _ = authority;
+        None
+    }
+}
+
+/// Connects to `authority`; if its name has several addresses, tries all of them before the deadline.
+async fn connect_within(authority: &str, deadline: Option<Duration>) -> io::Result<Connection> {
+    #[cfg(not(sim))]
+    let stream = addresses::connect(authority, deadline).await?;
+    #[cfg(sim)]
+    let stream = match deadline {
+        Some(within) => super::time::timeout(within, TcpStream::connect(authority)).await??,
+        None => TcpStream::connect(authority).await?,
     };
     stream.set_nodelay(true)?;
     Ok(Connection {
@@ -203,7 +226,7 @@ pub type Gathered = CoalescedIo;
 /// The addresses of a name that stands for several machines; none for any other `authority`.
 pub(crate) async fn machines_of(authority: &str) -> Vec<SocketAddr> {
     #[cfg(not(sim))]
-    if let Ok(found) = addresses::resolve(authority).await {
+    if let Ok(found) = dns::resolve(authority, Duration::MAX).await {
         // One machine may have an address of each family.
         let v4 = found.iter().filter(|address| address.is_ipv4()).count();
         if v4.max(found.len() - v4) > 1 {

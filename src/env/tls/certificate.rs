@@ -58,14 +58,14 @@ impl Certificate {
     }
 }
 
-pub(super) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     match x509_parser::parse_x509_certificate(der) {
         Ok((_, parsed)) => Ok(parsed),
         Err(_) => Err("a certificate in it is damaged".to_owned()),
     }
 }
 
-pub(super) fn unix_s(time: ASN1Time) -> u64 {
+pub(crate) fn unix_s(time: ASN1Time) -> u64 {
     time.timestamp().try_into().unwrap_or(0)
 }
 

@@ -88,6 +88,10 @@ impl Credentials {
         self.0.hosts.is_some()
     }
 
+    pub(crate) fn renew_unix_s(&self) -> u64 {
+        self.trust().renew_unix_s
+    }
+
     /// The certificate in use, with the earliest expiry in its chain.
     pub(crate) fn in_use(&self) -> Certificate {
         let trust = self.trust();

@@ -13,6 +13,7 @@
 
 mod certificate;
 mod credentials;
+mod explain;
 mod files;
 mod peer;
 mod subject;
@@ -20,7 +21,15 @@ mod trust;
 
 pub(crate) use certificate::{Certificate, date};
 pub(crate) use credentials::Credentials;
+pub(crate) use explain::{describe, explain};
 pub(crate) use files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, Pem, exposed_key};
 pub(crate) use peer::{Cut, Peer};
 pub(crate) use subject::{Role, Subject, cluster_name};
-pub(crate) use trust::{Protocol, explain, host_of, is_loopback, provider};
+#[cfg(feature = "server")]
+pub(crate) use trust::RENEW_WITHIN_S_MAX;
+pub(crate) use trust::{Protocol, host_of, is_loopback, provider};
+#[cfg(feature = "cli")]
+pub(crate) use {
+    certificate::{unix_s, x509},
+    explain::is_of_a_ca,
+};

@@ -3,8 +3,8 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use rustls::{
-    AlertDescription, CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, Error,
-    RootCertStore, ServerConfig, SignatureScheme,
+    CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    ServerConfig, SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -21,9 +21,14 @@ use rustls::{
 use super::{
     Certificate, Role,
     certificate::{date, unix_s, x509},
+    explain::{explain, unsupported},
     files::Files,
 };
 use crate::env::time;
+use x509_parser::certificate::Validity;
+
+/// The longest time before its expiry for which a certificate needs renewal.
+pub(crate) const RENEW_WITHIN_S_MAX: u64 = 30 * 86_400;
 
 /// What a port speaks within TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +45,8 @@ pub(super) struct Trust {
     pub(super) own: Certificate,
     /// When the certificate expires, or before that a CA above it.
     pub(super) expires_unix_s: u64,
+    /// From when on it, or a CA above it, needs renewal.
+    pub(super) renew_unix_s: u64,
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
     key: Arc<SingleCertAndKey>,
@@ -76,8 +83,9 @@ impl Trust {
         let key = CertifiedKey::from_der(files.chain.clone(), files.key.clone_key(), &provider);
         let trust = Self {
             own,
-            expires_unix_s: expiry(&files)?,
-            key: Arc::new(key.map_err(|error| explain(&error))?.into()),
+            expires_unix_s: earliest(&files, |it| unix_s(it.not_after))?,
+            renew_unix_s: earliest(&files, renewal)?,
+            key: Arc::new(key.map_err(|error| explain_key(&files, &error))?.into()),
             provider: Arc::new(provider),
             roots: Arc::new(roots),
             files,
@@ -98,10 +106,15 @@ impl Trust {
 
     /// Verifies a client's or a member's chain, as a handshake does.
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
-        match self
-            .clients(Protocol::Grpc)
-            .verify_client_cert(&chain[0], &chain[1..], now())
+        let verified =
+            self.clients(Protocol::Grpc)
+                .verify_client_cert(&chain[0], &chain[1..], now());
+        if verified.is_err()
+            && let Some(why) = unsupported(chain, &self.files.authorities)
         {
+            return Err(why);
+        }
+        match verified {
             Ok(_) => Ok(()),
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -166,16 +179,34 @@ impl Trust {
     }
 }
 
-/// rustls ignores the date of a trusted CA, but other clients do not.
-fn expiry(files: &Files) -> Result<u64, String> {
+fn explain_key(files: &Files, error: &Error) -> String {
+    match error {
+        Error::General(_) => unsupported(&files.chain[..1], &[]).unwrap_or_else(|| {
+            format!(
+                "its key file is damaged or has another kind of key; {}",
+                super::explain::KEYS
+            )
+        }),
+        _ => unsupported(&files.chain[..1], &[]).unwrap_or_else(|| explain(error)),
+    }
+}
+
+/// Issuers renew after two thirds of the lifetime, so a warning comes later than that.
+fn renewal(validity: &Validity) -> u64 {
+    let (begins, ends) = (unix_s(validity.not_before), unix_s(validity.not_after));
+    ends - (ends.saturating_sub(begins) / 4).min(RENEW_WITHIN_S_MAX)
+}
+
+/// The earliest of a date in the chain. rustls ignores the dates of a trusted CA, but other clients do not.
+fn earliest(files: &Files, date: fn(&Validity) -> u64) -> Result<u64, String> {
     let mut earliest = u64::MAX;
     for der in &files.chain {
         let link = x509(der)?;
         let issuers = files.authorities.iter().flat_map(|der| x509(der));
         let issuers = issuers.filter(|ca| ca.subject() == link.issuer());
-        let issuer = issuers.map(|ca| unix_s(ca.validity().not_after)).max();
+        let issuer = issuers.map(|ca| date(ca.validity())).max();
         earliest = earliest
-            .min(unix_s(link.validity().not_after))
+            .min(date(link.validity()))
             .min(issuer.unwrap_or(u64::MAX));
     }
     Ok(earliest)
@@ -270,36 +301,4 @@ pub(crate) fn is_loopback(host: &str) -> bool {
         || host
             .parse::<IpAddr>()
             .is_ok_and(|ip| ip.to_canonical().is_loopback())
-}
-
-/// What is wrong with a certificate, which is "it".
-pub(crate) fn explain(error: &Error) -> String {
-    use CertificateError as Is;
-    match error {
-        Error::General(why) => why.clone(),
-        Error::InconsistentKeys(_) => {
-            "its key belongs to another certificate: copy both together".to_owned()
-        }
-        Error::InvalidCertificate(Is::ExpiredContext { time, not_after }) => format!(
-            "it expired at {}, and now is {}: `dos-cluster certs renew` makes a new one",
-            date(not_after.as_secs()),
-            date(time.as_secs())
-        ),
-        Error::InvalidCertificate(Is::NotValidYetContext { time, not_before }) => format!(
-            "it is not yet valid, only from {}, and now is {}: check the clocks",
-            date(not_before.as_secs()),
-            date(time.as_secs())
-        ),
-        Error::InvalidCertificate(usage @ Is::InvalidPurposeContext { .. }) => {
-            format!("{usage}; a node needs serverAuth and clientAuth, a client clientAuth")
-        }
-        Error::InvalidCertificate(Is::UnknownIssuer | Is::BadSignature)
-        | Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
-            "its CA is not trusted: is it another cluster's, or was the CA replaced?".to_owned()
-        }
-        Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "it has expired or is not yet valid: renew it, or check the clocks".to_owned()
-        }
-        other => other.to_string(),
-    }
 }

@@ -132,7 +132,7 @@ impl Acceptor {
             cause @ rustls::Error::InvalidCertificate(_) => {
                 format!("its certificate is refused: {}", tls::explain(cause))
             }
-            cause => cause.to_string(),
+            cause => tls::describe(cause),
         };
         self.context
             .security

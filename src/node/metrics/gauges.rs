@@ -90,6 +90,12 @@ fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
         "The log index up to which the log is purged",
         status.purged_index,
     );
+    let voters = status.members.iter().filter(|it| it.voter).count() as u64;
+    scrape.optional(
+        "raft_voters",
+        "Voting members of the cluster",
+        Some(voters).filter(|it| *it > 0),
+    );
     let lag = scrape.labelled(
         "member_lag_entries",
         "On the leader: how many of its log entries a member has not synced",
@@ -170,19 +176,20 @@ fn disk(status: &pb::StatusResponse, scrape: &mut Scrape) {
     );
 }
 
-/// Backups, and the standing rehearsal, of which only the node that rehearses has values.
-fn restores(status: &pb::StatusResponse, scrape: &mut Scrape) {
-    let found = status.rehearsals.clone().unwrap_or_default();
-    scrape.gauge(
-        "restore_verified_timestamp_seconds",
-        "When the worker was last restored for a trial for which that is longest ago; 0: none was",
-        found.oldest_unix_ms as f64 / 1000.0,
-    );
-    scrape.gauge(
-        "restore_duration_seconds",
-        "How long the longest of these restores took",
-        found.longest_ms as f64 / 1000.0,
-    );
+/// Only a node that has rehearsed has these.
+fn rehearsals(found: &pb::Rehearsals, scrape: &mut Scrape) {
+    if found.verified_workers > 0 {
+        scrape.gauge(
+            "restore_verified_timestamp_seconds",
+            "The oldest of the workers' last successful trial restores",
+            found.oldest_unix_ms as f64 / 1000.0,
+        );
+        scrape.gauge(
+            "restore_duration_seconds",
+            "How long the longest of these restores took",
+            found.longest_ms as f64 / 1000.0,
+        );
+    }
     scrape.gauge(
         "restore_verified_workers",
         "Workers that could be restored for a trial",
@@ -198,6 +205,12 @@ fn restores(status: &pb::StatusResponse, scrape: &mut Scrape) {
         "Workers whose last rehearsal was skipped, for instance for lack of free space",
         found.skipped_workers,
     );
+}
+
+fn restores(status: &pb::StatusResponse, scrape: &mut Scrape) {
+    if let Some(found) = &status.rehearsals {
+        rehearsals(found, scrape);
+    }
     if let Some(backups) = Backups::of(status) {
         scrape.optional(
             "backup_age_seconds",
@@ -225,6 +238,11 @@ fn security(status: &pb::StatusResponse, scrape: &mut Scrape) {
         "certificate_expiry_timestamp_seconds",
         "When the certificate expires that this node has in use",
         tls.expires_unix_ms / 1000,
+    );
+    scrape.gauge(
+        "certificate_renew_timestamp_seconds",
+        "From when on that certificate needs renewal",
+        tls.renew_unix_ms / 1000,
     );
     scrape.gauge(
         "plaintext_clients",

@@ -87,6 +87,7 @@ fn tls(security: &Security) -> Option<pb::TlsStat> {
         mode: security.mode.as_str().to_owned(),
         serial: in_use.serial,
         expires_unix_ms: in_use.expires_unix_s.saturating_mul(1000),
+        renew_unix_ms: credentials.renew_unix_s().saturating_mul(1000),
         unusable: credentials.unusable(),
         plaintext_clients: security.plaintext_connections(Port::Client),
     })

@@ -1,5 +1,6 @@
 //! Backups of a running cluster, and a new cluster made of one.
 
+mod buckets;
 mod lifetime;
 mod s3;
 mod two_clusters;

@@ -10,23 +10,23 @@ use serde_json::Value;
 
 use crate::append;
 
-const PUT_PIECE: &str = "PUT /backups/prod/sha256/";
-const PUT_MANIFEST: &str = "PUT /backups/prod/backups/";
-const REMOVE: &str = "POST /backups?delete";
+pub(super) const PUT_PIECE: &str = "PUT /backups/prod/sha256/";
+pub(super) const PUT_MANIFEST: &str = "PUT /backups/prod/backups/";
+pub(super) const REMOVE: &str = "POST /backups?delete";
 
-struct Site {
-    cluster: TestCluster,
-    s3: S3,
+pub(super) struct Site {
+    pub(super) cluster: TestCluster,
+    pub(super) s3: S3,
 }
 
 impl Site {
-    async fn start(options: ClusterOptions) -> Option<Self> {
+    pub(super) async fn start(options: ClusterOptions) -> Option<Self> {
         let s3 = S3::start().await?;
         let cluster = TestCluster::start_with(options).await;
         Some(Self { cluster, s3 })
     }
 
-    fn shell(&self, script: &str) -> Command {
+    pub(super) fn shell(&self, script: &str) -> Command {
         let mut command = cli::command_of("sh".as_ref());
         self.s3.configure(&mut command);
         command
@@ -37,32 +37,32 @@ impl Site {
         command
     }
 
-    fn command(&self, words: &str) -> Command {
+    pub(super) fn command(&self, words: &str) -> Command {
         self.shell(&format!("exec \"$BIN\" backup {words} {URL} -o json"))
     }
 
-    async fn run(&self, words: &str) -> CliOutput {
+    pub(super) async fn run(&self, words: &str) -> CliOutput {
         cli::run(self.command(words), &[]).await
     }
 
-    async fn done(&self, words: &str) -> Value {
+    pub(super) async fn done(&self, words: &str) -> Value {
         self.run(words).await.done().json()
     }
 
     /// One field of each backup, the oldest first.
-    async fn listed(&self, field: &str) -> Vec<String> {
+    pub(super) async fn listed(&self, field: &str) -> Vec<String> {
         let listed = self.done("list").await;
         let rows = listed["backups"].as_array().unwrap().iter();
         rows.map(|row| row[field].as_str().unwrap().to_owned())
             .collect()
     }
 
-    async fn put(&self, key: &str, body: &[u8]) {
+    pub(super) async fn put(&self, key: &str, body: &[u8]) {
         let _ = self.s3.request("PUT", key, body).await.done();
     }
 
     /// The key and the length of the largest piece that was uploaded since the last rule.
-    fn largest_new_piece(&self) -> (String, usize) {
+    pub(super) fn largest_new_piece(&self) -> (String, usize) {
         let pieces = self.s3.requests(PUT_PIECE).into_iter();
         let (line, bytes) = pieces.max_by_key(|(_, bytes)| *bytes).unwrap();
         let key = format!("sha256/{}", &line[PUT_PIECE.len()..][..64]);
@@ -310,9 +310,14 @@ async fn pruning_keeps_days_and_weeks_the_last_good_backup_and_what_a_running_on
 
     phase("a piece that goes during a backup, as after its lock has expired, is uploaded again");
     write(4).await;
-    site.s3.fail(PUT_PIECE, Fault::Hold);
+    // The second lock is written when all pieces have been seen.
+    let mut locks = 0;
+    site.s3.set_rule(move |line| {
+        locks += usize::from(line.starts_with("PUT /backups/prod/locks/"));
+        if locks > 1 { Fault::Hold } else { Fault::None }
+    });
     let create = tokio::spawn(cli::run(site.command("create"), &[]));
-    site.s3.sees(1, PUT_PIECE).await;
+    site.s3.sees(2, "PUT /backups/prod/locks/").await;
     let _ = site.s3.request("DELETE", &key, b"").await.done();
     site.s3.heal();
     let _ = create.await.unwrap().exits_with(0, &["has lost data"]);

@@ -284,7 +284,8 @@ async fn an_expiring_certificate_and_a_plaintext_client() {
     browser.open(&cluster.nodes[0]).await;
     cluster.allow("keeps the one in use"); // between the files of a folder
     let certs = cluster.certs();
-    for (node, valid_for) in [("node2", "29d"), ("node3", "31d")] {
+    // n3's is new, though it lasts only 20 days. n2's is old: certificates are dated back.
+    for (node, valid_for) in [("node2", "10m"), ("node3", "20d")] {
         certs.run(&[
             "renew",
             "--valid-for",
@@ -296,7 +297,7 @@ async fn an_expiring_certificate_and_a_plaintext_client() {
         &mut browser,
         &cluster,
         "certificate_expiry",
-        &["n2 (", "expires in 28 days"],
+        &["n2 (", "expires in 9 min"],
     )
     .await;
     assert!(!card.contains("n3 ("), "{card}");

@@ -235,3 +235,53 @@ async fn openssl_issues_them_too_with_an_intermediate_ca_and_any_kind_of_key() {
         .exits_with(4, &["revoked"]);
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn a_certificate_that_cannot_work_says_what_it_has_and_what_is_supported() {
+    let dir = tempfile::tempdir().unwrap();
+    let (p256, leaf) = (
+        "-newkey ec -pkeyopt ec_paramgen_curve:P-256",
+        "-addext basicConstraints=CA:FALSE",
+    );
+    for (ca, own, said) in [
+        (
+            p256,
+            format!("{p256} -addext basicConstraints=CA:TRUE"),
+            ["CA:TRUE", "CA:FALSE"],
+        ),
+        (
+            p256,
+            format!("-newkey rsa:1024 {leaf}"),
+            ["it has an RSA key of 1024 bits", "supported are"],
+        ),
+        (
+            p256,
+            format!("-newkey ec -pkeyopt ec_paramgen_curve:P-521 {leaf}"),
+            ["secp521r1", "P-384"],
+        ),
+        (p256, format!("-newkey ed448 {leaf}"), ["ed448", "Ed25519"]),
+        (
+            "-newkey rsa:1024",
+            format!("{p256} {leaf}"),
+            ["the CA \"CN=ca\" has an RSA key of 1024 bits", "2048"],
+        ),
+        (
+            "-newkey rsa:2048",
+            format!("{p256} {leaf} -sha1"),
+            ["signed with sha1WithRSA", "SHA-256"],
+        ),
+    ] {
+        let new = "openssl req -x509 -config /dev/null -noenc";
+        let script = format!(
+            "{new} {ca} -subj /CN=ca -addext basicConstraints=CA:TRUE -keyout ca.key -out ca.crt 2>log
+            {new} {own} -subj /CN=own -CA ca.crt -CAkey ca.key -addext subjectAltName=URI:dos-cluster://default/admin -keyout own.pem -out own.crt 2>log
+            cat own.crt ca.crt >>own.pem; $0 --identity own.pem --endpoints 127.0.0.1:1 job list"
+        );
+        let mut command = cli::command_of("sh".as_ref());
+        command
+            .args(["-ec", &script])
+            .arg(cli::binary())
+            .current_dir(dir.path());
+        let _ = cli::run(command, &[]).await.exits_with(2, &said);
+    }
+}

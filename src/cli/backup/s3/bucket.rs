@@ -1,18 +1,24 @@
 //! Requests to the store, each with a deadline and retries.
 
-use std::{error::Error as _, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
-    Error, ObjectStore, ObjectStoreExt, RetryConfig,
-    aws::AmazonS3,
+    ObjectStore, ObjectStoreExt, RetryConfig,
+    aws::{AmazonS3, Checksum},
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
 
-use super::{Address, settings::Settings};
+use super::{Address, answers::Archived, refusal::Refusal, settings::Settings};
 use crate::{
     cli::exit::{Exit, Failure},
     env::{
@@ -21,6 +27,8 @@ use crate::{
     },
 };
 
+/// Removals under way at a time, where each needs a request.
+const REMOVALS_MAX: usize = 16;
 /// A transfer of data may take this many times as long as other requests.
 const TRANSFER_TIMEOUTS: u32 = 6;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -53,12 +61,17 @@ pub(super) struct Object {
     pub(super) bytes: u64,
     /// By the store's clock.
     pub(super) written_unix_s: i64,
+    pub(super) is_archived: bool,
 }
 
 /// The objects below a prefix. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::cli::backup) struct Bucket {
     store: AmazonS3,
+    /// The same without checksums and bulk removals, which some stores lack.
+    plain: AmazonS3,
+    lacks_checksums: Arc<AtomicBool>,
+    lacks_bulk_removal: Arc<AtomicBool>,
     pub(in crate::cli::backup) address: Address,
     timeout: Duration,
 }
@@ -79,9 +92,18 @@ impl Bucket {
             ..RetryConfig::default()
         };
         let builder = settings.builder()?.with_bucket_name(&address.bucket);
-        let store = builder.with_retry(once).build();
+        let builder = builder.with_retry(once);
+        // A bucket with Object Lock takes no upload without a checksum.
+        let store = builder
+            .clone()
+            .with_checksum_algorithm(Checksum::SHA256)
+            .build();
+        let plain = builder.with_disable_bulk_delete(true).build();
         Ok(Self {
             store: store.with_context(|| format!("cannot use {address}"))?,
+            plain: plain.with_context(|| format!("cannot use {address}"))?,
+            lacks_checksums: Arc::default(),
+            lacks_bulk_removal: Arc::default(),
             address,
             timeout: timeout.min(Duration::from_hours(24)),
         })
@@ -105,13 +127,30 @@ impl Bucket {
 
     pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Failure> {
         let path = self.path(folder, name);
-        let put = || self.store.put(&path, data.clone().into());
+        let put = || async {
+            if !self.lacks_checksums.load(Ordering::Relaxed) {
+                match self
+                    .store
+                    .put(&path, data.clone().into())
+                    .await
+                    .map_err(Refusal::from)
+                {
+                    Err(it)
+                        if it.is_unsupported() && it.is_about(&["hecksum", "NotImplemented"]) =>
+                    {
+                        self.lacks_checksums.store(true, Ordering::Relaxed)
+                    }
+                    put => return put,
+                }
+            }
+            Ok(self.plain.put(&path, data.clone().into()).await?)
+        };
         let what = format!("write {}", self.url(folder, name));
         self.retry(what, self.time_for(folder), put).await.map(drop)
     }
 
     /// Reads an object; `None` if it is missing. One that is longer than `bytes_max` is returned empty, which no checksum accepts.
-    pub(super) async fn get(
+    async fn get(
         &self,
         folder: Folder,
         name: &str,
@@ -119,15 +158,51 @@ impl Bucket {
     ) -> Result<Option<Bytes>, Failure> {
         let path = self.path(folder, name);
         let get = || async {
-            match self.store.get(&path).await {
+            match self.store.get(&path).await.map_err(Refusal::from) {
                 Ok(found) if found.meta.size > bytes_max => Ok(Some(Bytes::new())),
-                Ok(found) => found.bytes().await.map(Some),
-                Err(Error::NotFound { .. }) => Ok(None),
-                Err(error) => Err(error),
+                Ok(found) => Ok(Some(found.bytes().await?)),
+                Err(refusal) if refusal.is_missing() => Ok(None),
+                Err(refusal) => Err(refusal),
             }
         };
         let what = format!("read {}", self.url(folder, name));
         self.retry(what, self.time_for(folder), get).await
+    }
+
+    /// Reads and checks an object; `None` if it is missing. One wrong answer proves no loss, so it is asked for again then.
+    pub(super) async fn read<T, E>(
+        &self,
+        folder: Folder,
+        name: &str,
+        bytes_max: u64,
+        check: impl Fn(Bytes) -> Result<T, E>,
+    ) -> Result<Option<Result<T, E>>, Failure> {
+        if let Some(Ok(whole)) = self.get(folder, name, bytes_max).await?.map(&check) {
+            return Ok(Some(Ok(whole)));
+        }
+        time::sleep(PAUSE_MIN).await;
+        Ok(self.get(folder, name, bytes_max).await?.map(check))
+    }
+
+    /// Whether a piece is there, and in no archive. A listing does not show all archives.
+    pub(super) async fn can_read(&self, piece: &str) -> Result<bool, Failure> {
+        let path = self.path(Folder::Data, piece);
+        let probe = || async {
+            match self
+                .store
+                .get_range(&path, 0..1)
+                .await
+                .map_err(Refusal::from)
+            {
+                Ok(_) => Ok(true),
+                // A store that ignores the range has begun to send all of it.
+                Err(refusal) if refusal.is_about(&["non-partial"]) => Ok(true),
+                Err(refusal) if refusal.is_missing() || refusal.is_archived() => Ok(false),
+                Err(refusal) => Err(refusal),
+            }
+        };
+        let what = format!("read {}", self.url(Folder::Data, piece));
+        self.retry(what, self.timeout, probe).await
     }
 
     /// Lists a folder without its subfolders, which may be the prefixes of others.
@@ -139,14 +214,21 @@ impl Bucket {
         };
         let mut objects = Vec::new();
         loop {
-            let list = || self.store.list_paginated(Some(&prefix), options.clone());
+            let list = || async {
+                Ok(self
+                    .store
+                    .list_paginated(Some(&prefix), options.clone())
+                    .await?)
+            };
             let what = format!("list {}", self.url(folder, ""));
             let page = self.retry(what, self.timeout, list).await?;
+            let archived = page.result.extensions.get::<Archived>();
             objects.extend(page.result.objects.iter().filter_map(|object| {
                 Some(Object {
                     name: object.location.as_ref().strip_prefix(&prefix)?.to_owned(),
                     bytes: object.size,
                     written_unix_s: object.last_modified.timestamp(),
+                    is_archived: archived.is_some_and(|it| it.0.contains(object.location.as_ref())),
                 })
             }));
             options.page_token = page.page_token.filter(|token| !token.is_empty());
@@ -157,18 +239,47 @@ impl Bucket {
     }
 
     pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Failure> {
-        let remove = || {
-            let paths = names.iter().map(|name| Ok(self.path(folder, name)));
-            let paths = stream::iter(paths.collect::<Vec<_>>()).boxed();
-            self.store.delete_stream(paths).try_collect::<Vec<_>>()
+        let what = || format!("remove objects from {}", self.url(folder, ""));
+        let paths: Vec<_> = names.iter().map(|name| self.path(folder, name)).collect();
+        let all = || async {
+            let all = self
+                .store
+                .delete_stream(stream::iter(paths.clone()).map(Ok).boxed());
+            match all.try_collect::<Vec<_>>().await.map_err(Refusal::from) {
+                Err(refusal) if refusal.is_unsupported() || refusal.is_missing() => Ok(false),
+                removed => removed.map(|_| true),
+            }
         };
-        let what = format!("remove objects from {}", self.url(folder, ""));
-        let removed = self.retry(what, self.time_for(folder), remove);
-        removed.await.map(drop)
+        if !self.lacks_bulk_removal.load(Ordering::Relaxed)
+            && self.retry(what(), self.time_for(folder), all).await?
+        {
+            return Ok(());
+        }
+        self.lacks_bulk_removal.store(true, Ordering::Relaxed);
+        let each = stream::iter(paths.clone()).map(|path| async move {
+            let one = || async {
+                match self.plain.delete(&path).await.map_err(Refusal::from) {
+                    Err(refusal) if refusal.is_missing() => Ok(()),
+                    removed => removed,
+                }
+            };
+            self.retry(what(), self.timeout, one).await
+        });
+        each.buffer_unordered(REMOVALS_MAX).try_collect().await
+    }
+
+    /// Ends a lock or a check. These are empty, so keys that may not delete can do it by writing into them.
+    pub(super) async fn withdraw(&self, folder: Folder, name: &str) -> Result<(), Failure> {
+        match self.remove(folder, &[name.to_owned()]).await {
+            Err(failure) if failure.exit == Exit::Refused => {
+                self.put(folder, name, "withdrawn\n".into()).await
+            }
+            removed => removed,
+        }
     }
 
     /// Repeats a request until it succeeds, is refused, or has been failing for the timeout. All requests here are idempotent.
-    async fn retry<T, F: Future<Output = Result<T, Error>>>(
+    async fn retry<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         what: String,
         within: Duration,
@@ -176,54 +287,19 @@ impl Bucket {
     ) -> Result<T, Failure> {
         let (mut pause, mut failing_since) = (PAUSE_MIN, None);
         loop {
-            let failure = match time::timeout(within, request()).await {
+            let refusal = match time::timeout(within, request()).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(error)) => failure(&error),
+                Ok(Err(refusal)) => refusal,
                 Err(_) => Failure::new(Exit::Timeout, format!("no answer within {within:?}"))
-                    .try_next("a longer --timeout"),
+                    .try_next("a longer --timeout")
+                    .into(),
             };
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
-            if failure.exit == Exit::Refused || failing_for >= self.timeout {
-                return Err(failure.before(&format!("cannot {what}")));
+            if !refusal.may_pass() || failing_for >= self.timeout {
+                return Err(refusal.failure.before(&format!("cannot {what}")));
             }
             time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
-}
-
-/// Reduces an error to its cause and cure. object_store gives the status of an answer only as text.
-fn failure(error: &Error) -> Failure {
-    let text = error.to_string();
-    let between = |from: &str, to: &str| Some(text.split_once(from)?.1.split_once(to)?.0);
-    let Some(status) = between("status code: ", ":") else {
-        let causes = std::iter::successors(error.source(), |&cause| cause.source());
-        let cause = causes.last().map_or(text.clone(), ToString::to_string);
-        let (exit, cure) = match &cause {
-            cause if cause.contains("redirect") => (Exit::Refused, "the bucket's AWS_REGION"),
-            cause if cause.contains("AccessDenied") => (Exit::Refused, "keys that may do that"),
-            cause if cause.contains("certificate") => {
-                (Exit::Refused, "AWS_CA_BUNDLE, for a private CA")
-            }
-            _ => (
-                Exit::CannotConnect,
-                "check AWS_ENDPOINT_URL and the network",
-            ),
-        };
-        return Failure::new(exit, cause).try_next(cure);
-    };
-    let code = between("<Code>", "<").unwrap_or_default();
-    let message = match between("<Message>", "<") {
-        Some(said) => format!("the store answers {status} ({code}): {said}"),
-        None => format!("the store answers {status}"),
-    };
-    let is_busy = ["5", "408", "429"].iter().any(|s| status.starts_with(s));
-    if is_busy || code == "RequestTimeout" {
-        return Failure::new(Exit::Unhealthy, message).try_next("again, with a longer --timeout");
-    }
-    Failure::new(Exit::Refused, message).try_next(match code {
-        "NoSuchBucket" => "create the bucket first",
-        "RequestTimeTooSkewed" => "set this machine's clock",
-        _ => "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and what the keys may do",
-    })
 }

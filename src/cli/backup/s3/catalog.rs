@@ -22,6 +22,8 @@ use crate::cli::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::cli::backup) enum Condition {
     Damaged,
+    /// The store must restore some of its pieces before they can be read.
+    Archived,
     /// All its pieces are there.
     Complete,
     Verified,
@@ -32,6 +34,7 @@ impl Condition {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Damaged => "damaged",
+            Self::Archived => "archived",
             Self::Complete => "complete",
             Self::Verified => "verified",
             Self::Restored => "restored",
@@ -63,18 +66,25 @@ pub(in crate::cli::backup) async fn note(
 pub(super) struct Inventory {
     /// The length of each.
     pub(super) pieces: BTreeMap<Hash, u64>,
+    pub(super) archived: BTreeSet<Hash>,
     pub(super) checks: BTreeSet<String>,
 }
 
 impl Inventory {
     pub(super) async fn read(bucket: &Bucket) -> Result<Self, Failure> {
-        let pieces = bucket.list(Folder::Data).await?.into_iter();
-        let pieces = pieces.filter_map(|piece| Some((Hash::parse(&piece.name)?, piece.bytes)));
+        let mut inventory = Self::default();
+        for piece in bucket.list(Folder::Data).await? {
+            if let Some(hash) = Hash::parse(&piece.name) {
+                inventory.pieces.insert(hash, piece.bytes);
+                inventory.archived.extend(piece.is_archived.then_some(hash));
+            }
+        }
         let checks = bucket.list(Folder::Checks).await?.into_iter();
-        Ok(Self {
-            pieces: pieces.collect(),
-            checks: checks.map(|check| check.name).collect(),
-        })
+        inventory.checks = checks
+            .filter(|check| check.bytes == 0)
+            .map(|check| check.name)
+            .collect();
+        Ok(inventory)
     }
 
     pub(super) fn has(&self, hash: Hash, bytes: u64) -> bool {
@@ -89,10 +99,20 @@ impl Inventory {
         {
             return Condition::Damaged;
         }
-        [Condition::Damaged, Condition::Restored, Condition::Verified]
-            .into_iter()
-            .find(|condition| self.checks.contains(&condition.of(&backup.name)))
-            .unwrap_or(Condition::Complete)
+        let is_noted = |condition: Condition| self.checks.contains(&condition.of(&backup.name));
+        let is_archived = backup
+            .hashes
+            .iter()
+            .any(|hash| self.archived.contains(hash));
+        [
+            Condition::Damaged,
+            Condition::Archived,
+            Condition::Restored,
+            Condition::Verified,
+        ]
+        .into_iter()
+        .find(|&condition| is_noted(condition) || is_archived && condition == Condition::Archived)
+        .unwrap_or(Condition::Complete)
     }
 }
 
@@ -107,6 +127,10 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
+    pub(super) fn is_empty(&self) -> bool {
+        self.backups.is_empty() && self.unreadable.is_empty()
+    }
+
     pub(super) async fn read(bucket: &Bucket) -> Result<Self, Failure> {
         // IMPORTANT: manifests before pieces, or a backup that is completed in between would look damaged.
         let names = Stored::names(bucket).await?;
@@ -195,6 +219,19 @@ pub(in crate::cli::backup) async fn list(
     ];
     let output = &context.output;
     output.show(&listing, |listing| table(&listing.backups, columns))?;
+    if catalog.is_empty() {
+        output.talk(&format!("note: {} has no backups", bucket.address));
+    }
+    if listing
+        .backups
+        .iter()
+        .any(|row| row.condition == Condition::Archived.as_str())
+    {
+        output.warn(&format!(
+            "warning: an archived backup cannot be read: {}",
+            super::ARCHIVE_ADVICE
+        ));
+    }
     for failure in &catalog.unreadable {
         output.warn(&format!("warning: {}", failure.message));
     }

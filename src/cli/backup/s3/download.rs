@@ -28,8 +28,9 @@ pub(super) fn read<'a>(
 ) -> impl Stream<Item = Result<(Piece<'a>, Option<Bytes>), Failure>> {
     let reads = stream::iter(pieces).map(move |piece| async move {
         let name = piece.hash.to_string();
-        let data = bucket.get(Folder::Data, &name, piece.bytes).await?;
-        Ok((piece, data.filter(|data| Hash::of(data) == piece.hash)))
+        let check = |data: Bytes| (Hash::of(&data) == piece.hash).then_some(data).ok_or(());
+        let data = bucket.read(Folder::Data, &name, piece.bytes, check).await?;
+        Ok((piece, data.and_then(Result::ok)))
     });
     reads.buffer_unordered(TRANSFERS_MAX)
 }

@@ -7,9 +7,9 @@ use std::{cell::Cell, convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 
-use super::bucket::{Bucket, Folder};
+use super::bucket::{Bucket, Folder, Object};
 use crate::{
-    cli::{backup::until_signal, exit::Failure},
+    cli::{Context, backup::until_signal, exit::Failure},
     env::{rng, time},
 };
 
@@ -35,6 +35,7 @@ pub(super) struct Lock<'a> {
 impl<'a> Lock<'a> {
     /// Runs `work`, which takes the lock by [`Lock::meets`]. Renews it meanwhile, and releases it afterwards or at a signal.
     pub(super) async fn around<T>(
+        context: &Context,
         bucket: &'a Bucket,
         verb: &str,
         work: impl AsyncFnOnce(&Self) -> Result<T, Failure>,
@@ -50,8 +51,16 @@ impl<'a> Lock<'a> {
             never = lock.keep() => match never {},
         };
         if lock.renewed_unix_ms.get() > 0 {
-            // If this fails, the lock expires.
-            let _ = time::timeout(RELEASE_WITHIN, bucket.remove(Folder::Locks, &[lock.name])).await;
+            let released =
+                time::timeout(RELEASE_WITHIN, bucket.withdraw(Folder::Locks, &lock.name)).await;
+            let why = released.map_or(Some("the store does not answer".into()), |it| {
+                it.err().map(|it| it.message)
+            });
+            if let Some(why) = why {
+                context.output.warn(&format!(
+                    "warning: this command's lock stays for five minutes: {why}"
+                ));
+            }
         }
         result
     }
@@ -96,8 +105,10 @@ impl<'a> Lock<'a> {
             .iter()
             .filter(|lock| now - lock.written_unix_s > 86_400);
         let old: Vec<_> = old.map(|lock| lock.name.clone()).collect();
-        let _ = self.bucket.remove(Folder::Locks, &old).await;
-        Ok(locks.iter().any(|lock| is_live(lock.written_unix_s, now)))
+        if let Err(Failure { message, .. }) = self.bucket.remove(Folder::Locks, &old).await {
+            tracing::debug!("expired locks stay: {message}");
+        }
+        Ok(locks.iter().any(|lock| is_live(lock, now)))
     }
 
     /// Does what is safe only under the lock, and gives up if that may have expired.
@@ -126,13 +137,13 @@ fn is_of(name: &str, verb: &str) -> bool {
     parts.is_some_and(|(of, id)| of == verb && id.len() == 16)
 }
 
-fn is_live(written_unix_s: i64, now_unix_s: i64) -> bool {
-    now_unix_s - written_unix_s < EXPIRES_S
+fn is_live(lock: &Object, now_unix_s: i64) -> bool {
+    lock.bytes == 0 && now_unix_s - lock.written_unix_s < EXPIRES_S
 }
 
 /// Whether a command with that verb seems to be running, by this machine's clock. Writes nothing.
 pub(super) async fn is_running(bucket: &Bucket, verb: &str) -> Result<bool, Failure> {
     let now = (time::unix_millis() / 1000).cast_signed();
     let mut locks = bucket.list(Folder::Locks).await?.into_iter();
-    Ok(locks.any(|lock| is_of(&lock.name, verb) && is_live(lock.written_unix_s, now)))
+    Ok(locks.any(|lock| is_of(&lock.name, verb) && is_live(&lock, now)))
 }

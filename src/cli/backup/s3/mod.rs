@@ -6,13 +6,18 @@
 //! PREFIX/checks/WHAT.RESULT  empty: what a check found out about a backup or a piece
 //! PREFIX/locks/VERB-ID       empty: a running `create` or `prune`
 //! ```
+//!
+//! Keys that may not delete withdraw a check or a lock by writing a word into it.
 
 mod address;
+mod answers;
 mod bucket;
 mod catalog;
 mod download;
 mod lock;
 mod prune;
+mod refusal;
+mod self_signed;
 mod settings;
 mod stored;
 mod upload;
@@ -27,3 +32,5 @@ pub(super) use upload::create;
 
 /// Pieces under way at a time. With their size this bounds the memory.
 const TRANSFERS_MAX: usize = 4;
+
+const ARCHIVE_ADVICE: &str = "take this prefix out of the bucket's rule that moves objects to an archive class, and have the store restore them";

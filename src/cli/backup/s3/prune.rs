@@ -46,9 +46,11 @@ impl Keep {
     /// The reasons to keep each backup of one cluster, given by time and condition, the newest first.
     fn reasons(self, backups: &[(u64, Condition)]) -> Vec<Vec<&'static str>> {
         let mut periods: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+        let mut has_good = false;
         let reasons = backups.iter().map(|&(at_unix_ms, condition)| {
-            if condition == Condition::Damaged {
-                return Vec::from_iter(periods.is_empty().then_some("no newer good one"));
+            has_good |= condition >= Condition::Complete;
+            if condition == Condition::Damaged || !has_good {
+                return Vec::from_iter((!has_good).then_some("no newer good one"));
             }
             let day = at_unix_ms / DAY_MS;
             let one_if = |least| (condition >= least).then_some(1);
@@ -97,7 +99,7 @@ pub(in crate::cli::backup) async fn prune(
         run(context, bucket, keep, None).await?
     } else {
         let locked = async |lock: &Lock<'_>| run(context, bucket, keep, Some(lock)).await;
-        Lock::around(bucket, PRUNE, locked).await?
+        Lock::around(context, bucket, PRUNE, locked).await?
     };
     let columns: &[Column<Decision>] = &[
         ("name", |row| row.name.clone()),
@@ -118,7 +120,12 @@ pub(in crate::cli::backup) async fn prune(
         )
     })?;
     let checked = [Condition::Verified, Condition::Restored].map(Condition::as_str);
-    if !pruned
+    if pruned.backups.is_empty() {
+        context.output.talk(&format!(
+            "note: {} has no backups, so nothing is removed",
+            bucket.address
+        ));
+    } else if !pruned
         .backups
         .iter()
         .any(|row| checked.contains(&row.condition))
@@ -160,7 +167,8 @@ async fn run(
     let kept = catalog.backups.iter();
     let kept = kept.filter(|backup| !removed.contains(&backup.name));
     let used: BTreeSet<_> = kept.flat_map(|backup| &backup.hashes).collect();
-    let is_unused = |hash: &Hash| !deferred && !used.contains(hash);
+    // Pieces without any backup may be those of a listing that is wrong.
+    let is_unused = |hash: &Hash| !deferred && !backups.is_empty() && !used.contains(hash);
     unused.retain(|hash, _| is_unused(hash));
     if let Some(lock) = lock {
         for hash in damaged {
@@ -177,6 +185,21 @@ async fn run(
             (Folder::Checks, checks.collect()),
         ];
         for (folder, names) in removals {
+            if folder == Folder::Data && !names.is_empty() {
+                let is_kept =
+                    |name: &String| backups.iter().any(|row| row.kept && row.name == *name);
+                if let Some(name) = Stored::names(bucket)
+                    .await?
+                    .into_iter()
+                    .find(|name| !is_kept(name))
+                {
+                    let message = format!(
+                        "no piece was removed, because {} is listed and may need it",
+                        bucket.url(Folder::Backups, &name)
+                    );
+                    return Err(Failure::error(message).try_next("the same command again"));
+                }
+            }
             for names in names.chunks(REMOVED_AT_ONCE) {
                 lock.guard(bucket.remove(folder, names)).await?;
             }
@@ -206,7 +229,9 @@ async fn decide(
         let facts: Vec<_> = own.iter().map(fact).collect();
         let reasons = keep.reasons(&facts);
         let mut good = (0..own.len()).filter(|&at| facts[at].1 != Condition::Damaged);
-        let newest = good.next().map(|at| own[at]);
+        let newest = good
+            .find(|&at| facts[at].1 >= Condition::Complete)
+            .map(|at| own[at]);
         let removed = good.filter(|&at| reasons[at].is_empty()).map(|at| own[at]);
         if let Some(newest) = newest
             && let Some(hash) = find_damage(bucket, newest, removed).await?

@@ -7,9 +7,10 @@ use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
 };
 
+use super::{answers::Connector, self_signed::SelfSigned};
 use crate::{
     cli::exit::{Failure, cannot},
-    env::fs,
+    env::{fs, tls::Pem},
 };
 
 const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
@@ -58,17 +59,20 @@ impl Settings {
             .with_allow_http(is_plaintext)
             .with_no_system_certificates(is_plaintext && self.0.contains_key(KEYS[0]))
             .with_timeout_disabled();
+        let mut self_signed = None;
         if let Some(path) = self.0.get("AWS_CA_BUNDLE") {
-            let pem = fs::read(path).map_err(|error| cannot("read", path.as_ref(), &error))?;
-            let roots = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-            if roots.is_empty() {
-                let message = format!("AWS_CA_BUNDLE: {path} has no certificate in PEM format");
-                return Err(Failure::usage(message));
-            }
-            let roots = roots.into_iter();
+            fs::metadata(path).map_err(|error| cannot("read", path.as_ref(), &error))?;
+            let bundle = Pem::read(path.as_ref()).and_then(|it| it.certificates());
+            let bundle = bundle.map_err(|why| Failure::usage(format!("AWS_CA_BUNDLE: {why}")))?;
+            let roots = bundle.iter().flat_map(|der| Certificate::from_der(der));
             options = roots.fold(options, ClientOptions::with_root_certificate);
+            self_signed = endpoint
+                .filter(|_| !is_plaintext)
+                .and_then(|url| SelfSigned::find(&bundle, url));
         }
-        let mut builder = AmazonS3Builder::new().with_client_options(options);
+        let mut builder = AmazonS3Builder::new()
+            .with_client_options(options)
+            .with_http_connector(Connector(self_signed));
         for (name, value) in &self.0 {
             if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
                 builder = builder.with_config(key, value);
@@ -80,6 +84,18 @@ impl Settings {
 
 /// Refuses values that cannot be part of a request, at which object_store would panic. Never repeats one: it may be a secret.
 fn check(name: &str, value: &str) -> Result<(), &'static str> {
+    let is_read = [&KEYS[..], &ENDPOINTS, &REGIONS, &["AWS_SESSION_TOKEN"]]
+        .concat()
+        .contains(&name);
+    if is_read
+        && ['"', '\'']
+            .into_iter()
+            .any(|quote| value.starts_with(quote) && value.ends_with(quote))
+    {
+        return Err(
+            "is in quotes: remove them. `kubectl --from-env-file` and `docker --env-file` keep quotes as part of the value",
+        );
+    }
     if ENDPOINTS.contains(&name) {
         let has_scheme = value.starts_with("https://") || value.starts_with("http://");
         let parses = value.parse::<http::Uri>().is_ok() && reqwest::Url::parse(value).is_ok();

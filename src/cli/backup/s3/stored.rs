@@ -110,9 +110,25 @@ impl Stored {
 
     /// `None` if it was removed. Fails with [`Exit::Verification`] if the manifest cannot be used.
     pub(super) async fn read(bucket: &Bucket, name: &str) -> Result<Option<Self>, Failure> {
-        let raw = bucket.get(Folder::Backups, name, MANIFEST_BYTES_MAX);
-        let decoded = raw.await?.map(|raw| Self::decode(name, &raw)).transpose();
-        decoded.map_err(|error| {
+        let read = bucket.read(Folder::Backups, name, MANIFEST_BYTES_MAX, |raw| {
+            Self::decode(name, &raw)
+        });
+        let decoded = read.await?;
+        if decoded.is_none()
+            && Self::names(bucket)
+                .await?
+                .iter()
+                .any(|listed| listed == name)
+        {
+            let message = format!(
+                "the manifest {} is listed, but the store says that it does not exist",
+                bucket.url(Folder::Backups, name)
+            );
+            return Err(
+                Failure::new(Exit::Verification, message).try_next("the same command later")
+            );
+        }
+        decoded.transpose().map_err(|error| {
             let (why, cure) = match error {
                 NotRead::Newer(format) => (format!("has format {format}"), "a newer dos-cluster"),
                 NotRead::Damaged(why) => (format!("is damaged: {why}"), "delete that object"),
@@ -142,6 +158,7 @@ impl Stored {
         })
     }
 
+    /// Writes the manifest, and reads it back.
     pub(super) async fn write(&self, bucket: &Bucket) -> Result<(), Failure> {
         let mut more = format!("member = {}\n", self.member);
         more.extend(self.hashes.iter().map(|hash| format!("piece = {hash}\n")));
@@ -149,7 +166,8 @@ impl Stored {
         if raw.len() as u64 > MANIFEST_BYTES_MAX {
             return Err(Failure::error("a backup in S3 holds 6 TiB at most"));
         }
-        bucket.put(Folder::Backups, &self.name, raw.into()).await
+        bucket.put(Folder::Backups, &self.name, raw.into()).await?;
+        Self::find(bucket, Some(&self.name)).await.map(drop)
     }
 
     pub(super) fn pieces(&self) -> impl Iterator<Item = Piece<'_>> {

@@ -5,7 +5,7 @@ use std::{convert::Infallible, mem, time::Duration};
 use anyhow::Context as _;
 
 use super::{
-    TRANSFERS_MAX,
+    ARCHIVE_ADVICE, TRANSFERS_MAX,
     bucket::{Bucket, Folder},
     catalog::{Condition, Inventory},
     lock::{CREATE, Lock, PRUNE},
@@ -24,6 +24,7 @@ use crate::{
     node::backup::{FileEntry, Manifest},
     pb,
 };
+use std::collections::BTreeSet;
 
 /// A member drops an image that nobody has read for a minute.
 const TOUCH_EVERY: Duration = Duration::from_secs(20);
@@ -42,11 +43,13 @@ pub(in crate::cli::backup) async fn create(
         inventory: Inventory::default(),
         source: None,
         transfers: JoinSet::new(),
+        begun: BTreeSet::new(),
+        has_met_archive: false,
         hashes: Vec::new(),
         uploaded: 0,
         progress: Progress::bytes(0, format!("backup to {}", bucket.address)),
     };
-    let stored = Lock::around(bucket, CREATE, async |lock| {
+    let stored = Lock::around(context, bucket, CREATE, async |lock| {
         upload.run(lock, &cluster).await
     })
     .await;
@@ -58,10 +61,13 @@ struct Upload<'a> {
     context: &'a Context,
     bucket: &'a Bucket,
     client: Client,
-    /// With the pieces that are under way.
     inventory: Inventory,
+    /// The pieces whose transfer has begun since the inventory was read.
+    begun: BTreeSet<Hash>,
+    has_met_archive: bool,
     source: Option<BackupSource>,
-    transfers: JoinSet<Result<(), Failure>>,
+    /// Each returns the bytes that it has uploaded, and whether the piece was listed but could not be read.
+    transfers: JoinSet<Result<(u64, bool), Failure>>,
     /// Of the pieces that were read of the current image.
     hashes: Vec<Hash>,
     uploaded: u64,
@@ -89,7 +95,9 @@ impl Upload<'_> {
                 Ok(stored) => {
                     // IMPORTANT: if this process was paused, its lock has expired, and pieces may have been pruned.
                     self.take_stock(lock).await?;
-                    if self.inventory.condition(&stored) != Condition::Damaged {
+                    let condition = self.inventory.condition(&stored);
+                    if condition != Condition::Damaged {
+                        self.refuse_archived(&stored, condition).await?;
                         lock.guard(stored.write(self.bucket)).await?;
                         return Ok(stored);
                     }
@@ -107,6 +115,22 @@ impl Upload<'_> {
             self.say(&format!("note: trying again: {}", failure.message));
             time::sleep(PAUSE).await;
         }
+    }
+
+    /// Fails if even the pieces that were just written are in an archive.
+    async fn refuse_archived(&self, stored: &Stored, condition: Condition) -> Result<(), Failure> {
+        let is_readable = match stored.hashes.first() {
+            Some(hash) => self.bucket.can_read(&hash.to_string()).await?,
+            None => true,
+        };
+        if is_readable && condition != Condition::Archived {
+            return Ok(());
+        }
+        let message = format!(
+            "no backup was made: {} keeps its pieces in an archive class, where they cannot be read",
+            self.bucket.address
+        );
+        Err(Failure::new(Exit::Verification, message).try_next(ARCHIVE_ADVICE))
     }
 
     fn say(&self, line: &str) {
@@ -129,6 +153,7 @@ impl Upload<'_> {
             }
         }
         self.inventory = Inventory::read(self.bucket).await?;
+        self.begun.clear();
         Ok(())
     }
 
@@ -211,19 +236,28 @@ impl Upload<'_> {
         })
     }
 
-    /// Begins to upload a piece, unless the bucket has it, and empties the buffer.
+    /// Begins to upload a piece, unless it can be read in the bucket, and empties the buffer.
     async fn send(&mut self, piece: &mut Vec<u8>) -> Result<(), Failure> {
         let (hash, bytes) = (Hash::of(piece), piece.len() as u64);
         self.hashes.push(hash);
-        if !self.inventory.has(hash, bytes) {
+        if self.begun.insert(hash) {
             self.await_transfers(TRANSFERS_MAX - 1).await?;
-            self.inventory.pieces.insert(hash, bytes);
-            self.uploaded += bytes;
+            let (is_listed, is_archived) = (
+                self.inventory.has(hash, bytes),
+                self.inventory.archived.contains(&hash),
+            );
             let damage = self.inventory.checks.take(&Condition::Damaged.of(&hash));
-            let (bucket, data) = (self.bucket.clone(), piece.clone().into());
+            let (bucket, name, data) =
+                (self.bucket.clone(), hash.to_string(), piece.clone().into());
             self.transfers.spawn(async move {
-                bucket.put(Folder::Data, &hash.to_string(), data).await?;
-                bucket.remove(Folder::Checks, damage.as_slice()).await
+                if is_listed && !is_archived && bucket.can_read(&name).await? {
+                    return Ok((0, false));
+                }
+                bucket.put(Folder::Data, &name, data).await?;
+                if let Some(damage) = damage {
+                    bucket.withdraw(Folder::Checks, &damage).await?;
+                }
+                Ok((bytes, is_listed))
             });
         }
         piece.clear();
@@ -234,7 +268,11 @@ impl Upload<'_> {
         while self.transfers.len() > left
             && let Some(ended) = self.transfers.join_next().await
         {
-            ended.context("cannot upload")??;
+            let (bytes, was_unreadable) = ended.context("cannot upload")??;
+            self.uploaded += bytes;
+            if was_unreadable && !mem::replace(&mut self.has_met_archive, true) {
+                self.say("note: some pieces are listed but cannot be read, as in an archive class; they are uploaded again");
+            }
         }
         Ok(())
     }
