@@ -253,9 +253,7 @@ fn secured(report: &Report) -> impl Iterator<Item = (&NodeRow, &TlsRow)> {
 }
 
 fn needs_renewal(tls: &TlsRow, now_unix_ms: u64) -> bool {
-    let of_earlier_release = tls
-        .expires_unix_ms
-        .saturating_sub(1000 * crate::env::tls::RENEW_WITHIN_S_MAX);
+    let of_earlier_release = tls.expires_unix_ms.saturating_sub(30 * 86_400_000);
     now_unix_ms > tls.renew_unix_ms.max(of_earlier_release)
 }
 

@@ -25,8 +25,7 @@ pub(crate) use explain::{describe, explain};
 pub(crate) use files::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, Pem, exposed_key};
 pub(crate) use peer::{Cut, Peer};
 pub(crate) use subject::{Role, Subject, cluster_name};
-#[cfg(feature = "server")]
-pub(crate) use trust::RENEW_WITHIN_S_MAX;
+
 pub(crate) use trust::{Protocol, host_of, is_loopback, provider};
 #[cfg(feature = "cli")]
 pub(crate) use {

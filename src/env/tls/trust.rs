@@ -28,7 +28,7 @@ use crate::env::time;
 use x509_parser::certificate::Validity;
 
 /// The longest time before its expiry for which a certificate needs renewal.
-pub(crate) const RENEW_WITHIN_S_MAX: u64 = 30 * 86_400;
+const RENEW_WITHIN_S_MAX: u64 = 30 * 86_400;
 
 /// What a port speaks within TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
