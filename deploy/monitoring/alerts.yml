@@ -137,7 +137,7 @@ groups:
           summary: "A worker cannot be restored"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
       - alert: DosRestoreSkipped
-        expr: max by (job) (dos_restore_skipped_workers) > 0
+        expr: max by (job) (last_over_time(dos_restore_skipped_workers[10m])) > 0
         for: 1h
         labels: { severity: warning }
         annotations:

@@ -103,20 +103,26 @@ impl Rehearsals {
         });
     }
 
-    /// Leaves the rehearsals to the node with these results. A failure is kept until that has found one too, or has restored all workers since.
+    /// Leaves the rehearsals to the node with these results. A failure is kept until that has tried the worker too.
     #[cfg(feature = "cli")]
     pub(crate) fn step_aside(&self, other: &pb::Rehearsals) {
-        let has_all = other.workers > 0 && other.verified_workers >= other.workers;
-        self.results().last.retain(|_, last| {
+        let has_all = other.workers > 0
+            && other.verified_workers + other.failed_workers + other.skipped_workers
+                >= other.workers;
+        self.results().last.retain(|worker, last| {
             let was_skipped = last.skipped.take().is_some();
             last.tried_unix_ms = 0;
-            match last.failed {
-                Some(_) => {
-                    other.failed_workers == 0
-                        && !(has_all && other.oldest_unix_ms > last.failed_unix_ms)
-                }
-                None => !was_skipped,
+            if last.failed.is_none() {
+                return !was_skipped;
             }
+            let is_in = |lines: &[String]| {
+                lines
+                    .iter()
+                    .any(|line| line.starts_with(&format!("{worker}: ")))
+            };
+            let has_passed =
+                has_all && other.oldest_unix_ms > last.failed_unix_ms && !is_in(&other.skipped);
+            !has_passed && !is_in(&other.failed)
         });
     }
 
@@ -215,19 +221,26 @@ mod tests {
     #[test]
     fn a_failure_is_kept_until_another_node_knows_better() {
         let recalled = Rehearsals::default();
-        for (verified_workers, oldest_unix_ms, failed_workers, is_kept) in [
-            (0, 0, 0, true),
-            (1, 9, 0, true),
-            (2, 4, 0, true),
-            (2, 9, 0, false),
-            (0, 0, 1, false),
+        for (verified_workers, oldest_unix_ms, failed, skipped, is_kept) in [
+            (1, 9, "", "", true),
+            (2, 4, "", "", true),
+            (2, 9, "", "", false),
+            (0, 0, "j/b: no", "", false),
+            (0, 0, "j/a: no", "", true),
+            (1, 9, "", "j/a: full", false),
+            (1, 9, "", "j/b: full", true),
         ] {
+            let [failed, skipped] =
+                [failed, skipped].map(|it| it.lines().map(str::to_owned).collect::<Vec<_>>());
             recalled.recall("5\tj/b\tit is\tdamaged\nno line\n");
             recalled.step_aside(&pb::Rehearsals {
                 workers: 2,
                 verified_workers,
                 oldest_unix_ms,
-                failed_workers,
+                failed_workers: failed.len() as u64,
+                skipped_workers: skipped.len() as u64,
+                failed,
+                skipped,
                 ..Default::default()
             });
             assert_eq!(

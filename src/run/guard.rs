@@ -199,6 +199,12 @@ impl Family<'_> {
                 Ok(Some((pid, status))) if pid == self.main && self.exited.is_none() => {
                     self.follow(status)
                 }
+                // What it has started is the guard's now.
+                Ok(Some((_, status)))
+                    if self.exited.is_some() && (status.exited() || status.signaled()) =>
+                {
+                    self.terminate()
+                }
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(rustix::io::Errno::CHILD) => return Ok(self.exited.map(|(code, _)| code)),
@@ -215,6 +221,15 @@ impl Family<'_> {
             ));
         }
         Ok(Some(code))
+    }
+
+    /// Sends SIGTERM to those that no other process will stop, once.
+    fn terminate(&mut self) {
+        for pid in processes::recipients(Signal::TERM) {
+            if self.terminated.insert(pid) {
+                send(pid, Signal::TERM);
+            }
+        }
     }
 
     /// Lets `run` stop and continue with the main process, because a shell sees only `run`. Begins the end when that has exited.
@@ -244,11 +259,7 @@ impl Family<'_> {
                 "the program has exited and left {names} running; sending SIGTERM. A daemon must be told to stay in the foreground"
             ));
         }
-        for pid in processes::recipients(Signal::TERM) {
-            if !self.terminated.contains(&pid) {
-                send(pid, Signal::TERM);
-            }
-        }
+        self.terminate();
         for pid in rest {
             send(pid, Signal::CONT);
         }

@@ -51,8 +51,12 @@ pub(super) fn names(pids: &[Pid]) -> Option<String> {
 fn handles(pid: Pid, signal: Signal) -> bool {
     const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
     let proc = Path::new("/proc").join(pid.as_raw_pid().to_string());
-    let is_shell = fs::read_link(&proc.join("exe"))
-        .is_ok_and(|it| SHELLS.iter().any(|shell| it.ends_with(shell)));
+    let program = fs::read_link(&proc.join("exe")).unwrap_or_default();
+    let name = program
+        .file_name()
+        .and_then(|it| it.to_str())
+        .unwrap_or_default();
+    let is_shell = SHELLS.contains(&name.trim_end_matches(" (deleted)"));
     let status = fs::read(proc.join("status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let mut masks = status.lines().filter_map(|line| {

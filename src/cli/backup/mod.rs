@@ -160,7 +160,8 @@ fn looks_like_url(text: &str) -> bool {
     let (scheme, is_digit) = (scheme.trim_start().to_lowercase(), |c: char| {
         c.is_ascii_digit()
     });
-    let is_time = scheme != "s3" && scheme.ends_with(is_digit) && rest.starts_with(is_digit);
+    let digits_before = scheme.len() - scheme.trim_end_matches(is_digit).len();
+    let is_time = digits_before >= 2 && rest.len() - rest.trim_start_matches(is_digit).len() == 2;
     let is_explicit = text.starts_with(['.', '/']);
     !is_explicit && (rest.starts_with("//") || !scheme.contains('/') && !is_time)
 }
@@ -352,6 +353,8 @@ mod tests {
             " s3://b",
             "gs://b",
             "my-remote:b/p",
+            "10.0.0.15:9000/b",
+            "b2:2026-backups",
             "s3:https://h/b",
         ] {
             assert!(super::looks_like_url(url), "{url}");

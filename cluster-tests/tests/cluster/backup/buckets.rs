@@ -130,6 +130,44 @@ async fn careful_buckets_work() {
     assert!(!site.run("create").await.done().stderr.contains("waiting"));
     site.done("verify").await;
 
+    phase("a piece that was wrongly marked as damaged costs no backup");
+    append(&site.cluster, "job/w/log", &[3; 1 << 20]).await;
+    site.s3.heal();
+    let name = site.done("create").await["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let manifest = site
+        .s3
+        .request("GET", &format!("backups/{name}"), b"")
+        .await
+        .done()
+        .stdout;
+    append(&site.cluster, "job/w/log", b"more").await;
+    let newer = site.done("create").await["name"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let newer = site
+        .s3
+        .request("GET", &format!("backups/{newer}"), b"")
+        .await
+        .done()
+        .stdout;
+    let own = manifest.lines().find_map(|line| {
+        line.strip_prefix("piece = ")
+            .filter(|hash| !newer.contains(hash))
+    });
+    site.put(&format!("checks/{}.damaged", own.unwrap()), b"")
+        .await;
+    let _ = site
+        .run("prune --keep-last 9")
+        .await
+        .exits_with(1, &["can be read", &name]);
+    site.done(&format!("verify --backup {name}")).await;
+    site.done("prune --keep-last 9").await;
+    assert!(site.listed("name").await.contains(&name));
+
     phase("no bulk delete");
     for fault in [
         Fault::Error(400, "InvalidArgument"),

@@ -68,6 +68,10 @@ async fn all_processes_get_time_to_finish_and_those_that_are_killed_are_named() 
     for script in [
         format!("{server}; echo never"),
         format!("trap : TERM; {server}; exit 143"),
+        // A launcher that catches the signal, and exits later without passing it on.
+        format!(
+            "python3 -c \"import signal, subprocess, sys, time; signal.signal(15, lambda *_: (time.sleep(0.3), sys.exit())); subprocess.Popen(sys.argv[1:]).wait()\" {server}; echo never"
+        ),
     ] {
         let mut run = a.start(&format!("$RUN -- sh -c '{script}'"));
         run.says("serving").await;

@@ -91,7 +91,8 @@ impl Bucket {
             max_retries: 0,
             ..RetryConfig::default()
         };
-        let builder = settings.builder()?.with_bucket_name(&address.bucket);
+        let timeout = timeout.min(Duration::from_hours(24));
+        let builder = settings.builder(timeout)?.with_bucket_name(&address.bucket);
         let builder = builder.with_retry(once);
         // A bucket with Object Lock takes no upload without a checksum.
         let store = builder
@@ -105,7 +106,7 @@ impl Bucket {
             lacks_checksums: Arc::default(),
             lacks_bulk_removal: Arc::default(),
             address,
-            timeout: timeout.min(Duration::from_hours(24)),
+            timeout,
         })
     }
 

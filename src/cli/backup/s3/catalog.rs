@@ -79,12 +79,17 @@ impl Inventory {
                 inventory.archived.extend(piece.is_archived.then_some(hash));
             }
         }
+        inventory.checks = Self::checks(bucket).await?;
+        Ok(inventory)
+    }
+
+    /// The results of checks that were not withdrawn.
+    pub(super) async fn checks(bucket: &Bucket) -> Result<BTreeSet<String>, Failure> {
         let checks = bucket.list(Folder::Checks).await?.into_iter();
-        inventory.checks = checks
+        Ok(checks
             .filter(|check| check.bytes == 0)
             .map(|check| check.name)
-            .collect();
-        Ok(inventory)
+            .collect())
     }
 
     pub(super) fn has(&self, hash: Hash, bytes: u64) -> bool {

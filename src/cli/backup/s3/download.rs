@@ -8,7 +8,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use super::{
     TRANSFERS_MAX,
     bucket::{Bucket, Folder},
-    catalog::{Condition, note},
+    catalog::{Condition, Inventory, note},
     stored::{Hash, Piece, Stored},
 };
 use crate::{
@@ -43,6 +43,7 @@ pub(in crate::cli::backup) async fn download(
     dir: &Path,
 ) -> Result<(), Failure> {
     let progress = Progress::bytes(backup.manifest.bytes(), format!("reading {}", backup.name));
+    let mut noted = Inventory::checks(bucket).await?;
     let mut reads = read(bucket, backup.pieces());
     let (mut done, mut damaged) = (0, Vec::new());
     while let Some((piece, data)) = reads.try_next().await? {
@@ -54,6 +55,14 @@ pub(in crate::cli::backup) async fn download(
             damaged.push(piece);
             continue;
         };
+        if let Some(wrong) = noted.take(&Condition::Damaged.of(&piece.hash))
+            && let Err(failure) = bucket.withdraw(Folder::Checks, &wrong).await
+        {
+            context.output.talk(&format!(
+                "note: a piece that is whole stays marked as damaged: {}",
+                failure.message
+            ));
+        }
         let path = dir.join(&piece.file.name);
         fs::open_or_create(&path)
             .and_then(|file| fs::write_all_at(&file, &data, piece.at))

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     bucket::{Bucket, Folder},
-    catalog::{Catalog, Condition, note},
+    catalog::{Catalog, Condition, Inventory, note},
     download,
     lock::{self, CREATE, Lock, PRUNE},
     stored::{Hash, Stored},
@@ -64,7 +64,10 @@ impl Keep {
             ];
             let met = rules.into_iter().filter_map(|(reason, count, period)| {
                 let seen = periods.entry(reason).or_default();
-                (seen.len() < count? && seen.insert(period)).then_some(reason)
+                let is_due = seen.len() < count? && !seen.contains(&period);
+                // An archived backup stays, but takes the place of no readable one.
+                seen.extend((is_due && condition >= Condition::Complete).then_some(period));
+                is_due.then_some(reason)
             });
             met.collect()
         });
@@ -241,6 +244,11 @@ async fn decide(
             checks.insert(Condition::Damaged.of(&hash));
             continue;
         }
+        for at in
+            (0..own.len()).filter(|&at| facts[at].1 == Condition::Damaged && reasons[at].is_empty())
+        {
+            confirm_loss(bucket, &catalog.inventory, own[at]).await?;
+        }
         let decisions = reasons
             .into_iter()
             .enumerate()
@@ -252,6 +260,37 @@ async fn decide(
             });
         return Ok(decisions.collect());
     }
+}
+
+/// Refuses to give a backup up for a piece that can be read after all: the listing, or an earlier check, was wrong.
+async fn confirm_loss(
+    bucket: &Bucket,
+    inventory: &Inventory,
+    backup: &Stored,
+) -> Result<(), Failure> {
+    if inventory
+        .checks
+        .contains(&Condition::Damaged.of(&backup.name))
+    {
+        return Ok(());
+    }
+    let lost = backup
+        .pieces()
+        .filter(|piece| !inventory.has(piece.hash, piece.bytes));
+    let mut reads = download::read(bucket, lost);
+    while let Some((_, data)) = reads.try_next().await? {
+        if data.is_none() {
+            return Ok(());
+        }
+    }
+    let message = format!(
+        "nothing was removed: the backup {} seems damaged, but those pieces can be read",
+        backup.name
+    );
+    Err(Failure::error(message).try_next(format!(
+        "dos-cluster backup verify {} --backup {}, and prune again",
+        bucket.address, backup.name
+    )))
 }
 
 /// Reads the pieces of `kept` that one of the `removed` backups lacks. Damage in any other piece is in those backups too.

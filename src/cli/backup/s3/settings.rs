@@ -12,6 +12,7 @@ use crate::{
     cli::exit::{Failure, cannot},
     env::{fs, tls::Pem},
 };
+use std::time::Duration;
 
 const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 /// In the order of their precedence.
@@ -52,12 +53,14 @@ impl Settings {
         Ok(Self(variables))
     }
 
-    pub(super) fn builder(&self) -> Result<AmazonS3Builder, Failure> {
+    pub(super) fn builder(&self, timeout: Duration) -> Result<AmazonS3Builder, Failure> {
         let endpoint = ENDPOINTS.iter().find_map(|name| self.0.get(*name));
         let is_plaintext = endpoint.is_some_and(|url| url.starts_with("http://"));
         let mut options = ClientOptions::new()
             .with_allow_http(is_plaintext)
             .with_no_system_certificates(is_plaintext && self.0.contains_key(KEYS[0]))
+            // This includes the lookup of the name, which may take 5 s and more.
+            .with_connect_timeout((timeout / 10 * 9).max(Duration::from_secs(5)))
             .with_timeout_disabled();
         let mut self_signed = None;
         if let Some(path) = self.0.get("AWS_CA_BUNDLE") {

@@ -131,7 +131,10 @@ impl Stored {
         decoded.transpose().map_err(|error| {
             let (why, cure) = match error {
                 NotRead::Newer(format) => (format!("has format {format}"), "a newer dos-cluster"),
-                NotRead::Damaged(why) => (format!("is damaged: {why}"), "delete that object"),
+                NotRead::Damaged(why) => (
+                    format!("is damaged: {why}"),
+                    "if it stays so, delete that object",
+                ),
             };
             let message = format!("the manifest {} {why}", bucket.url(Folder::Backups, name));
             Failure::new(Exit::Verification, message).try_next(cure)
