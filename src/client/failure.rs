@@ -80,6 +80,12 @@ impl Failure {
         Self::new(FailureKind::Timeout, Effect::Unknown, reason)
     }
 
+    /// Names DNS as the reason, if the address is still being looked up.
+    pub(super) fn at(self, address: &str) -> Self {
+        let reason = net::unanswered_lookup(address).unwrap_or(self.reason);
+        Self { reason, ..self }
+    }
+
     pub(super) fn lost(reason: impl Into<String>) -> Self {
         Self::new(FailureKind::Lost, Effect::Unknown, reason)
     }

@@ -62,14 +62,6 @@ enum Reason {
     Unknown,
 }
 
-fn silence(address: &str, after: Duration) -> Failure {
-    let failure = Failure::timeout(after);
-    Failure {
-        reason: crate::env::net::unanswered_lookup(address).unwrap_or(failure.reason),
-        ..failure
-    }
-}
-
 impl Client {
     /// Waits for an answer of the node at `address`.
     pub(super) async fn answer_of<T>(
@@ -94,13 +86,13 @@ impl Client {
                 biased;
                 answer = &mut answer => return Ok(answer),
                 is_at_work = is_at_work => if !is_at_work {
-                    return Err(silence(address, waited));
+                    return Err(Failure::timeout(waited).at(address));
                 },
             }
         }
         time::timeout(wait.limit.saturating_sub(waited), answer)
             .await
-            .map_err(|_| silence(address, wait.limit))
+            .map_err(|_| Failure::timeout(wait.limit).at(address))
     }
 
     /// The status of a node that has not answered a call yet, if the call is under way there: the node serves, and nobody has a newer

@@ -145,8 +145,8 @@ impl Client {
         request.set_timeout(limit);
         match time::timeout(limit, stub.status(request)).await {
             Ok(Ok(status)) => Ok(status.into_inner()),
-            Ok(Err(status)) => Err(Failure::of(&status)),
-            Err(_) => Err(Failure::timeout(limit)),
+            Ok(Err(status)) => Err(Failure::of(&status).at(address)),
+            Err(_) => Err(Failure::timeout(limit).at(address)),
         }
     }
 

@@ -202,6 +202,8 @@ impl StoreCopy {
             }
             opened => opened?,
         };
+        // A holder follows nobody, and would keep the cluster from dropping old history.
+        self.hold = None;
         Provenance::learn_journal(&client, &journal, &options.to).await?;
         Ok((opened, taken.epoch))
     }

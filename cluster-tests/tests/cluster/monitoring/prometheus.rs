@@ -67,7 +67,12 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
     if !is_installed("prometheus") {
         return;
     }
-    let mut cluster = TestCluster::start_with(ClusterOptions::new(3).secured()).await;
+    let mut cluster = TestCluster::start_with(
+        ClusterOptions::new(3)
+            .secured()
+            .with(&["--rehearse-every", "2s"]),
+    )
+    .await;
     let dir = cluster.dir().to_owned();
     let config = MANUAL
         .split("```yaml")

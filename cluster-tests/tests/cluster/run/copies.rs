@@ -75,9 +75,11 @@ async fn a_copy_whose_pages_could_not_be_written_is_restored() {
     // A thin volume: its file system has free space that its device lacks.
     a.sh("mount -t tmpfs -o size=40M none /srv").await;
     a.add_disk(400).await;
+    // A journal that cannot be written would make the file system read-only, whenever it is next committed.
+    a.sh(&format!("umount /srv/below /srv/shop; mkfs.ext4 -qF -O ^has_journal -e continue -E lazy_itable_init=0 /srv/image; {MOUNT_DISK}")).await;
     for (name, is_killed) in [("f", true), ("g", false)] {
         let mut holder = a.hold("--lease 2s", "", "").await;
-        a.sh(&format!("mount -o remount,size=$(($(df -k --output=used /srv | tail -1) + 1024))k /srv; yes | head -c 8M > /srv/shop/{name}; sync /srv/shop/{name}")).await;
+        a.sh(&format!("yes | head -c 8M > /srv/shop/{name}; sync /srv/shop/{name}; mount -o remount,size=$(($(df -k --output=used /srv | tail -1) + 1024))k /srv")).await;
         // Not `sync`, which would take the news of the failure away.
         a.sh("for f in /srv/below/.dos/store/data/*; do dd if=$f iflag=nocache count=0 status=none; dd if=$f of=/dev/null iflag=direct bs=1M status=none || true; done").await;
         a.sh("mount -o remount,size=400M /srv").await;

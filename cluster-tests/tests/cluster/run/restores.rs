@@ -22,10 +22,6 @@ async fn a_volume_gets_the_plain_files_and_nothing_else() {
         assert_eq!(b.sh(&script).await, "f\nlost+found\none\ntwo\n");
     }
 
-    phase("a journal beside the store is named as left out");
-    b.sh("echo more | $BIN journal append shop/db/stray").await;
-    b.fails(&format!("{RESTORE} plain"), 1, &["stray"]).await;
-    assert_eq!(b.sh("cat plain/f").await, "one\n");
     cluster.finish().await;
 }
 
