@@ -11,6 +11,12 @@ while True:
     question = query[12 : query.index(0, 12) + 5]
     exists = b"\x04test\x00" in question
     is_answered = exists and question[-4:-2] == b"\x00\x01"
-    head = query[:2] + bytes([0x81, 0x80 if exists else 0x83, 0, 1, 0, is_answered, 0, 0, 0, 0])
-    record = bytes([0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4, 127, 0, 0, 1]) if is_answered else b""
+    head = query[:2] + bytes(
+        [0x81, 0x80 if exists else 0x83, 0, 1, 0, is_answered, 0, 0, 0, 0]
+    )
+    record = (
+        bytes([0xC0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4, 127, 0, 0, 1])
+        if is_answered
+        else b""
+    )
     threading.Timer(2.5, server.sendto, [head + question + record, client]).start()

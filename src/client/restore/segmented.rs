@@ -36,7 +36,6 @@ pub(super) async fn find(
 }
 
 /// The journals that this library has written, however short.
-#[cfg(feature = "cli")]
 pub(super) async fn of_library(
     client: &Client,
     worker: &WorkerRef,
