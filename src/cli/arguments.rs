@@ -1,12 +1,13 @@
 //! Arguments that several commands share, and their parsers.
 
 use std::{
-    collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt, str::FromStr, time::Duration,
+    collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf, str::FromStr,
+    time::Duration,
 };
 
 use clap::{
     Args,
-    builder::{OsStringValueParser, TypedValueParser},
+    builder::{OsStringValueParser, PathBufValueParser, TypedValueParser},
 };
 
 use super::exit::Failure;
@@ -32,6 +33,35 @@ pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
 pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let parsed = config::parse_bytes(text, 1..=1 << 50);
     parsed.map_err(|why| format!("{why}; write it as 4096, 64KiB or 1GiB"))
+}
+
+/// Parses the path of a directory that a command writes. A name such as `shop:db` is one; `s3:x`, `host:/x` and `gs://x` are not.
+pub(super) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match path.to_str() {
+        Some(text)
+            if looks_like_url(text)
+                && (text.contains(":/") || text.to_lowercase().starts_with("s3")) =>
+        {
+            Err(format!(
+                "expected a local directory; for one of this name, write ./{text}"
+            ))
+        }
+        _ => Ok(path),
+    })
+}
+
+/// A mistyped URL, or the spelling of rclone and restic, must not become a backup on the local disk. A time of day is no scheme.
+pub(super) fn looks_like_url(text: &str) -> bool {
+    let Some((scheme, rest)) = text.split_once(':') else {
+        return text.to_lowercase().starts_with("s3//");
+    };
+    let (scheme, is_digit) = (scheme.trim_start().to_lowercase(), |c: char| {
+        c.is_ascii_digit()
+    });
+    let digits_before = scheme.len() - scheme.trim_end_matches(is_digit).len();
+    let is_time = digits_before >= 2 && rest.len() - rest.trim_start_matches(is_digit).len() == 2;
+    let is_explicit = text.starts_with(['.', '/']);
+    !is_explicit && (rest.starts_with("//") || !scheme.contains('/') && !is_time)
 }
 
 /// Parses `latest`, `line`, or a checkpoint id.
@@ -249,6 +279,35 @@ mod tests {
         assert_eq!(positive_duration("1500ms"), Ok(Duration::from_millis(1500)));
         for bad in ["", "0s", "10", "-1s", "soon"] {
             assert!(positive_duration(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn what_looks_like_a_url_is_no_path() {
+        for url in [
+            "s3:backups/prod",
+            "S3://b",
+            "s3:/b",
+            "s3:2026",
+            "s3//b/p",
+            " s3://b",
+            "gs://b",
+            "my-remote:b/p",
+            "10.0.0.15:9000/b",
+            "b2:2026-backups",
+            "s3:https://h/b",
+        ] {
+            assert!(looks_like_url(url), "{url}");
+        }
+        for path in [
+            "s3",
+            "s3/prod",
+            "./s3:backups",
+            "/backups/a:b",
+            "at-2026-12-26T15:00:00",
+            "15:00",
+        ] {
+            assert!(!looks_like_url(path), "{path}");
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct Run {
     #[arg(long)]
     worker: WorkerName,
     /// Directory to mount; the local copy is kept below the mount
-    #[arg(long)]
+    #[arg(long, value_parser = arguments::local_path())]
     dir: PathBuf,
     /// Take in the files that are in the directory, if the worker is new
     #[arg(long)]
@@ -273,7 +273,7 @@ pub(super) struct Export {
     #[arg(long)]
     dir: PathBuf,
     /// Directory for the files; it must be empty or missing
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: PathBuf,
 }
 

@@ -229,7 +229,8 @@ impl DirectoryLock {
             }
             // A host that went down has left it sealed.
             #[cfg(feature = "cli")]
-            fs::open(directory)
+            tree::seal::uncover(directory)
+                .and_then(|_| fs::open(directory))
                 .and_then(tree::seal::lift)
                 .map_err(|error| ClientError::local("unseal", directory, error))?;
             return Ok(Some(Self {

@@ -1,7 +1,8 @@
 //! Helpers of the codecs' tests.
 
-use crate::domain::{Journal, JournalId, Offset, OffsetRange, journal::Part};
 use bytes::Bytes;
+
+use crate::domain::{Journal, JournalId, Offset, OffsetRange, journal::Part};
 use proptest::sample::Index;
 
 /// The bytes that a vector of hexadecimal digits spells.

@@ -51,13 +51,18 @@ impl Directory {
             if let Some(source) = mount::clear_dead(&path).await? {
                 return Ok(Err(Busy(Some(source))));
             }
-            fs::create_private_dir_all(&path.join(RUN_DIR))?;
-            let own = fs::open(&path.join(RUN_DIR))?;
-            if !fs::lock_exclusive(&own)? {
-                return Ok(Err(Busy(None)));
-            }
+            let own = loop {
+                fs::create_private_dir_all(&path.join(RUN_DIR))?;
+                let own = fs::open(&path.join(RUN_DIR))?;
+                if !fs::lock_exclusive(&own)? {
+                    return Ok(Err(Busy(None)));
+                }
+                // A `run` that was killed with its container, or a host that went down, has left the directory sealed.
+                if !tree::seal::uncover(&path)? {
+                    break own;
+                }
+            };
             let bare = fs::open(&path)?;
-            // A host that went down has left it sealed.
             tree::seal::lift(&bare)?;
             Ok(Ok(Self { path, own, bare }))
         };

@@ -1,17 +1,24 @@
 //! Mounts a file system, explains why that fails, and clears the dead mounts of earlier runs.
 
-use std::{io, path::Path, process::Command, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use fuser::{BackgroundSession, Config, Filesystem, MountOption, SessionACL};
-use rustix::{io::Errno, mount::UnmountFlags};
+use rustix::{
+    fs::{AtFlags, CWD, StatxFlags},
+    io::Errno,
+    mount::UnmountFlags,
+};
 
 use crate::{
     client::{ClientError, restore::mounts},
     domain::WorkerRef,
     env::{fs, task, time},
 };
-use rustix::fs::{AtFlags, CWD, StatxFlags};
-use std::path::PathBuf;
 
 const DEVICE: &str = "/dev/fuse";
 /// A mount that does not answer in this time belongs to a process that is stopped.

@@ -5,6 +5,8 @@
 
 use std::{
     io::{self, Read},
+    os::fd::AsFd,
+    path::{Path, PathBuf},
     process::{Child, Stdio},
     sync::Arc,
 };
@@ -14,13 +16,15 @@ use rustix::process::{geteuid, setsid};
 use super::{directory::Directory, guard, processes::is_in_a_container, signals::passed_on};
 use crate::{
     client::{ClientError, tree::seal},
-    env::fs::File,
+    env::fs::{self, File},
 };
 
 /// Lifted when it is dropped.
 #[derive(Debug)]
 pub(super) struct Seal {
+    path: PathBuf,
     bare: File,
+    own: File,
     keeper: Child,
     is_set: bool,
     has_warned: bool,
@@ -30,16 +34,18 @@ impl Seal {
     /// It is not set yet.
     pub(super) fn new(directory: &Directory) -> Result<Self, ClientError> {
         let new = || {
-            let (bare, lock) = directory.descriptors()?;
+            let (bare, own) = directory.descriptors()?;
             // The keeper shares the lock, so it never lifts the seal of the next `run`.
             let mut keeper = guard::command(&["--unseal".into()], &[]);
             let keeper = keeper
                 .stdin(Stdio::piped())
                 .stdout(bare.try_clone()?)
-                .stderr(lock)
+                .stderr(own.try_clone()?)
                 .spawn()?;
             Ok(Self {
+                path: directory.path.clone(),
                 bare,
+                own,
                 keeper,
                 is_set: false,
                 has_warned: false,
@@ -50,9 +56,11 @@ impl Seal {
 
     /// Where this fails, `run` still notices within a moment that its mount is gone.
     pub(super) fn set(&mut self) {
-        // A container ends with its keeper, and its volume could not be deleted then.
-        let set = match geteuid().is_root() && !is_in_a_container() {
-            true => seal::make_immutable(&self.bare),
+        let cover = || seal::cover(&self.path, &self.own);
+        let set = match geteuid().is_root() {
+            // The keeper ends with its container, and an immutable volume could not be deleted then.
+            true if is_in_a_container() => cover(),
+            true => seal::make_immutable(&self.bare).or_else(|_| cover()),
             false => seal::make_read_only(&self.bare),
         };
         self.is_set = set.is_ok();
@@ -66,21 +74,21 @@ impl Seal {
 
     pub(super) fn lift(&mut self) {
         if std::mem::take(&mut self.is_set)
-            && let Err(error) = seal::lift(&self.bare)
+            && let Err(error) = lift(&self.path, &self.bare)
         {
             tracing::warn!(%error, "the directory stays sealed until the next start");
         }
     }
 
-    /// Mounts with the seal lifted if `fusermount3` needs that.
+    /// Mounts on the seal. `fusermount3` needs a directory that it may write to, so another user than root seals it afterwards.
     pub(super) fn for_mounting<T>(&mut self, mount: impl FnOnce() -> T) -> T {
-        if !geteuid().is_root() {
-            self.lift();
-        }
-        let mounted = mount();
-        if !self.is_set {
+        if geteuid().is_root() {
             self.set();
+            return mount();
         }
+        self.lift();
+        let mounted = mount();
+        self.set();
         mounted
     }
 }
@@ -102,5 +110,10 @@ pub(crate) fn keep() -> io::Result<()> {
         signal_hook::flag::register(signal, Arc::default())?;
     }
     io::stdin().read_to_end(&mut Vec::new())?;
-    seal::lift(io::stdout())
+    lift(&fs::read_link(Path::new("/proc/self/fd/1"))?, io::stdout())
+}
+
+fn lift(path: &Path, bare: impl AsFd) -> io::Result<()> {
+    seal::uncover(path)?;
+    seal::lift(bare)
 }

@@ -51,6 +51,8 @@ const EXIT_WITHIN: Duration = Duration::from_secs(1);
 /// How long the cluster is asked why a turn has ended.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
 
+const WENT_BACK: &str = "the cluster was restored or recovered, so the program was ended; the local copy is kept, and the next start sends it";
+
 /// Why a turn as the holder ended before the program did.
 enum Ended {
     /// A signal came while there was no program; with the exit code.
@@ -188,7 +190,7 @@ impl Run<'_> {
     async fn promote(
         &self,
         directory: &Directory,
-        copy: &mut StoreCopy,
+        mut copy: StoreCopy,
         held: &Held,
     ) -> Result<Store, ClientError> {
         let mut is_restored = false;
@@ -287,17 +289,23 @@ impl Supervisor<'_> {
             held.release().await;
             self.mounted = None;
             let error = match ended {
-   Ok((code, store)) => {
-    self.close(store).await;
-    return Ok(code);
-   }
-   Err(Ended::Stopped(code)) => return Ok(code),
-   Err(Ended::Failed(_) | Ended::Fenced) if run.is_restored_since(held_in.as_ref()).await => run.refuse("the cluster was restored or recovered, so the program was ended; the local copy is kept, and the next start sends it"),
-   Err(Ended::Fenced) => run.fenced().await,
-   Err(Ended::Expired) => run.refuse(format!("its lease ran out, and the program was ended{advice}")),
-   Err(Ended::Failed(error)) if is_transient(&error) => error,
-   Err(Ended::Failed(error)) => return Err(error),
-  };
+                Ok((code, store)) => {
+                    self.close(store).await;
+                    return Ok(code);
+                }
+                Err(Ended::Stopped(code)) => return Ok(code),
+                Err(Ended::Failed(_) | Ended::Fenced)
+                    if run.is_restored_since(held_in.as_ref()).await =>
+                {
+                    run.refuse(WENT_BACK)
+                }
+                Err(Ended::Fenced) => run.fenced().await,
+                Err(Ended::Expired) => run.refuse(format!(
+                    "its lease ran out, and the program was ended{advice}"
+                )),
+                Err(Ended::Failed(error)) if is_transient(&error) => error,
+                Err(Ended::Failed(error)) => return Err(error),
+            };
             if !run.standby || self.is_stopping {
                 return Err(error);
             }
@@ -320,11 +328,11 @@ impl Supervisor<'_> {
     }
 
     /// One turn as the holder. Returns the program's exit code and the store, in which all is durable.
-    async fn hold(&mut self, mut copy: StoreCopy, held: &Held) -> Result<(u8, Store), Ended> {
+    async fn hold(&mut self, copy: StoreCopy, held: &Held) -> Result<(u8, Store), Ended> {
         let (run, directory) = (self.run, &self.directory);
         let prepare = async {
             self.disk.settled().await;
-            let mut store = run.promote(directory, &mut copy, held).await?;
+            let mut store = run.promote(directory, copy, held).await?;
             if let Some(bytes) = run.max_size {
                 store
                     .limit(bytes)

@@ -1,6 +1,8 @@
 //! A store in use: sends its changes to the cluster, and delays the answers that must wait for them.
 
 use std::{
+    collections::HashSet,
+    fmt::Display,
     io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -19,7 +21,6 @@ use crate::{
     domain::Offset,
     env::{fs, time},
 };
-use std::{collections::HashSet, fmt::Display};
 
 pub(super) type Store = store::Store<StoreJournal>;
 

@@ -20,6 +20,8 @@ const SCRIPT: &str = r#"
     $0 join n3.test:3000
     echo one | $0 journal append job/w/log
     $0 status
+    # Nothing listens there, so the refusal shows that the lookup was awaited.
+    ! AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b AWS_ENDPOINT_URL=http://s3.test:9 $0 --timeout 3s backup list s3://b/p
     kill -9 $pid1
     $0 journal read job/w/log
     ! $0 --endpoints n2.test:2000 --timeout 1s job list
@@ -55,6 +57,7 @@ async fn a_cluster_forms_and_fails_over_and_the_errors_name_dns() {
         &[
             "DNS has not answered for n2.test",
             "DNS has no address for nowhere.invalid",
+            "cannot list s3://b/p/backups/: Connection refused",
         ],
     );
     assert!(ran.stdout.ends_with("one\n"), "{ran:?}");

@@ -19,6 +19,7 @@ use clap::{
 
 use super::{
     Context,
+    arguments::{local_path, looks_like_url},
     exit::{Exit, Failure, cannot},
     signals::stop_signal,
 };
@@ -126,7 +127,7 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         #[command(flatten)]
         worker: Box<workers::OneWorker>,
         /// Data directory to make: new, empty, or that of a stopped server that was never admitted
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = local_path())]
         data_dir: Option<PathBuf>,
         /// Give the cluster of the backup up, as `recover` does: its members stop serving when they find this node at the peer
         /// address of one of them
@@ -152,20 +153,6 @@ fn location() -> impl TypedValueParser<Value = Location> {
     })
 }
 
-/// A mistyped URL, or the spelling of rclone and restic, must not become a backup on the local disk. A time of day is no scheme.
-fn looks_like_url(text: &str) -> bool {
-    let Some((scheme, rest)) = text.split_once(':') else {
-        return text.to_lowercase().starts_with("s3//");
-    };
-    let (scheme, is_digit) = (scheme.trim_start().to_lowercase(), |c: char| {
-        c.is_ascii_digit()
-    });
-    let digits_before = scheme.len() - scheme.trim_end_matches(is_digit).len();
-    let is_time = digits_before >= 2 && rest.len() - rest.trim_start_matches(is_digit).len() == 2;
-    let is_explicit = text.starts_with(['.', '/']);
-    !is_explicit && (rest.starts_with("//") || !scheme.contains('/') && !is_time)
-}
-
 /// The backup to read.
 #[derive(Debug, Args)]
 struct Which {
@@ -176,7 +163,7 @@ struct Which {
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
     /// Where a temporary copy of the backup may go [default: $TMPDIR, or /var/tmp]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = local_path())]
     scratch: Option<PathBuf>,
 }
 
@@ -336,38 +323,6 @@ impl From<BackupError> for Failure {
                 Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
             }
             BackupError::Storage(_) => Failure::error(message),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn what_looks_like_a_url_is_no_path() {
-        for url in [
-            "s3:backups/prod",
-            "S3://b",
-            "s3:/b",
-            "s3:2026",
-            "s3//b/p",
-            " s3://b",
-            "gs://b",
-            "my-remote:b/p",
-            "10.0.0.15:9000/b",
-            "b2:2026-backups",
-            "s3:https://h/b",
-        ] {
-            assert!(super::looks_like_url(url), "{url}");
-        }
-        for path in [
-            "s3",
-            "s3/prod",
-            "./s3:backups",
-            "/backups/a:b",
-            "at-2026-12-26T15:00:00",
-            "15:00",
-        ] {
-            assert!(!super::looks_like_url(path), "{path}");
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct OneWorker {
     #[arg(long)]
     worker: Option<WorkerName>,
     /// Directory for its files; it must be empty or missing
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: Option<PathBuf>,
     /// State to restore: everything in the backup, the job's recovery line, a checkpoint, or a time of a worker of `run` [default: latest]
     #[arg(long, value_name = "latest|line|ID|TIME", value_parser = when::at)]

@@ -55,7 +55,7 @@ pub(in super::super) struct Dump {
     #[arg(short = 'v')]
     verbose: bool,
     /// Replay the operations into files below this directory, which must be empty or missing
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: Option<PathBuf>,
     /// Replay even if the directory is not empty
     #[arg(long, requires = "to")]

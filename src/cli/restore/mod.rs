@@ -79,7 +79,7 @@ pub(super) struct Restore {
     #[arg(long, conflicts_with_all = ["control", "data"])]
     all: bool,
     /// Directory for the files; it must be empty or missing
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: PathBuf,
     /// Only copy the files: the worker goes on, and nothing changes in the cluster
     #[arg(long, conflicts_with_all = ["all", "control", "data", "dry_run"])]

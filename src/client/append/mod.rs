@@ -9,7 +9,13 @@ mod driver;
 mod session;
 mod window;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -23,7 +29,6 @@ use crate::{
     },
 };
 use driver::Driver;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Longest message that a stream sends: a server may have to hold one for each of its streams.
 const PIECE_BYTES_MAX: usize = 128 << 10;

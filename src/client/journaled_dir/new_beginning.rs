@@ -11,7 +11,7 @@
 //! A restore cuts off a group that has no end. So it yields the old files or the new ones, and the checkpoints that the cluster has
 //! stay valid. After a crash the next open finds the note, and repeats the steps from the second on.
 
-use std::path::Path;
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path};
 
 use bytes::{Bytes, BytesMut};
 
@@ -36,7 +36,6 @@ use crate::{
     domain::{Epoch, JournalKind, JournalName, Offset, RestorePoint},
     env::{fs, rng, task},
 };
-use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
 /// Most takeovers that are made to pass the epoch that the directory holds. A cluster that is further behind has a new id.
 const TAKEOVERS_MAX: u64 = 1024;

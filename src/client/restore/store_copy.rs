@@ -151,14 +151,18 @@ impl StoreCopy {
         if let LocalStore::Follows(replica) = &mut self.examine().await?.store {
             replica.watch(verify_every).await;
             match (replica.damage.take(), self.repaired.take()) {
- (Some(damage), Some(repaired)) if damage == repaired => return Err(ClientError::LocalState {
-   path: self.options.to.clone(),
-   why: format!("{damage}, also after it was restored from the cluster"),
-   next: "if this host's disk and version are right, the cluster has the damage too: go back with `dos-cluster worker rewind`".into(),
- }),
- (Some(damage), _) => return self.give_up(damage).map(|()| false),
- (None, _) => {}
-}
+                (Some(damage), Some(repaired)) if damage == repaired => {
+                    let next = "if this host's disk and version are right, the cluster has the damage too: \
+                                go back with `dos-cluster worker rewind`";
+                    return Err(ClientError::LocalState {
+                        path: self.options.to.clone(),
+                        why: format!("{damage}, also after it was restored from the cluster"),
+                        next: next.into(),
+                    });
+                }
+                (Some(damage), _) => return self.give_up(damage).map(|()| false),
+                (None, _) => {}
+            }
         }
         Ok(true)
     }
@@ -202,8 +206,7 @@ impl StoreCopy {
             }
             opened => opened?,
         };
-        // A holder follows nobody, and would keep the cluster from dropping old history.
-        self.hold = None;
+
         Provenance::learn_journal(&client, &journal, &options.to).await?;
         Ok((opened, taken.epoch))
     }

@@ -64,6 +64,13 @@ pub(super) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
     }
 }
 
+pub(super) fn is_known(authority: &str) -> bool {
+    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    names
+        .get(authority)
+        .is_some_and(|it| !it.borrow().addresses.is_empty())
+}
+
 pub(super) fn is_awaited(authority: &str) -> bool {
     let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     names

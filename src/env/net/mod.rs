@@ -18,13 +18,15 @@ use std::{
 };
 
 use futures::Stream;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net as tcp,
+};
 use tonic::transport::Channel;
 
 use super::time::sleep;
 
 #[cfg(not(sim))]
-use tokio::net as tcp;
 #[cfg(sim)]
 use turmoil::net as tcp;
 
@@ -187,7 +189,9 @@ pub async fn connect(authority: &str) -> io::Result<Connection> {
 /// Waits for the first lookup of a name, ahead of a single attempt to connect. That attempt reports a failure.
 pub(crate) async fn await_name(authority: &str, within: Duration) {
     #[cfg(not(sim))]
-    dns::resolve(authority, within).await.ok();
+    if !dns::is_known(authority) {
+        dns::resolve(authority, within).await.ok();
+    }
     #[cfg(sim)]
     let _ = (authority, within);
 }

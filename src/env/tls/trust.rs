@@ -180,15 +180,13 @@ impl Trust {
 }
 
 fn explain_key(files: &Files, error: &Error) -> String {
-    match error {
-        Error::General(_) => unsupported(&files.chain[..1], &[]).unwrap_or_else(|| {
-            format!(
-                "its key file is damaged or has another kind of key; {}",
-                super::explain::KEYS
-            )
-        }),
-        _ => unsupported(&files.chain[..1], &[]).unwrap_or_else(|| explain(error)),
-    }
+    unsupported(&files.chain[..1], &[]).unwrap_or_else(|| match error {
+        Error::General(_) => format!(
+            "its key file is damaged or has another kind of key; {}",
+            super::explain::KEYS
+        ),
+        _ => explain(error),
+    })
 }
 
 /// Issuers renew after two thirds of the lifetime, so a warning comes later than that.

@@ -12,7 +12,7 @@ use super::{
     deadline,
     journal_reads::{Wanted, send_range},
     lists::{List, Parts, Scope},
-    propose::propose,
+    propose::{propose, refuse_harm},
     reads::{self, ServedFrom},
 };
 use crate::{
@@ -365,9 +365,7 @@ async fn open_journal(
         open_id: open.opener,
     };
     let command = Command::OpenJournal(open);
-    if let Some(why) = active.router.group().view().read().harm_to_run(&command) {
-        return Err(NodeError::Refused(why));
-    }
+    refuse_harm(active, &command)?;
     let proposed = active.router.propose(command, until).await?;
     match proposed.answer? {
         Outcome::JournalOpened(opened) => Ok((opened, proposed.log_index)),

@@ -7,7 +7,10 @@ use crate::{
     codec::{CodecError, wire::outcome_to_pb},
     domain::Command,
     env::time,
-    node::{context::NodeContext, status::NodeError},
+    node::{
+        context::{ActiveNode, NodeContext},
+        status::NodeError,
+    },
     pb::{self, outcome::Outcome},
 };
 
@@ -41,9 +44,7 @@ pub(super) async fn decide<R, C: TryFrom<R, Error = CodecError>, A>(
         *date = time::unix_millis();
     }
     let active = context.active()?;
-    if let Some(why) = active.router.group().view().read().harm_to_run(&command) {
-        return Err(NodeError::Refused(why).into());
-    }
+    refuse_harm(&active, &command)?;
     // Boxed, or each call that awaits it would contain all of it.
     let proposed = Box::pin(active.router.propose(command, until)).await?;
     let pb::Outcome { outcome } = outcome_to_pb(Ok(proposed.answer.map_err(NodeError::from)?));
@@ -53,4 +54,10 @@ pub(super) async fn decide<R, C: TryFrom<R, Error = CodecError>, A>(
             why: "an answer to another command".to_owned(),
         })?;
     Ok(Response::new(answer))
+}
+
+/// Refuses a command that would destroy the files of a worker of `run`.
+pub(super) fn refuse_harm(active: &ActiveNode, command: &Command) -> Result<(), NodeError> {
+    let harm = active.router.group().view().read().harm_to_run(command);
+    harm.map_or(Ok(()), |why| Err(NodeError::Refused(why)))
 }

@@ -10,7 +10,7 @@ mod quota;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc};
+use std::{collections::BTreeSet, io, ops::Range, path::Path, sync::Arc};
 
 use rustix::{
     fs::{FallocateFlags, SeekFrom, Timespec},
@@ -27,7 +27,6 @@ use crate::{
 };
 use files::Files;
 pub(super) use files::Journal;
-use std::ops::Range;
 
 /// The longest file of ext4: every host must be able to restore it.
 const FILE_BYTES_MAX: u64 = (1 << 44) - 4096;

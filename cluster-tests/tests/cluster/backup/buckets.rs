@@ -109,6 +109,18 @@ async fn careful_buckets_work() {
         .await
         .exits_with(2, &["s3://BUCKET"]);
 
+    for words in [
+        "backup restore s3://backups/prod --data-dir s3:data",
+        "backup restore s3://backups/prod --job j --worker w --to host:/srv/w",
+        "backup verify s3://backups/prod --scratch gs://scratch",
+        "restore --job j --worker w --to s3://backups/w",
+        "export --dir . --to s3://backups/w",
+    ] {
+        let _ = cli::run(site.shell(&format!("$BIN {words}")), &[])
+            .await
+            .exits_with(2, &["a local directory"]);
+    }
+
     phase("Object Lock, and a store without checksums");
     for is_wanted in [true, false] {
         site.s3.fail("PUT ", Fault::Checksum(is_wanted));

@@ -86,6 +86,47 @@ async fn the_bare_directory_takes_no_files() {
 }
 
 #[tokio::test]
+async fn root_in_a_container_cannot_write_into_the_bare_directory() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    // The mounts are the host's, as with a volume whose mounts propagate. Only /proc is the container's own.
+    let container = "unshare -pf --kill-child --mount-proc --propagation unchanged";
+    for host in [&a, &b] {
+        host.sh("mount --make-shared /srv").await;
+    }
+    let program = "sh -c 'echo up; cat; umount -l /srv/shop; echo stray > /srv/shop/f; cat'";
+    let mut holder = a.start(&format!("{container} $RUN -- {program}"));
+    holder.says("up").await;
+    let mut standby = b.start(&format!(
+        "{container} $RUN --standby -- sh -c 'echo holding; cat'"
+    ));
+    standby.says("has caught up").await;
+    b.fails(
+        "test -d /srv/shop/.dos/store; echo stray > /srv/shop/f",
+        2,
+        &["Read-only"],
+    )
+    .await;
+    holder.go_on();
+    holder.exits_with(4, "its directory was unmounted").await;
+    assert_eq!(
+        a.sh("ls -A /srv/shop; touch /srv/shop/plain").await,
+        ".dos\n"
+    );
+
+    phase("a seal that outlives its container goes at the next start, or with a restore");
+    standby.says("holding").await;
+    drop(standby);
+    b.sh("umount -l /srv/shop; flock /srv/shop/.dos true; $RUN -- touch /srv/shop/g; ! grep /srv/shop /proc/mounts").await;
+    let mut holder = b.start(&format!("{container} $RUN -- sh -c 'echo up; cat'"));
+    holder.says("up").await;
+    drop(holder);
+    b.sh("umount -l /srv/shop; flock /srv/shop/.dos true; $BIN restore --job shop --worker db --to /srv/shop --force; rm /srv/shop/g").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn an_import_widens_no_access_and_lists_what_it_drops() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;

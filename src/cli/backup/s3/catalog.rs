@@ -109,15 +109,13 @@ impl Inventory {
             .hashes
             .iter()
             .any(|hash| self.archived.contains(hash));
-        [
-            Condition::Damaged,
-            Condition::Archived,
-            Condition::Restored,
-            Condition::Verified,
-        ]
-        .into_iter()
-        .find(|&condition| is_noted(condition) || is_archived && condition == Condition::Archived)
-        .unwrap_or(Condition::Complete)
+        match () {
+            () if is_noted(Condition::Damaged) => Condition::Damaged,
+            () if is_archived => Condition::Archived,
+            () if is_noted(Condition::Restored) => Condition::Restored,
+            () if is_noted(Condition::Verified) => Condition::Verified,
+            () => Condition::Complete,
+        }
     }
 }
 

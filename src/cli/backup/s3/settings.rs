@@ -1,6 +1,6 @@
 //! The address of a store and its credentials, from the usual `AWS_*` variables.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use object_store::{
     Certificate, ClientOptions,
@@ -12,7 +12,6 @@ use crate::{
     cli::exit::{Failure, cannot},
     env::{fs, tls::Pem},
 };
-use std::time::Duration;
 
 const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 /// In the order of their precedence.

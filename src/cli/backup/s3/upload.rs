@@ -1,6 +1,6 @@
 //! `dos-cluster backup create s3://…`: streams a member's image into a bucket, without the pieces that are there. Needs no disk.
 
-use std::{convert::Infallible, mem, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, mem, time::Duration};
 
 use anyhow::Context as _;
 
@@ -24,7 +24,6 @@ use crate::{
     node::backup::{FileEntry, Manifest},
     pb,
 };
-use std::collections::BTreeSet;
 
 /// A member drops an image that nobody has read for a minute.
 const TOUCH_EVERY: Duration = Duration::from_secs(20);
