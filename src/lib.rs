@@ -14,9 +14,13 @@
 //! The manual is in [`docs`].
 
 #[cfg(feature = "cli")]
+mod backup;
+#[cfg(feature = "cli")]
 pub mod cli;
 pub mod client;
 pub mod codec;
+#[cfg(feature = "cli")]
+mod console;
 // Pages for rustdoc. In a build they would compile the crate again whenever one of them changes.
 #[cfg(doc)]
 pub mod docs;
@@ -33,6 +37,10 @@ mod planted;
 #[cfg(feature = "server")]
 pub mod raft;
 #[cfg(feature = "cli")]
+mod rehearsal;
+#[cfg(feature = "cli")]
 mod run;
 #[cfg(feature = "server")]
 pub mod storage;
+#[cfg(feature = "cli")]
+mod tools;

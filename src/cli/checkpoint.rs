@@ -8,15 +8,15 @@ use std::{
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{
-    Context,
-    arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
-    exit::{Exit, Failure, cannot},
-    output::{Column, fields, moment, or_dash, table},
-    progress::Progress,
-};
 use crate::{
     client::Floor,
+    console::{
+        Context,
+        arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
+        exit::{Exit, Failure, cannot},
+        output::{Column, fields, moment, or_dash, table},
+        progress::Progress,
+    },
     domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
     env::fs,
     pb,

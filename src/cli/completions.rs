@@ -3,7 +3,7 @@
 use clap::Args;
 use clap_complete::Shell;
 
-use super::{
+use crate::console::{
     Context,
     exit::{Exit, Failure},
 };

@@ -2,11 +2,14 @@
 
 use std::io::{self, BufRead};
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
+use crate::{
+    client::Effect,
+    console::{
+        Context,
+        exit::{Exit, Failure},
+    },
+    env::task,
 };
-use crate::{client::Effect, env::task};
 
 /// Longest line that is read, in bytes.
 const LINE_BYTES_MAX: u64 = 1024;

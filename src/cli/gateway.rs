@@ -5,16 +5,16 @@ use std::{io::ErrorKind, net::SocketAddr, time::Duration};
 use clap::Args;
 use serde::Serialize;
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
-    lifeline::UntilStdinCloses,
-    log::{self, LogFormatArgument},
-    metrics::{self, MetricsListen},
-    signals,
-};
+use super::metrics::{self, MetricsListen};
 use crate::{
     client::Client,
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        lifeline::{LISTENING_ON, UntilStdinCloses},
+        log::{self, LogFormatArgument},
+        signals,
+    },
     domain::JobName,
     env::{
         limits,
@@ -27,9 +27,6 @@ use crate::{
 
 /// How long a gateway that stops may take to commit what its streams have received.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-
-/// The text before the address in the output for people.
-const LISTENING_ON: &str = "listening on ";
 
 /// Serve legacy workers: the DOS protocol over TCP, in front of a cluster
 ///
@@ -84,11 +81,6 @@ impl Listening {
         }
         text
     }
-}
-
-/// Finds the address in the first line of a gateway's output.
-pub(super) fn address_in(line: &str) -> Option<&str> {
-    line.strip_prefix(LISTENING_ON)
 }
 
 impl GatewayCommand {

@@ -3,10 +3,10 @@
 use clap::Args;
 use serde::Serialize;
 
-use super::{
+use super::member::MemberRow;
+use crate::console::{
     Context,
     exit::{Exit, Failure},
-    member::MemberRow,
     output::fields,
     progress::Progress,
 };

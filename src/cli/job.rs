@@ -6,16 +6,16 @@ use clap::{ArgGroup, Args, Subcommand};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::{
-    Context, arguments,
-    arguments::{FloorArguments, checkpoint_name},
-    exit::{Exit, Failure},
-    output::{Column, counted, fields, or_dash},
-    progress::Progress,
-    removal::{RemovalArguments, ask, kept_in_words, remove},
-};
+use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
     client::Floor,
+    console::{
+        Context,
+        arguments::{self, FloorArguments, checkpoint_name},
+        exit::{Exit, Failure},
+        output::{Column, counted, fields, or_dash},
+        progress::Progress,
+    },
     domain::{JobName, Retention},
     pb,
 };

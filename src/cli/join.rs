@@ -4,15 +4,14 @@ use clap::Args;
 use futures::StreamExt;
 use serde::Serialize;
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
-    member::MemberRow,
-    progress::Progress,
-    recover::or_recover,
-};
+use super::{member::MemberRow, recover::or_recover};
 use crate::{
     client::Effect,
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        progress::Progress,
+    },
     pb::{self, join_progress::Phase},
 };
 
@@ -107,7 +106,7 @@ fn drop_line(context: &Context, progress: &Progress, address: &str, step: &pb::J
         Phase::Learner => format!("n{node} catches up"),
         Phase::Voter => format!("n{node} votes"),
     };
-    if super::output::stderr_is_terminal() {
+    if crate::console::output::stderr_is_terminal() {
         progress.say(said);
     } else {
         context.output.talk(&said);

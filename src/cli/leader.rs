@@ -3,13 +3,15 @@
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
-    member::check_member,
-    progress::Progress,
+use super::member::check_member;
+use crate::{
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        progress::Progress,
+    },
+    domain::NodeId,
 };
-use crate::domain::NodeId;
 
 /// Hand leadership over to another node
 #[derive(Debug, Args)]

@@ -5,12 +5,14 @@ use std::{io::Write, path::PathBuf};
 use clap::Args;
 use clap_mangen::Man;
 
-use super::{
-    Context,
-    exit::{self, Exit, Failure},
-    help,
+use super::help;
+use crate::{
+    console::{
+        Context,
+        exit::{self, Exit, Failure},
+    },
+    env::fs,
 };
-use crate::env::fs;
 
 /// Write a manual page for each command into a directory
 #[derive(Debug, Args)]

@@ -3,14 +3,19 @@
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
-    output::{Column, table},
-    progress::Progress,
-    recover,
+use super::recover;
+use crate::{
+    client::Client,
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        output::{Column, table},
+        progress::Progress,
+    },
+    domain::NodeId,
+    env::tls,
+    pb,
 };
-use crate::{client::Client, domain::NodeId, env::tls, pb};
 
 /// List or remove members
 #[derive(Debug, Args)]

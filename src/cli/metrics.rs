@@ -6,8 +6,8 @@ use axum::{Router, extract::State, http::header, routing::get};
 use clap::Args;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 
-use super::{Context, exit::Failure};
 use crate::{
+    console::{Context, exit::Failure},
     env::{
         net::{self, TcpListener},
         task::{self, JoinHandle},

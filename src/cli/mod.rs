@@ -1,27 +1,20 @@
-//! The command line: `dos-cluster NOUN VERB`, with one file for each noun. Only `output` prints; `exit` defines how a command
-//! ends.
-//!
-//! Data goes to stdout and messages go to stderr, so that a pipe gets only data. With `-o json` both are JSON: one document on
-//! stdout, and one object a line on stderr, `{"note": ...}` or `{"error": ...}`. `journal read` and `completions` print plain
-//! bytes.
+//! The command line: `dos-cluster NOUN VERB`, with one file for each noun. It parses, calls and prints.
 
-use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::OnceLock, time::Duration};
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-mod arguments;
 mod backup;
-mod bench;
+
 mod certs;
 mod checkpoint;
 mod children;
 mod completions;
 mod confirm;
-mod demo;
-mod dev;
+
 mod endpoint;
-mod exit;
+
 mod gateway;
 mod help;
 mod init;
@@ -29,16 +22,14 @@ mod job;
 mod join;
 mod journal;
 mod leader;
-mod lifeline;
-mod log;
+
 mod man_pages;
 mod member;
 mod metrics;
 mod mirror;
-mod output;
-mod progress;
+
 mod recover;
-mod rehearsal;
+
 mod removal;
 mod replace;
 mod restore;
@@ -46,23 +37,24 @@ mod run;
 mod serve;
 mod service_manager;
 mod setting_flags;
-mod signals;
+
 mod status;
 mod usage;
 mod when;
 mod worker;
 
 use crate::{
-    client::{Client, ClientOptions, IDENTITY_VARIABLE},
-    env::{
-        net::Dialer,
-        task,
-        tls::{self, Credentials},
+    client::IDENTITY_VARIABLE,
+    console::{
+        Context, arguments,
+        exit::{Exit, Failure},
+        log,
+        output::{Format, Output},
+        signals,
     },
+    env::task,
+    tools::{bench, demo, dev},
 };
-use exit::{Exit, Failure};
-use output::{Format, Output};
-use signals::Signals;
 
 /// The address that the client tries when none is given.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:7420";
@@ -128,6 +120,23 @@ struct Global {
     timeout: Duration,
 }
 
+impl Global {
+    fn context(self) -> Context {
+        let endpoints = self
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.trim().to_owned());
+        Context::new(
+            endpoints.filter(|endpoint| !endpoint.is_empty()).collect(),
+            self.timeout,
+            Output::new(self.output),
+            self.identity
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
+        )
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum Command {
     Serve(Box<serve::Serve>),
@@ -175,79 +184,6 @@ impl Command {
     }
 }
 
-/// What every command gets: options, output, and how to make clients.
-#[derive(Debug, Clone)]
-struct Context {
-    endpoints: Vec<String>,
-    timeout: Duration,
-    output: Output,
-    identity: Option<PathBuf>,
-    /// Read when the first client needs it: other commands work with an expired one.
-    credentials: OnceLock<Result<Credentials, String>>,
-}
-
-impl Context {
-    fn new(global: Global) -> Self {
-        let endpoints = global.endpoints.into_iter();
-        Self {
-            endpoints: endpoints
-                .map(|endpoint| endpoint.trim().to_owned())
-                .filter(|endpoint| !endpoint.is_empty())
-                .collect(),
-            timeout: global.timeout,
-            output: Output::new(global.output),
-            identity: global
-                .identity
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from),
-            credentials: OnceLock::new(),
-        }
-    }
-
-    /// The same for a cluster that the command has started itself.
-    fn with_identity(&self, identity: Option<PathBuf>) -> Self {
-        Self {
-            identity,
-            credentials: OnceLock::new(),
-            ..self.clone()
-        }
-    }
-
-    /// How to connect to nodes.
-    fn dialer(&self) -> Result<Dialer, Failure> {
-        let Some(path) = &self.identity else {
-            return Ok(Dialer::default());
-        };
-        let credentials = self.credentials.get_or_init(|| {
-            let credentials = Credentials::load(path, None)?;
-            if let Some(warning) = tls::exposed_key(path) {
-                self.output.warn(&format!("warning: {warning}"));
-            }
-            Ok(credentials)
-        });
-        Ok(Some(credentials.clone().map_err(Failure::usage)?).into())
-    }
-
-    /// A client of the cluster behind the endpoints.
-    fn client(&self) -> Result<Client, Failure> {
-        self.client_of(&self.endpoints)
-    }
-
-    /// A client of the cluster behind these endpoints.
-    fn client_of(&self, endpoints: &[String]) -> Result<Client, Failure> {
-        let defaults = ClientOptions::new(endpoints.iter().cloned());
-        let options = ClientOptions {
-            timeout: self.timeout,
-            attempt_timeout: defaults.attempt_timeout.min(self.timeout),
-            connect_timeout: defaults.connect_timeout.min(self.timeout),
-            ..defaults
-        };
-        // Only an invalid endpoint can fail here.
-        Client::with_dialer(options, self.dialer()?)
-            .map_err(|error| Failure::usage(error.to_string()))
-    }
-}
-
 /// Parses the command line, runs the command, and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
@@ -256,7 +192,7 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage::report(&words, error).into(),
     };
-    let context = Context::new(cli.global);
+    let context = cli.global.context();
     let output = context.output.clone();
     if let Some(format) = cli.command.log_format() {
         log::set_format(format);
@@ -355,7 +291,7 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Gateway(command) => command.run(context).await,
         Command::Mirror(command) => command.run(context).await,
         Command::Dev(command) => command.run(&context.with_identity(None)).await,
-        Command::Bench(command) => command.run(context).await,
+        Command::Bench(command) => command.run(context, certs::for_loopback).await,
         Command::Demo(command) => command.run(&context.with_identity(None)).await,
         Command::DemoWorker(command) => command.run(&context.with_identity(None)).await,
         Command::DemoLegacyWorker(command) => command.run(context).await,

@@ -9,18 +9,18 @@ use clap::Args;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::{
-    Context,
-    confirm::confirm,
-    exit::{Exit, Failure, cannot},
-    output::{Column, fields, moment, table},
-    progress::Progress,
-    status::{Report, ask_all},
-};
+use super::confirm::confirm;
 use crate::{
     client::Client,
+    console::{
+        Context,
+        exit::{Exit, Failure, cannot},
+        nodes::ask_all,
+        output::{Column, fields, moment, table},
+        progress::Progress,
+    },
     env::fs,
-    health::way_back,
+    health::{Report, way_back},
     node::recover::{RecoverError, StoppedNode},
     storage::StorageError,
 };

@@ -3,15 +3,15 @@
 use anyhow::Context as _;
 use clap::Args;
 
-use super::{
-    Context,
-    confirm::confirm,
-    exit::Failure,
-    output::{moment, whoami},
-};
+use super::confirm::confirm;
 use crate::{
     client::{Client, RemoveOptions},
     codec::wire::worker_from_pb,
+    console::{
+        Context,
+        exit::Failure,
+        output::{moment, whoami},
+    },
     domain::{Epoch, WorkerRef},
     pb,
 };

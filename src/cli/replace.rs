@@ -17,8 +17,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use super::exit::{Failure, cannot};
-use crate::env::{fs, time::Duration};
+use crate::{
+    console::exit::{Failure, cannot},
+    env::{fs, time::Duration},
+};
 
 /// Linux follows as many links.
 const LINKS_MAX: usize = 40;

@@ -12,16 +12,16 @@ use anyhow::Context as _;
 use clap::Args;
 use glob::Pattern;
 
-use super::{
-    Context, arguments,
-    exit::{Exit, Failure, cannot},
-    log::{self, LogFormat, LogFormatArgument},
-    output::counted,
-    restore::Drawn,
-    service_manager, signals, threads_of_node,
-};
+use super::{restore::Drawn, service_manager, threads_of_node};
 use crate::{
     client::FoldOptions,
+    console::{
+        Context, arguments,
+        exit::{Exit, Failure, cannot},
+        log::{self, LogFormat, LogFormatArgument},
+        output::counted,
+        signals,
+    },
     domain::{JobName, WorkerName, WorkerRef},
     run::{self, Event, Signals, guard, seal},
 };

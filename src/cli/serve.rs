@@ -6,22 +6,20 @@ use std::{
 
 use clap::Args;
 
-use super::{
-    exit::{self, Exit, Failure},
-    gateway,
-    lifeline::{Lifeline, UntilStdinCloses},
-    log::{self, LogFormatArgument},
-    rehearsal::{self, Rehearse},
-    service_manager,
-    setting_flags::SettingFlags,
-    signals::Signals,
-};
+use super::{gateway, service_manager, setting_flags::SettingFlags};
 use crate::{
+    console::{
+        exit::{self, Exit, Failure},
+        lifeline::{Lifeline, UntilStdinCloses},
+        log::{self, LogFormatArgument},
+        signals::Signals,
+    },
     env::{fs, task},
     node::{
         Fault, Node, NodeConfig,
         config::{ConfigFaults, ConfigLayer},
     },
+    rehearsal::{self, Rehearse},
     storage::{StorageError, identity::begins_anew},
 };
 

@@ -100,7 +100,7 @@ fn global_options_are_taken_before_and_behind_the_command() {
             "3s",
         ],
     ] {
-        let context = Context::new(parse(arguments).unwrap().global);
+        let context = parse(arguments).unwrap().global.context();
         assert_eq!(context.endpoints, ["a:1", "b:2"]);
         assert_eq!(context.timeout, Duration::from_secs(3));
         assert!(context.output.is_json());

@@ -7,10 +7,10 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use super::{
+use super::help;
+use crate::console::{
     Context,
     exit::{Exit, Failure},
-    help,
     log::{self, LogFormat},
     output::{Format, Output},
 };
@@ -44,7 +44,7 @@ impl Help {
         } else {
             return match error.print() {
                 Ok(()) => Ok(Exit::Done),
-                Err(error) => Err(super::output::stdout_failure(&error)),
+                Err(error) => Err(crate::console::output::stdout_failure(&error)),
             };
         };
         context.output.raw(shown.as_bytes())?;

@@ -8,10 +8,10 @@ use jiff::{
     tz::{AmbiguousOffset, Offset, TimeZone},
 };
 
-use super::{arguments, exit::Failure};
 use crate::{
     client::{Client, Floor, history::When},
     codec::wire::checkpoint_id_to_pb,
+    console::{arguments, exit::Failure},
     domain::{RestorePoint, WorkerRef},
     env::time,
 };

@@ -6,12 +6,15 @@ use std::{
 };
 
 /// Modules of `src`, by floor.
-const FLOORS: [&[&str]; 5] = [
+const FLOORS: [&[&str]; 8] = [
     &["domain", "codec", "pb", "health", "planted"],
     &["env", "storage"],
     &["raft"],
     &["node"],
-    &["client", "gateway", "run", "cli"],
+    &["client", "gateway", "run"],
+    &["console"],
+    &["backup", "rehearsal", "tools"],
+    &["cli"],
 ];
 /// Workers link the client without the server: it stands on floor 0 and the door to the outside world. It is listed with floor 4 because
 /// no floor of the server uses it.

@@ -1,34 +1,30 @@
 //! `dos-cluster backup`: copies of a whole cluster, for the day when no machine is left.
 
-mod create;
-mod s3;
-mod scratch;
-mod source;
+mod one_worker;
 mod summary;
-mod workers;
+mod tables;
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use clap::{
     ArgGroup, Args, Subcommand,
     builder::{PathBufValueParser, TypedValueParser},
 };
 
-use super::{
-    Context,
-    arguments::{local_path, looks_like_url},
-    exit::{Exit, Failure, cannot},
-    signals::stop_signal,
-};
 use crate::{
-    node::backup::{self, BackupError, OldCluster},
-    storage::StorageError,
+    backup::{
+        Source, directory,
+        s3::{self, Address, Bucket, Condition, Stored},
+        workers,
+    },
+    console::{
+        Context,
+        arguments::{local_path, looks_like_url},
+        exit::{Exit, Failure},
+        signals::until_signal,
+    },
+    node::backup::{self, OldCluster},
 };
-use s3::{Address, Bucket, Condition, Stored};
-use source::Source;
 use summary::Summary;
 
 /// Back the running cluster up to a directory or to S3; check, restore and prune backups
@@ -125,7 +121,7 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         #[command(flatten)]
         from: Which,
         #[command(flatten)]
-        worker: Box<workers::OneWorker>,
+        worker: Box<one_worker::OneWorker>,
         /// Data directory to make: new, empty, or that of a stopped server that was never admitted
         #[arg(long, value_name = "DIR", value_parser = local_path())]
         data_dir: Option<PathBuf>,
@@ -209,12 +205,16 @@ impl Backup {
                     _ => until_signal(verified).await?,
                 }
             }
-            Verb::List { address } => s3::list(context, &open(address)?).await?,
+            Verb::List { address } => tables::list(context, &open(address)?).await?,
             Verb::Prune {
                 address,
                 keep,
                 dry_run,
-            } => s3::prune(context, &open(address)?, keep, dry_run).await?,
+            } => {
+                let bucket = open(address)?;
+                let pruned = s3::prune(context, &bucket, keep, dry_run).await?;
+                tables::show_pruned(context, &bucket, &pruned)?;
+            }
             Verb::Restore {
                 from,
                 worker,
@@ -252,7 +252,7 @@ async fn create(
 ) -> Result<(), Failure> {
     let (source, uploaded_bytes) = match target {
         Location::Directory(dir) => {
-            let manifest = create::create(context, &dir).await?;
+            let manifest = directory::create(context, &dir).await?;
             (Source::Directory(dir, manifest), None)
         }
         Location::Bucket(address) => {
@@ -285,44 +285,4 @@ async fn verify(
         source.verify(context, scratch).await?;
     }
     summary.show(context)
-}
-
-/// Drops `work` at a signal, so that locks and scratch space are removed.
-async fn until_signal<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let signal = stop_signal()?;
-    tokio::select! {
-        result = work => result,
-        () = signal => Err(Failure::new(Exit::Interrupted, "interrupted by a signal")),
-    }
-}
-
-impl From<BackupError> for Failure {
-    fn from(error: BackupError) -> Self {
-        let message = error.to_string();
-        match &error {
-            BackupError::Incomplete(dir) if !dir.is_dir() => {
-                cannot("read", dir, &io::ErrorKind::NotFound.into())
-            }
-            BackupError::Incomplete(dir) => {
-                Failure::new(Exit::Verification, message).try_next(format!(
-                    "dos-cluster backup create {}, which completes it",
-                    dir.display()
-                ))
-            }
-            BackupError::Damaged { .. } => {
-                Failure::new(Exit::Verification, message).try_next("an earlier backup")
-            }
-            BackupError::NotEmpty(_) => Failure::refused(message).try_next("another --data-dir"),
-            BackupError::NoSpace { .. } => Failure::error(message),
-            BackupError::Storage(StorageError::Io {
-                operation,
-                path,
-                source,
-            }) => cannot(operation, path, source),
-            BackupError::Storage(StorageError::InUse { .. }) => {
-                Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
-            }
-            BackupError::Storage(_) => Failure::error(message),
-        }
-    }
 }

@@ -5,14 +5,14 @@ use std::path::Path;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::{source::Source, workers::WorkerRow};
 use crate::{
-    cli::{
+    backup::{Source, workers::WorkerRow},
+    client::history::exact_time,
+    console::{
         Context,
         exit::{Exit, Failure},
         output::{Column, counted, fields, moment, or_dash, table},
     },
-    client::history::exact_time,
     domain::{ClusterId, NodeId},
 };
 

@@ -25,10 +25,8 @@ use x509_parser::{
 };
 
 use crate::{
-    cli::{
-        exit::{Failure, cannot},
-        replace::{replace, replace_secret},
-    },
+    cli::replace::{replace, replace_secret},
+    console::exit::{Failure, cannot},
     env::{
         fs, rng, time,
         tls::{CA_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, Pem, Role, Subject},

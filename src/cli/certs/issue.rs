@@ -14,7 +14,7 @@ use super::{
     authority::{self, Authority, Order, Step},
 };
 use crate::{
-    cli::{
+    console::{
         arguments,
         exit::{Failure, cannot},
         output::Output,

@@ -9,12 +9,14 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
-    output::{Column, table},
+use crate::{
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        output::{Column, table},
+    },
+    env::tls::{self, Certificate},
 };
-use crate::env::tls::{self, Certificate};
 pub(super) use issue::for_loopback;
 
 /// Create, renew and revoke certificates for mutual TLS

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::authority;
 use crate::{
-    cli::{
+    console::{
         Context,
         exit::{Exit, Failure},
     },

@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, path::PathBuf, st
 
 use anyhow::Context as _;
 
-use super::{super::exit::Failure, Row};
-use crate::domain::{Endpoint, WorkerRef};
+use super::Row;
+use crate::{
+    console::exit::Failure,
+    domain::{Endpoint, WorkerRef},
+};
 
 /// The endpoints to format.
 pub(super) type Endpoints = BTreeMap<WorkerRef, Endpoint>;

@@ -9,12 +9,9 @@ use std::{
 use clap::Args;
 use tokio::sync::watch;
 
-use super::{
-    super::{arguments, children::Child, log, output::Output},
-    Row,
-    format::variable,
-};
+use super::{super::children::Child, Row, format::variable};
 use crate::{
+    console::{arguments, log, output::Output},
     domain::WorkerRef,
     env::time::{self, Duration},
 };

@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{
-    Context,
-    arguments::{self, FloorArguments},
-    exit::{Exit, Failure},
-    log::{LogFormat, LogFormatArgument},
-    output::{Column, fields, moment, table, whoami},
-};
 use crate::{
     client::Floor,
+    console::{
+        Context,
+        arguments::{self, FloorArguments},
+        exit::{Exit, Failure},
+        log::{LogFormat, LogFormatArgument},
+        output::{Column, fields, moment, table, whoami},
+    },
     domain::{Endpoint as EndpointRecord, JobName, WorkerRef},
 };
 use hook::{Hook, HookArguments};

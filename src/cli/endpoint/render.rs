@@ -8,16 +8,18 @@ use std::{
 use clap::Args;
 
 use super::{
-    super::{
-        exit::{Failure, cannot},
-        output::Output,
-    },
     format::{self, Endpoints, Format, Rendered},
     hosts::{self, Scope},
     template::{Template, TemplateError},
 };
-use crate::cli::replace::{replace, update};
-use crate::env::fs;
+use crate::{
+    cli::replace::{replace, update},
+    console::{
+        exit::{Failure, cannot},
+        output::Output,
+    },
+    env::fs,
+};
 
 /// What to write, and where.
 #[derive(Debug, Clone, Args)]

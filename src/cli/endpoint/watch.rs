@@ -5,11 +5,6 @@ use std::{collections::BTreeMap, pin::pin};
 use anyhow::Context as _;
 
 use super::{
-    super::{
-        Context,
-        exit::{Exit, Failure},
-        log, output, signals,
-    },
     Row,
     format::Endpoints,
     hook::Hook,
@@ -18,6 +13,11 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, EndpointWatch},
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        log, output, signals,
+    },
     domain::{JobName, Rejected, WorkerRef},
     env::time::{self, Duration},
 };

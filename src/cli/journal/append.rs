@@ -11,17 +11,17 @@ use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{
-    super::{
-        Context, arguments,
-        exit::{self, Exit, Failure},
-        progress::Progress,
-        worker::say_if_new,
-    },
+    super::worker::say_if_new,
     is_unknown,
     records::{self, NoRecords, WholeRecords},
 };
 use crate::{
     client::{AppendOptions, AppendStream, Client, ClientError, Effect, Floor, tree::is_store},
+    console::{
+        Context, arguments,
+        exit::{self, Exit, Failure},
+        progress::Progress,
+    },
     domain::{Epoch, JournalKind, JournalRef, Offset, Rejected},
     env::fs,
 };

@@ -11,19 +11,19 @@ use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;
 
-use super::super::{
-    Context,
-    arguments::{self, PathRule},
-    exit::{self, Exit, Failure},
-    output::{self, stdout_failure},
-    progress::Progress,
-};
 use crate::{
     client::{
         dump::{DumpError, DumpOptions, DumpSummary, dump},
         replay::PathMap,
     },
     codec::ops::{OpReader, Record, Tail},
+    console::{
+        Context,
+        arguments::{self, PathRule},
+        exit::{self, Exit, Failure},
+        output::{self, stdout_failure},
+        progress::Progress,
+    },
     env::fs,
 };
 
@@ -327,18 +327,17 @@ impl Dump {
 mod tests {
     use super::*;
     use crate::{
-        cli::output::{Format, Output},
         codec::ops::{Op, OpRecord, encode},
+        console::output::{Format, Output},
     };
 
     fn context() -> Context {
-        Context {
-            identity: None,
-            credentials: Default::default(),
-            endpoints: Vec::new(),
-            timeout: std::time::Duration::from_secs(1),
-            output: Output::new(Format::Json),
-        }
+        Context::new(
+            Vec::new(),
+            std::time::Duration::from_secs(1),
+            Output::new(Format::Json),
+            None,
+        )
     }
 
     fn set_length(path: &'static [u8], length: u64) -> Vec<u8> {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{super::Context, is_unknown};
+use super::is_unknown;
 use crate::{
     client::{Client, ClientError, ErrorKind, Floor, JournalReader},
+    console::Context,
     domain::{JournalRef, Offset},
     env::time,
     pb,

@@ -5,15 +5,15 @@ use std::io::IsTerminal;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::{
-    Context,
-    arguments::{FloorArguments, Scope, checkpoint_name, journal_name, kind_name},
-    confirm::confirm,
-    exit::{Exit, Failure},
-    output::{Column, fields},
-};
+use super::confirm::confirm;
 use crate::{
     client::{Client, ClientError, Floor},
+    console::{
+        Context,
+        arguments::{FloorArguments, Scope, checkpoint_name, journal_name, kind_name},
+        exit::{Exit, Failure},
+        output::{Column, fields},
+    },
     domain::{JournalRef, Rejected},
     pb,
 };

@@ -2,8 +2,10 @@
 
 use clap::Args;
 
-use super::{
-    super::{
+use super::follow::Follower;
+use crate::{
+    client::{Client, ClientError, JournalReader},
+    console::{
         Context,
         arguments::FloorArguments,
         exit::{Exit, Failure},
@@ -11,10 +13,6 @@ use super::{
         progress::Progress,
         signals,
     },
-    follow::Follower,
-};
-use crate::{
-    client::{Client, ClientError, JournalReader},
     domain::{JournalRef, Offset},
 };
 

@@ -7,17 +7,18 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{
-    Context, Signals,
-    exit::{Exit, Failure},
-    log::{self, LogFormatArgument},
-    metrics::MetricsListen,
-    output,
-};
+use super::metrics::MetricsListen;
 use crate::{
     client::mirror_dir::{
         DirMirror, IN_USE_PATIENCE, MirrorError, MirrorOptions, MirrorSettings, NamePattern, Step,
         preview,
+    },
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        log::{self, LogFormatArgument},
+        output,
+        signals::Signals,
     },
     domain::{JobName, WorkerName, WorkerRef},
     env::time,

@@ -7,12 +7,6 @@ use std::{
 
 use serde::Serialize;
 
-use super::super::{
-    Context, arguments,
-    exit::{Exit, Failure},
-    output::{self, Output},
-    progress::Progress,
-};
 use crate::{
     client::{
         Effect,
@@ -22,6 +16,12 @@ use crate::{
         },
     },
     codec::wire,
+    console::{
+        Context, arguments,
+        exit::{Exit, Failure},
+        output::{self, Output},
+        progress::Progress,
+    },
     domain::{JournalName, WorkerRef},
     env::time::{self, Instant},
 };

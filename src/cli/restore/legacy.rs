@@ -2,8 +2,11 @@
 
 use serde::Serialize;
 
-use super::{super::Context, Refused, counted};
-use crate::client::restore::{CutTail, LegacyReport};
+use super::{Refused, counted};
+use crate::{
+    client::restore::{CutTail, LegacyReport},
+    console::Context,
+};
 
 #[derive(Debug, Serialize)]
 pub(super) struct Legacy {

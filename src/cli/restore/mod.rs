@@ -3,7 +3,7 @@
 mod legacy;
 mod plan;
 
-use std::{collections::BTreeMap, fmt::Display, path::PathBuf, sync::Mutex};
+use std::{collections::BTreeMap, path::PathBuf, sync::Mutex};
 
 use clap::{ArgGroup, Args};
 use indicatif::HumanBytes;
@@ -11,14 +11,7 @@ use serde::Serialize;
 
 use legacy::Legacy;
 
-use super::{
-    Context,
-    arguments::{self, PathRule, worker_name},
-    exit::{Exit, Failure, or_what_is_there},
-    output::{Column, counted, fields, or_dash, plain, table, whoami},
-    progress::Progress,
-    when::{self, At},
-};
+use super::when::{self, At};
 use crate::{
     client::{
         Client, Floor,
@@ -27,8 +20,15 @@ use crate::{
         replay::Refusal,
         restore::{
             Earlier, JobRestoreOptions, RefusalReason, RefusedPath, RestoreOptions, RestorePhase,
-            RestoreProgress, RestoreReport, of_job,
+            RestoreProgress, RestoreReport, of_job, refusal,
         },
+    },
+    console::{
+        Context,
+        arguments::{self, PathRule, worker_name},
+        exit::{Exit, Failure, or_what_is_there},
+        output::{Column, counted, fields, or_dash, plain, table, whoami},
+        progress::Progress,
     },
     domain::{Addresses, JobName, JournalKind, RestorePoint, WorkerName, WorkerRef},
     pb,
@@ -383,17 +383,6 @@ fn verdict(context: &Context, summaries: &[Summary]) -> Result<Exit, Failure> {
     } else {
         failure
     })
-}
-
-/// Says that so many paths were refused, and why the first was.
-pub(super) fn refusal(count: usize, path: &str, why: &impl Display) -> String {
-    let were = if count == 1 { "was" } else { "were" };
-    format!("{count} of its paths {were} refused, the first is {path:?}: {why}")
-}
-
-/// Whether a path was refused for want of a path rule, which only whoever restores can give.
-pub(super) fn is_unmapped(why: &RefusalReason) -> bool {
-    matches!(why, RefusalReason::Path(Refusal::Unmapped))
 }
 
 pub(super) fn utf8_rule(rule: &PathRule) -> Result<(String, String), Failure> {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::super::{
-    Context,
-    exit::{Exit, Failure},
-    output::{Column, fields, or_dash, table},
-};
 use crate::{
     client::restore::{PlannedJournal, RestorePlan},
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        output::{Column, fields, or_dash, table},
+    },
     domain::WorkerRef,
 };
 

@@ -3,28 +3,22 @@
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
+
 use serde::Serialize;
 
-use super::{
-    Context,
-    exit::{Exit, Failure},
-    output::{Column, fields, moment, or_dash, output_closed, stdout_is_terminal, table},
-    signals::stop_signal,
-};
 use crate::{
     client::Client,
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        nodes::{Asked, Silence, ask_all, verdict},
+        output::{Column, fields, moment, or_dash, output_closed, stdout_is_terminal, table},
+        signals::stop_signal,
+    },
     domain::ByteSize,
     env::time,
-    health::{self, Finding, Severity, report},
-    pb,
+    health::{self, Finding, NodeRow, Report, Severity},
 };
-
-mod ask;
-
-use ask::Patience;
-pub(super) use ask::Silence;
-pub(super) use health::{NodeRow, Report};
 
 const WATCH_EVERY_MIN: Duration = Duration::from_millis(100);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -132,72 +126,6 @@ impl Status {
     }
 }
 
-/// A node's address, and its status or why there is none.
-type Asked = (String, Result<pb::StatusResponse, Silence>);
-
-/// Asks every node for its status. Where the leader cannot be asked from here, asks one of its followers whether the cluster serves.
-pub(super) async fn ask_all(client: &Client) -> Vec<Asked> {
-    let options = client.options();
-    let patience = Patience {
-        connect: options.connect_timeout,
-        answer: options.attempt_timeout.min(options.timeout),
-    };
-    let mut asked = ask_each(client, patience).await;
-    let Some((address, _)) = report::follower_of_a_silent_leader(&asked) else {
-        return asked;
-    };
-    let address = address.to_owned();
-    match ask::has_quorum(client.dialer(), &address, patience).await {
-        // Meanwhile another leader may have been elected.
-        Ok(()) => ask_each(client, patience).await,
-        // A follower goes on naming its leader for a moment after it has lost it.
-        Err(why) => {
-            for (_, status) in &mut asked {
-                if let Ok(status) = status {
-                    status.leader_id = 0;
-                }
-            }
-            let found = asked.iter_mut().find(|(known, _)| *known == address);
-            if let Some((_, Ok(status))) = found {
-                status.problem = why.to_string();
-            }
-            asked
-        }
-    }
-}
-
-/// Asks every endpoint, then every member that they name; each once.
-async fn ask_each(client: &Client, patience: Patience) -> Vec<Asked> {
-    let mut asked: Vec<Asked> = Vec::new();
-    let mut next = client.addresses();
-    // First the endpoints, then the members that they name. A third round could only find nodes that were just added.
-    for _ in 0..2 {
-        let answers = next.iter().map(|address| async move {
-            crate::env::net::await_name(address, client.options().timeout).await;
-            let answer = ask::status(client.dialer(), address, patience).await;
-            (address.clone(), answer)
-        });
-        asked.extend(join_all(answers).await);
-        next = members(&asked);
-    }
-    asked
-}
-
-/// Addresses of members that were not asked yet.
-fn members(asked: &[Asked]) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
-    let answers = asked.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let members = answers.flat_map(|status| &status.members);
-    for member in members.filter_map(|status| status.member.as_ref()) {
-        let address = &member.client_address;
-        let is_known = asked.iter().any(|(known, _)| known == address);
-        if !is_known && !found.contains(address) {
-            found.push(address.clone());
-        }
-    }
-    found
-}
-
 /// The failure when nobody answers: that of the only node or of one that refuses, or else a general one.
 fn nobody_answers(asked: &[Asked]) -> Failure {
     let tells_all =
@@ -212,16 +140,6 @@ fn nobody_answers(asked: &[Asked]) -> Failure {
     );
     Failure::new(Exit::CannotConnect, message)
         .try_next("start the nodes, or name others with --endpoints HOST:PORT,...")
-}
-
-/// Why the cluster does not serve; `None` if it does.
-pub(super) fn verdict(report: &Report) -> Option<Failure> {
-    let mut findings = health::findings(report).into_iter();
-    let critical = findings.find(|finding| finding.severity == Severity::Critical)?;
-    Some(Failure {
-        tries: critical.steps.iter().map(ToString::to_string).collect(),
-        ..Failure::new(Exit::Unhealthy, critical.facts.join("; "))
-    })
 }
 
 fn text(report: &Report) -> String {

@@ -1,5 +1,8 @@
 use super::*;
-use crate::health::{DiskRow, way_back};
+use crate::{
+    health::{DiskRow, way_back},
+    pb,
+};
 
 type Answer = Result<pb::StatusResponse, String>;
 

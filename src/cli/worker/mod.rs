@@ -7,16 +7,16 @@ use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::{
-    Context,
-    arguments::{self, FloorArguments, checkpoint_name, worker_name},
-    exit::{Exit, Failure, or_what_is_there},
-    output::{Column, counted, fields, moment, or_dash, table, whoami},
-    progress::Progress,
-    removal::{RemovalArguments, ask, kept_in_words, remove},
-};
+use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
     client::{Client, Effect, Floor, TakeoverOptions},
+    console::{
+        Context,
+        arguments::{self, FloorArguments, checkpoint_name, worker_name},
+        exit::{Exit, Failure, or_what_is_there},
+        output::{Column, counted, fields, moment, or_dash, table, whoami},
+        progress::Progress,
+    },
     domain::{Epoch, JobName, RestorePoint, WorkerRef},
     pb,
 };

@@ -4,17 +4,16 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    cli::{
-        Context,
-        confirm::confirm,
-        exit::{Exit, Failure},
-        output::{fields, whoami},
-        progress::Progress,
-        when,
-    },
+    cli::{confirm::confirm, when},
     client::{
         Effect, ErrorKind,
         history::{When, exact_time},
+    },
+    console::{
+        Context,
+        exit::{Exit, Failure},
+        output::{fields, whoami},
+        progress::Progress,
     },
     domain::WorkerRef,
     health::words::quoted,

@@ -6,13 +6,13 @@ use serde::Serialize;
 
 use super::WorkerRow;
 use crate::{
-    cli::{
+    cli::job::kept_for,
+    client::history::exact_time,
+    console::{
         Context,
         exit::{Exit, Failure},
-        job::kept_for,
         output::{fields, moment, or_dash},
     },
-    client::history::exact_time,
     domain::{ByteSize, Retention, WorkerRef},
     env::time,
     pb::{self, TrimCause},

@@ -65,6 +65,8 @@ pub(crate) use store_copy::StoreCopy;
 use super::{Client, ClientError};
 use options::Restore;
 use pipeline::Checked;
+#[cfg(feature = "cli")]
+pub(crate) use report::{is_unmapped, refusal};
 use strategy::Found;
 
 impl Client {

@@ -246,6 +246,10 @@ impl TargetDir {
 
     /// Refuses anything that exists there but is not a replaceable directory, and finds out whether it can be replaced itself.
     fn check_kind(&mut self) -> Result<(), ClientError> {
+        // The lock lifts a seal that `run` has left, which may be a mount.
+        if tree::store_in(&self.directory).is_some() {
+            self.take_lock()?;
+        }
         let found = fs::symlink_metadata(&self.directory)
             .map_err(|e| ClientError::local("look at", &self.directory, e))?;
         if !found.is_dir() {

@@ -1,0 +1,47 @@
+//! Makes, checks and restores backups, in a [directory] or in [a bucket](s3). The format of their image is in [`crate::node::backup`].
+
+pub(crate) mod directory;
+pub(crate) mod s3;
+mod scratch;
+mod source;
+pub(crate) mod workers;
+
+use std::io;
+
+use crate::{
+    console::exit::{Exit, Failure, cannot},
+    node::backup::BackupError,
+    storage::StorageError,
+};
+pub(crate) use source::Source;
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        let message = error.to_string();
+        match &error {
+            BackupError::Incomplete(dir) if !dir.is_dir() => {
+                cannot("read", dir, &io::ErrorKind::NotFound.into())
+            }
+            BackupError::Incomplete(dir) => {
+                Failure::new(Exit::Verification, message).try_next(format!(
+                    "dos-cluster backup create {}, which completes it",
+                    dir.display()
+                ))
+            }
+            BackupError::Damaged { .. } => {
+                Failure::new(Exit::Verification, message).try_next("an earlier backup")
+            }
+            BackupError::NotEmpty(_) => Failure::refused(message).try_next("another --data-dir"),
+            BackupError::NoSpace { .. } => Failure::error(message),
+            BackupError::Storage(StorageError::Io {
+                operation,
+                path,
+                source,
+            }) => cannot(operation, path, source),
+            BackupError::Storage(StorageError::InUse { .. }) => {
+                Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
+            }
+            BackupError::Storage(_) => Failure::error(message),
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! Requests to the store, each with a deadline and retries.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::{
+    ObjectStore, ObjectStoreExt, RetryConfig,
+    aws::{AmazonS3, Checksum},
+    list::{PaginatedListOptions, PaginatedListStore},
+    path::Path,
+};
+
+use super::{Address, answers::Archived, refusal::Refusal, settings::Settings};
+use crate::{
+    console::exit::{Exit, Failure},
+    env::{
+        time::{self, Instant},
+        tls,
+    },
+};
+
+/// Removals under way at a time, where each needs a request.
+const REMOVALS_MAX: usize = 16;
+/// A transfer of data may take this many times as long as other requests.
+const TRANSFER_TIMEOUTS: u32 = 6;
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The folders below the prefix: see [the layout](super).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Folder {
+    Backups,
+    Data,
+    Checks,
+    Locks,
+}
+
+impl Folder {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Backups => "backups",
+            Self::Data => "sha256",
+            Self::Checks => "checks",
+            Self::Locks => "locks",
+        }
+    }
+}
+
+/// An entry of a listing.
+#[derive(Debug)]
+pub(super) struct Object {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    /// By the store's clock.
+    pub(super) written_unix_s: i64,
+    pub(super) is_archived: bool,
+}
+
+/// The objects below a prefix. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    store: AmazonS3,
+    /// The same without checksums and bulk removals, which some stores lack.
+    plain: AmazonS3,
+    lacks_checksums: Arc<AtomicBool>,
+    lacks_bulk_removal: Arc<AtomicBool>,
+    pub(crate) address: Address,
+    timeout: Duration,
+}
+
+impl Bucket {
+    /// Checks the settings, and sends nothing yet.
+    pub(crate) fn open(
+        address: Address,
+        instance_credentials: bool,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let settings = Settings::from_environment(instance_credentials)?;
+        // Fails only if it is installed already.
+        let _ = tls::provider().install_default();
+        // object_store's own retries leave out listings that break off, and removals.
+        let once = RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
+        };
+        let timeout = timeout.min(Duration::from_hours(24));
+        let builder = settings.builder(timeout)?.with_bucket_name(&address.bucket);
+        let builder = builder.with_retry(once);
+        // A bucket with Object Lock takes no upload without a checksum.
+        let store = builder
+            .clone()
+            .with_checksum_algorithm(Checksum::SHA256)
+            .build();
+        let plain = builder.with_disable_bulk_delete(true).build();
+        Ok(Self {
+            store: store.with_context(|| format!("cannot use {address}"))?,
+            plain: plain.with_context(|| format!("cannot use {address}"))?,
+            lacks_checksums: Arc::default(),
+            lacks_bulk_removal: Arc::default(),
+            address,
+            timeout,
+        })
+    }
+
+    pub(super) fn url(&self, folder: Folder, name: &str) -> String {
+        format!("{}/{}/{name}", self.address, folder.name())
+    }
+
+    fn path(&self, folder: Folder, name: &str) -> Path {
+        let parts = self.address.prefix.parts();
+        parts.chain([folder.name().into(), name.into()]).collect()
+    }
+
+    fn time_for(&self, folder: Folder) -> Duration {
+        match folder {
+            Folder::Backups | Folder::Data => self.timeout * TRANSFER_TIMEOUTS,
+            Folder::Checks | Folder::Locks => self.timeout,
+        }
+    }
+
+    pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Failure> {
+        let path = self.path(folder, name);
+        let put = || async {
+            if !self.lacks_checksums.load(Ordering::Relaxed) {
+                match self
+                    .store
+                    .put(&path, data.clone().into())
+                    .await
+                    .map_err(Refusal::from)
+                {
+                    Err(it)
+                        if it.is_unsupported() && it.is_about(&["hecksum", "NotImplemented"]) =>
+                    {
+                        self.lacks_checksums.store(true, Ordering::Relaxed)
+                    }
+                    put => return put,
+                }
+            }
+            Ok(self.plain.put(&path, data.clone().into()).await?)
+        };
+        let what = format!("write {}", self.url(folder, name));
+        self.retry(what, self.time_for(folder), put).await.map(drop)
+    }
+
+    /// Reads an object; `None` if it is missing. One that is longer than `bytes_max` is returned empty, which no checksum accepts.
+    async fn get(
+        &self,
+        folder: Folder,
+        name: &str,
+        bytes_max: u64,
+    ) -> Result<Option<Bytes>, Failure> {
+        let path = self.path(folder, name);
+        let get = || async {
+            match self.store.get(&path).await.map_err(Refusal::from) {
+                Ok(found) if found.meta.size > bytes_max => Ok(Some(Bytes::new())),
+                Ok(found) => Ok(Some(found.bytes().await?)),
+                Err(refusal) if refusal.is_missing() => Ok(None),
+                Err(refusal) => Err(refusal),
+            }
+        };
+        let what = format!("read {}", self.url(folder, name));
+        self.retry(what, self.time_for(folder), get).await
+    }
+
+    /// Reads and checks an object; `None` if it is missing. One wrong answer proves no loss, so it is asked for again then.
+    pub(super) async fn read<T, E>(
+        &self,
+        folder: Folder,
+        name: &str,
+        bytes_max: u64,
+        check: impl Fn(Bytes) -> Result<T, E>,
+    ) -> Result<Option<Result<T, E>>, Failure> {
+        if let Some(Ok(whole)) = self.get(folder, name, bytes_max).await?.map(&check) {
+            return Ok(Some(Ok(whole)));
+        }
+        time::sleep(PAUSE_MIN).await;
+        Ok(self.get(folder, name, bytes_max).await?.map(check))
+    }
+
+    /// Whether a piece is there, and in no archive. A listing does not show all archives.
+    pub(super) async fn can_read(&self, piece: &str) -> Result<bool, Failure> {
+        let path = self.path(Folder::Data, piece);
+        let probe = || async {
+            match self
+                .store
+                .get_range(&path, 0..1)
+                .await
+                .map_err(Refusal::from)
+            {
+                Ok(_) => Ok(true),
+                // A store that ignores the range has begun to send all of it.
+                Err(refusal) if refusal.is_about(&["non-partial"]) => Ok(true),
+                Err(refusal) if refusal.is_missing() || refusal.is_archived() => Ok(false),
+                Err(refusal) => Err(refusal),
+            }
+        };
+        let what = format!("read {}", self.url(Folder::Data, piece));
+        self.retry(what, self.timeout, probe).await
+    }
+
+    /// Lists a folder without its subfolders, which may be the prefixes of others.
+    pub(super) async fn list(&self, folder: Folder) -> Result<Vec<Object>, Failure> {
+        let prefix = format!("{}/", self.path(folder, ""));
+        let mut options = PaginatedListOptions {
+            delimiter: Some("/".into()),
+            ..PaginatedListOptions::default()
+        };
+        let mut objects = Vec::new();
+        loop {
+            let list = || async {
+                Ok(self
+                    .store
+                    .list_paginated(Some(&prefix), options.clone())
+                    .await?)
+            };
+            let what = format!("list {}", self.url(folder, ""));
+            let page = self.retry(what, self.timeout, list).await?;
+            let archived = page.result.extensions.get::<Archived>();
+            objects.extend(page.result.objects.iter().filter_map(|object| {
+                Some(Object {
+                    name: object.location.as_ref().strip_prefix(&prefix)?.to_owned(),
+                    bytes: object.size,
+                    written_unix_s: object.last_modified.timestamp(),
+                    is_archived: archived.is_some_and(|it| it.0.contains(object.location.as_ref())),
+                })
+            }));
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(objects);
+            }
+        }
+    }
+
+    pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Failure> {
+        let what = || format!("remove objects from {}", self.url(folder, ""));
+        let paths: Vec<_> = names.iter().map(|name| self.path(folder, name)).collect();
+        let all = || async {
+            let all = self
+                .store
+                .delete_stream(stream::iter(paths.clone()).map(Ok).boxed());
+            match all.try_collect::<Vec<_>>().await.map_err(Refusal::from) {
+                Err(refusal) if refusal.is_unsupported() || refusal.is_missing() => Ok(false),
+                removed => removed.map(|_| true),
+            }
+        };
+        if !self.lacks_bulk_removal.load(Ordering::Relaxed)
+            && self.retry(what(), self.time_for(folder), all).await?
+        {
+            return Ok(());
+        }
+        self.lacks_bulk_removal.store(true, Ordering::Relaxed);
+        let each = stream::iter(paths.clone()).map(|path| async move {
+            let one = || async {
+                match self.plain.delete(&path).await.map_err(Refusal::from) {
+                    Err(refusal) if refusal.is_missing() => Ok(()),
+                    removed => removed,
+                }
+            };
+            self.retry(what(), self.timeout, one).await
+        });
+        each.buffer_unordered(REMOVALS_MAX).try_collect().await
+    }
+
+    /// Ends a lock or a check. These are empty, so keys that may not delete can do it by writing into them.
+    pub(super) async fn withdraw(&self, folder: Folder, name: &str) -> Result<(), Failure> {
+        match self.remove(folder, &[name.to_owned()]).await {
+            Err(failure) if failure.exit == Exit::Refused => {
+                self.put(folder, name, "withdrawn\n".into()).await
+            }
+            removed => removed,
+        }
+    }
+
+    /// Repeats a request until it succeeds, is refused, or has been failing for the timeout. All requests here are idempotent.
+    async fn retry<T, F: Future<Output = Result<T, Refusal>>>(
+        &self,
+        what: String,
+        within: Duration,
+        request: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        let (mut pause, mut failing_since) = (PAUSE_MIN, None);
+        loop {
+            let refusal = match time::timeout(within, request()).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(refusal)) => refusal,
+                Err(_) => Failure::new(Exit::Timeout, format!("no answer within {within:?}"))
+                    .try_next("a longer --timeout")
+                    .into(),
+            };
+            let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
+            if !refusal.may_pass() || failing_for >= self.timeout {
+                return Err(refusal.failure.before(&format!("cannot {what}")));
+            }
+            time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Keeps `prune` from removing pieces that a running `create` relies on.
+//!
+//! Each writes its lock and then lists the locks, so at least one sees the other. Then `create` waits, and `prune` leaves the pieces
+//! alone. The lock of a killed command expires, by the store's clock.
+
+use std::{cell::Cell, convert::Infallible, time::Duration};
+
+use bytes::Bytes;
+
+use super::bucket::{Bucket, Folder, Object};
+use crate::{
+    console::{Context, exit::Failure, signals::until_signal},
+    env::{rng, time},
+};
+
+const RENEW_EVERY: Duration = Duration::from_secs(30);
+/// How long after a renewal the holder relies on its lock: well below the time for which others respect it.
+const TRUSTED_MS: u64 = 120_000;
+const EXPIRES_S: i64 = 300;
+const RELEASE_WITHIN: Duration = Duration::from_secs(20);
+
+pub(super) const CREATE: &str = "create";
+pub(super) const PRUNE: &str = "prune";
+
+/// The lock of this process.
+pub(super) struct Lock<'a> {
+    bucket: &'a Bucket,
+    name: String,
+    /// When the last renewal was sent. The wall clock, unlike the monotonic one, counts the time that a machine was suspended.
+    renewed_unix_ms: Cell<u64>,
+    /// Whether it may have expired since [`Lock::meets`].
+    has_lapsed: Cell<bool>,
+}
+
+impl<'a> Lock<'a> {
+    /// Runs `work`, which takes the lock by [`Lock::meets`]. Renews it meanwhile, and releases it afterwards or at a signal.
+    pub(super) async fn around<T>(
+        context: &Context,
+        bucket: &'a Bucket,
+        verb: &str,
+        work: impl AsyncFnOnce(&Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let lock = Self {
+            bucket,
+            name: format!("{verb}-{:016x}", rng::u64()),
+            renewed_unix_ms: Cell::new(0),
+            has_lapsed: Cell::new(true),
+        };
+        let result = tokio::select! {
+            result = until_signal(Box::pin(work(&lock))) => result,
+            never = lock.keep() => match never {},
+        };
+        if lock.renewed_unix_ms.get() > 0 {
+            let released =
+                time::timeout(RELEASE_WITHIN, bucket.withdraw(Folder::Locks, &lock.name)).await;
+            let why = released.map_or(Some("the store does not answer".into()), |it| {
+                it.err().map(|it| it.message)
+            });
+            if let Some(why) = why {
+                context.output.warn(&format!(
+                    "warning: this command's lock stays for five minutes: {why}"
+                ));
+            }
+        }
+        result
+    }
+
+    async fn keep(&self) -> Infallible {
+        loop {
+            time::sleep(RENEW_EVERY).await;
+            // `guard` notices when this keeps failing.
+            let _ = self.renew().await;
+        }
+    }
+
+    async fn renew(&self) -> Result<(), Failure> {
+        let sent = time::unix_millis();
+        let put = self.bucket.put(Folder::Locks, &self.name, Bytes::new());
+        put.await?;
+        self.has_lapsed.set(!self.is_held());
+        self.renewed_unix_ms.set(sent);
+        Ok(())
+    }
+
+    fn is_held(&self) -> bool {
+        let age_ms = time::unix_millis().abs_diff(self.renewed_unix_ms.get());
+        !self.has_lapsed.get() && age_ms < TRUSTED_MS
+    }
+
+    /// Takes the lock anew; returns whether a command with that verb is running.
+    pub(super) async fn meets(&self, verb: &str) -> Result<bool, Failure> {
+        self.renew().await?;
+        self.has_lapsed.set(false);
+        let mut locks = self.bucket.list(Folder::Locks).await?;
+        let own = locks.iter().find(|lock| lock.name == self.name);
+        let now = own.map(|own| own.written_unix_s).ok_or_else(|| {
+            let url = self.bucket.url(Folder::Locks, &self.name);
+            Failure::error(format!(
+                "{url} was written but is not listed: backups need a store with consistent listings"
+            ))
+        })?;
+        locks.retain(|lock| is_of(&lock.name, verb));
+        // Only after a day, when its holder is surely not about to renew it.
+        let old = locks
+            .iter()
+            .filter(|lock| now - lock.written_unix_s > 86_400);
+        let old: Vec<_> = old.map(|lock| lock.name.clone()).collect();
+        if let Err(Failure { message, .. }) = self.bucket.remove(Folder::Locks, &old).await {
+            tracing::debug!("expired locks stay: {message}");
+        }
+        Ok(locks.iter().any(|lock| is_live(lock, now)))
+    }
+
+    /// Does what is safe only under the lock, and gives up if that may have expired.
+    pub(super) async fn guard(
+        &self,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let mut work = std::pin::pin!(work);
+        while self.is_held() {
+            tokio::select! {
+                biased;
+                () = time::sleep(Duration::from_secs(1)) => {}
+                result = &mut work => return result,
+            }
+        }
+        let url = self.bucket.url(Folder::Locks, &self.name);
+        Err(
+            Failure::error(format!("the lock {url} was not renewed in time"))
+                .try_next("the same command again"),
+        )
+    }
+}
+
+fn is_of(name: &str, verb: &str) -> bool {
+    let parts = name.split_once('-');
+    parts.is_some_and(|(of, id)| of == verb && id.len() == 16)
+}
+
+fn is_live(lock: &Object, now_unix_s: i64) -> bool {
+    lock.bytes == 0 && now_unix_s - lock.written_unix_s < EXPIRES_S
+}
+
+/// Whether a command with that verb seems to be running, by this machine's clock. Writes nothing.
+pub(super) async fn is_running(bucket: &Bucket, verb: &str) -> Result<bool, Failure> {
+    let now = (time::unix_millis() / 1000).cast_signed();
+    let mut locks = bucket.list(Folder::Locks).await?.into_iter();
+    Ok(locks.any(|lock| is_of(&lock.name, verb) && is_live(&lock, now)))
+}

@@ -1,0 +1,214 @@
+//! Why a request to the store has failed, and what the user can do about it.
+
+use std::{error::Error as StdError, io};
+
+use rustls::CertificateError;
+
+use crate::{
+    console::exit::{Exit, Failure},
+    env::tls,
+};
+
+const ENDPOINT: &str =
+    "check AWS_ENDPOINT_URL: it must be the S3 port of the store, without a bucket or path";
+const REGION: &str = "set AWS_REGION to the bucket's region";
+const MESSAGE_CHARS_MAX: usize = 300;
+
+/// A failed request.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    /// The HTTP status; 0 if there was no answer, or it refused only a part of the request.
+    status: u16,
+    /// The store's error code. An answer without one may be a proxy's.
+    code: String,
+    pub(super) failure: Failure,
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Self {
+        Self {
+            status: 0,
+            code: String::new(),
+            failure,
+        }
+    }
+}
+
+impl From<object_store::Error> for Refusal {
+    /// object_store gives the status and the body of an answer only as text.
+    fn from(error: object_store::Error) -> Self {
+        let text = error.to_string();
+        let between = |from: &str, to: &str| {
+            let found = text.split_once(from)?.1.split_once(to)?.0;
+            Some(found.chars().take(MESSAGE_CHARS_MAX).collect::<String>())
+        };
+        let (status, code, said) = match (between("status code: ", ":"), between("(code: ", ")")) {
+            (Some(status), _) => (status, between("<Code>", "<"), between("<Message>", "<")),
+            (None, Some(code)) => ("for an object".to_owned(), Some(code), None),
+            (None, None) => return without_answer(&error).into(),
+        };
+        let message = match (&code, said) {
+            (Some(code), Some(said)) => format!("the store answers {status} ({code}): {said}"),
+            (Some(code), None) => format!("the store answers {status} ({code})"),
+            (None, _) => format!("the endpoint answers {status}, without an error code of S3"),
+        };
+        let (status, code) = (
+            status
+                .split(' ')
+                .next()
+                .and_then(|it| it.parse().ok())
+                .unwrap_or(0),
+            code.unwrap_or_default(),
+        );
+        let (exit, advice) = meaning(status, &code, &message);
+        let failure = advice
+            .into_iter()
+            .fold(Failure::new(exit, message), Failure::try_next);
+        Self {
+            status,
+            code,
+            failure,
+        }
+    }
+}
+
+impl Refusal {
+    /// Only the store's own word counts: a proxy answers 404 while its store restarts.
+    pub(super) fn is_missing(&self) -> bool {
+        self.code == "NoSuchKey"
+    }
+
+    pub(super) fn is_archived(&self) -> bool {
+        self.code == "InvalidObjectState"
+    }
+
+    /// Whether the store may not know this kind of request.
+    pub(super) fn is_unsupported(&self) -> bool {
+        matches!(self.status, 400 | 404 | 405 | 501)
+            && !self.is_about(&["BadDigest", "Mismatch", "RequestTimeout"])
+    }
+
+    pub(super) fn is_about(&self, words: &[&str]) -> bool {
+        words.iter().any(|word| self.failure.message.contains(word))
+    }
+
+    /// Whether the same request may succeed later.
+    pub(super) fn may_pass(&self) -> bool {
+        !matches!(self.failure.exit, Exit::Refused | Exit::Verification)
+            || self.status == 404 && self.code.is_empty()
+    }
+}
+
+/// The exit code for an answer of the store, and advice if there is any that fits.
+fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str>) {
+    const AGAIN: Option<&str> = Some("again, with a longer --timeout");
+    let advice = match (code, status) {
+        ("InvalidObjectState", _) => return (Exit::Verification, Some(super::ARCHIVE_ADVICE)),
+        ("XMinioStorageFull" | "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded", _)
+        | (_, 507) => "free space in the store, or raise the bucket's quota",
+        ("NotImplemented", _) | (_, 501) => "a store that supports this request",
+        ("RequestTimeout" | "SlowDown" | "InternalError" | "BadDigest" | "OperationAborted", _)
+        | (_, 408 | 429 | 500..) => return (Exit::Unhealthy, AGAIN),
+        ("NoSuchBucket", _) => "check the bucket's name, or create it first",
+        ("InvalidBucketName", _) => "check the bucket's name",
+        ("RequestTimeTooSkewed", _) => "set this machine's clock",
+        ("InvalidAccessKeyId", _) => {
+            "check AWS_ACCESS_KEY_ID, and that AWS_ENDPOINT_URL names the store that issued it"
+        }
+        ("SignatureDoesNotMatch", _) => {
+            "check AWS_SECRET_ACCESS_KEY, and that no proxy changes the host or the path"
+        }
+        ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => {
+            "new temporary keys, with their AWS_SESSION_TOKEN"
+        }
+        ("AccessDenied" | "AllAccessDisabled", _) => {
+            "keys that may do this, by their own policy and by the bucket's"
+        }
+        (
+            "AuthorizationHeaderMalformed"
+            | "PermanentRedirect"
+            | "TemporaryRedirect"
+            | "InvalidRegion"
+            | "IllegalLocationConstraintException",
+            _,
+        ) => REGION,
+        ("EntityTooLarge", _) | (_, 413) => {
+            "let the store and its proxy take requests of 8 MiB and more"
+        }
+        ("", 401 | 403 | 407) => {
+            "check AWS_ENDPOINT_URL, and the rules of a proxy in front of the store"
+        }
+        ("" | "NoSuchKey" | "MethodNotAllowed", _) => ENDPOINT,
+        _ if message.contains("API port") => ENDPOINT,
+        _ => return (Exit::Refused, None),
+    };
+    (Exit::Refused, Some(advice))
+}
+
+fn without_answer(error: &object_store::Error) -> Failure {
+    // The source of an `io::Error` is that of what it wraps, which would be skipped.
+    let causes =
+        std::iter::successors(
+            Some::<&(dyn StdError + 'static)>(error),
+            |&cause| match cause
+                .downcast_ref::<io::Error>()
+                .and_then(io::Error::get_ref)
+            {
+                Some(wrapped) => Some(wrapped),
+                None => cause.source(),
+            },
+        );
+    let causes: Vec<_> = causes.collect();
+    if let Some(error) = causes.iter().find_map(|cause| cause.downcast_ref()) {
+        return untrusted(error);
+    }
+    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    match cause {
+        _ if cause.contains("redirect") => {
+            Failure::refused("the store redirects the request").try_next(REGION)
+        }
+        _ if cause.contains("lookup address") => {
+            Failure::new(Exit::CannotConnect, format!("DNS: {cause}"))
+                .try_next("check the name in AWS_ENDPOINT_URL, or AWS_REGION")
+        }
+        _ if causes.iter().any(|it| it.is::<quick_xml::DeError>()) || cause.contains("Header") => {
+            Failure::new(
+                Exit::CannotConnect,
+                "the endpoint's answer is not that of an S3 store",
+            )
+            .try_next(ENDPOINT)
+        }
+        _ => Failure::new(Exit::CannotConnect, cause)
+            .try_next("check AWS_ENDPOINT_URL and the network"),
+    }
+}
+
+fn untrusted(error: &rustls::Error) -> Failure {
+    let advice = match error {
+        rustls::Error::InvalidMessage(_) => {
+            return Failure::new(Exit::CannotConnect, "the endpoint does not speak TLS")
+                .try_next("http:// in AWS_ENDPOINT_URL, or another port");
+        }
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            Some("AWS_CA_BUNDLE, with the certificate of that CA")
+        }
+        rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
+            Some("a name in AWS_ENDPOINT_URL that the certificate has")
+        }
+        rustls::Error::InvalidCertificate(_) if tls::is_of_a_ca(error) => Some(
+            "if it is self-signed, name it in AWS_CA_BUNDLE, and use a name in AWS_ENDPOINT_URL that it has",
+        ),
+        rustls::Error::InvalidCertificate(_) => None,
+        _ => {
+            return Failure::new(
+                Exit::CannotConnect,
+                format!("TLS: {}", tls::describe(error)),
+            );
+        }
+    };
+    let failure = Failure::refused(format!(
+        "the store's certificate is refused: {}",
+        tls::describe(error)
+    ));
+    advice.into_iter().fold(failure, Failure::try_next)
+}

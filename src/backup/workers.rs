@@ -1,0 +1,192 @@
+//! Restores workers from a backup, without a cluster. The backup is opened in scratch space, and the usual restore runs against it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use serde::Serialize;
+
+use super::{scratch::Scratch, source::Source};
+use crate::{
+    client::{
+        Client, ClientError, ErrorKind, Floor,
+        history::When,
+        restore::{Earlier, RestoreOptions, RestoreReport, is_unmapped, refusal},
+    },
+    codec::wire,
+    console::{
+        Context,
+        exit::{Failure, cannot, or_what_is_there},
+        progress::Progress,
+    },
+    domain::{JournalKind, RestorePoint, WorkerRef},
+    env::fs,
+    node::backup::{OfflineNode, OldCluster, Restoring},
+};
+
+/// The result for one worker.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct WorkerRow {
+    pub(crate) worker: String,
+    pub(crate) checkpoint: Option<String>,
+    /// Of files at a time: when they were last changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) at_unix_ms: Option<u64>,
+    pub(crate) files: u64,
+    /// Of its journals.
+    pub(crate) bytes: u64,
+    /// Why it was not restored whole.
+    pub(crate) problem: Option<String>,
+}
+
+impl WorkerRow {
+    fn of(worker: &WorkerRef, report: &RestoreReport) -> Self {
+        let journals = || report.journals.iter();
+        let raw = journals().filter(|journal| journal.kind == JournalKind::Raw);
+        let first = report.refused.first();
+        Self {
+            worker: worker.to_string(),
+            checkpoint: report.checkpoint.map(|id| id.to_string()),
+            at_unix_ms: None,
+            files: report.files + raw.count() as u64,
+            bytes: journals().map(|journal| journal.bytes).sum(),
+            problem: first.map(|first| refusal(report.refused.len(), &first.path, &first.why)),
+        }
+    }
+}
+
+pub(crate) fn options(worker: &WorkerRef, to: PathBuf) -> RestoreOptions {
+    RestoreOptions {
+        ranges_at_once: 2,
+        ..RestoreOptions::new(worker.clone(), to, "dos-cluster backup")
+    }
+}
+
+/// Opens the image that `fetch` brings, and runs `work` with a client of it and a scratch directory.
+async fn with_client<T>(
+    source: &Source,
+    scratch: &Path,
+    fetch: impl AsyncFnOnce(&Path) -> Result<(), Failure>,
+    work: impl AsyncFnOnce(&Client, &Path) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let manifest = source.manifest().clone();
+    let scratch = Scratch::new(scratch, manifest.bytes())?;
+    let data_dir = scratch.dir.join("node");
+    let restoring = Restoring::begin(manifest, data_dir.clone()).await?;
+    fetch(&restoring.image).await?;
+    restoring.finish(OldCluster::LeftAlone).await?;
+    let node = OfflineNode::start(data_dir).await;
+    let node = node.context("cannot open the backup")?;
+    let client = Client::over(OfflineNode::ADDRESS, node.channel())?;
+    let result = Box::pin(work(&client, &scratch.dir)).await;
+    node.stop().await;
+    result
+}
+
+/// Restores one worker into `options.to`. `resolve` asks the opened backup which state is meant.
+pub(crate) async fn restore_one(
+    context: &Context,
+    (source, scratch): (&Source, &Path),
+    options: RestoreOptions,
+    resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
+) -> Result<WorkerRow, Failure> {
+    let (worker, to) = (options.worker.clone(), &options.to);
+    // Before the backup is fetched, which may take hours.
+    match fs::list_content(to) {
+        Ok(names) if !names.is_empty() => {
+            let message = format!("{} is not empty", to.display());
+            return Err(Failure::refused(message).try_next("another --to"));
+        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(cannot("restore into", to, &error));
+        }
+        _ => {}
+    }
+    let fetch = async |image: &Path| source.fetch(context, image).await;
+    let restore = async |client: &Client, _: &Path| {
+        let (point, when) = resolve(client).await?;
+        let options = RestoreOptions { point, ..options };
+        let until_unix_ms = Some(source.manifest().made_at_unix_ms);
+        let restored = match when.map(|when| Earlier {
+            when,
+            until_unix_ms,
+        }) {
+            None => extract(client, source, options).await.map(|it| (it, None)),
+            earlier => client.restore_copy(options, earlier, &|_| {}).await,
+        };
+        match restored {
+            Ok((report, at_unix_ms)) => Ok(WorkerRow {
+                at_unix_ms,
+                ..WorkerRow::of(&worker, &report)
+            }),
+            Err(error) => Err(or_what_is_there(client, error).await),
+        }
+    };
+    with_client(source, scratch, fetch, restore).await
+}
+
+async fn extract(
+    client: &Client,
+    source: &Source,
+    options: RestoreOptions,
+) -> Result<RestoreReport, ClientError> {
+    let _restoring = Progress::spinner(format!("restoring {}", options.worker));
+    let made_at_unix_ms = source.manifest().made_at_unix_ms;
+    client.restore_from_backup(options, made_at_unix_ms).await
+}
+
+/// Verifies the backup, and restores one worker after the other into scratch space.
+pub(crate) async fn restore_all(
+    context: &Context,
+    source: &Source,
+    scratch: &Path,
+) -> Result<Vec<WorkerRow>, Failure> {
+    let fetch = async |image: &Path| {
+        source.fetch(context, image).await?;
+        source.verify_copy(context, image).await
+    };
+    let restore = async |client: &Client, scratch: &Path| {
+        let (to, mut rows) = (scratch.join("worker"), Vec::new());
+        for stat in client
+            .list_workers(None, Floor::Linearizable)
+            .await?
+            .workers
+        {
+            let worker = wire::worker_from_pb(stat.worker).context("cannot list the workers")?;
+            if stat.retired_at_unix_ms.is_none() {
+                rows.push(try_worker(client, source, &worker, &to).await?);
+                let _ = fs::remove_tree(&to);
+            }
+        }
+        Ok(rows)
+    };
+    with_client(source, scratch, fetch, restore).await
+}
+
+async fn try_worker(
+    client: &Client,
+    source: &Source,
+    worker: &WorkerRef,
+    to: &Path,
+) -> Result<WorkerRow, Failure> {
+    let mut options = options(worker, to.to_owned());
+    let mut restored = extract(client, source, options.clone()).await;
+    // A legacy worker with several applications, or a part of one, needs a choice. Its journals can be replayed without it.
+    if let Err(ClientError::Refused { .. }) = restored {
+        options.native = true;
+        restored = extract(client, source, options).await;
+    }
+    match restored {
+        Ok(mut report) => {
+            report.refused.retain(|path| !is_unmapped(&path.why));
+            Ok(WorkerRow::of(worker, &report))
+        }
+        Err(error) if matches!(error.kind(), ErrorKind::Verification | ErrorKind::Rejected) => {
+            Ok(WorkerRow {
+                worker: worker.to_string(),
+                problem: Some(error.to_string()),
+                ..WorkerRow::default()
+            })
+        }
+        Err(error) => Err(Failure::from(error).try_next("another --scratch DIR")),
+    }
+}

@@ -1,0 +1,72 @@
+//! `dos-cluster backup restore --to`: the files of one worker.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::{
+    backup::{
+        Source,
+        workers::{self, WorkerRow},
+    },
+    cli::{
+        restore::utf8_rule,
+        when::{self, At},
+    },
+    client::{Client, restore::RestoreOptions},
+    console::{
+        Context,
+        arguments::{self, PathRule},
+        exit::Failure,
+    },
+    domain::{JobName, WorkerName, WorkerRef},
+};
+
+/// The worker to restore.
+#[derive(Debug, Args)]
+#[group(conflicts_with_all = ["data_dir", "retire_old_cluster"], requires_all = ["job", "worker", "to"])]
+pub(super) struct OneWorker {
+    /// Job of the worker whose files are wanted
+    #[arg(long)]
+    job: Option<JobName>,
+    /// Name of that worker
+    #[arg(long)]
+    worker: Option<WorkerName>,
+    /// Directory for its files; it must be empty or missing
+    #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
+    to: Option<PathBuf>,
+    /// State to restore: everything in the backup, the job's recovery line, a checkpoint, or a time of a worker of `run` [default: latest]
+    #[arg(long, value_name = "latest|line|ID|TIME", value_parser = when::at)]
+    at: Option<At>,
+    /// Treat paths in the journals that begin with OLD as if they began with NEW, below the directory; may be repeated
+    #[arg(long, value_name = "OLD=NEW", value_parser = arguments::path_rule_parser())]
+    map: Vec<PathRule>,
+    /// Application to restore, if a legacy worker has journals of several
+    #[arg(long, value_name = "APP")]
+    prefix: Option<String>,
+    /// Restore it as a native worker, even if its journals are named like a legacy worker's
+    #[arg(long, conflicts_with = "prefix")]
+    native: bool,
+}
+
+impl OneWorker {
+    pub(super) async fn restore(
+        self,
+        context: &Context,
+        source: &Source,
+        scratch: &Path,
+    ) -> Result<WorkerRow, Failure> {
+        let (Some(job), Some(worker), Some(to)) = (self.job, self.worker, self.to) else {
+            return Err(Failure::usage("--job, --worker and --to belong together"));
+        };
+        let worker = WorkerRef { job, worker };
+        let options = RestoreOptions {
+            map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
+            prefix: self.prefix,
+            native: self.native,
+            ..workers::options(&worker, to)
+        };
+        let resolve = async |client: &Client| At::resolve(self.at, client, &worker, false).await;
+        workers::restore_one(context, (source, scratch), options, resolve).await
+    }
+}

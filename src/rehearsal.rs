@@ -1,0 +1,252 @@
+//! The standing rehearsal: a server restores each worker now and then into scratch space, and throws that away. So it is known that a
+//! restore works, and how long it takes, before one is needed.
+
+use std::{path::PathBuf, time::Duration};
+
+use crate::{
+    client::{
+        Client, ClientError, ClientOptions, ErrorKind, Floor,
+        restore::{RestoreOptions, is_unmapped, refusal},
+    },
+    codec::wire,
+    console::nodes::ask_all,
+    domain::{ByteSize, NodeId, WorkerRef},
+    env::{fs, net::Dialer, task, time},
+    node::Rehearsals,
+    pb::{self, DiskBand, NodeState},
+    storage::crashsafe,
+};
+
+/// How long after its start a server begins, unless workers are to be tried more often than that.
+const BEGIN_AFTER: Duration = Duration::from_mins(5);
+/// How often it is looked for workers that are due.
+const LOOK_EVERY: Duration = Duration::from_mins(1);
+/// The server rests this many times as long as a rehearsal took.
+const REST: u32 = 9;
+/// How often the free space is checked during a rehearsal.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+/// Where and how often.
+#[derive(Debug)]
+pub(crate) struct Rehearse {
+    /// The address of this process's own node.
+    pub(crate) endpoint: String,
+    /// Scratch space, emptied first.
+    pub(crate) dir: PathBuf,
+    /// The file in which failures outlive the process.
+    pub(crate) failures: PathBuf,
+    /// How often each worker is tried.
+    pub(crate) every: Duration,
+}
+
+/// Begins to rehearse, until the process ends.
+pub(crate) fn start(
+    rehearse: Rehearse,
+    dialer: Dialer,
+    results: Rehearsals,
+) -> Result<(), ClientError> {
+    let client = Client::with_dialer(ClientOptions::new([rehearse.endpoint.clone()]), dialer)?;
+    match crashsafe::read(&rehearse.failures) {
+        Ok(found) => results.recall(&String::from_utf8_lossy(&found.unwrap_or_default())),
+        Err(error) => tracing::warn!(%error, "the failures of earlier rehearsals are not known"),
+    }
+    task::spawn(async move {
+        // What a process has left that was killed.
+        clean_up(&rehearse).await;
+        time::sleep(BEGIN_AFTER.min(rehearse.every)).await;
+        loop {
+            if let Err(error) = round(&client, &rehearse, &results).await {
+                tracing::debug!(%error, "no rehearsal of a restore for now");
+            }
+            save(&rehearse, &results).await;
+            time::sleep(LOOK_EVERY.min(rehearse.every)).await;
+        }
+    });
+    Ok(())
+}
+
+/// Tries the workers that are due, if it is this node's turn.
+async fn round(
+    client: &Client,
+    rehearse: &Rehearse,
+    results: &Rehearsals,
+) -> Result<(), ClientError> {
+    let own = client.status_of(&rehearse.endpoint).await?;
+    let answers = ask_all(client).await;
+    let nodes = answers
+        .iter()
+        .filter_map(|(_, answer)| answer.as_ref().ok())
+        .filter(|node| node.cluster_id == own.cluster_id);
+    let turn = chosen(nodes.clone());
+    let has_turn = turn == Some(NodeId(own.node_id));
+    if !has_turn {
+        let other = nodes
+            .into_iter()
+            .find(|node| Some(NodeId(node.node_id)) == turn);
+        results.step_aside(
+            &other
+                .and_then(|it| it.rehearsals.clone())
+                .unwrap_or_default(),
+        );
+        // A worker that has failed may have been removed since.
+        if results.failures().is_empty() {
+            return Ok(());
+        }
+    }
+    let listed = client.list_workers(None, Floor::Linearizable).await?;
+    let workers = listed.workers.into_iter();
+    let workers = workers.filter(|worker| worker.retired_at_unix_ms.is_none());
+    let workers = workers.filter_map(|worker| wire::worker_from_pb(worker.worker).ok());
+    let workers: Vec<WorkerRef> = workers.collect();
+    for worker in results
+        .due(&workers, rehearse.every)
+        .into_iter()
+        .filter(|_| has_turn)
+    {
+        let began = time::Instant::now();
+        let bytes = bytes_at_most(client, &worker).await?;
+        if let Err(why) = results.check_room(bytes).await {
+            results.skip(
+                &worker,
+                format!("it needs up to {}, but {why}", ByteSize(bytes)),
+                false,
+            );
+            continue;
+        }
+        // Appends go on meanwhile, and many small files take more than their bytes.
+        tokio::select! {
+            () = try_worker(client, rehearse, results, &worker) => {}
+            why = out_of_room(results) => results.skip(&worker, format!("it was stopped, because {why}"), true),
+        }
+        save(rehearse, results).await;
+        clean_up(rehearse).await;
+        time::sleep(began.elapsed() * REST).await;
+    }
+    // A replay that was stopped may have written its last files since.
+    clean_up(rehearse).await;
+    Ok(())
+}
+
+/// Writes the failures, if they have changed.
+async fn save(rehearse: &Rehearse, results: &Rehearsals) {
+    let (path, failures) = (rehearse.failures.clone(), results.failures());
+    let save = move || match crashsafe::read(&path)?.unwrap_or_default() == failures.as_bytes() {
+        true => Ok(()),
+        false => crashsafe::replace(&path, failures.as_bytes()),
+    };
+    if let Err(error) = task::blocking(save).await {
+        tracing::warn!(%error, "the results of the rehearsals will not outlive a restart");
+    }
+}
+
+async fn clean_up(rehearse: &Rehearse) {
+    let dir = rehearse.dir.clone();
+    task::blocking(move || fs::remove_dir_all(&dir).ok()).await;
+}
+
+/// What a restore of the worker writes at most: its journals, and as much again in files.
+async fn bytes_at_most(client: &Client, worker: &WorkerRef) -> Result<u64, ClientError> {
+    let listed = client
+        .list_journals(None, Some(worker), Floor::Linearizable)
+        .await?;
+    let stored = listed.journals.iter().map(|journal| {
+        let folded = journal.folded.unwrap_or_default();
+        journal
+            .tail
+            .saturating_sub(folded.own_from.saturating_sub(folded.base_end))
+    });
+    Ok(stored.sum::<u64>().saturating_mul(2))
+}
+
+/// Resolves, with the reason, when appends need all the room that is left.
+async fn out_of_room(results: &Rehearsals) -> String {
+    loop {
+        time::sleep(CHECK_EVERY).await;
+        if let Err(why) = results.check_room(0).await {
+            return why;
+        }
+    }
+}
+
+/// Restores one worker, and notes the result.
+async fn try_worker(
+    client: &Client,
+    rehearse: &Rehearse,
+    results: &Rehearsals,
+    worker: &WorkerRef,
+) {
+    let options = RestoreOptions {
+        ranges_at_once: 2,
+        ..RestoreOptions::new(worker.clone(), rehearse.dir.join("worker"), "a rehearsal")
+    };
+    let tried = match fs::create_private_dir_all(&rehearse.dir) {
+        Ok(()) => client.rehearse_restore(options).await,
+        Err(error) => Err(ClientError::local("create", &rehearse.dir, error)),
+    };
+    match tried {
+        Ok(rehearsal) => {
+            let refused = rehearsal.refused.iter();
+            let mut refused = refused.filter(|refused| !is_unmapped(&refused.why));
+            let result = match refused.next() {
+                None => Ok(rehearsal.elapsed),
+                Some(first) => Err(refusal(1 + refused.count(), &first.path, &first.why)),
+            };
+            results.note(worker, result);
+        }
+        Err(error) if error.kind() == ErrorKind::Verification => {
+            tracing::error!(%worker, %error, "a rehearsal shows that this worker cannot be restored");
+            results.note(worker, Err(error.to_string()));
+        }
+        Err(error @ (ClientError::Local { .. } | ClientError::LocalState { .. })) => {
+            results.skip(worker, error.to_string(), true);
+        }
+        // That says nothing about the worker, which stays due.
+        Err(error) => tracing::debug!(%worker, %error, "a restore could not be rehearsed"),
+    }
+}
+
+/// The node that rehearses: the first that follows, or else the leader; one whose disk is nearly full only if all are.
+fn chosen<'a>(nodes: impl Iterator<Item = &'a pb::StatusResponse>) -> Option<NodeId> {
+    let serves = |node: &&pb::StatusResponse| {
+        matches!(node.state(), NodeState::Follower | NodeState::Leader) && node.problem.is_empty()
+    };
+    let rank = |node: &&pb::StatusResponse| {
+        (
+            !has_room(node),
+            node.state() == NodeState::Leader,
+            node.node_id,
+        )
+    };
+    nodes
+        .filter(serves)
+        .min_by_key(rank)
+        .map(|node| NodeId(node.node_id))
+}
+
+fn has_room(node: &pb::StatusResponse) -> bool {
+    node.disk.is_none_or(|disk| disk.band() < DiskBand::Low)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_rehearses_where_there_is_one() {
+        let node = |node_id, state: NodeState, problem: &str| pb::StatusResponse {
+            node_id,
+            state: state.into(),
+            problem: problem.to_owned(),
+            ..pb::StatusResponse::default()
+        };
+        let nodes = [
+            node(1, NodeState::Leader, ""),
+            node(2, NodeState::Follower, "it is behind"),
+            node(3, NodeState::Follower, ""),
+            node(4, NodeState::Follower, ""),
+        ];
+        assert_eq!(chosen(nodes.iter()), Some(NodeId(3)));
+        assert_eq!(chosen(nodes[..2].iter()), Some(NodeId(1)));
+        assert_eq!(chosen(nodes[1..2].iter()), None);
+    }
+}
