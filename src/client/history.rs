@@ -6,7 +6,7 @@ use super::{
     Client, ClientError, ErrorKind,
     call::{NodeCall, stub},
     calls::unary,
-    tree,
+    volume::format,
 };
 use crate::{
     codec::wire::worker_to_pb,
@@ -122,7 +122,7 @@ impl Client {
     ) -> Result<u64, ClientError> {
         let (id, to_unix_ms) = (rng::u64(), to.unix_ms);
         self.begin_fold(BeginFold {
-            journal: worker.journal(tree::journal_name()),
+            journal: worker.journal(format::journal_name()),
             epoch: None,
             cuts: Some(to.cuts),
             at: to.offset,

@@ -35,8 +35,7 @@ pub(crate) mod history;
 mod identity;
 mod journaled_dir;
 mod leader;
-#[cfg(feature = "cli")]
-mod lease;
+
 mod lists;
 mod local_journal;
 mod mirror;
@@ -53,7 +52,7 @@ mod testing;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
-pub(crate) mod tree;
+pub(crate) mod volume;
 
 use std::{
     fmt,
@@ -69,8 +68,7 @@ pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
 pub use identity::{IDENTITY_FILE, WorkerIdentity};
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
-#[cfg(feature = "cli")]
-pub(crate) use journaled_dir::{LocalStore, StoreJournal};
+
 pub use leader::DEFAULT_PORT;
 pub use lists::ListedEndpoints;
 #[cfg(feature = "cli")]

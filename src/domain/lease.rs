@@ -91,20 +91,20 @@ impl State {
     /// release would upload its files after a rejected fold.
     #[cfg(feature = "server")]
     pub(crate) fn harm_to_run(&self, command: &super::Command) -> Option<String> {
-        use super::{Command, RestorePoint, history::STORE_JOURNAL};
+        use super::{Command, RestorePoint, history::VOLUME_JOURNAL};
         let is_of_run = |name| {
             self.worker(name)
                 .is_ok_and(|it| self.leases.contains_key(&it.id))
         };
         match command {
   Command::DeleteJournal(journal) | Command::PruneJournal(super::PruneJournal { journal, .. })
-   if journal.journal.as_str() == STORE_JOURNAL && is_of_run(&journal.owner) => Some(format!(
+   if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) => Some(format!(
    "it has all files of a worker of `dos-cluster run`. To free space, remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` removes the worker", journal.owner)),
   Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => Some(
    "a worker of `dos-cluster run` is never cut back; `restore --copy --at` gives its earlier files, and `worker rewind` goes on with them".into()),
-  Command::OpenJournal(it) if it.journal.journal.as_str() != STORE_JOURNAL && is_of_run(&it.journal.owner) => Some(
+  Command::OpenJournal(it) if it.journal.journal.as_str() != VOLUME_JOURNAL && is_of_run(&it.journal.owner) => Some(
    "a worker of `dos-cluster run` has no other journal than its own; choose another worker".into()),
-  Command::FoldJournal(it) if self.journal(&it.journal).is_ok_and(|it| self.is_store(it)) => Some(
+  Command::FoldJournal(it) if self.journal(&it.journal).is_ok_and(|it| self.is_volume(it)) => Some(
    "the servers fold the workers of `dos-cluster run` by themselves".into()),
   _ => None,
  }

@@ -1,4 +1,4 @@
-//! A store has no extended attributes, and so no ACLs. An import lists what it drops, and gives nobody more access than before.
+//! A volume has no extended attributes, and so no ACLs. An import lists what it drops, and gives nobody more access than before.
 
 use std::{
     collections::BTreeMap,

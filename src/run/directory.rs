@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! DIR/.dos                locked by one process
-//! DIR/.dos/store          the store
-//! DIR/.dos/store.damaged  a store that was replaced, but might have had more than the cluster
+//! DIR/.dos/store          the volume
+//! DIR/.dos/store.damaged  a volume that was replaced, but might have had more than the cluster
 //! DIR/.dos/importing      the id of an import that is not finished
 //! DIR/.dos/imported       the originals of imported files
 //! ```
@@ -18,8 +18,12 @@ use std::{
 use super::mount;
 use crate::{
     client::{
-        ClientError, LocalStore,
-        tree::{self, Content, RUN_DIR, STORE_DIR},
+        ClientError,
+        volume::{
+            LocalVolume,
+            format::{self, Content, RUN_DIR, VOLUME_DIR},
+            seal,
+        },
     },
     env::fs::{self, File, FileSystem},
 };
@@ -58,12 +62,12 @@ impl Directory {
                     return Ok(Err(Busy(None)));
                 }
                 // A `run` that was killed with its container, or a host that went down, has left the directory sealed.
-                if !tree::seal::uncover(&path)? {
+                if !seal::uncover(&path)? {
                     break own;
                 }
             };
             let bare = fs::open(&path)?;
-            tree::seal::lift(&bare)?;
+            seal::lift(&bare)?;
             Ok(Ok(Self { path, own, bare }))
         };
         lock.await
@@ -80,8 +84,8 @@ impl Directory {
         Ok((self.bare.try_clone()?, self.own.try_clone()?))
     }
 
-    pub(super) fn store(&self) -> PathBuf {
-        self.own().join(STORE_DIR)
+    pub(super) fn volume(&self) -> PathBuf {
+        self.own().join(VOLUME_DIR)
     }
 
     /// The files that a mount would hide.
@@ -123,8 +127,8 @@ impl Drop for Directory {
     }
 }
 
-/// Copies the files of a directory of `run`, or of a bare store, into the missing or empty directory `to`. Returns their number, and
-/// whether the store is known to be intact.
+/// Copies the files of a directory of `run`, or of a bare volume, into the missing or empty directory `to`. Returns their number, and
+/// whether the volume is known to be intact.
 pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientError> {
     let refuse = |path: &Path, why: &str, next: &str| ClientError::LocalState {
         path: path.to_owned(),
@@ -134,7 +138,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     let no_store = || {
         refuse(
             dir,
-            "it holds no store of `dos-cluster run`",
+            "it holds no volume of `dos-cluster run`",
             "give the directory that was its --dir",
         )
     };
@@ -144,11 +148,11 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     let locked = Directory::lock(dir).await?;
     let locked =
         locked.map_err(|_| refuse(dir, "`dos-cluster run` is using it", "stop that first"))?;
-    let store = tree::home_in(&locked.path);
-    if !store.join(tree::JOURNAL).exists() {
+    let volume = format::home_in(&locked.path);
+    if !volume.join(format::JOURNAL).exists() {
         return Err(no_store());
     }
-    let is_intact = LocalStore::is_intact(&store).unwrap_or(false);
+    let is_intact = LocalVolume::is_intact(&volume).unwrap_or(false);
     let failed = |e| ClientError::local("export to", to, e);
     if is_inside(to, &locked.path) {
         return Err(refuse(
@@ -162,8 +166,8 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         return Err(refuse(to, "it is not empty", "choose another directory"));
     }
     let disk = FileSystem::of(to).map_err(failed)?;
-    let files = tree::export(
-        &store,
+    let files = format::export(
+        &volume,
         &fs::canonicalize(to).map_err(failed)?,
         Content::Copy,
     )

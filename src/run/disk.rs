@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{directory::Directory, lease::uptime};
 use crate::{
-    client::{ClientError, LocalStore},
+    client::{ClientError, volume::LocalVolume},
     env::{
         fs::{self, File, FileSystem},
         task,
@@ -38,7 +38,7 @@ pub(super) struct Disk(Arc<Shared>);
 struct Shared {
     /// As the user knows it.
     path: PathBuf,
-    store: PathBuf,
+    volume: PathBuf,
     timeout: Duration,
     /// A file without a name; `None` if the disk was too full for one.
     probed: Option<File>,
@@ -75,7 +75,7 @@ impl Waiting {
 
 impl Disk {
     pub(super) fn watch(directory: &Directory, timeout: Duration) -> io::Result<Self> {
-        let (own, store) = (directory.own(), directory.store());
+        let (own, volume) = (directory.own(), directory.volume());
         let probed = match fs::open_or_create(&own.join(PROBE_FILE)) {
             Ok(file) => fs::remove_file(own.join(PROBE_FILE)).map(|()| Some(file))?,
             Err(error) if fs::is_full(&error) => None,
@@ -84,8 +84,8 @@ impl Disk {
         let device = fs::metadata(&own)?.dev();
         let shared = Arc::new(Shared {
             path: directory.path.clone(),
-            is_settled: watch::Sender::new(!LocalStore::is_in_use(&store)),
-            store,
+            is_settled: watch::Sender::new(!LocalVolume::is_in_use(&volume)),
+            volume,
             timeout,
             probed,
             file_system: Mutex::new(FileSystem::of(&own)?),
@@ -168,7 +168,7 @@ impl Shared {
     fn probe(&self) {
         let written = match &self.probed {
             Some(file) => fs::write_all_at(file, &[0], 0).and_then(|()| file.sync_data()),
-            None => fs::sync_dir(self.store.parent().unwrap_or(Path::new(""))),
+            None => fs::sync_dir(self.volume.parent().unwrap_or(Path::new(""))),
         };
         if let Some(error) = written.err().filter(|error| !fs::is_full(error)) {
             self.fail(&error);
@@ -208,7 +208,7 @@ impl Shared {
 
     fn distrust(&self, cause: &io::Error) {
         // A file system that refuses this must be mounted anew, which has the same effect.
-        if let Err(error) = LocalStore::distrust(&self.store) {
+        if let Err(error) = LocalVolume::distrust(&self.volume) {
             tracing::debug!(%cause, %error, "the local copy cannot be marked as damaged");
         }
     }

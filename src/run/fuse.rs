@@ -25,12 +25,12 @@ use glob::{MatchOptions, Pattern};
 use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, Timespec};
 
 use super::{
+    live::{LiveVolume, Volume},
     rhythm::Rhythm,
-    store::{Stat, now},
-    volume::{Store, Volume},
+    volume::{Stat, now},
 };
 use crate::{
-    client::tree::{Inode, ROOT},
+    client::volume::format::{Inode, ROOT},
     domain::Offset,
     env::fs,
     planted::{self, Bug},
@@ -48,7 +48,7 @@ const SEEK_DATA: i32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Requests {
-    pub(super) volume: Arc<Volume>,
+    pub(super) live: Arc<LiveVolume>,
     pub(super) sync_writes: Vec<Pattern>,
     pub(super) is_unmounted: Arc<AtomicBool>,
     pub(super) rhythm: Mutex<Rhythm>,
@@ -68,7 +68,7 @@ macro_rules! answer {
 /// learn of the change.
 macro_rules! change {
     ($self:ident, $request:ident, $reply:ident, $work:expr, $value:pat => $ok:expr) => {
-        answer!($reply, $self.volume.change($work), ($value, room) => $self.volume.when_durable(room, $request.pid(), move |_| $ok))
+        answer!($reply, $self.live.change($work), ($value, room) => $self.live.when_durable(room, $request.pid(), move |_| $ok))
     };
 }
 
@@ -78,13 +78,13 @@ impl Requests {
     }
 
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
-    fn handle(&self, store: &mut Store, number: usize, flags: i32) -> FileHandle {
+    fn handle(&self, volume: &mut Volume, number: usize, flags: i32) -> FileHandle {
         let options = MatchOptions {
             require_literal_separator: true,
             ..MatchOptions::new()
         };
         let matches = |pattern: &Pattern| {
-            store.path_of(number).is_none_or(|path| {
+            volume.path_of(number).is_none_or(|path| {
                 let names = [path.as_os_str(), path.file_name().unwrap_or_default()];
                 names
                     .iter()
@@ -97,7 +97,7 @@ impl Requests {
             0
         };
         if OFlags::from_bits_retain(flags.cast_unsigned()) & OFlags::RWMODE == OFlags::RDWR {
-            store.open_mappable(number);
+            volume.open_mappable(number);
             handle |= MAPPABLE;
         }
         FileHandle(handle)
@@ -117,24 +117,24 @@ impl Filesystem for Requests {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = self.volume.with(|store| {
-            store
+        let found = self.live.with(|volume| {
+            volume
                 .lookup(number(parent), name)
-                .and_then(|found| store.hold(found))
+                .and_then(|found| volume.hold(found))
         });
         answer!(reply, found, stat => entry(reply, &stat));
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
-        let forget = |store: &mut Store| {
-            store.forget(number(inode), lookups);
+        let forget = |volume: &mut Volume| {
+            volume.forget(number(inode), lookups);
             Ok(())
         };
-        self.volume.with(forget).ok();
+        self.live.with(forget).ok();
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let found = self.volume.with(|store| store.stat(number(inode)));
+        let found = self.live.with(|volume| volume.stat(number(inode)));
         answer!(reply, found, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
     }
 
@@ -158,11 +158,11 @@ impl Filesystem for Requests {
         reply: ReplyAttr,
     ) {
         let number = number(inode);
-        let set = |store: &mut Store| {
+        let set = |volume: &mut Volume| {
             if let Some(size) = size {
-                store.set_len(number, size)?;
+                volume.set_len(number, size)?;
             }
-            let (old, changed) = (store.inode(number)?, now());
+            let (old, changed) = (volume.inode(number)?, now());
             let time = |time| match time {
                 TimeOrNow::Now => changed,
                 TimeOrNow::SpecificTime(time) => timespec(time),
@@ -177,9 +177,9 @@ impl Filesystem for Requests {
             };
             // A plain truncation is done, and must not fail any more.
             if size.is_none() || new != old {
-                store.set_inode(number, Inode { changed, ..new })?;
+                volume.set_inode(number, Inode { changed, ..new })?;
             }
-            store.stat(number)
+            volume.stat(number)
         };
         change!(self, request, reply, set, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
     }
@@ -208,7 +208,7 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let make = |store: &mut Store| create(store, parent, name, (mode, device), owner, &[]);
+        let make = |volume: &mut Volume| create(volume, parent, name, (mode, device), owner, &[]);
         change!(self, request, reply, make, stat => entry(reply, &stat));
     }
 
@@ -236,7 +236,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (mode, target) = (typed(Kind::Symlink, 0o777), target.as_os_str().as_bytes());
-        let make = |store: &mut Store| create(store, parent, name, (mode, 0), owner, target);
+        let make = |volume: &mut Volume| create(volume, parent, name, (mode, 0), owner, target);
         change!(self, request, reply, make, stat => entry(reply, &stat));
     }
 
@@ -252,9 +252,9 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let make = |store: &mut Store| {
-            let stat = create(store, parent, name, (mode, 0), owner, &[])?;
-            Ok((attributes(&stat), self.handle(store, stat.number, flags)))
+        let make = |volume: &mut Volume| {
+            let stat = create(volume, parent, name, (mode, 0), owner, &[])?;
+            Ok((attributes(&stat), self.handle(volume, stat.number, flags)))
         };
         let flags = FopenFlags::FOPEN_KEEP_CACHE;
         change!(self, request, reply, make, (file, handle) => reply.created(&CACHED_FOR, &file, Generation(0), handle, flags));
@@ -268,15 +268,15 @@ impl Filesystem for Requests {
         name: &OsStr,
         reply: ReplyEntry,
     ) {
-        let link = |store: &mut Store| {
-            store.link(number(inode), number(parent), name)?;
-            store.hold(number(inode))
+        let link = |volume: &mut Volume| {
+            volume.link(number(inode), number(parent), name)?;
+            volume.hold(number(inode))
         };
         change!(self, request, reply, link, stat => entry(reply, &stat));
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        change!(self, request, reply, |store| store.unlink(number(parent), name), () => reply.ok());
+        change!(self, request, reply, |volume| volume.unlink(number(parent), name), () => reply.ok());
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -298,13 +298,13 @@ impl Filesystem for Requests {
             return reply.error(Errno::EINVAL);
         }
         let (from, to) = ((number(parent), name), (number(new_parent), new_name));
-        change!(self, request, reply, |store| store.rename(from, to, flags.is_empty()), () => reply.ok());
+        change!(self, request, reply, |volume| volume.rename(from, to, flags.is_empty()), () => reply.ok());
     }
 
     fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let opened = self
-            .volume
-            .with(|store| Ok(self.handle(store, number(inode), flags.0)));
+            .live
+            .with(|volume| Ok(self.handle(volume, number(inode), flags.0)));
         answer!(reply, opened, handle => reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
     }
 
@@ -319,12 +319,12 @@ impl Filesystem for Requests {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        let release = |store: &mut Store| {
-            store.close_mappable(number(inode));
+        let release = |volume: &mut Volume| {
+            volume.close_mappable(number(inode));
             Ok(())
         };
         if handle.0 & MAPPABLE != 0 {
-            self.volume.with(release).ok();
+            self.live.with(release).ok();
         }
         reply.ok();
     }
@@ -342,8 +342,8 @@ impl Filesystem for Requests {
     ) {
         let (mut buffer, mut length) = (vec![0; size as usize], 0);
         let file = match self
-            .volume
-            .with(|store| store.read(number(inode), offset..offset + u64::from(size)))
+            .live
+            .with(|volume| volume.read(number(inode), offset..offset + u64::from(size)))
         {
             Ok(file) => file,
             Err(error) => return reply.error(error.into()),
@@ -358,7 +358,7 @@ impl Filesystem for Requests {
             }
             Ok(())
         };
-        let read = read().inspect_err(|error| self.volume.log(error));
+        let read = read().inspect_err(|error| self.live.log(error));
         answer!(reply, read, () => reply.data(&buffer[..length]));
     }
 
@@ -374,23 +374,23 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let written = self.volume.change(|store| {
-            let bytes = store.write(number(inode), offset, data)?;
+        let written = self.live.change(|volume| {
+            let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
             if bytes < data.len() && flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
                 return Err(rustix::io::Errno::NOSPC.into());
             }
             if let Some(commit) = self.rhythm().wrote(number(inode)) {
-                send(store, inode, commit.only_data);
+                send(volume, inode, commit.only_data);
             }
             Ok((
                 u32::try_from(bytes).unwrap_or(0),
-                (handle.0 & SYNCED != 0).then(|| store.journal().send()),
+                (handle.0 & SYNCED != 0).then(|| volume.journal().send()),
             ))
         });
         answer!(reply, written, ((bytes, synced), room) => {
             let answer = move |is_durable| if is_durable { reply.written(bytes) } else { reply.error(Errno::EIO) };
-            self.volume.when_durable(synced.unwrap_or(room), request.pid(), answer);
+            self.live.when_durable(synced.unwrap_or(room), request.pid(), answer);
         });
     }
 
@@ -402,19 +402,19 @@ impl Filesystem for Requests {
         only_data: bool,
         reply: ReplyEmpty,
     ) {
-        let sent = self.volume.with(|store| {
-            if let Some(failure) = store.journal().failure() {
+        let sent = self.live.with(|volume| {
+            if let Some(failure) = volume.journal().failure() {
                 return Err(io::Error::other(failure));
             }
             self.rhythm().synced(number(inode), only_data);
-            Ok(send(store, inode, only_data))
+            Ok(send(volume, inode, only_data))
         });
         if planted::has(Bug::FsyncReturnsEarly) {
             return reply.ok();
         }
         answer!(reply, sent, end => {
             let answer = |is_durable| if is_durable { reply.ok() } else { reply.error(Errno::EIO) };
-            self.volume.when_durable(end, request.pid(), answer);
+            self.live.when_durable(end, request.pid(), answer);
         });
     }
 
@@ -440,16 +440,16 @@ impl Filesystem for Requests {
         mut reply: ReplyDirectory,
     ) {
         let (directory, from) = (number(inode), usize::try_from(offset).unwrap_or(usize::MAX));
-        let listed = self.volume.with(|store| {
-            let parent = store.name_of(directory).map_or(ROOT, |name| name.parent);
+        let listed = self.live.with(|volume| {
+            let parent = volume.name_of(directory).map_or(ROOT, |name| name.parent);
             let dots = [(0, directory, &b"."[..]), (1, parent, b"..")]
                 .into_iter()
                 .skip(from);
-            let entries = store.list(directory, from.saturating_sub(2));
+            let entries = volume.list(directory, from.saturating_sub(2));
             for (position, number, name) in
                 dots.chain(entries.map(|(slot, it)| (slot + 2, it.inode, &*it.name)))
             {
-                let (kind, next) = (file_type(&store.inode(number)?), position as u64 + 1);
+                let (kind, next) = (file_type(&volume.inode(number)?), position as u64 + 1);
                 if reply.add(INodeNo(number as u64), next, kind, OsStr::from_bytes(name)) {
                     break;
                 }
@@ -460,7 +460,7 @@ impl Filesystem for Requests {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        answer!(reply, self.volume.with(|store| store.space()), disk => {
+        answer!(reply, self.live.with(|volume| volume.space()), disk => {
             let block = u32::try_from(disk.f_frsize).unwrap_or(u32::MAX);
 
             reply.statfs(disk.f_blocks, disk.f_bfree, disk.f_bavail, disk.f_files, disk.f_ffree, block, 255, block);
@@ -480,7 +480,7 @@ impl Filesystem for Requests {
         if mode.cast_unsigned() & !FallocateFlags::KEEP_SIZE.bits() != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        change!(self, request, reply, |store| store.allocate(number(inode), offset, bytes, mode != 0), () => reply.ok());
+        change!(self, request, reply, |volume| volume.allocate(number(inode), offset, bytes, mode != 0), () => reply.ok());
     }
 
     /// The kernel asks only for data and holes.
@@ -494,30 +494,30 @@ impl Filesystem for Requests {
         reply: ReplyLseek,
     ) {
         let found = self
-            .volume
-            .with(|store| store.seek(number(inode), offset.cast_unsigned(), whence == SEEK_DATA));
+            .live
+            .with(|volume| volume.seek(number(inode), offset.cast_unsigned(), whence == SEEK_DATA));
         answer!(reply, found, at => reply.offset(at.cast_signed()));
     }
 }
 
 /// Starts to send what an `fsync` of a file must wait for; returns its end.
-fn send(store: &mut Store, inode: INodeNo, only_data: bool) -> Offset {
+fn send(volume: &mut Volume, inode: INodeNo, only_data: bool) -> Offset {
     if !only_data {
         // On a full disk the times come later: the data matters more.
-        store.write_times(number(inode)).ok();
+        volume.write_times(number(inode)).ok();
     }
-    store.journal().send()
+    volume.journal().send()
 }
 
 fn create(
-    store: &mut Store,
+    volume: &mut Volume,
     parent: INodeNo,
     name: &OsStr,
     (mode, device): (u32, u32),
     owner: Owner,
     target: &[u8],
 ) -> io::Result<Stat> {
-    let (directory, now) = (store.inode(number(parent))?, now());
+    let (directory, now) = (volume.inode(number(parent))?, now());
     let mut inode = Inode {
         mode,
         user: owner.uid,
@@ -533,8 +533,8 @@ fn create(
             inode.mode |= SET_GROUP_ID;
         }
     }
-    let created = store.create(number(parent), name, inode, target)?;
-    store.hold(created)
+    let created = volume.create(number(parent), name, inode, target)?;
+    volume.hold(created)
 }
 
 fn number(inode: INodeNo) -> usize {

@@ -1,4 +1,4 @@
-//! Creates a store: an empty one, or one with the files that are in the directory.
+//! Creates a volume: an empty one, or one with the files that are in the directory.
 //!
 //! An import notes a random id, copies the files, writes the id to `format`, waits until that is durable, and only then moves the
 //! originals away. After an interruption the id tells whether to copy again or to go on moving.
@@ -21,13 +21,13 @@ use super::{
     Run,
     access::Dropped,
     directory::Directory,
+    live::{BACKLOG_BYTES_MAX, Volume},
     seal::Seal,
-    volume::{BACKLOG_BYTES_MAX, Store},
 };
 use crate::{
     client::{
         ClientError,
-        tree::{Inode, ROOT, RUN_DIR, read_data},
+        volume::format::{Inode, ROOT, RUN_DIR, read_data},
     },
     domain::Offset,
     env::{fs, rng, task, time},
@@ -45,14 +45,14 @@ impl Run<'_> {
         has_data: bool,
     ) -> Result<(), ClientError> {
         let Some(name) = directory.plain_files()?.into_iter().next() else {
-            if self.import && self.standby && !has_data && !directory.store().exists() {
+            if self.import && self.standby && !has_data && !directory.volume().exists() {
                 return Err(self.refuse(
                     "there is nothing to import here; start the host that has the files first",
                 ));
             }
             return Ok(());
         };
-        if (has_data || directory.store().exists()) && !directory.own().join(IMPORTING).exists() {
+        if (has_data || directory.volume().exists()) && !directory.own().join(IMPORTING).exists() {
             return Err(self.on_both_sides(&name));
         }
         if !self.import {
@@ -72,7 +72,7 @@ impl Run<'_> {
     /// Refuses originals that have changed since they were copied, and names links whose targets were not copied.
     fn verify(
         &self,
-        store: &mut Store,
+        volume: &mut Volume,
         (top, directory): (&Path, &Path),
         names: &[OsString],
         parent: usize,
@@ -81,9 +81,9 @@ impl Run<'_> {
             let path = directory.join(name);
             let failed = |e| ClientError::local("import", &path, e);
             let found = fs::symlink_metadata(&path).map_err(failed)?;
-            let copy = store
+            let copy = volume
                 .lookup(parent, name)
-                .and_then(|number| store.stat(number))
+                .and_then(|number| volume.stat(number))
                 .ok();
             let copy = copy.filter(|copy| copy.inode.modified == inode_of(&found).modified);
             let Some(copy) = copy.filter(|copy| !found.is_file() || copy.bytes == found.len())
@@ -93,7 +93,7 @@ impl Run<'_> {
             };
             if found.is_dir() {
                 self.verify(
-                    store,
+                    volume,
                     (top, &path),
                     &fs::list_dir(&path).map_err(failed)?,
                     copy.number,
@@ -110,13 +110,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Finishes the creation of a store, unless that is done.
+    /// Finishes the creation of a volume, unless that is done.
     pub(super) async fn complete(
         &self,
         directory: &Directory,
         seal: &mut Seal,
-        mut store: Store,
-    ) -> Result<Store, ClientError> {
+        mut volume: Volume,
+    ) -> Result<Volume, ClientError> {
         let (mut names, own) = (directory.plain_files()?, directory.own());
         let id = fs::read(own.join(IMPORTING))
             .ok()
@@ -131,23 +131,23 @@ impl Run<'_> {
                 ));
                 names.clear();
             }
-            (Some(name), Some(id)) if store.origin().is_some_and(|origin| origin != id) => {
+            (Some(name), Some(id)) if volume.origin().is_some_and(|origin| origin != id) => {
                 fs::remove_file(own.join(IMPORTING)).ok();
                 return Err(self.on_both_sides(name));
             }
             _ => {}
         }
         // The seal would change the mode that is copied, and keep the originals in place.
-        if store.origin().is_none() || !names.is_empty() {
+        if volume.origin().is_none() || !names.is_empty() {
             seal.lift();
         }
-        if store.origin().is_none() {
-            if names.is_empty() && store.list(ROOT, 0).next().is_some() {
+        if volume.origin().is_none() {
+            if names.is_empty() && volume.list(ROOT, 0).next().is_some() {
                 return Err(self.refuse("its import was interrupted; repeat it with --import on the host that has the files"));
             }
-            let journal = store.journal().clone();
+            let journal = volume.journal().clone();
             let import = Import {
-                store,
+                volume,
                 linked: HashMap::new(),
                 dropped: Dropped::default(),
                 runtime: Handle::current(),
@@ -164,14 +164,14 @@ impl Run<'_> {
                 time::timeout(FAILURE_SENT_WITHIN, sent).await.ok();
             }
             let dropped;
-            (store, dropped) = imported?;
+            (volume, dropped) = imported?;
             dropped.notes().for_each(|note| self.note(note));
         }
         if !names.is_empty() {
-            let journal = store.journal();
+            let journal = volume.journal();
             journal.mirror().wait_durable(journal.send()).await?;
             let top = &directory.path;
-            self.verify(&mut store, (top, top), &names, ROOT)?;
+            self.verify(&mut volume, (top, top), &names, ROOT)?;
             move_away(directory, &names)
                 .map_err(|e| ClientError::local("move the imported files out of", &self.dir, e))?;
             let kept = self.dir.join(RUN_DIR).join(IMPORTED);
@@ -184,7 +184,7 @@ impl Run<'_> {
             fs::remove_file(own.join(IMPORTING))
                 .map_err(|e| ClientError::local("remove", own.join(IMPORTING), e))?;
         }
-        Ok(store)
+        Ok(volume)
     }
 }
 
@@ -212,7 +212,7 @@ fn move_away(directory: &Directory, names: &[OsString]) -> io::Result<()> {
 }
 
 struct Import {
-    store: Store,
+    volume: Volume,
     /// The new inodes of files with several names, by their old ones.
     linked: HashMap<(u64, u64), usize>,
     dropped: Dropped,
@@ -225,21 +225,21 @@ impl Import {
         top: &Path,
         names: Vec<OsString>,
         origin: &str,
-    ) -> Result<(Store, Dropped), ClientError> {
+    ) -> Result<(Volume, Dropped), ClientError> {
         let failed = |e| ClientError::local("import", top, e);
         let root = fs::metadata(top)
             .and_then(|found| self.kept_inode(top, &found))
             .map_err(failed)?;
-        self.store
+        self.volume
             .set_inode(ROOT, root)
             .and_then(|()| self.clear(ROOT))
             .map_err(failed)?;
         self.copy_all(top, names, ROOT)?;
-        self.store.finish_creation(origin).map_err(failed)?;
-        Ok((self.store, self.dropped))
+        self.volume.finish_creation(origin).map_err(failed)?;
+        Ok((self.volume, self.dropped))
     }
 
-    /// The attributes that a file gets in the store.
+    /// The attributes that a file gets in the volume.
     fn kept_inode(&mut self, path: &Path, found: &fs::Metadata) -> io::Result<Inode> {
         let mode = self.dropped.mode_without_attributes(path, found.mode())?;
         Ok(Inode {
@@ -251,13 +251,14 @@ impl Import {
     /// Removes what an interrupted import has copied.
     fn clear(&mut self, directory: usize) -> io::Result<()> {
         let entries: Vec<_> = self
-            .store
+            .volume
             .list(directory, 0)
             .map(|(_, name)| name.clone())
             .collect();
         entries.iter().try_for_each(|entry| {
             self.clear(entry.inode)?;
-            self.store.unlink(directory, OsStr::from_bytes(&entry.name))
+            self.volume
+                .unlink(directory, OsStr::from_bytes(&entry.name))
         })
     }
 
@@ -276,7 +277,7 @@ impl Import {
                 self.copy_all(&path, fs::list_dir(&path).map_err(failed)?, number)?;
             }
             let inode = self.kept_inode(&path, &found).map_err(failed)?;
-            self.store.set_inode(number, inode).map_err(failed)?;
+            self.volume.set_inode(number, inode).map_err(failed)?;
         }
         Ok(())
     }
@@ -289,14 +290,14 @@ impl Import {
         name: &OsStr,
     ) -> io::Result<usize> {
         if let Some(&number) = self.linked.get(&(found.dev(), found.ino())) {
-            return self.store.link(number, parent, name).map(|()| number);
+            return self.volume.link(number, parent, name).map(|()| number);
         }
         let target = if found.is_symlink() {
             fs::read_link(path)?
         } else {
             PathBuf::new()
         };
-        let number = self.store.create(
+        let number = self.volume.create(
             parent,
             name,
             inode_of(found),
@@ -307,7 +308,7 @@ impl Import {
         }
         if found.is_file() {
             let file = fs::open(path)?;
-            self.store.set_len(number, found.len())?;
+            self.volume.set_len(number, found.len())?;
             read_data(&file, |at, block| self.write(number, at, block))?;
             if inode_of(&file.metadata()?).changed != inode_of(found).changed {
                 return Err(io::Error::other(
@@ -319,10 +320,10 @@ impl Import {
     }
 
     fn write(&mut self, number: usize, at: u64, block: &[u8]) -> io::Result<()> {
-        if self.store.write(number, at, block)? < block.len() {
+        if self.volume.write(number, at, block)? < block.len() {
             return Err(rustix::io::Errno::NOSPC.into());
         }
-        let journal = self.store.journal();
+        let journal = self.volume.journal();
         let room = Offset(journal.end().0.saturating_sub(BACKLOG_BYTES_MAX));
         let waited = self.runtime.block_on(journal.mirror().wait_durable(room));
         waited

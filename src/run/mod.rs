@@ -9,12 +9,12 @@
 //! lease        keeps it                                signals  those that are passed on
 //! program      starts and ends the guard               guard    the program's parent, which ends it with the lease
 //! processes    finds the program's processes           mount    mounts and unmounts
-//! fuse         the kernel's requests                   volume   when they are answered
-//! store        the file system itself                  rhythm   predicts an fsync
+//! fuse         the kernel's requests                   live     when they are answered
+//! volume       the file system itself                  rhythm   predicts an fsync
 //! stall        says when changes wait
 //! ```
 //!
-//! The format of a store is in [`client::tree`](crate::client::tree), because restores read it, too. No simulation runs this module.
+//! The format of a volume is in [`client::tree`](crate::client::volume::format), because restores read it, too. No simulation runs this module.
 
 mod access;
 mod candidate;
@@ -25,6 +25,7 @@ mod fuse;
 pub(crate) mod guard;
 mod import;
 mod lease;
+mod live;
 mod mount;
 mod processes;
 mod program;
@@ -33,7 +34,6 @@ pub(crate) mod seal;
 mod signals;
 mod stall;
 mod standby;
-mod store;
 mod supervisor;
 mod volume;
 

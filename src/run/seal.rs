@@ -15,7 +15,7 @@ use rustix::process::{geteuid, setsid};
 
 use super::{directory::Directory, guard, processes::is_in_a_container, signals::passed_on};
 use crate::{
-    client::{ClientError, tree::seal},
+    client::{ClientError, volume::seal},
     env::fs::{self, File},
 };
 

@@ -12,7 +12,7 @@ use super::{
     lease::{Claim, Held},
 };
 use crate::{
-    client::{ClientError, restore::StoreCopy},
+    client::{ClientError, volume::VolumeCopy},
     env::{task::JoinSet, time},
     pb::{CopyPosition, change_lease::Action, report_copy::Report},
 };
@@ -25,14 +25,14 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 pub(super) struct Standing {
     /// Whether it follows the cluster, and no check has found damage.
     caught_up: bool,
-    /// As [`StoreCopy::former`].
+    /// As [`VolumeCopy::former`].
     pub(super) former: Option<(CopyPosition, bool)>,
     /// Whether another process was seen to renew the lease. A host that only waits out its own is nobody's standby.
     pub(super) has_seen_holder: bool,
 }
 
 /// Returns whether the copy had caught up before.
-fn publish(standing: &watch::Sender<Standing>, copy: &StoreCopy, caught_up: bool) -> bool {
+fn publish(standing: &watch::Sender<Standing>, copy: &VolumeCopy, caught_up: bool) -> bool {
     let before = *standing.borrow();
     let now = Standing {
         caught_up,
@@ -48,7 +48,7 @@ impl Run<'_> {
     pub(super) async fn wait_alone(
         &self,
         candidate: &mut Candidate<'_>,
-        copy: &StoreCopy,
+        copy: &VolumeCopy,
         disk: &Disk,
     ) -> Result<Held, ClientError> {
         publish(&candidate.standing, copy, false);
@@ -60,7 +60,7 @@ impl Run<'_> {
     pub(super) async fn stand_by(
         &self,
         candidate: &mut Candidate<'_>,
-        copy: &mut StoreCopy,
+        copy: &mut VolumeCopy,
         disk: &Disk,
     ) -> Result<Held, ClientError> {
         candidate.stands_by = true;
@@ -100,7 +100,7 @@ impl Run<'_> {
     /// Returns when the copy must be restored or examined again.
     async fn follow(
         &self,
-        copy: &mut StoreCopy,
+        copy: &mut VolumeCopy,
         standing: &watch::Sender<Standing>,
         disk: &Disk,
     ) -> Result<(), ClientError> {
@@ -118,7 +118,7 @@ impl Run<'_> {
     }
 
     /// Restores the local copy if it is stale; fences nobody.
-    pub(super) async fn refresh(&self, copy: &mut StoreCopy) -> Result<(), ClientError> {
+    pub(super) async fn refresh(&self, copy: &mut VolumeCopy) -> Result<(), ClientError> {
         if self.stat().await?.is_none_or(|stat| stat.bytes == 0) {
             return Ok(());
         }

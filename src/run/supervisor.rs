@@ -25,18 +25,18 @@ use super::{
     fuse::Requests,
     is_transient,
     lease::{Held, uptime, whoami},
+    live::{LiveVolume, Volume},
     mount::{self, Mounted},
     program::Program,
     seal::Seal,
     stall::Stall,
-    volume::{Store, Volume},
 };
 use crate::{
     client::{
-        ClientError, Effect, LocalStore, Tried,
+        ClientError, Effect, Tried,
         history::exact_time,
-        restore::{RestoreOptions, StoreCopy, mounts},
-        tree::Tree,
+        restore::{RestoreOptions, mounts},
+        volume::{LocalVolume, VolumeCopy, format::Tree},
     },
     domain::Offset,
     env::{
@@ -157,7 +157,7 @@ impl Run<'_> {
         &self,
         (directory, disk): (&Directory, &Disk),
         candidate: &mut Candidate<'_>,
-        copy: &mut StoreCopy,
+        copy: &mut VolumeCopy,
         is_first: bool,
     ) -> Result<Held, ClientError> {
         if is_first {
@@ -173,7 +173,7 @@ impl Run<'_> {
             Err(error) => return Err(error),
         };
         // Files that replace the cluster's must do so now or never: not after another holder has worked for weeks.
-        if self.standby && (is_of_former || !LocalStore::begins_anew(&directory.store())?) {
+        if self.standby && (is_of_former || !LocalVolume::begins_anew(&directory.volume())?) {
             return self.stand_by(candidate, copy, disk).await;
         }
         // The holder goes on while the files are fetched, and if they do not fit.
@@ -186,13 +186,13 @@ impl Run<'_> {
         self.wait_alone(candidate, copy, disk).await
     }
 
-    /// Makes the local copy the worker's store. If its tables are damaged, restores it first.
+    /// Makes the local copy the worker's volume. If its tables are damaged, restores it first.
     async fn promote(
         &self,
         directory: &Directory,
-        mut copy: StoreCopy,
+        mut copy: VolumeCopy,
         held: &Held,
-    ) -> Result<Store, ClientError> {
+    ) -> Result<Volume, ClientError> {
         let mut is_restored = false;
         loop {
             let promoted =
@@ -201,11 +201,11 @@ impl Run<'_> {
             (self.report)(Event::Restoring(None));
             let (journal, epoch) = promoted?;
             self.fold.inspect(|options| journal.fold_when(*options));
-            match Store::load(&directory.store(), Arc::new(journal)) {
-                Ok(store) => {
+            match Volume::load(&directory.volume(), Arc::new(journal)) {
+                Ok(volume) => {
                     held.bind_to(epoch);
                     tracing::info!(worker = %self.worker, %epoch, "took the worker over");
-                    return Ok(store);
+                    return Ok(volume);
                 }
                 Err(error) if std::mem::replace(&mut is_restored, true) => return Err(error),
                 Err(error) => copy.give_up(Tree::damage(&error))?,
@@ -252,13 +252,13 @@ impl Supervisor<'_> {
         self.check()?;
         let mut options = RestoreOptions::new(
             run.worker.clone(),
-            self.directory.store(),
+            self.directory.volume(),
             format!("dos-cluster run on {}", whoami()),
         );
         options.endpoint = run.addresses.clone();
         let mut held_in = None;
         loop {
-            let mut copy = StoreCopy::new(run.client.clone(), options.clone(), whoami());
+            let mut copy = VolumeCopy::new(run.client.clone(), options.clone(), whoami());
             let is_first = held_in.is_none();
             let mut candidate = Candidate::new(run, Some(self.disk.clone()), held_in.take());
             let held = match seized.take() {
@@ -289,8 +289,8 @@ impl Supervisor<'_> {
             held.release().await;
             self.mounted = None;
             let error = match ended {
-                Ok((code, store)) => {
-                    self.close(store).await;
+                Ok((code, volume)) => {
+                    self.close(volume).await;
                     return Ok(code);
                 }
                 Err(Ended::Stopped(code)) => return Ok(code),
@@ -327,33 +327,33 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// One turn as the holder. Returns the program's exit code and the store, in which all is durable.
-    async fn hold(&mut self, copy: StoreCopy, held: &Held) -> Result<(u8, Store), Ended> {
+    /// One turn as the holder. Returns the program's exit code and the volume, in which all is durable.
+    async fn hold(&mut self, copy: VolumeCopy, held: &Held) -> Result<(u8, Volume), Ended> {
         let (run, directory) = (self.run, &self.directory);
         let prepare = async {
             self.disk.settled().await;
-            let mut store = run.promote(directory, copy, held).await?;
+            let mut volume = run.promote(directory, copy, held).await?;
             if let Some(bytes) = run.max_size {
-                store
+                volume
                     .limit(bytes)
                     .map_err(|e| ClientError::local("measure the files of", &run.dir, e))?;
             }
-            let store = run.complete(directory, &mut self.seal, store).await?;
+            let volume = run.complete(directory, &mut self.seal, volume).await?;
             held.await_start(run)
                 .await
-                .then_some(store)
+                .then_some(volume)
                 .ok_or(Ended::Fenced)
         };
-        let store = tokio::select! {
-            store = prepare => store?,
+        let volume = tokio::select! {
+            volume = prepare => volume?,
             failure = self.disk.failed() => return Err(failure.into()),
             code = self.signals.stop() => return Err(Ended::Stopped(code)),
         };
-        let volume = Volume::start(store, run.sync_timeout)
+        let live = LiveVolume::start(volume, run.sync_timeout)
             .map_err(|e| ClientError::local("serve", &run.dir, e))?;
         let is_unmounted = Arc::<AtomicBool>::default();
         let requests = Requests {
-            volume: volume.clone(),
+            live: live.clone(),
             sync_writes: run.sync_writes.clone(),
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
@@ -363,26 +363,26 @@ impl Supervisor<'_> {
         let program = Program::start(run, held, self.hidden.as_deref());
         let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
         (run.report)(Event::Ready("running the program"));
-        let mut stall = Stall::new(run, volume.mirror());
+        let mut stall = Stall::new(run, live.mirror());
         let ended = self
-            .serve(&mut program, held, (&volume, &is_unmounted), &mut stall)
+            .serve(&mut program, held, (&live, &is_unmounted), &mut stall)
             .await;
         // The kill comes first. A process that is exiting may wait for the volume.
-        let stopped = volume.clone();
-        let ((), store) = futures::join!(program.end(), task::blocking(move || stopped.stop()));
+        let stopped = live.clone();
+        let ((), volume) = futures::join!(program.end(), task::blocking(move || stopped.stop()));
 
-        let (code, mut store) = (ended?, store.expect("a volume is stopped once"));
+        let (code, mut volume) = (ended?, volume.expect("a volume is stopped once"));
         self.is_stopping = true;
-        store.tidy().ok();
-        self.drain(store.journal().send(), stall).await?;
-        Ok((code, store))
+        volume.tidy().ok();
+        self.drain(volume.journal().send(), stall).await?;
+        Ok((code, volume))
     }
 
     async fn serve(
         &mut self,
         program: &mut Program,
         held: &Held,
-        (volume, is_unmounted): (&Volume, &AtomicBool),
+        (live, is_unmounted): (&LiveVolume, &AtomicBool),
         stall: &mut Stall<'_>,
     ) -> Result<u8, Ended> {
         loop {
@@ -403,7 +403,7 @@ impl Supervisor<'_> {
                 return Err(Ended::Fenced);
             }
             self.disk.check()?;
-            if let Some(failure) = volume.failure() {
+            if let Some(failure) = live.failure() {
                 return Err(failure.into());
             }
             if is_unmounted.load(Ordering::Relaxed)
@@ -451,11 +451,11 @@ impl Supervisor<'_> {
 
     /// Syncs a copy that is still in use: the cluster may be gone, and this copy the only one. If that fails, it is restored when in doubt.
     async fn park(&self) {
-        let store = self.directory.store();
-        if LocalStore::is_in_use(&store) {
+        let volume = self.directory.volume();
+        if LocalVolume::is_in_use(&volume) {
             let parked = async {
                 self.disk.sync().await?;
-                LocalStore::park(&store).await
+                LocalVolume::park(&volume).await
             };
             if let Err(error) = parked.await {
                 tracing::warn!(error = %self.directory.explain(error), "the local copy was not synced");
@@ -464,9 +464,9 @@ impl Supervisor<'_> {
     }
 
     /// Syncs the local copy, which spares a restore after a reboot. The cluster has everything, so a failure is only reported.
-    async fn close(&self, store: Store) {
-        let journal = store.journal().clone();
-        drop(store);
+    async fn close(&self, volume: Volume) {
+        let journal = volume.journal().clone();
+        drop(volume);
         if self.disk.sync().await.is_ok()
             && let Some(journal) = Arc::into_inner(journal)
             && let Err(error @ ClientError::Local { .. }) = journal.close().await

@@ -160,6 +160,30 @@ fn imports_go_down_only_and_no_file_is_too_long() {
 }
 
 #[test]
+fn the_parts_of_a_workers_directory_do_not_import_their_users() {
+    let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/client");
+    let order = ["identity", "local_journal", "journaled_dir", "volume"];
+    for (at, part) in order.iter().enumerate() {
+        let mut files = Vec::new();
+        sources(&client.join(part), &mut files);
+        for path in files {
+            let source = std::fs::read_to_string(&path).unwrap();
+            let uses = |user: &&str| {
+                source
+                    .lines()
+                    .any(|line| without_comment(line).contains(&format!("{user}::")))
+            };
+            assert_eq!(
+                order[at + 1..].iter().copied().find(uses),
+                None,
+                "{}",
+                path.display()
+            );
+        }
+    }
+}
+
+#[test]
 fn an_upward_import_is_found_however_it_is_written() {
     let clean = "use crate::domain::Offset;\n// use crate::node::Node;\nuse crate::{codec::{key, value}, storage::wal};";
     assert_eq!(upward("storage", clean), Vec::<String>::new());

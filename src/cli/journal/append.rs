@@ -16,7 +16,9 @@ use super::{
     records::{self, NoRecords, WholeRecords},
 };
 use crate::{
-    client::{AppendOptions, AppendStream, Client, ClientError, Effect, Floor, tree::is_store},
+    client::{
+        AppendOptions, AppendStream, Client, ClientError, Effect, Floor, volume::format::is_volume,
+    },
     console::{
         Context, arguments,
         exit::{self, Exit, Failure},
@@ -71,7 +73,7 @@ struct Appended {
 impl Append {
     /// Opens the input, after all checks that need no cluster.
     fn open_input(&self) -> Result<(Input, Option<u64>), Failure> {
-        if is_store(&self.journal.journal) {
+        if is_volume(&self.journal.journal) {
             let message = format!(
                 "cannot append to {}: only `dos-cluster run` writes a journal of this name, and other records would destroy the worker's files",
                 self.journal

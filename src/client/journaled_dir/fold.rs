@@ -11,18 +11,14 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{
-    Local, Provenance,
-    file_records::bytes_of,
-    made::{Beginning, MadeFiles},
-};
+use super::{Mode, file_records::bytes_of};
 use crate::{
     client::{
         Client, ClientError, ErrorKind, Floor, WorkerIdentity,
-        local_journal::Segments,
+        identity::Provenance,
+        local_journal::{Beginning, Local, MadeFiles, Segments},
         mirror::{MirrorHandle, stat},
         replay::PathMap,
-        tree::is_store,
     },
     domain::{
         BeginFold, Epoch, JournalRef, Offset, history::FOLD_BYTES_MIN, journal::is_fold_copy,
@@ -127,7 +123,7 @@ impl Drop for Folder {
 impl Folder {
     pub(super) fn start(folding: Folding) -> Self {
         let mut options = FoldOptions::default();
-        if is_store(&folding.journal.journal) {
+        if folding.mode == Mode::Volume {
             options.times = 0; // the servers decide
         }
         let options = watch::channel(options).0;
@@ -150,6 +146,7 @@ impl Folder {
 pub(super) struct Folding {
     pub(super) client: Client,
     pub(super) journal: JournalRef,
+    pub(super) mode: Mode,
     pub(super) identity: WorkerIdentity,
     pub(super) provenance: Provenance,
     pub(super) directory: PathBuf,
@@ -313,9 +310,9 @@ impl Folding {
         Ok(())
     }
 
-    /// The journal of a store is trimmed by its writer, earlier and further.
+    /// The journal of a volume is trimmed by its writer, earlier and further.
     fn releases(&self, beginning: &Beginning) -> bool {
-        beginning.is_long() && !is_store(&self.journal.journal)
+        beginning.is_long() && self.mode == Mode::Plain
     }
 
     /// Does what a crash has left to do, that came before the beginning of the local journal was released.

@@ -17,14 +17,9 @@
 
 mod file_records;
 mod fold;
-mod made;
-mod new_beginning;
-mod open;
-mod provenance;
-
-#[cfg(feature = "cli")]
-mod store;
-mod went_back;
+pub(super) mod new_beginning;
+pub(super) mod open;
+pub(super) mod went_back;
 
 use std::{
     collections::BTreeMap,
@@ -38,8 +33,8 @@ use bytes::Bytes;
 use super::{
     Client, ClientError,
     files::sync_tree,
-    identity::{self, DirectoryLock, WorkerIdentity},
-    local_journal::LocalJournal,
+    identity::{self, DirectoryLock, Provenance, WorkerIdentity},
+    local_journal::{Local, replay_error},
     mirror::{JournalMirror, MirrorHandle, MirrorStatus},
     replay::{FILE_BYTES_MAX, PathMap, ReplayError, Replayer},
 };
@@ -51,15 +46,6 @@ use crate::{
 use fold::{Checkpoints, Folder};
 
 pub use fold::FoldOptions;
-pub(super) use made::{Beginning, MadeFiles};
-pub(super) use open::COMPARED_BYTES;
-pub(super) use provenance::Provenance;
-#[cfg(feature = "cli")]
-pub(crate) use store::{Examined, LocalStore, StoreJournal};
-
-/// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.
-pub(super) const RESTORE: &str =
-    "keep the directory, and restore the worker into a new one (`dos-cluster restore`)";
 
 /// Most bytes of one record: longer writes are split.
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -73,6 +59,16 @@ pub struct JournaledDirOptions {
     pub journal: Option<JournalName>,
     /// Most bytes that are sent and not durable yet; `None`: 8 MiB. Memory use stays close to this, whatever the backlog.
     pub window_bytes: Option<usize>,
+}
+
+/// Who changes the files of a [`JournaledDir`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// A worker, through the directory's methods.
+    Plain,
+    /// `run`, through a [volume](super::volume). The servers decide when it is folded, its writer trims the local journal, and it can be
+    /// opened on a full cluster.
+    Volume,
 }
 
 /// A durable checkpoint.
@@ -92,33 +88,21 @@ pub struct Receipt {
 pub struct JournaledDir {
     client: Client,
     identity: WorkerIdentity,
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     journal: JournalName,
     /// How far the worker's other journals were durable when this was opened.
     others: BTreeMap<JournalName, Offset>,
     map: PathMap,
-    local: Arc<Mutex<Local>>,
-    mirror: JournalMirror,
-    handle: MirrorHandle,
+    pub(super) local: Arc<Mutex<Local>>,
+    pub(super) mirror: JournalMirror,
+    pub(super) handle: MirrorHandle,
     checkpoints: Checkpoints,
     folder: Folder,
     #[cfg(feature = "cli")]
-    makes_room: super::append::MakesRoom,
+    pub(super) makes_room: super::append::MakesRoom,
     /// Whether the previous process did not close the directory: files that this one never touches may then be unsynced.
-    unclean: bool,
+    pub(super) unclean: bool,
     lock: Arc<DirectoryLock>,
-}
-
-/// The local journal and files; locked during each change.
-#[derive(Debug)]
-struct Local {
-    journal: LocalJournal,
-    files: Replayer,
-    /// The files that the journal has made.
-    made: MadeFiles,
-    next_tag: u64,
-    /// Set when a change failed half way, so that journal and files differ.
-    broken: Option<ClientError>,
 }
 
 impl JournaledDir {
@@ -139,7 +123,7 @@ impl JournaledDir {
         directory: &Path,
         options: JournaledDirOptions,
     ) -> Result<Self, ClientError> {
-        open::open(client, worker, directory, options).await
+        open::open(client, worker, directory, options, Mode::Plain).await
     }
 
     /// Overwrites the file at `path` from `offset` on; creates it if it does not exist. A hole before `offset` reads as zeros.
@@ -320,7 +304,7 @@ impl JournaledDir {
         mirrored.and(closing.await)
     }
 
-    fn local(&self) -> MutexGuard<'_, Local> {
+    pub(super) fn local(&self) -> MutexGuard<'_, Local> {
         self.local.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -402,17 +386,4 @@ fn refusal(error: ReplayError) -> Result<String, ReplayError> {
 
 fn no_file_holds(at: u64, bytes: u64) -> String {
     format!("no file can hold {bytes} bytes at {at}")
-}
-
-/// Converts an error of applying a change to a client error.
-pub(super) fn replay_error(directory: &Path, error: ReplayError) -> ClientError {
-    match error {
-        ReplayError::Io { action, source, .. } => ClientError::local(action, directory, source),
-        ReplayError::Sync { path, source } => ClientError::local("sync", path, source),
-        other => ClientError::LocalState {
-            path: directory.to_owned(),
-            why: other.to_string(),
-            next: format!("its journal and its files differ now: {RESTORE}"),
-        },
-    }
 }

@@ -16,24 +16,20 @@ use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path};
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    RESTORE,
+    Mode,
     file_records::{BLOCK_BYTES, FileRecords, encode},
-    made::{Beginning, MadeFiles},
-    open::{Opening, There, new_identity, open_local, settle},
-    provenance::Provenance,
-    went_back::InCluster,
+    went_back::{InCluster, There},
 };
 use crate::{
     client::{
-        AppendOptions, AppendStream, ClientError, Floor, WorkerIdentity,
+        AppendOptions, AppendStream, Client, ClientError, Floor, WorkerIdentity,
         files::sync_dir,
-        identity::{self, ADOPT_FILE, SENDING_FILE},
-        local_journal::Segments,
+        identity::{self, ADOPT_FILE, Provenance, SENDING_FILE},
+        local_journal::{Beginning, MadeFiles, RESTORE, Segments, open_local, settle},
         replay::PathMap,
-        tree::is_store,
     },
     codec::ops::{GroupMark, Op, OpReader, OpenGroup, Record},
-    domain::{Epoch, JournalKind, JournalName, Offset, RestorePoint},
+    domain::{Epoch, JournalKind, JournalName, JournalRef, Offset, RestorePoint},
     env::{fs, rng, task},
 };
 
@@ -41,13 +37,13 @@ use crate::{
 const TAKEOVERS_MAX: u64 = 1024;
 
 /// Whether a new beginning was interrupted, or the operator has asked for one.
-pub(super) fn is_due(directory: &Path) -> Result<bool, ClientError> {
+pub(in crate::client) fn is_due(directory: &Path) -> Result<bool, ClientError> {
     Ok(has(directory, SENDING_FILE)? || has(directory, ADOPT_FILE)?)
 }
 
 /// How the new beginning that was interrupted signs its takeovers; `None` if there is none.
 #[cfg(feature = "cli")]
-pub(super) fn signature(
+pub(in crate::client) fn signature(
     directory: &Path,
     journal: &JournalName,
 ) -> Result<Option<String>, ClientError> {
@@ -63,9 +59,25 @@ fn has(directory: &Path, name: &str) -> Result<bool, ClientError> {
     fs::exists(&path).map_err(|e| ClientError::local("look at", path, e))
 }
 
-impl Opening<'_> {
+/// A locked directory, and the journal that it is opened with.
+#[derive(Clone, Copy)]
+pub(super) struct Place<'a> {
+    pub(super) client: &'a Client,
+    pub(super) journal: &'a JournalRef,
+    pub(super) directory: &'a Path,
+}
+
+impl Place<'_> {
+    pub(super) fn refuse(&self, why: String, next: &str) -> ClientError {
+        ClientError::LocalState {
+            path: self.directory.to_owned(),
+            why,
+            next: next.to_owned(),
+        }
+    }
+
     /// Makes the directory's files the worker's newest state in the cluster; refuses, with nothing changed, unless the cluster went back.
-    pub(super) async fn begin_anew(&self) -> Result<(), ClientError> {
+    pub(super) async fn begin_anew(&self, mode: Mode) -> Result<(), ClientError> {
         let (client, directory) = (self.client, self.directory);
         let (worker, name) = (&self.journal.owner, &self.journal.journal);
         let noted = self.read_note()?;
@@ -74,7 +86,7 @@ impl Opening<'_> {
         let by = signed(number);
         let found = InCluster::ask(client, worker, &by).await?;
         let mut identity = WorkerIdentity::read(directory)?
-            .unwrap_or_else(|| new_identity(worker, found.epoch.unwrap_or_default()));
+            .unwrap_or_else(|| WorkerIdentity::new(worker, found.epoch.unwrap_or_default()));
         let mut provenance = Provenance::read(directory)?;
         if !has(directory, ADOPT_FILE)? {
             found
@@ -116,8 +128,8 @@ impl Opening<'_> {
         let removed = old.paths();
         made.add_paths(&removed);
         let at = self.send(&identity, tail, removed, made.paths()).await?;
-        // A store takes a missing file for damage.
-        if is_store(name) {
+        // A volume takes a missing file for damage.
+        if mode == Mode::Volume {
             made.retain(|path| directory.join(OsStr::from_bytes(path)).exists());
         }
         let (directory, name) = (directory.to_owned(), name.clone());
@@ -259,7 +271,7 @@ impl Opening<'_> {
         }
         match self.client.truncate(&journal, epoch, end).await {
             // A checkpoint covers the torn end of an earlier journal, to which nothing is appended.
-            Err(error) if error.rejected().is_some() && journal != self.journal => Ok(there.tail),
+            Err(error) if error.rejected().is_some() && journal != *self.journal => Ok(there.tail),
             cut => cut,
         }
     }
@@ -283,7 +295,7 @@ impl Opening<'_> {
         let (kind, options) = (JournalKind::Ops, AppendOptions::of(self.client));
         let stream = AppendStream::open(
             self.client,
-            &self.journal,
+            self.journal,
             kind,
             identity.epoch,
             Some(tail),

@@ -7,24 +7,21 @@ use std::{
 };
 
 use super::{
-    JournaledDir, JournaledDirOptions, Local, Provenance, RESTORE,
+    JournaledDir, JournaledDirOptions, Mode,
     fold::{Checkpoints, Folder, Folding},
-    made::Beginning,
-    new_beginning, replay_error,
-    went_back::how_to_adopt,
+    new_beginning::{self, Place},
+    went_back::{There, how_to_adopt},
 };
 use crate::{
     client::{
         AppendOptions, AppendStream, Client, ClientError, Effect,
         append::MakesRoom,
-        identity::{self, DirectoryLock, WorkerIdentity},
-        local_journal::{LocalJournal, Scan, Segments},
+        identity::{self, DirectoryLock, Provenance, WorkerIdentity},
+        local_journal::{Beginning, RESTORE, Segments, open_local, settle},
         mirror::{self, JournalMirror},
         read::Floor,
-        replay::{PathMap, ReplayError, Replayer},
-        tree::is_store,
+        replay::PathMap,
     },
-    codec::ops::OpRecord,
     domain::{
         Epoch, JournalKind, JournalName, JournalRef, Offset, OpenWorker, Rejected, WorkerRef,
         journal::is_fold_copy,
@@ -38,22 +35,27 @@ pub(in crate::client) const COMPARED_BYTES: u64 = 1 << 20;
 /// How often the stream is opened while the tail still moves, as it does as long as bytes of a killed process arrive.
 const OPENS_MAX: u32 = 8;
 
-/// What a store may append to a full cluster once it is open, so that its program can start, and then read and remove files.
+/// What a volume may append to a full cluster once it is open, so that its program can start, and then read and remove files.
 const START_BYTES: u64 = 1 << 20;
 
 /// See [`JournaledDir::open`].
-pub(super) async fn open(
+pub(in crate::client) async fn open(
     client: &Client,
     worker: &WorkerRef,
     directory: &Path,
     options: JournaledDirOptions,
+    mode: Mode,
 ) -> Result<JournaledDir, ClientError> {
-    let journal = journal_name(worker, options.journal.clone())?;
-    let opening = Opening {
+    let journal = &worker.journal(journal_name(worker, options.journal.clone())?);
+    let place = Place {
         client,
-        journal: worker.journal(journal),
+        journal,
         directory,
+    };
+    let opening = Opening {
+        place,
         options,
+        mode,
         lock: Arc::new(prepare(worker, directory).await?),
     };
     if !new_beginning::is_due(directory)?
@@ -61,25 +63,24 @@ pub(super) async fn open(
     {
         return Ok(opened);
     }
-    Box::pin(opening.begin_anew()).await?;
-    let again = || opening.refuse("the cluster went back once more".into(), "open it again");
+    Box::pin(place.begin_anew(mode)).await?;
+    let again = || place.refuse("the cluster went back once more".into(), "open it again");
     opening.resume().await?.ok_or_else(again)
 }
 
-/// What a full cluster still takes of a journal of this length: a store must be able to start there.
-fn room_to_start(name: &JournalName, length: Offset) -> MakesRoom {
+/// What a full cluster still takes of a journal of this length: a volume must be able to start there.
+fn room_to_start(mode: Mode, length: Offset) -> MakesRoom {
     let makes_room = MakesRoom::default();
-    if is_store(name) {
+    if mode == Mode::Volume {
         makes_room.extend(Offset(length.0 + START_BYTES));
     }
     makes_room
 }
 
 /// A locked directory that is being opened.
-pub(super) struct Opening<'a> {
-    pub(super) client: &'a Client,
-    pub(super) journal: JournalRef,
-    pub(super) directory: &'a Path,
+struct Opening<'a> {
+    place: Place<'a>,
+    mode: Mode,
     options: JournaledDirOptions,
     lock: Arc<DirectoryLock>,
 }
@@ -87,20 +88,25 @@ pub(super) struct Opening<'a> {
 impl Opening<'_> {
     /// Goes on where the cluster's journal ends. Returns `None`, with no writer fenced, if the cluster lacks the worker, its epoch, or
     /// bytes that the local journal cannot supply.
+    #[expect(
+        clippy::too_many_lines,
+        reason = "half of it lists the fields of the result"
+    )]
     async fn resume(&self) -> Result<Option<JournaledDir>, ClientError> {
-        let (client, directory, name) = (self.client, self.directory, &self.journal.journal);
+        let (client, journal) = (self.place.client, self.place.journal);
+        let (directory, name, mode) = (self.place.directory, &journal.journal, self.mode);
         let Some(mut identity) = self.attach().await? else {
             return Ok(None);
         };
         let (begin, local, scan) = open_local(directory, name).await?;
-        let there = There::find(client, &self.journal).await?;
+        let there = There::find(client, journal).await?;
         // IMPORTANT: what is before `own_from` must never be sent.
         if there.tail < scan.own_from {
             return Ok(None);
         }
         let copy = LocalCopy {
             client,
-            journal: &self.journal,
+            journal,
             file: local.file(),
             directory,
             begin: scan.own_from.max(there.own_from),
@@ -110,14 +116,14 @@ impl Opening<'_> {
             return Ok(None);
         };
         let mut provenance = Provenance::read(directory)?;
-        // IMPORTANT: a store keeps the id of a cluster that went back until the new one has all its changes.
-        if !is_store(name) {
+        // IMPORTANT: a volume keeps the id of a cluster that went back until the new one has all its changes.
+        if mode == Mode::Plain {
             provenance.confirm(client).await;
         }
         let local = settle(directory, local, scan, there.tail, &identity)?;
-        let (length, options) = (local.journal.length(), append_options(&self.options));
-        let makes_room = room_to_start(name, length);
-        let options = (options, makes_room.clone());
+        let length = local.journal.length();
+        let makes_room = room_to_start(mode, length);
+        let options = (append_options(&self.options), makes_room.clone());
         let stream = copy.open_stream(identity.epoch, there.tail, length, options);
         let stream = stream.await?;
         identity.journals.insert(name.clone(), JournalKind::Ops);
@@ -125,12 +131,14 @@ impl Opening<'_> {
         let boot = identity::this_boot().unwrap_or_else(|| "unknown".into());
         let unclean = identity.in_use.replace(boot).is_some();
         identity.write_with(directory, &provenance)?;
-        let mirror = JournalMirror::start(stream, local.journal.file(), length, is_store(name));
+        let mirror =
+            JournalMirror::start(stream, local.journal.file(), length, mode == Mode::Volume);
         let (handle, local) = (mirror.handle(), Arc::new(Mutex::new(local)));
         let (checkpoints, map) = (Checkpoints::new(), PathMap::new(directory.to_owned()));
         let folder = Folder::start(Folding {
             client: client.clone(),
-            journal: self.journal.clone(),
+            journal: journal.clone(),
+            mode,
             identity: identity.clone(),
             provenance,
             directory: directory.to_owned(),
@@ -163,10 +171,13 @@ impl Opening<'_> {
 
     /// Attaches to the worker under the directory's epoch. Returns `None` if the cluster may have lost that epoch.
     async fn attach(&self) -> Result<Option<WorkerIdentity>, ClientError> {
-        let (worker, known) = (&self.journal.owner, WorkerIdentity::read(self.directory)?);
+        let (worker, known) = (
+            &self.place.journal.owner,
+            WorkerIdentity::read(self.place.directory)?,
+        );
         let held = known.as_ref().map(|identity| identity.epoch);
-        match self.client.open_worker(worker, held).await {
-            Ok((epoch, _)) => Ok(known.or_else(|| Some(new_identity(worker, epoch)))),
+        match self.place.client.open_worker(worker, held).await {
+            Ok((epoch, _)) => Ok(known.or_else(|| Some(WorkerIdentity::new(worker, epoch)))),
             Err(error) => match error.rejected() {
                 Some(Rejected::UnknownWorker { .. }) => Ok(None),
                 Some(Rejected::EpochFenced {
@@ -187,7 +198,12 @@ impl Opening<'_> {
         &self,
         identity: &WorkerIdentity,
     ) -> Result<Option<BTreeMap<JournalName, Offset>>, ClientError> {
-        let (client, directory, own) = (self.client, self.directory, &self.journal.journal);
+        let Place {
+            client,
+            journal,
+            directory,
+        } = self.place;
+        let own = &journal.journal;
         let mut others = BTreeMap::new();
         for (name, kind) in &identity.journals {
             if name == own || is_fold_copy(name.as_str().as_bytes()) {
@@ -207,7 +223,7 @@ impl Opening<'_> {
                         "its journal {name} is not as long here as in the cluster, which has {tail}"
                     );
                     let next = "open it with that journal first, which brings the cluster up";
-                    return Err(self.refuse(why, next));
+                    return Err(self.place.refuse(why, next));
                 }
                 let copy = LocalCopy {
                     client,
@@ -224,72 +240,6 @@ impl Opening<'_> {
         }
         Ok(Some(others))
     }
-
-    pub(super) fn refuse(&self, why: String, next: &str) -> ClientError {
-        ClientError::LocalState {
-            path: self.directory.to_owned(),
-            why,
-            next: next.to_owned(),
-        }
-    }
-}
-
-/// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
-/// out, and carries out those that may not have been.
-pub(super) fn settle(
-    directory: &Path,
-    mut journal: LocalJournal,
-    scan: Scan,
-    tail: Offset,
-    identity: &WorkerIdentity,
-) -> Result<Local, ClientError> {
-    if scan.whole < scan.length {
-        journal.cut(scan.whole)?;
-    }
-    let map = PathMap::new(directory.to_owned());
-    let mut files = Replayer::new(map.clone());
-    let is_reserved =
-        |record: &OpRecord| identity::is_reserved(&map, record.op.path(), identity.journals.keys());
-    if identity.in_use.is_some()
-        && let Some((offset, record)) = &scan.last
-        && !is_reserved(record)
-    {
-        // The record may be in the journal but not in the file.
-        match files.apply(*offset, record) {
-            Ok(_) => {}
-            // The change was refused when it was made, too, and the process ended before it could remove the record.
-            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. })
-                if tail.0 <= *offset =>
-            {
-                journal.cut(Offset(*offset))?;
-            }
-            // A restore skipped it, too.
-            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. }) => {}
-            Err(error) => return Err(replay_error(directory, error)),
-        }
-    }
-    Ok(Local {
-        journal,
-        files,
-        made: scan.made,
-        next_tag: 1,
-        broken: None,
-    })
-}
-
-/// Opens the local journal; also returns where it begins, and what is in it.
-pub(super) async fn open_local(
-    directory: &Path,
-    journal: &JournalName,
-) -> Result<(Offset, LocalJournal, Scan), ClientError> {
-    let (directory, journal) = (directory.to_owned(), journal.clone());
-    let opening = move || {
-        let beginning = Beginning::read(&directory, &journal)?;
-        let begin = beginning.at;
-        LocalJournal::open(&directory, &journal, beginning)
-            .map(|(local, scan)| (begin, local, scan))
-    };
-    task::blocking(opening).await
 }
 
 /// An outage of any length is waited out.
@@ -322,15 +272,6 @@ fn journal_name(
         )));
     }
     Ok(name)
-}
-
-pub(super) fn new_identity(worker: &WorkerRef, epoch: Epoch) -> WorkerIdentity {
-    WorkerIdentity {
-        worker: worker.clone(),
-        epoch,
-        in_use: None,
-        journals: BTreeMap::new(),
-    }
 }
 
 /// Creates the directory if it does not exist, locks it, and checks its identity.
@@ -368,27 +309,6 @@ async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, 
         Ok(lock)
     })
     .await
-}
-
-/// A journal in the cluster.
-pub(super) struct There {
-    pub(super) tail: Offset,
-    /// The end of what took the place of its beginning, and where its own bytes go on.
-    pub(super) base_end: Offset,
-    pub(super) own_from: Offset,
-}
-
-impl There {
-    pub(super) async fn find(client: &Client, journal: &JournalRef) -> Result<Self, ClientError> {
-        let stat = mirror::stat(client, journal).await?.stat;
-        let stat = stat.unwrap_or_default();
-        let folded = stat.folded.unwrap_or_default();
-        Ok(Self {
-            tail: Offset(stat.tail),
-            base_end: Offset(folded.base_end),
-            own_from: Offset(folded.own_from),
-        })
-    }
 }
 
 /// Refuses a local journal whose beginning cannot be the cluster's journal, or that cannot be continued because the cluster has

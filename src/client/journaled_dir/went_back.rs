@@ -3,38 +3,65 @@
 
 use std::path::Path;
 
-use super::provenance::{Provenance, cluster_id};
 use crate::{
-    client::{Client, ClientError, Effect, Floor, Tried, identity::ADOPT_FILE},
+    client::{
+        Client, ClientError, Effect, Floor, Tried,
+        identity::{ADOPT_FILE, Provenance, cluster_id},
+        mirror,
+    },
     codec::wire,
-    domain::{CheckpointId, Epoch, OpenWorker, Rejected, WorkerRef, token::EPOCHS_SKIPPED},
+    domain::{
+        CheckpointId, Epoch, JournalRef, Offset, OpenWorker, Rejected, WorkerRef,
+        token::EPOCHS_SKIPPED,
+    },
 };
 
 /// What a cluster knows of a worker.
 #[derive(Debug, Clone, Default)]
-pub(super) struct InCluster {
-    pub(super) cluster: String,
+pub(in crate::client) struct InCluster {
+    pub(in crate::client) cluster: String,
     /// The epoch of a new worker: above those of all removed ones, and far above after a recovery. 0 from an earlier release.
     first_epoch: u64,
     /// `None`: the worker is unknown.
-    pub(super) epoch: Option<Epoch>,
+    pub(in crate::client) epoch: Option<Epoch>,
     pub(super) bytes: u64,
     pub(super) checkpoints: Vec<CheckpointId>,
     /// Whether the worker was only registered, and has written nothing.
     is_blank: bool,
     /// Whether the last takeover was this directory's.
-    pub(super) is_ours: bool,
+    pub(in crate::client) is_ours: bool,
     /// Whether it is a worker of `run`, and what its hosts have reported.
     is_of_run: bool,
     #[cfg(feature = "cli")]
-    pub(super) copies: crate::pb::Copies,
+    pub(in crate::client) copies: crate::pb::Copies,
     /// The newest checkpoint, or takeover by somebody else.
     active_at_unix_ms: u64,
 }
 
+/// A journal in the cluster.
+pub(super) struct There {
+    pub(super) tail: Offset,
+    /// The end of what took the place of its beginning, and where its own bytes go on.
+    pub(super) base_end: Offset,
+    pub(super) own_from: Offset,
+}
+
+impl There {
+    pub(super) async fn find(client: &Client, journal: &JournalRef) -> Result<Self, ClientError> {
+        let stat = mirror::stat(client, journal).await?.stat;
+        let stat = stat.unwrap_or_default();
+        let folded = stat.folded.unwrap_or_default();
+        Ok(Self {
+            tail: Offset(stat.tail),
+            base_end: Offset(folded.base_end),
+            own_from: Offset(folded.own_from),
+        })
+    }
+}
+
 /// Why a directory is not taken for the worker's current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Doubt {
+pub(in crate::client) enum Doubt {
     OtherCluster,
     Removed,
     Fenced,
@@ -43,7 +70,7 @@ pub(super) enum Doubt {
 
 impl InCluster {
     /// Asks the cluster. `by` is how the directory signs its takeovers.
-    pub(super) async fn ask(
+    pub(in crate::client) async fn ask(
         client: &Client,
         worker: &WorkerRef,
         by: &str,
@@ -144,12 +171,12 @@ impl InCluster {
     }
 
     /// Whether the cluster was restored or recovered, and the worker has not gone on since.
-    pub(super) fn is_restored(&self) -> bool {
+    pub(in crate::client) fn is_restored(&self) -> bool {
         let era = Epoch(self.first_epoch).era();
         era > 0 && (self.is_blank || self.epoch.is_none_or(|epoch| epoch.era() < era))
     }
 
-    pub(super) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
+    pub(in crate::client) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
         let is_same = provenance.cluster.as_ref().map(|id| *id == self.cluster);
         // Only `recover` and `backup restore` give a cluster a new id, and both skip epochs.
         if is_same == Some(false) && (1..EPOCHS_SKIPPED).contains(&self.first_epoch) {

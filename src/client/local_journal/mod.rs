@@ -1,22 +1,27 @@
 //! The worker's own copy of an `ops` journal, to which records are appended.
 
+mod beginning;
+mod files;
 mod segments;
 
 use std::{io, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{
-    ClientError,
-    journaled_dir::{Beginning, MadeFiles, RESTORE},
-};
+use super::ClientError;
 use crate::{
     codec::ops::{self, OpReader, OpRecord, Record, Tail},
     domain::{JournalName, Offset, OffsetRange, limits::PADDING_BYTES_MIN},
     env::fs::{self, File},
 };
 
+pub(super) use beginning::{Beginning, MadeFiles};
+pub(super) use files::{Local, open_local, replay_error, settle};
 pub(super) use segments::{SEGMENT_BYTES, Segments};
+
+/// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.
+pub(super) const RESTORE: &str =
+    "keep the directory, and restore the worker into a new one (`dos-cluster restore`)";
 
 /// How much of a journal file is read at a time.
 const BLOCK_BYTES: usize = 1 << 20;

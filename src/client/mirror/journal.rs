@@ -12,7 +12,7 @@ use super::{
 use crate::{
     client::{
         AppendPhase, AppendProgress, AppendStream, AppendWatch, ClientError,
-        journaled_dir::RESTORE, local_journal::Segments,
+        local_journal::{RESTORE, Segments},
     },
     domain::Offset,
     env::task::{self, JoinHandle},

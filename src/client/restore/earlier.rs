@@ -2,7 +2,7 @@
 
 use super::{OnProgress, RestoreOptions, RestoreReport, rehearsal::while_cut, strategy::Found};
 use crate::{
-    client::{Client, ClientError, history::When, tree},
+    client::{Client, ClientError, history::When, volume::format},
     domain::Offset,
 };
 
@@ -48,17 +48,17 @@ impl Client {
         options: &RestoreOptions,
         earlier: Earlier,
     ) -> Result<(Found, Option<u64>), ClientError> {
-        let (worker, name) = (&options.worker, tree::journal_name());
+        let (worker, name) = (&options.worker, format::journal_name());
         let located = self
             .locate(worker, earlier.when, earlier.until_unix_ms)
             .await?;
         let mut found = Found::find(&self.with_beginning(located.offset), options).await?;
         let is_as_located = found.answer.journals.iter().any(|stat| {
-            let is_store = stat
+            let is_volume = stat
                 .journal
                 .as_ref()
-                .is_some_and(|it| it.journal == tree::JOURNAL);
-            is_store
+                .is_some_and(|it| it.journal == format::JOURNAL);
+            is_volume
                 && stat.end_cuts() == located.cuts
                 && (stat.own_from()..=Offset(stat.tail)).contains(&located.offset)
         });

@@ -28,6 +28,7 @@ mod fetch;
 mod job;
 mod legacy;
 mod listed;
+mod lock;
 pub(crate) mod mounts;
 mod native;
 mod options;
@@ -41,11 +42,12 @@ mod report;
 mod room;
 mod segmented;
 mod staging;
-#[cfg(feature = "cli")]
-mod store_copy;
+
 mod strategy;
 mod suggest;
-mod takeover;
+pub(super) mod takeover;
+#[cfg(feature = "cli")]
+pub(super) mod volume;
 
 #[cfg(feature = "cli")]
 pub(crate) use earlier::Earlier;
@@ -59,8 +61,6 @@ pub use rehearsal::Rehearsal;
 pub use report::{
     CutTail, LegacyReport, RefusalReason, RefusedPath, RestoreReport, RestoredJournal, TornTail,
 };
-#[cfg(feature = "cli")]
-pub(crate) use store_copy::StoreCopy;
 
 use super::{Client, ClientError};
 use options::Restore;
@@ -104,14 +104,14 @@ impl Client {
     ) -> Result<RestoreReport, ClientError> {
         let restore = Restore::new(self, options, &|_| {}).await?;
         let found = Found::find(self, &restore.options).await?;
-        if found.is_store() {
+        if found.is_volume() {
             return self.copy_files(restore.options, &|_| {}).await;
         }
         let report = match self.restore_found(restore, found).await {
             Err(ClientError::AfterTakeover { source, .. }) => return Err(*source),
             restored => restored?,
         };
-        super::journaled_dir::Provenance::backdate(&report.directory, made_at_unix_ms)?;
+        crate::client::identity::Provenance::backdate(&report.directory, made_at_unix_ms)?;
         Ok(report)
     }
 
@@ -121,7 +121,7 @@ impl Client {
         found: Found,
     ) -> Result<RestoreReport, ClientError> {
         let copy = found
-            .is_store()
+            .is_volume()
             .then(|| (restore.options.clone(), restore.on_progress));
         let checked = Checked::new(restore, found).await?;
         Checked::rehearse(self, std::slice::from_ref(&checked)).await?;

@@ -17,7 +17,7 @@ use super::listed::listed;
 use crate::{
     client::{
         Client, ClientError, Floor, call::stub, connections::BulkChannel,
-        journaled_dir::COMPARED_BYTES,
+        journaled_dir::open::COMPARED_BYTES,
     },
     codec::{
         ops::{self, LongWrite, Op, OpRecord, padding_heads},
@@ -25,7 +25,8 @@ use crate::{
     },
     domain::{JournalKind, JournalName, JournalRef, Offset, OffsetRange, TakenOver, WorkerRef},
     env::time,
-    pb::{self, journals_client::JournalsClient},
+    pb,
+    pb::journals_client::JournalsClient,
 };
 
 /// A request costs about as much as so many bytes, so shorter parts are fetched.

@@ -15,7 +15,7 @@ use super::{
     takeover,
 };
 use crate::{
-    client::{Client, ClientError, journaled_dir::Provenance},
+    client::{Client, ClientError, identity::Provenance},
     domain::TakenOver,
     env::task,
 };
@@ -188,8 +188,11 @@ impl Restore<'_> {
         let (fetched, replayed) = self.remake(&mut strategy, staging, taken).await?;
         let total = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
         self.report(RestorePhase::Finishing, 0, total);
-        let mut provenance = Provenance::default();
-        provenance.rolled_back = taken.checkpoint.map(|id| (taken.epoch, id));
+        let rolled_back = taken.checkpoint.map(|id| (taken.epoch, id));
+        let mut provenance = Provenance {
+            rolled_back,
+            ..Provenance::default()
+        };
         provenance.confirm(client).await;
         let (strategy, taken_over) = {
             let (options, staging, taken) = (options.clone(), staging.clone(), taken.clone());

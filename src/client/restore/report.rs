@@ -74,7 +74,7 @@ pub enum RefusalReason {
     /// The path is a journal whose own file could not be in the directory.
     #[error("the journal's name is taken by the identity: read it with `dos-cluster journal read`")]
     ReservedJournal,
-    /// The path is not one of this legacy worker's files, or is a journal beside the store of `run`.
+    /// The path is not one of this legacy worker's files, or is a journal beside the volume of `run`.
     #[error("it is no file of this worker in its directory")]
     NotThisWorkers,
     /// The write would end beyond the longest possible file; with the replay's message.

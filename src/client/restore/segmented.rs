@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    client::{Client, ClientError, Floor, local_journal::SEGMENT_BYTES, tree::is_store},
+    client::{Client, ClientError, Floor, local_journal::SEGMENT_BYTES, volume::format::is_volume},
     codec::ops::{Op, OpReader, OpenGroup, Record},
     domain::{JournalKind, JournalName, JournalRef, Offset, WorkerRef},
 };
@@ -26,7 +26,7 @@ pub(super) async fn find(
         let is_long = kind == JournalKind::Ops && end.0 > SEGMENT_BYTES;
         if folded == Some(&name)
             || is_long
-                && (is_store(&name)
+                && (is_volume(&name)
                     || is_of_journaled_dir(client, &worker.journal(name.clone()), end).await?)
         {
             found.insert(name);
@@ -45,7 +45,7 @@ pub(super) async fn of_library(
     for (name, listed) in listed.iter().filter(|(_, it)| it.kind == JournalKind::Ops) {
         let (journal, end) = (worker.journal(name.clone()), Offset(listed.bytes));
         if listed.padding.is_some()
-            || is_store(name)
+            || is_volume(name)
             || end == Offset::ZERO
             || is_of_journaled_dir(client, &journal, end).await?
         {

@@ -25,6 +25,7 @@ use crate::{
         files::{sync_dir, sync_tree_on},
         identity::DirectoryLock,
         local_journal::{SEGMENT_BYTES, Segments},
+        restore::lock::lock_if_used,
     },
     codec::ops::padding_heads,
     domain::{Epoch, JournalName, Offset, OffsetRange, TakenOver},
@@ -290,7 +291,7 @@ pub(super) fn is_half_installed(place: &Numbered) -> Result<bool, ClientError> {
 /// Staging directories of restores that are no longer running.
 pub(super) fn unfinished(place: &Numbered) -> Result<Vec<PathBuf>, ClientError> {
     let all = place.all()?.into_iter().map(|(_, path)| path);
-    let is_running = |path: &PathBuf| DirectoryLock::take_if_used(path).is_err();
+    let is_running = |path: &PathBuf| lock_if_used(path).is_err();
     Ok(all.filter(|path| !is_running(path)).collect())
 }
 

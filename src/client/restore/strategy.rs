@@ -17,7 +17,7 @@ use super::{
     suggest::suggest_known,
 };
 use crate::{
-    client::{Client, ClientError, Floor, journaled_dir::Provenance},
+    client::{Client, ClientError, Floor, identity::Provenance},
     codec::wire,
     domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, TakenOver, WorkerRef},
     pb,
@@ -97,8 +97,10 @@ impl Found {
     }
 
     /// Whether it is a worker of `run`.
-    pub(super) fn is_store(&self) -> bool {
-        self.listed.keys().any(crate::client::tree::is_store)
+    pub(super) fn is_volume(&self) -> bool {
+        self.listed
+            .keys()
+            .any(crate::client::volume::format::is_volume)
     }
 
     /// What needs room of the journals to fetch.

@@ -6,8 +6,11 @@ use super::{
     options::RestoreOptions,
     suggest::suggest_known,
 };
-use crate::domain::{Epoch, JournalRef, Offset, Rejected, RestorePoint, TakenOver, WorkerRef};
-use crate::{codec::wire, pb};
+use crate::{
+    codec::wire,
+    domain::{Epoch, JournalRef, Offset, Rejected, RestorePoint, TakenOver, WorkerRef},
+    pb,
+};
 
 /// How often a takeover is tried, when answers are lost, before the restore fails.
 const TAKEOVERS_MAX: u32 = 4;
@@ -15,7 +18,7 @@ const TAKEOVERS_MAX: u32 = 4;
 /// Takes the worker over. When an answer is lost, the worker's epoch shows whether the takeover was carried out. It is then done
 /// again from there, because its answer is needed, and one more epoch harms nobody else. If that fails, the error names the
 /// takeover that was carried out.
-pub(super) async fn take_over(
+pub(in crate::client) async fn take_over(
     client: &Client,
     options: &RestoreOptions,
 ) -> Result<TakenOver, ClientError> {
@@ -93,7 +96,7 @@ pub(super) async fn current(
 
 /// Cuts a torn record off in the cluster; returns false when a checkpoint covers it. When the answer is lost, raises the epoch
 /// first, because a late cut must not remove what the new incarnation has appended by then.
-pub(super) async fn cut(
+pub(in crate::client) async fn cut(
     client: &Client,
     taken: &mut TakenOver,
     journal: &JournalRef,

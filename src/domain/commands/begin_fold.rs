@@ -45,7 +45,7 @@ impl State {
         }
         let view = self.view(journal, begin.at).journal;
         let is_possible = match begin.rewind {
-            Some(_) => self.is_store(journal),
+            Some(_) => self.is_volume(journal),
             None => begin.at > journal.own_from(),
         };
         if !is_possible
@@ -109,8 +109,8 @@ impl State {
 
     /// Gives the workers of `run` their histories, when the cluster reaches the version that has them.
     pub(super) fn adopt_stores(&mut self, changes: &mut Vec<Change>) {
-        let stores = self.journals().filter(|journal| self.is_store(journal));
-        for id in stores.map(|journal| journal.id).collect::<Vec<_>>() {
+        let volumes = self.journals().filter(|journal| self.is_volume(journal));
+        for id in volumes.map(|journal| journal.id).collect::<Vec<_>>() {
             self.drop_fold_copy(id, changes);
             self.history_mut(id, changes);
         }

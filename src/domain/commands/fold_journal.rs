@@ -52,7 +52,7 @@ impl State {
         }
         let base = self.journal(&fold.journal.owner.journal(fold.base.clone()))?;
         check(fold, journal, base)?;
-        if self.is_store(journal) {
+        if self.is_volume(journal) {
             return Err(journal.wrong_offset(fold.own_from)); // only the servers fold it
         }
         let (id, owner, base) = (journal.id, journal.owner, base.id);

@@ -108,7 +108,7 @@ impl State {
     /// The checkpoint that keeps a journal from being folded at an offset. Those of a worker of `run` go with its old history instead.
     pub(crate) fn fold_waits_for(&self, journal: &Journal, at: Offset) -> Option<CheckpointId> {
         let mut needing = self.checkpoints_before(journal, at);
-        needing.next().filter(|_| !self.is_store(journal))
+        needing.next().filter(|_| !self.is_volume(journal))
     }
 
     /// The checkpoints that cover some of a journal's bytes, but not all before `at`.

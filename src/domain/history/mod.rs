@@ -29,7 +29,7 @@ use super::{
 use crate::pb;
 
 /// The journal of a worker of `run`.
-pub(crate) const STORE_JOURNAL: &str = "dos-run.store";
+pub(crate) const VOLUME_JOURNAL: &str = "dos-run.store";
 
 /// A beginning that a fold has replaced, with the records that followed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,11 +189,11 @@ impl State {
     }
 
     /// Whether this is the journal of a worker of `run`, which the servers fold unasked and whose earlier states they keep.
-    pub(crate) fn is_store(&self, journal: &Journal) -> bool {
+    pub(crate) fn is_volume(&self, journal: &Journal) -> bool {
         self.version() >= ClusterVersion::HISTORY
             && self.leases.contains_key(&journal.owner)
             && journal.base_of.is_none()
-            && journal.name.as_str() == STORE_JOURNAL
+            && journal.name.as_str() == VOLUME_JOURNAL
     }
 
     /// Whether all appends are those of workers of `run`.
@@ -203,7 +203,7 @@ impl State {
             .appends
             .iter()
             .map(|it| self.journals.get(&it.journal));
-        journals.all(|journal| journal.is_some_and(|journal| self.is_store(journal)))
+        journals.all(|journal| journal.is_some_and(|journal| self.is_volume(journal)))
     }
 
     /// The journal and the history of a worker of `run`.
@@ -211,7 +211,7 @@ impl State {
     pub(crate) fn store_of(&self, worker: &super::Worker) -> Option<(&Journal, &History)> {
         self.leases.get(&worker.id)?;
         let mut journals = worker.journals.iter();
-        let (_, id) = journals.find(|(name, _)| name.as_str() == STORE_JOURNAL)?;
+        let (_, id) = journals.find(|(name, _)| name.as_str() == VOLUME_JOURNAL)?;
         Some((self.journals.get(id)?, self.histories.get(id)?))
     }
 
@@ -253,7 +253,7 @@ impl State {
         OffsetRange { from, to }
     }
 
-    /// How many bytes a worker's journals take in the store, with their histories.
+    /// How many bytes a worker's journals take on a server, with their histories.
     #[cfg(feature = "server")]
     pub(crate) fn kept_bytes(&self, worker: &super::Worker) -> u64 {
         let stored = |id: &JournalId| self.journals.get(id).map_or(0, Journal::stored_bytes);
@@ -292,7 +292,7 @@ impl State {
         unix_ms: u64,
         changes: &mut Vec<Change>,
     ) {
-        let Some(journal) = self.journals.get(&id).filter(|it| self.is_store(it)) else {
+        let Some(journal) = self.journals.get(&id).filter(|it| self.is_volume(it)) else {
             return;
         };
         let history = self.histories.entry(id).or_insert_with(|| {

@@ -87,7 +87,7 @@ fn a_fold_is_due_at_twice_the_files_or_after_a_removal() {
 
 /// Where the history stays within `keep` MiB, if each generation has so many MiB of files and of own bytes. The last is the current one.
 fn kept_from(generations: &[(u64, u64)], keep: Option<u64>) -> u64 {
-    let name = (STORE_JOURNAL.parse().unwrap(), JournalKind::Ops);
+    let name = (VOLUME_JOURNAL.parse().unwrap(), JournalKind::Ops);
     let mut journal = Journal::empty(JournalId(1), WorkerId(1), name, FencingToken::default());
     let mut history = History::default();
     for (files, own) in generations

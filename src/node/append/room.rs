@@ -32,7 +32,7 @@ pub(in crate::node) struct Room {
 /// Whether a journal is a worker's own copy for a fold, or waits for a checkpoint that covers a new beginning.
 pub(in crate::node) fn is_needed_to_fold(state: &State, name: &JournalRef) -> bool {
     let copy = journal::fold_copy(&name.journal).map(|copy| name.owner.journal(copy));
-    let journal = state.journal(name).ok().filter(|it| !state.is_store(it));
+    let journal = state.journal(name).ok().filter(|it| !state.is_volume(it));
     let history = journal.and_then(|journal| state.history(journal.id));
     journal::is_fold_copy(name.journal.as_str().as_bytes())
         || copy.is_some_and(|copy| state.journal(&copy).is_ok())

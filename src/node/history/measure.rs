@@ -57,7 +57,7 @@ pub(super) async fn run(keeper: Keeper) {
             Some(Found {
                 name: state
                     .journal_ref(journal)
-                    .filter(|_| state.is_store(journal))?,
+                    .filter(|_| state.is_volume(journal))?,
                 journal: journal.clone(),
                 size: history.size,
                 is_folding: history.pending.is_some(),

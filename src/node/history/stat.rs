@@ -45,7 +45,7 @@ fn problem_of(state: &State, journal: &Journal, history: &History) -> Option<Str
     if !history.problem.is_empty() {
         return Some(history.problem.clone());
     }
-    (state.is_store(journal) && history.has_outgrown_folds(journal)).then(|| {
+    (state.is_volume(journal) && history.has_outgrown_folds(journal)).then(|| {
         format!(
             "folds do not keep up with its writes: {} since the last one, for {} of files",
             ByteSize(journal.stored_bytes()),

@@ -80,13 +80,13 @@ impl Old {
     fn of(state: &State, journal: &Journal, history: &History, now: u64, thins: bool) -> Self {
         let since = now.saturating_sub(state.keep_for_ms(journal));
         let needed = history.marks.at(since).or(history.marks.first());
-        let is_store = state.is_store(journal);
+        let is_volume = state.is_volume(journal);
         let job = state.worker_by_id(journal.owner).map(|it| &it.name.job);
         let is_whole_again = || needed.is_some_and(|mark| mark.unix_ms <= since);
         let has_marks_due = needed.is_none()
             || history.shortened.is_some() && is_whole_again()
             || thins && !state.expired_marks(journal, now).is_empty();
-        let is_due = is_store && Due::of(journal, history.size).is_due(false);
+        let is_due = is_volume && Due::of(journal, history.size).is_due(false);
         Self {
             journal: journal.clone(),
             history: History {
@@ -97,11 +97,11 @@ impl Old {
             },
             by_age: match needed {
                 Some(mark) => mark.offset,
-                None if is_store => Offset::ZERO,
+                None if is_volume => Offset::ZERO,
                 None => journal.own_from(),
             },
             by_bytes: history.within_bytes_from(journal, state.keep_bytes(job)),
-            has_marks_due: is_store && has_marks_due,
+            has_marks_due: is_volume && has_marks_due,
             fold_bytes: match &history.pending {
                 Some(pending) => {
                     let written = state.journal_by_id(pending.base).map_or(0, |it| it.tail.0);

@@ -10,8 +10,7 @@ use super::family::Family;
 use crate::{
     client::{
         ClientError,
-        journaled_dir::replay_error,
-        local_journal::{RecordsError, read_records},
+        local_journal::{RecordsError, read_records, replay_error},
         replay::{Applied, PathMap, ReplayError, Replayer},
         restore::report::{REFUSED_MAX, RefusalReason, RefusedPath},
     },

@@ -19,10 +19,10 @@ use super::{
 };
 use crate::{
     client::{
-        ClientError, WorkerIdentity, identity,
-        journaled_dir::{Beginning, Provenance},
-        local_journal::Segments,
-        tree::{self, Content, Tree},
+        ClientError, WorkerIdentity,
+        identity::{self, Provenance},
+        local_journal::{Beginning, Segments},
+        volume::format::{self, Content, Tree},
     },
     domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
     env::{fs, task},
@@ -72,10 +72,10 @@ impl Native {
         taken
             .journals
             .retain(|name, _| !is_fold_copy(name.as_str().as_bytes()));
-        // A worker of `run` has only the files in its store.
-        let has_store = taken.journals.keys().any(tree::is_store);
-        let reserved = taken.journals.extract_if(.., |name, _| match has_store {
-            true => !tree::is_store(name),
+        // A worker of `run` has only the files in its volume.
+        let has_volume = taken.journals.keys().any(format::is_volume);
+        let reserved = taken.journals.extract_if(.., |name, _| match has_volume {
+            true => !format::is_volume(name),
             false => identity::is_own_name(name.as_str().as_bytes()),
         });
         self.reserved = reserved
@@ -83,7 +83,7 @@ impl Native {
                 path: journal.to_string(),
                 journal,
                 offset: Offset::ZERO,
-                why: match has_store {
+                why: match has_volume {
                     true => RefusalReason::NotThisWorkers,
                     false => RefusalReason::ReservedJournal,
                 },
@@ -124,9 +124,9 @@ impl Native {
             }
         }
         self.begin = begin;
-        if taken.journals.keys().any(tree::is_store) {
-            let store = staging.files();
-            let loaded = task::blocking(move || Tree::load(&store).map(|tree| tree.files())).await;
+        if taken.journals.keys().any(format::is_volume) {
+            let volume = staging.files();
+            let loaded = task::blocking(move || Tree::load(&volume).map(|tree| tree.files())).await;
             replayed.files = loaded.map_err(|error| ClientError::NotStartable {
                 worker: restore.options.worker.clone(),
                 why: error.to_string(),
@@ -144,7 +144,7 @@ impl Native {
         Ok(Some(replayed))
     }
 
-    /// Makes the files what the directory is to be: for a worker of `run`, the plain files in its store.
+    /// Makes the files what the directory is to be: for a worker of `run`, the plain files in its volume.
     pub(super) fn complete(
         &self,
         options: &RestoreOptions,
@@ -153,12 +153,12 @@ impl Native {
         provenance: &Provenance,
     ) -> Result<(), ClientError> {
         let files = staging.files();
-        if taken.journals.keys().any(tree::is_store) {
-            let store = files.with_file_name("store");
+        if taken.journals.keys().any(format::is_volume) {
+            let volume = files.with_file_name("store");
             let moved =
-                fs::rename(&files, &store).and_then(|()| fs::create_private_dir_all(&files));
+                fs::rename(&files, &volume).and_then(|()| fs::create_private_dir_all(&files));
             moved.map_err(|e| ClientError::local("move", &files, e))?;
-            tree::export(&store, &files, Content::Move)?;
+            format::export(&volume, &files, Content::Move)?;
             // They would be synced with the files.
             fs::remove_dir_all(staging.journals().as_path()).ok();
         } else if let Some(left_out) = &self.plain {

@@ -8,15 +8,15 @@ use tokio::sync::watch;
 use crate::{
     client::{
         ClientError, identity,
-        journaled_dir::{Beginning, COMPARED_BYTES, replay_error},
-        local_journal::{RecordsError, Segments, read_records_in},
+        journaled_dir::open::COMPARED_BYTES,
+        local_journal::{Beginning, RecordsError, Segments, read_records_in, replay_error},
         replay::{Applied, PathMap, ReplayError, Replayer},
         restore::{
             options::tell,
             report::{REFUSED_MAX, RefusalReason, RefusedPath, Replayed, TornTail},
             staging::{Staging, around},
         },
-        tree::is_store,
+        volume::format::is_volume,
     },
     codec::ops::{OpRecord, OpenGroup, Record, Tail},
     domain::{JournalId, JournalKind, JournalName, Offset, OffsetRange},
@@ -80,7 +80,7 @@ pub(super) fn replay(
         if let Some(from) = one.group.0 {
             open_groups.push((name.clone(), OffsetRange { from, to: *tail }));
         }
-        if padding.is_some() || is_store(name) {
+        if padding.is_some() || is_volume(name) {
             // IMPORTANT: the padding may be longer than any disk.
             its_begin.at = its_begin
                 .at

@@ -30,12 +30,13 @@ use crate::{
         replay::PathMap,
         restore::{
             listed::Listed,
+            lock::lock_if_used,
             mounts,
             options::RestoreOptions,
             owner::{Created, Owner, make_dir, nearest},
             staging::{Numbered, remove},
         },
-        tree,
+        volume::format,
     },
     domain::{Epoch, WorkerRef},
     env::fs,
@@ -104,7 +105,7 @@ impl TargetDir {
         self.check_outside_mount()?;
         let created = make_dir(&self.parent)?;
         if let Some(moved) = self.moved_away()? {
-            self.lock = DirectoryLock::take_if_used(&moved)?;
+            self.lock = lock_if_used(&moved)?;
             let back = fs::rename(&moved, &self.directory).and_then(|()| sync_dir(&self.parent));
             back.map_err(|e| ClientError::local("put back", moved, e))?;
         }
@@ -247,7 +248,7 @@ impl TargetDir {
     /// Refuses anything that exists there but is not a replaceable directory, and finds out whether it can be replaced itself.
     fn check_kind(&mut self) -> Result<(), ClientError> {
         // The lock lifts a seal that `run` has left, which may be a mount.
-        if tree::store_in(&self.directory).is_some() {
+        if format::volume_in(&self.directory).is_some() {
             self.take_lock()?;
         }
         let found = fs::symlink_metadata(&self.directory)
@@ -291,7 +292,7 @@ impl TargetDir {
     fn content(&mut self, at: &Path) -> Result<Vec<OsString>, ClientError> {
         let content = in_place::content(at, self.stays)?;
         // Check this before `force` is suggested.
-        let is_own = match WorkerIdentity::read(&tree::home_in(at)) {
+        let is_own = match WorkerIdentity::read(&format::home_in(at)) {
             Ok(Some(found)) if found.worker == self.worker => true,
             Ok(Some(found)) => {
                 let why = format!("it is the directory of worker {}", found.worker);
@@ -375,7 +376,7 @@ impl TargetDir {
 
     /// Whether the directory has more of a journal than the cluster.
     fn is_ahead(&self) -> bool {
-        let home = tree::home_in(&self.directory);
+        let home = format::home_in(&self.directory);
         let Ok(Some(identity)) = WorkerIdentity::read(&home) else {
             return false;
         };
@@ -388,7 +389,7 @@ impl TargetDir {
     /// Locks the present directory, so that no worker uses it; fails if one does.
     fn take_lock(&mut self) -> Result<(), ClientError> {
         if self.lock.is_none() {
-            self.lock = DirectoryLock::take_if_used(&self.directory)?;
+            self.lock = lock_if_used(&self.directory)?;
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use proptest::{
 use super::{store::Store, *};
 use crate::{
     domain::{
-        history::{History, STORE_JOURNAL},
+        history::{History, VOLUME_JOURNAL},
         lease::Runner,
     },
     pb::{
@@ -103,7 +103,7 @@ struct Run {
 }
 
 fn name() -> JournalRef {
-    format!("j/a/{STORE_JOURNAL}").parse().unwrap()
+    format!("j/a/{VOLUME_JOURNAL}").parse().unwrap()
 }
 
 impl Run {
@@ -218,7 +218,7 @@ impl Run {
                 self.model.epoch += 1;
             }
             Step::Checkpoint => {
-                let covered = [(STORE_JOURNAL, self.journal().tail.0)];
+                let covered = [(VOLUME_JOURNAL, self.journal().tail.0)];
                 self.accept(commit("j/a", epoch, self.bench.index, &covered));
             }
             Step::BeginFold if self.journal().tail > self.journal().own_from() => {

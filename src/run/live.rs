@@ -1,4 +1,4 @@
-//! A store in use: sends its changes to the cluster, and delays the answers that must wait for them.
+//! A volume in use: sends its changes to the cluster, and delays the answers that must wait for them.
 
 use std::{
     collections::HashSet,
@@ -15,14 +15,14 @@ use std::{
 use rustix::io::Errno;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::store;
+use super::volume;
 use crate::{
-    client::{ClientError, MirrorHandle, StoreJournal},
+    client::{ClientError, MirrorHandle, volume::VolumeJournal},
     domain::Offset,
     env::{fs, time},
 };
 
-pub(super) type Store = store::Store<StoreJournal>;
+pub(super) type Volume = volume::Volume<VolumeJournal>;
 
 /// Changes wait while more than this is not durable. Twice as much, which only waits that were given up can add, is refused.
 pub(super) const BACKLOG_BYTES_MAX: u64 = 128 << 20;
@@ -52,7 +52,7 @@ const ORDINARY: [Errno; 8] = [
 
 /// What the threads of a mount share.
 #[derive(Debug)]
-pub(super) struct Volume {
+pub(super) struct LiveVolume {
     /// `None` once it is stopped.
     open: Mutex<Option<Open>>,
     is_stopped: watch::Sender<bool>,
@@ -77,17 +77,17 @@ impl Causes {
 
 #[derive(Debug)]
 struct Open {
-    store: Store,
+    volume: Volume,
     /// Each thread ends when its sender is dropped.
     changed: SyncSender<()>,
     tidying: SyncSender<()>,
     threads: [JoinHandle<()>; 2],
 }
 
-impl Volume {
-    pub(super) fn start(store: Store, sync_timeout: Option<Duration>) -> io::Result<Arc<Self>> {
-        let journal = store.journal().clone();
-        let volume = Arc::new(Self {
+impl LiveVolume {
+    pub(super) fn start(volume: Volume, sync_timeout: Option<Duration>) -> io::Result<Arc<Self>> {
+        let journal = volume.journal().clone();
+        let live = Arc::new(Self {
             open: Mutex::new(None),
             is_stopped: watch::channel(false).0,
             mirror: journal.mirror().clone(),
@@ -96,50 +96,50 @@ impl Volume {
             sync_timeout,
         });
         let ((changed, changes), (tidying, stop)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
-        let tidied = volume.clone();
+        let tidied = live.clone();
         let threads = [
             thread::Builder::new().spawn(move || send_unsynced(&journal, &changes))?,
             thread::Builder::new().spawn(move || tidied.tidy_until(&stop))?,
         ];
-        *volume.lock() = Some(Open {
-            store,
+        *live.lock() = Some(Open {
+            volume,
             changed,
             tidying,
             threads,
         });
-        Ok(volume)
+        Ok(live)
     }
 
     /// Makes all requests fail with EIO, also those that wait. Blocks.
-    pub(super) fn stop(&self) -> Option<Store> {
+    pub(super) fn stop(&self) -> Option<Volume> {
         self.is_stopped.send_replace(true);
         let open = self.lock().take()?;
         drop((open.changed, open.tidying));
         for thread in open.threads {
             thread.join().ok();
         }
-        Some(open.store)
+        Some(open.volume)
     }
 
     pub(super) fn mirror(&self) -> &MirrorHandle {
         &self.mirror
     }
 
-    /// The error after which nothing becomes durable any more. Does not wait for a busy store.
+    /// The error after which nothing becomes durable any more. Does not wait for a busy volume.
     pub(super) fn failure(&self) -> Option<ClientError> {
         self.mirror.failure().or_else(|| {
             self.open
                 .try_lock()
                 .ok()?
                 .as_ref()?
-                .store
+                .volume
                 .journal()
                 .failure()
         })
     }
 
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Store) -> io::Result<T>) -> io::Result<T> {
-        let done = work(&mut self.lock().as_mut().ok_or(Errno::IO)?.store);
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Volume) -> io::Result<T>) -> io::Result<T> {
+        let done = work(&mut self.lock().as_mut().ok_or(Errno::IO)?.volume);
         done.inspect_err(|error| self.log(error))
     }
 
@@ -153,19 +153,19 @@ impl Volume {
     /// Makes a change; also returns what must be durable before the backlog has room for the next one.
     pub(super) fn change<T>(
         &self,
-        work: impl FnOnce(&mut Store) -> io::Result<T>,
+        work: impl FnOnce(&mut Volume) -> io::Result<T>,
     ) -> io::Result<(T, Offset)> {
         let mut open = self.lock();
         let open = open.as_mut().ok_or(Errno::IO)?;
-        let end = open.store.journal().end();
+        let end = open.volume.journal().end();
         if end.since(self.mirror.durable()) > 2 * BACKLOG_BYTES_MAX {
             self.causes
                 .log(&"too many changes are waiting for the cluster");
             return Err(Errno::IO.into());
         }
-        let done = work(&mut open.store).inspect_err(|error| self.log(error));
+        let done = work(&mut open.volume).inspect_err(|error| self.log(error));
         open.changed.try_send(()).ok();
-        let backlog = match open.store.take_has_removed() {
+        let backlog = match open.volume.take_has_removed() {
             true => BACKLOG_BYTES_FOR_REMOVALS,
             false if self.mirror.is_full() => BACKLOG_BYTES_IF_FULL,
             false => BACKLOG_BYTES_MAX,
@@ -211,8 +211,8 @@ impl Volume {
     /// What fails here, on a full disk, is repeated the next time.
     fn tidy_until(&self, stop: &Receiver<()>) {
         while stop.recv_timeout(TIDY_EVERY) == Err(RecvTimeoutError::Timeout) {
-            self.change(Store::tidy).ok();
-            if let Ok(journal) = self.with(|store| Ok(store.journal().clone())) {
+            self.change(Volume::tidy).ok();
+            if let Ok(journal) = self.with(|volume| Ok(volume.journal().clone())) {
                 journal
                     .trim()
                     .inspect_err(|error| self.causes.log(error))
@@ -227,7 +227,7 @@ impl Volume {
 }
 
 /// Sends the changes that no `fsync` has sent in time.
-fn send_unsynced(journal: &StoreJournal, changes: &Receiver<()>) {
+fn send_unsynced(journal: &VolumeJournal, changes: &Receiver<()>) {
     for () in changes {
         let end = journal.end();
         thread::park_timeout(GATHER_FOR);

@@ -18,11 +18,11 @@ use super::{
 };
 use crate::{
     client::{
-        Client, ClientError, Floor, WorkerIdentity, identity,
-        journaled_dir::{Local, Provenance, open::open_local, replay_error},
-        local_journal::Scan,
+        Client, ClientError, Floor, WorkerIdentity,
+        identity::{self, Provenance},
+        local_journal::{Local, Scan, open_local, replay_error},
         mirror,
-        tree::{Name, Slot, Tree, journal_name},
+        volume::format::{Name, Slot, Tree, journal_name},
     },
     codec::ops::{OpReader, OpRecord, Record},
     domain::{Epoch, JournalRef, Offset},
@@ -237,7 +237,7 @@ impl Replica {
         written: Option<Epoch>,
     ) -> Result<(), ClientError> {
         let mut provenance =
-            Provenance::of_store(&self.client, &self.journal.owner, self.seen.id).await?;
+            Provenance::of_volume(&self.client, &self.journal.owner, self.seen.id).await?;
         (provenance.cluster, provenance.written) = (self.cluster.clone(), written);
         (self.identity.epoch, self.identity.in_use) = (epoch, identity::this_boot());
         self.identity.write_with(&self.directory, &provenance)?;
@@ -253,7 +253,7 @@ impl Replica {
     }
 }
 
-/// What is wrong with a store that must have the files `made`, as far as that shows without reading them.
+/// What is wrong with a volume that must have the files `made`, as far as that shows without reading them.
 pub(super) async fn find_damage(
     directory: &Path,
     made: Vec<(Bytes, u64)>,
@@ -280,7 +280,7 @@ pub(super) fn find_last_missing(directory: &Path, scan: &Scan) -> Option<String>
     find_short(directory, path, scan.last_length)
 }
 
-/// Whether a store has files, but no record that could have made them.
+/// Whether a volume has files, but no record that could have made them.
 pub(super) fn is_journal_lost(directory: &Path, scan: &Scan) -> bool {
     scan.length == Offset::ZERO
         && fs::metadata(directory.join(Name::FILE)).is_ok_and(|it| it.len() > 0)

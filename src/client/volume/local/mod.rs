@@ -1,4 +1,4 @@
-//! The local copy of a [store](crate::client::tree). It is a cache of the cluster's, and counts only as far as it is known to be sound.
+//! The local copy of a [volume](crate::client::volume::format). It is a cache of the cluster's, and counts only as far as it is known to be sound.
 //!
 //! ```text
 //! examine   gathers the facts about a copy         verdict   decides what becomes of it
@@ -10,6 +10,7 @@
 mod consent;
 mod examine;
 mod journal;
+mod provenance;
 mod replica;
 mod sent;
 mod trust;
@@ -18,27 +19,29 @@ mod verify;
 
 use std::path::Path;
 
-use super::{
-    Provenance, new_beginning,
-    open::{open_local, settle},
-};
 use crate::{
     client::{
-        Client, ClientError, WorkerIdentity, files::sync_tree, identity, small_file,
-        tree::journal_name,
+        Client, ClientError, WorkerIdentity,
+        files::sync_tree,
+        identity::{self, Provenance},
+        journaled_dir::new_beginning,
+        local_journal::{open_local, settle},
+        small_file,
+        volume::format::journal_name,
     },
     domain::{Offset, WorkerRef},
     env::fs,
 };
+pub(crate) use examine::Examined;
+pub(crate) use journal::VolumeJournal;
 use replica::Replica;
-pub(crate) use {examine::Examined, journal::StoreJournal};
 
-/// Exists in a store that was synced and closed although the cluster may lack its last changes.
+/// Exists in a volume that was synced and closed although the cluster may lack its last changes.
 const PARKED_FILE: &str = "parked";
 
 /// What a directory holds.
 #[derive(Debug)]
-pub(crate) enum LocalStore {
+pub(crate) enum LocalVolume {
     /// Nothing, or a copy that may be replaced.
     Stale,
     /// Changes that continue the cluster's, or files that the operator wants to replace them.
@@ -48,19 +51,19 @@ pub(crate) enum LocalStore {
     Follows(Box<Replica>),
 }
 
-impl LocalStore {
-    /// Whether opening the store replaces the cluster's files by its own.
+impl LocalVolume {
+    /// Whether opening the volume replaces the cluster's files by its own.
     pub(crate) fn begins_anew(directory: &Path) -> Result<bool, ClientError> {
         new_beginning::is_due(directory)
     }
 
-    /// Opens a store that is ahead, until the cluster has all of it.
+    /// Opens a volume that is ahead, until the cluster has all of it.
     pub(crate) async fn send(
         client: &Client,
         worker: &WorkerRef,
         directory: &Path,
     ) -> Result<(), ClientError> {
-        let journal = StoreJournal::open(client, worker, directory).await?;
+        let journal = VolumeJournal::open(client, worker, directory).await?;
         journal
             .mirror()
             .wait_durable(journal.send())
@@ -68,13 +71,13 @@ impl LocalStore {
             .map(drop)
     }
 
-    /// Whether a store was left without being synced.
+    /// Whether a volume was left without being synced.
     pub(crate) fn is_in_use(directory: &Path) -> bool {
         WorkerIdentity::read(directory)
             .is_ok_and(|found| found.is_some_and(|it| it.in_use.is_some()))
     }
 
-    /// Syncs a store that was left in use, so that it still counts after a reboot. Blocks.
+    /// Syncs a volume that was left in use, so that it still counts after a reboot. Blocks.
     pub(crate) async fn park(directory: &Path) -> Result<(), ClientError> {
         let identity = WorkerIdentity::read(directory)?;
         let Some(mut identity) =
@@ -94,24 +97,24 @@ impl LocalStore {
         identity.write_with(directory, &Provenance::read(directory)?)
     }
 
-    /// Whether a store has all that was written to it, as far as that can be known without the cluster.
+    /// Whether a volume has all that was written to it, as far as that can be known without the cluster.
     pub(crate) fn is_intact(directory: &Path) -> Result<bool, ClientError> {
         Ok(WorkerIdentity::read(directory)?.is_some_and(|it| trust::is_intact(&it, directory)))
     }
 
-    /// Notes that a store has just been made from the cluster's bytes.
+    /// Notes that a volume has just been made from the cluster's bytes.
     pub(crate) fn note_restored(directory: &Path) -> Result<(), ClientError> {
         trust::note(directory)?;
         verify::note_done(directory)
     }
 
-    /// Makes a store that is in use count as damaged.
+    /// Makes a volume that is in use count as damaged.
     pub(crate) fn distrust(directory: &Path) -> Result<(), ClientError> {
         trust::withdraw(directory)
     }
 }
 
-/// Removes a file of a store, unless it is missing.
+/// Removes a file of a volume, unless it is missing.
 fn remove(directory: &Path, name: &str) -> Result<(), ClientError> {
     let path = directory.join(name);
     match fs::remove_file(&path) {
@@ -122,13 +125,13 @@ fn remove(directory: &Path, name: &str) -> Result<(), ClientError> {
     }
 }
 
-/// Replaces the text of a file of a store, without a sync. Losing it, or half of it, must do no harm.
+/// Replaces the text of a file of a volume, without a sync. Losing it, or half of it, must do no harm.
 fn write(directory: &Path, name: &str, text: &str) -> Result<(), ClientError> {
     remove(directory, name)?;
     small_file::write_unsynced(&directory.join(name), text.as_bytes())
 }
 
-/// Whether a file of a store has this text.
+/// Whether a file of a volume has this text.
 fn has_text(directory: &Path, name: &str, text: &str) -> bool {
     small_file::read(&directory.join(name), 4096, "")
         .is_ok_and(|found| found.as_deref() == Some(text))

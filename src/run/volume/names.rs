@@ -1,16 +1,16 @@
-//! The directories of a store.
+//! The directories of a volume.
 
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::PathBuf};
 
 use rustix::io::Errno;
 
-use super::{Journal, Store, free_slot};
-use crate::client::tree::{Inode, Name, ROOT, data_path};
+use super::{Journal, Volume, free_slot};
+use crate::client::volume::format::{Inode, Name, ROOT, data_path};
 
 /// Most names of one file, as in ext4.
 const LINKS_MAX: u32 = 65_000;
 
-impl<J: Journal> Store<J> {
+impl<J: Journal> Volume<J> {
     pub(in crate::run) fn lookup(&mut self, parent: usize, name: &OsStr) -> io::Result<usize> {
         let slot = self.find(parent, name)?.ok_or(Errno::NOENT)?;
         let number = self.tree.name(slot).inode;
@@ -188,7 +188,7 @@ impl<J: Journal> Store<J> {
             u32::from(self.tree.inode(inode).is_some_and(Inode::is_dir));
     }
 
-    /// Undoes [`Store::enter`]; returns the entry's inode.
+    /// Undoes [`Volume::enter`]; returns the entry's inode.
     fn leave(&mut self, slot: usize) -> usize {
         let Name {
             parent,

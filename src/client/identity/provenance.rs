@@ -23,56 +23,18 @@ use crate::{
 pub(in crate::client) struct Provenance {
     /// The id of the cluster.
     pub(in crate::client) cluster: Option<String>,
-    /// The last restore, open or fold, by this machine's clock. Of a store: the last takeover, by a server's.
-    pub(super) current_at_unix_ms: Option<u64>,
+    /// The last restore, open or fold, by this machine's clock. Of a volume: the last takeover, by a server's.
+    pub(in crate::client) current_at_unix_ms: Option<u64>,
     /// The epoch and the checkpoint of the restore that made the directory, if it went back to a checkpoint.
     pub(in crate::client) rolled_back: Option<(Epoch, CheckpointId)>,
-    /// Of a store: the id of its journal, which is another one after a removal.
-    pub(super) journal: Option<u64>,
-    /// Of a store: the epoch that this host has taken last.
+    /// Of a volume: the id of its journal, which is another one after a removal.
+    pub(in crate::client) journal: Option<u64>,
+    /// Of a volume: the epoch that this host has taken last.
     pub(in crate::client) written: Option<Epoch>,
 }
 
 impl Provenance {
-    /// Of a store that is current. `journal` is the id of its journal, or 0 if that is not there yet.
-    #[cfg(feature = "cli")]
-    pub(in crate::client) async fn of_store(
-        client: &Client,
-        worker: &crate::domain::WorkerRef,
-        journal: u64,
-    ) -> Result<Self, ClientError> {
-        let takeover = client
-            .stat_worker(worker)
-            .await?
-            .and_then(|stat| stat.succession);
-        Ok(Self {
-            current_at_unix_ms: takeover.map(|it| it.at_unix_ms),
-            journal: Some(journal).filter(|id| *id != 0),
-            ..Self::default()
-        })
-    }
-
-    /// Adds the id of a store's journal, if that did not exist when the store was made.
-    #[cfg(feature = "cli")]
-    pub(in crate::client) async fn learn_journal(
-        client: &Client,
-        journal: &crate::domain::JournalRef,
-        directory: &Path,
-    ) -> Result<(), ClientError> {
-        let mut provenance = Self::read(directory)?;
-        let Some(identity) =
-            identity::WorkerIdentity::read(directory)?.filter(|_| provenance.journal.is_none())
-        else {
-            return Ok(());
-        };
-        provenance.journal = crate::client::mirror::stat(client, journal)
-            .await?
-            .stat
-            .map(|it| it.id);
-        identity.write_with(directory, &provenance)
-    }
-
-    pub(super) fn read(directory: &Path) -> Result<Self, ClientError> {
+    pub(in crate::client) fn read(directory: &Path) -> Result<Self, ClientError> {
         Ok(Self::parse(&identity::text(directory)?.unwrap_or_default()))
     }
 
@@ -146,7 +108,7 @@ impl fmt::Display for Provenance {
 }
 
 /// The id of the cluster; `None` if no member answers.
-pub(super) async fn cluster_id(client: &Client) -> Option<String> {
+pub(in crate::client) async fn cluster_id(client: &Client) -> Option<String> {
     let id = client.status().await.ok()?.cluster_id;
     if !id.is_empty() {
         return Some(id);

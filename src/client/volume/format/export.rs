@@ -1,4 +1,4 @@
-//! Turns a store into plain files.
+//! Turns a volume into plain files.
 
 use std::{
     collections::HashMap,
@@ -19,19 +19,19 @@ use crate::{
 /// Longest target of a symbolic link.
 const TARGET_BYTES_MAX: usize = 4096;
 
-/// How the content of files gets out of the store.
+/// How the content of files gets out of the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// Destroys the store, and needs no space.
+    /// Destroys the volume, and needs no space.
     Move,
     #[cfg(feature = "cli")]
     Copy,
 }
 
-/// Creates the store's files in the empty directory `to`, and returns their number; syncs nothing. Leaves out sockets, and what the
+/// Creates the volume's files in the empty directory `to`, and returns their number; syncs nothing. Leaves out sockets, and what the
 /// mount gave no effect: devices, and the set-id bits of files.
-pub(crate) fn export(store: &Path, to: &Path, content: Content) -> Result<u64, ClientError> {
-    let tree = Tree::load(store)?;
+pub(crate) fn export(volume: &Path, to: &Path, content: Content) -> Result<u64, ClientError> {
+    let tree = Tree::load(volume)?;
     if tree.origin.is_none() && !tree.entries.is_empty() {
         return Err(ClientError::Refused {
             what: "make the worker's files".into(),
@@ -53,7 +53,7 @@ pub(crate) fn export(store: &Path, to: &Path, content: Content) -> Result<u64, C
                 }
                 (FileType::RegularFile | FileType::Symlink | FileType::Fifo, _) => {
                     made.insert(name.inode, path.clone());
-                    create(inode, &store.join(data_path(name.inode)), &path, content)
+                    create(inode, &volume.join(data_path(name.inode)), &path, content)
                 }
                 _ => Ok(()),
             };

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{
-    LocalStore, PARKED_FILE, Replica, consent,
+    LocalVolume, PARKED_FILE, Replica, consent,
     journal::EPOCH_SHIFT,
     replica::{find_damage, find_last_missing, is_journal_lost},
     trust,
@@ -12,27 +12,28 @@ use super::{
 use crate::{
     client::{
         Client, ClientError, Floor, WorkerIdentity,
+        identity::Provenance,
         journaled_dir::{
-            Beginning, COMPARED_BYTES, Provenance, new_beginning,
-            open::{open_local, settle},
+            new_beginning,
+            open::COMPARED_BYTES,
             went_back::{Doubt, InCluster},
         },
-        local_journal::{LocalJournal, Scan},
+        local_journal::{Beginning, LocalJournal, Scan, open_local, settle},
         mirror,
-        tree::{JOURNAL, journal_name},
+        volume::format::{JOURNAL, journal_name},
     },
     domain::{Epoch, JournalRef, Offset, WorkerRef},
     env::fs,
     pb::{self, CopyPosition},
 };
 
-/// The extension of a store that was set aside.
+/// The extension of a volume that was set aside.
 const KEPT: &str = "damaged";
 
 /// The result of an examination.
 #[derive(Debug)]
 pub(crate) struct Examined {
-    pub(crate) store: LocalStore,
+    pub(crate) volume: LocalVolume,
     /// The id of the cluster that this is true for.
     pub(crate) cluster: String,
     /// Where the copy is, if its cluster has gone back since.
@@ -57,7 +58,7 @@ struct Examination<'a> {
     damage: Option<String>,
 }
 
-impl LocalStore {
+impl LocalVolume {
     /// Compares a directory with the cluster, which is not changed. Refuses one that can be neither used nor replaced.
     pub(crate) async fn examine(
         client: &Client,
@@ -251,7 +252,7 @@ impl Examination<'_> {
         let cluster = self.found.cluster.clone();
         let backup = self.found.is_restored().then_some(facts.cluster);
         tracing::debug!(?facts, ?verdict, "examined the local copy");
-        let store = match (verdict, identity, self.opened.take()) {
+        let volume = match (verdict, identity, self.opened.take()) {
             (Verdict::Follow, Some(identity), Some((local, scan))) => {
                 let local = settle(directory, local, scan, Offset(self.seen.tail), &identity)?;
                 let seen = self.earlier.take().unwrap_or(self.seen);
@@ -265,10 +266,10 @@ impl Examination<'_> {
                 replica
                     .mark(Epoch(facts.cluster.epoch), self.provenance.written)
                     .await?;
-                LocalStore::Follows(Box::new(replica))
+                LocalVolume::Follows(Box::new(replica))
             }
-            (Verdict::Send, ..) => LocalStore::Ahead,
-            (Verdict::Wait, ..) => LocalStore::Overtaken,
+            (Verdict::Send, ..) => LocalVolume::Ahead,
+            (Verdict::Wait, ..) => LocalVolume::Overtaken,
             (Verdict::Refuse, ..) => return Err(self.refusal(facts)?),
             (Verdict::SetAside, ..) => {
                 let damage = self
@@ -277,7 +278,7 @@ impl Examination<'_> {
                     .unwrap_or_else(|| "its journal differs from the cluster's".into());
                 set_aside(directory, &damage)?;
                 self.damage = Some(damage);
-                LocalStore::Stale
+                LocalVolume::Stale
             }
             (_, identity, _) => {
                 if identity.is_some_and(|it| !trust::is_intact(&it, directory)) {
@@ -285,7 +286,7 @@ impl Examination<'_> {
                         "the local copy may have lost pages that were not synced, so it is restored"
                     );
                 }
-                LocalStore::Stale
+                LocalVolume::Stale
             }
         };
         let is_same = facts.lineage == Lineage::Same;
@@ -293,13 +294,13 @@ impl Examination<'_> {
             Some(Local::Known { position, .. })
                 if verdict == Verdict::Send && (is_same || position.end == u64::MAX) =>
             {
-                LocalStore::sent_from(directory)
+                LocalVolume::sent_from(directory)
             }
             Some(Local::Known { position, .. }) if !is_same => Some(position),
             _ => None,
         };
         Ok(Examined {
-            store,
+            volume,
             cluster,
             former,
             backup,
@@ -346,7 +347,7 @@ impl Examination<'_> {
     }
 }
 
-/// Keeps a store beside the place of its successor. Only one is kept, and none is deleted.
+/// Keeps a volume beside the place of its successor. Only one is kept, and none is deleted.
 fn set_aside(directory: &Path, damage: &str) -> Result<(), ClientError> {
     let kept = directory.with_extension(KEPT);
     if kept.exists() {

@@ -1,4 +1,4 @@
-//! Random changes of a store, on a disk that refuses some writes, beside the same changes of a plain directory.
+//! Random changes of a volume, on a disk that refuses some writes, beside the same changes of a plain directory.
 
 #![expect(clippy::disallowed_methods, reason = "the model is a real directory")]
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::{
     client::{
         replay::{PathMap, Replayer},
-        tree::{Content, export},
+        volume::format::{Content, export},
     },
     codec::ops::{Op, OpRecord},
 };
@@ -53,9 +53,9 @@ fn picture(top: &Path) -> Picture {
     found
 }
 
-fn exported(store: &Path) -> Picture {
+fn exported(volume: &Path) -> Picture {
     let to = tempfile::tempdir().unwrap();
-    export(store, to.path(), Content::Copy).unwrap();
+    export(volume, to.path(), Content::Copy).unwrap();
     picture(to.path())
 }
 
@@ -71,16 +71,16 @@ fn inode(mode: u32) -> Inode {
     }
 }
 
-fn entry<'a>(store: &mut Store<Recorded>, path: &'a str) -> io::Result<(usize, &'a OsStr)> {
+fn entry<'a>(volume: &mut Volume<Recorded>, path: &'a str) -> io::Result<(usize, &'a OsStr)> {
     Ok(match path.split_once('/') {
-        Some((directory, name)) => (store.lookup(ROOT, directory.as_ref())?, name.as_ref()),
+        Some((directory, name)) => (volume.lookup(ROOT, directory.as_ref())?, name.as_ref()),
         None => (ROOT, path.as_ref()),
     })
 }
 
-/// Changes the store, and if it agrees the model.
+/// Changes the volume, and if it agrees the model.
 fn change(
-    store: &mut Store<Recorded>,
+    volume: &mut Volume<Recorded>,
     model: &Path,
     kind: u8,
     one: usize,
@@ -92,32 +92,32 @@ fn change(
         &["a", "b", "d/a", "e/a"]
     };
     let (one, other) = (paths[one % paths.len()], paths[other % paths.len()]);
-    let ((parent, name), path) = (entry(store, one)?, model.join(one));
-    let done = match (kind, store.lookup(parent, name)) {
-        (0..3, Err(_)) => store
+    let ((parent, name), path) = (entry(volume, one)?, model.join(one));
+    let done = match (kind, volume.lookup(parent, name)) {
+        (0..3, Err(_)) => volume
             .create(parent, name, inode(0o40_755), &[])
             .map(|_| fs::create_dir(path)),
-        (_, Err(_)) => store
+        (_, Err(_)) => volume
             .create(parent, name, inode(0o100_644), &[])
             .map(|_| fs::write(path, "")),
-        (0, _) => store.unlink(parent, name).map(|()| fs::remove_dir(path)),
+        (0, _) => volume.unlink(parent, name).map(|()| fs::remove_dir(path)),
         (1..5, _) => {
-            let to = entry(store, other)?;
-            store
+            let to = entry(volume, other)?;
+            volume
                 .rename((parent, name), to, true)
                 .map(|()| fs::rename(path, model.join(other)))
         }
-        (5, _) => store.unlink(parent, name).map(|()| fs::remove_file(path)),
+        (5, _) => volume.unlink(parent, name).map(|()| fs::remove_file(path)),
         (6, Ok(number)) => {
-            let (parent, name) = entry(store, other)?;
-            store
+            let (parent, name) = entry(volume, other)?;
+            volume
                 .link(number, parent, name)
                 .map(|()| fs::hard_link(path, model.join(other)))
         }
-        (7, Ok(number)) => store.set_len(number, 0).map(|()| fs::write(path, "")),
+        (7, Ok(number)) => volume.set_len(number, 0).map(|()| fs::write(path, "")),
         (_, Ok(number)) => {
             let old = fs::read_to_string(&path).unwrap();
-            store
+            volume
                 .write(number, old.len() as u64, other.as_bytes())
                 .map(|_| fs::write(path, old + other))
         }
@@ -134,14 +134,14 @@ proptest! {
     ) {
         let [live, copy, model] = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let journal = Arc::new(Recorded { room: 2.into(), ..Recorded::default() });
-        let mut store = Store::load(live.path(), journal.clone()).unwrap();
-        store.set_inode(ROOT, inode(0o40_755)).unwrap();
-        store.finish_creation("").unwrap();
+        let mut volume = Volume::load(live.path(), journal.clone()).unwrap();
+        volume.set_inode(ROOT, inode(0o40_755)).unwrap();
+        volume.finish_creation("").unwrap();
         let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
         for (kind, one, other, room, restarts) in steps {
             *journal.room.lock().unwrap() = room;
             let mut state = picture(model.path());
-            change(&mut store, model.path(), kind, one, other).ok();
+            change(&mut volume, model.path(), kind, one, other).ok();
             let after = picture(model.path());
             for op in journal.ops.lock().unwrap().drain(..) {
                 replayer.apply(0, &OpRecord { tag: 0, op }).unwrap();
@@ -150,7 +150,7 @@ proptest! {
             }
             prop_assert_eq!(state, after);
             if restarts {
-                store = Store::load(live.path(), journal.clone()).unwrap();
+                volume = Volume::load(live.path(), journal.clone()).unwrap();
             }
         }
     }

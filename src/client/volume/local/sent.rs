@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::{LocalStore, remove, write};
+use super::{LocalVolume, remove, write};
 use crate::{
     client::{ClientError, small_file},
     pb::CopyPosition,
@@ -11,7 +11,7 @@ use crate::{
 
 const FILE: &str = "sent-from";
 
-impl LocalStore {
+impl LocalVolume {
     pub(crate) fn note_sent(directory: &Path, from: CopyPosition) -> Result<(), ClientError> {
         write(
             directory,

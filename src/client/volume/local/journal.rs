@@ -1,4 +1,4 @@
-//! A [`JournaledDir`] that holds a [store](crate::client::tree). It differs from others in three ways: a change that the disk refuses
+//! A [`JournaledDir`] that holds a [volume](crate::client::volume::format). It differs from others in three ways: a change that the disk refuses
 //! is undone, changes are sent only when the caller asks, and the local journal is freed as soon as it is durable.
 
 use std::{
@@ -12,10 +12,11 @@ use crate::{
     client::{
         Client, ClientError, MirrorHandle,
         journaled_dir::{
-            Beginning, COMPARED_BYTES, FoldOptions, JournaledDir, JournaledDirOptions, Local,
+            FoldOptions, JournaledDir, JournaledDirOptions, Mode,
+            open::{COMPARED_BYTES, open},
         },
-        local_journal::SEGMENT_BYTES,
-        tree::journal_name,
+        local_journal::{Beginning, Local, SEGMENT_BYTES},
+        volume::format::journal_name,
     },
     codec::ops::{Op, OpRecord},
     domain::{Offset, WorkerRef},
@@ -93,16 +94,16 @@ pub(super) fn trim(
         .map_err(|e| ClientError::local("release a part of", journal.path(), e))
 }
 
-/// The journal of a store, open for writing.
+/// The journal of a volume, open for writing.
 #[derive(Debug)]
-pub(crate) struct StoreJournal {
+pub(crate) struct VolumeJournal {
     dir: JournaledDir,
     marks: Mutex<Marks>,
     /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
     freed: Mutex<(u64, Offset)>,
 }
 
-impl StoreJournal {
+impl VolumeJournal {
     /// As [`JournaledDir::open`].
     pub(crate) async fn open(
         client: &Client,
@@ -113,7 +114,7 @@ impl StoreJournal {
             journal: Some(journal_name()),
             window_bytes: None,
         };
-        let mut dir = Box::pin(JournaledDir::open(client, worker, directory, options)).await?;
+        let mut dir = Box::pin(open(client, worker, directory, options, Mode::Volume)).await?;
         // The caller writes the files, so closing must sync all of them.
         dir.unclean = true;
         // Records of two epochs always differ, so the end of a journal tells whose it is.
@@ -254,7 +255,7 @@ impl StoreJournal {
         )
     }
 
-    /// As [`JournaledDir::close`]. Only when all is durable: a closed store that differs from the cluster is never replaced.
+    /// As [`JournaledDir::close`]. Only when all is durable: a closed volume that differs from the cluster is never replaced.
     pub(crate) async fn close(self) -> Result<(), ClientError> {
         self.dir.close().await
     }

@@ -11,8 +11,10 @@ use rustix::{
     mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount},
 };
 
-use super::RUN_DIR;
-use crate::{client::restore::mounts, env::fs};
+use crate::{
+    client::{restore::mounts, volume::format::RUN_DIR},
+    env::fs,
+};
 
 /// The name under which `mount` shows a [`cover`].
 const COVER: &str = "dos-cluster-seal";
@@ -69,6 +71,12 @@ pub(crate) fn uncover(directory: &Path) -> io::Result<bool> {
         unmount(directory, UnmountFlags::DETACH)?;
     }
     Ok(is_covered)
+}
+
+/// Lifts any seal from a directory on which `run` has not mounted its files.
+pub(crate) fn lift_all(directory: &Path) -> io::Result<()> {
+    uncover(directory)?;
+    lift(fs::open(directory)?)
 }
 
 fn is_covered(directory: &Path) -> bool {

@@ -1,4 +1,4 @@
-//! The files of a store on the local disk. Every change of them goes through the journal.
+//! The files of a volume on the local disk. Every change of them goes through the journal.
 
 use std::{
     collections::HashMap, io, num::NonZeroU64, os::unix::fs::FileExt, path::Path, sync::Arc,
@@ -12,7 +12,7 @@ use rustix::{
 
 use super::quota::Quota;
 use crate::{
-    client::{StoreJournal, tree::Slot},
+    client::volume::{VolumeJournal, format::Slot},
     codec::ops::Op,
     env::fs::{self, File},
 };
@@ -31,19 +31,19 @@ const BEHIND_BYTES: u64 = 32 << 20;
 
 /// Where changes are recorded.
 pub(in crate::run) trait Journal {
-    /// As [`StoreJournal::record`].
+    /// As [`VolumeJournal::record`].
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize>;
 
-    /// As [`StoreJournal::freed`].
+    /// As [`VolumeJournal::freed`].
     fn freed(&self, _bytes: u64) {}
 
-    /// As [`StoreJournal::check_length`].
+    /// As [`VolumeJournal::check_length`].
     fn check_length(&self, _path: &str, _length: Option<u64>) -> io::Result<()> {
         Ok(())
     }
 }
 
-impl Journal for StoreJournal {
+impl Journal for VolumeJournal {
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize> {
         self.record(op, apply)
     }
@@ -67,7 +67,7 @@ pub(super) struct Files<J> {
 
 impl<J: Journal> Files<J> {
     pub(super) fn open(directory: &Path, journal: Arc<J>) -> io::Result<Self> {
-        fs::create_dir_all(&directory.join(crate::client::tree::DATA_DIR))?;
+        fs::create_dir_all(&directory.join(crate::client::volume::format::DATA_DIR))?;
         Ok(Self {
             journal,
             directory: fs::open(directory)?,

@@ -1,4 +1,4 @@
-//! `--max-size`: counts the blocks that the files of a store take on this host.
+//! `--max-size`: counts the blocks that the files of a volume take on this host.
 
 use std::{collections::HashMap, fs::File, ops::Range};
 

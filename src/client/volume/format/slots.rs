@@ -1,4 +1,4 @@
-//! The slots of a store's tables. All numbers are big-endian.
+//! The slots of a volume's tables. All numbers are big-endian.
 //!
 //! ```text
 //! slot    crc32c u32 of the body | length u16 | body            a free slot has the length 0
@@ -144,8 +144,8 @@ impl Slot for Name {
 }
 
 /// Reads a table; a missing one is empty.
-pub(super) fn read<S: Slot>(store: &Path) -> io::Result<Vec<Option<S>>> {
-    let (path, mut table) = (store.join(S::FILE), Vec::new());
+pub(super) fn read<S: Slot>(volume: &Path) -> io::Result<Vec<Option<S>>> {
+    let (path, mut table) = (volume.join(S::FILE), Vec::new());
     if !fs::exists(&path)? {
         return Ok(table);
     }

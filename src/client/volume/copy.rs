@@ -1,22 +1,21 @@
-//! Keeps a local copy of a [store](crate::client::tree) up to date, and promotes it to the one that is written. A standby, a restart
+//! Keeps a local copy of a [volume](crate::client::volume::format) up to date, and promotes it to the one that is written. A standby, a restart
 //! and a start on a new host all take this path.
 
 use std::{io, path::Path, time::Duration};
 
-use super::{
-    options::{OnProgress, Restore, RestoreOptions},
-    overwritten, room,
-    staging::Staging,
-    strategy::{Found, Strategy},
-    takeover,
-};
 use crate::{
     client::{
         Client, ClientError,
         beginning::Hold,
-        identity::{FOLDED_FILE, IDENTITY_FILE, this_boot},
-        journaled_dir::{Examined, LocalStore, Provenance, StoreJournal},
-        tree,
+        identity::Provenance,
+        restore::{
+            OnProgress, RestoreOptions, takeover,
+            volume::{lacks_space, restore_volume},
+        },
+        volume::{
+            format,
+            local::{Examined, LocalVolume, VolumeJournal},
+        },
     },
     domain::{Epoch, JournalRef, Offset, TakenOver},
     env::{fs, task, time},
@@ -28,7 +27,7 @@ const OFFER_EVERY: Duration = Duration::from_secs(5);
 
 /// The copy in the directory `options.to`. The caller keeps other processes out of it and of its parent.
 #[derive(Debug)]
-pub(crate) struct StoreCopy {
+pub(crate) struct VolumeCopy {
     client: Client,
     options: RestoreOptions,
     /// This process, for people.
@@ -45,7 +44,7 @@ pub(crate) struct StoreCopy {
     hold: Option<Hold>,
 }
 
-impl StoreCopy {
+impl VolumeCopy {
     pub(crate) fn new(client: Client, options: RestoreOptions, host: String) -> Self {
         Self {
             client,
@@ -69,7 +68,7 @@ impl StoreCopy {
         {
             Some(known) => known,
             None => {
-                let mut found = Box::pin(LocalStore::examine(
+                let mut found = Box::pin(LocalVolume::examine(
                     &self.client,
                     &self.options.worker,
                     &self.options.to,
@@ -87,21 +86,21 @@ impl StoreCopy {
     pub(crate) fn former(&self) -> Option<(CopyPosition, bool)> {
         let known = self.known.as_ref();
         let is_ahead =
-            known.is_some_and(|it| it.former.is_some() && matches!(it.store, LocalStore::Ahead));
+            known.is_some_and(|it| it.former.is_some() && matches!(it.volume, LocalVolume::Ahead));
         self.former.map(|position| (position, is_ahead))
     }
 
     /// Has a copy that waits for its turn, or for another host, examined anew at its next use.
     pub(crate) fn reconsider(&mut self) {
         self.known
-            .take_if(|it| matches!(it.store, LocalStore::Ahead | LocalStore::Overtaken));
+            .take_if(|it| matches!(it.volume, LocalVolume::Ahead | LocalVolume::Overtaken));
     }
 
     /// Has the copy restored at its next use.
     pub(crate) fn give_up(&mut self, damage: String) -> Result<(), ClientError> {
         self.known = None;
         self.note_damage(Some(damage));
-        LocalStore::distrust(&self.options.to)
+        LocalVolume::distrust(&self.options.to)
     }
 
     fn note_damage(&mut self, found: Option<String>) {
@@ -113,7 +112,7 @@ impl StoreCopy {
 
     /// Replaces a stale copy by the cluster's. Fences nobody.
     pub(crate) async fn refresh(&mut self, on_progress: OnProgress<'_>) -> Result<(), ClientError> {
-        if let LocalStore::Stale = self.examine().await?.store {
+        if let LocalVolume::Stale = self.examine().await?.volume {
             Box::pin(self.restore(None, on_progress)).await?;
         }
         Ok(())
@@ -123,7 +122,7 @@ impl StoreCopy {
     async fn catch_up(&mut self) -> Result<Option<Offset>, ClientError> {
         // A cut of a torn record or a new cluster id ends the first attempt, but may have left the copy valid.
         for _ in 0..2 {
-            let LocalStore::Follows(replica) = &mut self.examine().await?.store else {
+            let LocalVolume::Follows(replica) = &mut self.examine().await?.volume else {
                 return Ok(None);
             };
             match (Box::pin(replica.catch_up()).await, replica.damage.take()) {
@@ -137,8 +136,8 @@ impl StoreCopy {
             }
         }
         let known = self.examine().await?;
-        if let LocalStore::Follows(_) = known.store {
-            known.store = LocalStore::Stale;
+        if let LocalVolume::Follows(_) = known.volume {
+            known.volume = LocalVolume::Stale;
         }
         Ok(None)
     }
@@ -148,7 +147,7 @@ impl StoreCopy {
         if self.catch_up().await?.is_none() {
             return Ok(false);
         }
-        if let LocalStore::Follows(replica) = &mut self.examine().await?.store {
+        if let LocalVolume::Follows(replica) = &mut self.examine().await?.volume {
             replica.watch(verify_every).await;
             match (replica.damage.take(), self.repaired.take()) {
                 (Some(damage), Some(repaired)) if damage == repaired => {
@@ -171,21 +170,24 @@ impl StoreCopy {
     pub(crate) async fn promote(
         &mut self,
         on_progress: OnProgress<'_>,
-    ) -> Result<(StoreJournal, Epoch), ClientError> {
+    ) -> Result<(VolumeJournal, Epoch), ClientError> {
         let (client, options, journal) =
             (self.client.clone(), self.options.clone(), self.journal());
         client.find_leader().await;
         self.known
-            .take_if(|it| !matches!(it.store, LocalStore::Follows(_)));
-        if let LocalStore::Follows(replica) = &mut self.examine().await?.store {
+            .take_if(|it| !matches!(it.volume, LocalVolume::Follows(_)));
+        if let LocalVolume::Follows(replica) = &mut self.examine().await?.volume {
             replica.check(false).await;
         }
         // IMPORTANT: before the takeover. What is known may be of a cluster that was restored since.
         self.catch_up().await?;
         self.send_if_ahead().await?;
         let mut taken = takeover::take_over(&client, &options).await?;
-        match (self.catch_up().await?, self.known.take().map(|it| it.store)) {
-            (Some(end), Some(LocalStore::Follows(mut replica))) => {
+        match (
+            self.catch_up().await?,
+            self.known.take().map(|it| it.volume),
+        ) {
+            (Some(end), Some(LocalVolume::Follows(mut replica))) => {
                 if taken
                     .journals
                     .get(&journal.journal)
@@ -197,7 +199,7 @@ impl StoreCopy {
             }
             _ => Box::pin(self.restore(Some(&mut taken), on_progress)).await?,
         }
-        let open = || StoreJournal::open(&client, &options.worker, &options.to);
+        let open = || VolumeJournal::open(&client, &options.worker, &options.to);
         let opened = match open().await {
             Err(ClientError::LocalState { why, .. }) => {
                 self.give_up(format!("its journal is damaged: {why}"))?;
@@ -213,13 +215,13 @@ impl StoreCopy {
 
     /// Sends what the cluster lacks. If that went back, tells the other hosts which of their copies it has now.
     async fn send_if_ahead(&mut self) -> Result<(), ClientError> {
-        let store = self.options.to.clone();
+        let volume = self.options.to.clone();
         let known = self.examine().await?;
         let (former, mut continued) = (known.former, known.backup);
-        match known.store {
-            LocalStore::Ahead => {
+        match known.volume {
+            LocalVolume::Ahead => {
                 if let Some(position) = former {
-                    LocalStore::note_sent(&store, position)?;
+                    LocalVolume::note_sent(&volume, position)?;
                 }
                 let offer = async {
                     while let Some(position) = former {
@@ -229,26 +231,26 @@ impl StoreCopy {
                     std::future::pending().await
                 };
                 tokio::select! {
-                    sent = LocalStore::send(&self.client, &self.options.worker, &self.options.to) => sent?,
+                    sent = LocalVolume::send(&self.client, &self.options.worker, &self.options.to) => sent?,
                     () = offer => {}
                 }
                 (continued, self.known) = (former, None);
             }
-            LocalStore::Overtaken => {
+            LocalVolume::Overtaken => {
                 return Err(ClientError::Refused {
                     what: format!("take worker {} over", self.options.worker),
                     why: "another host is sending a newer copy; wait for that".into(),
                 });
             }
-            LocalStore::Follows(_) => {
-                continued = continued.or_else(|| LocalStore::sent_from(&store))
+            LocalVolume::Follows(_) => {
+                continued = continued.or_else(|| LocalVolume::sent_from(&volume))
             }
-            LocalStore::Stale => {}
+            LocalVolume::Stale => {}
         }
         if let Some(position) = continued
             && self.report(Report::Continued(position)).await
         {
-            LocalStore::forget_sent(&store)?;
+            LocalVolume::forget_sent(&volume)?;
         }
         self.examine().await.map(drop)
     }
@@ -267,7 +269,7 @@ impl StoreCopy {
     }
 
     fn journal(&self) -> JournalRef {
-        self.options.worker.journal(tree::journal_name())
+        self.options.worker.journal(format::journal_name())
     }
 
     /// Replaces the copy, which holds nothing that the cluster lacks. It stays until the new one is whole, unless its space is needed.
@@ -276,22 +278,24 @@ impl StoreCopy {
         mut taken: Option<&mut TakenOver>,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ClientError> {
-        let store = self.options.to.clone();
-        match self.seed(taken.as_deref_mut(), on_progress).await {
-            Err(error) if lacks_space(&error) && store.exists() => {
+        let (client, options, volume) = (&self.client, &self.options, self.options.to.clone());
+        self.known = None;
+        let hold = match restore_volume(client, options, taken.as_deref_mut(), on_progress).await {
+            Err(error) if lacks_space(&error) && volume.exists() => {
                 tracing::warn!(
                     "the stale local copy is removed, because its space is needed for the restore"
                 );
                 let removed = task::blocking({
-                    let store = store.clone();
-                    move || discard(&store)
+                    let volume = volume.clone();
+                    move || discard(&volume)
                 })
                 .await;
-                removed.map_err(|e| ClientError::local("remove", store, e))?;
-                self.seed(taken, on_progress).await?;
+                removed.map_err(|e| ClientError::local("remove", volume, e))?;
+                restore_volume(client, options, taken, on_progress).await?
             }
-            seeded => seeded?,
-        }
+            restored => restored?,
+        };
+        self.hold = Some(hold);
         if let Some(damage) = self.damage.take() {
             tracing::warn!(worker = %self.options.worker, "the damaged local copy was repaired from the cluster");
             self.repaired = Some(damage.clone());
@@ -299,90 +303,14 @@ impl StoreCopy {
         }
         Ok(())
     }
-
-    /// Restores the store, without syncing it. Only after a takeover is an incomplete end cut off in the cluster, too.
-    async fn seed(
-        &mut self,
-        taken: Option<&mut TakenOver>,
-        on_progress: OnProgress<'_>,
-    ) -> Result<(), ClientError> {
-        let cluster = self.client.cluster_id();
-        self.known = None;
-        let options = &RestoreOptions {
-            endpoint: None,
-            native: true,
-            ..self.options.clone()
-        };
-        let client = &self.client;
-        let mut restore = Restore::new(client, self.options.clone(), on_progress).await?;
-        let found = Found::find(client, options).await?;
-        let mut unfenced = None;
-        let written = taken.is_some();
-        let taken = match taken {
-            Some(taken) => taken,
-            None => unfenced.insert(restore.without_takeover(&found).await?),
-        };
-        taken.journals.retain(|name, _| tree::is_store(name));
-        let tail = overwritten::foldable(taken).map_or(Offset::ZERO, |(_, tail)| tail);
-        self.hold = Some(client.with_beginning(tail).hold(self.journal()));
-        let (needed, mut strategy) = (found.needed(), found.strategy);
-        let place = strategy.staging();
-        let (staging, _) = Staging::make(&place, Epoch(0))?;
-        room::check(client, &place.parent, &[strategy.need(options, &needed)]).await?;
-        restore.remake(&mut strategy, &staging, taken).await?;
-        let Strategy::Native(native) = strategy else {
-            unreachable!("the options ask for a native worker");
-        };
-        let id = found.answer.journals.iter().find(|it| {
-            it.journal
-                .as_ref()
-                .is_some_and(|it| it.journal == tree::JOURNAL)
-        });
-        let mut provenance =
-            Provenance::of_store(client, &options.worker, id.map_or(0, |it| it.id)).await?;
-        // IMPORTANT: the old copy may be newer than a cluster that was restored meanwhile.
-        if client.cluster_id() != cluster {
-            return Err(ClientError::JournalCut {
-                journal: self.journal(),
-            });
-        }
-        (provenance.cluster, provenance.written) = (cluster, written.then_some(taken.epoch));
-        // Not on another thread, which would go on after this is cancelled.
-        LocalStore::note_restored(&staging.files())?;
-        native.add_journals(options, &staging, taken, &provenance, this_boot())?;
-        replace(&staging, &options.to)
-    }
 }
 
-/// Puts the staged store into place; the old one is removed with the staging directory.
-fn replace(staging: &Staging, store: &Path) -> Result<(), ClientError> {
-    let replace = || {
-        // IMPORTANT: after a power loss these two must be whole, to show that the rest is not.
-        for name in [IDENTITY_FILE, FOLDED_FILE] {
-            let path = staging.files().join(name);
-            if fs::exists(&path)? {
-                fs::open(&path)?.sync_all()?;
-            }
-        }
-        if fs::exists(store)? {
-            fs::rename(store, &staging.journals().join("replaced"))?;
-        }
-        fs::rename(&staging.files(), store)
-    };
-    replace().map_err(|e| ClientError::local("replace", store, e))
-}
-
-fn lacks_space(error: &ClientError) -> bool {
-    room::is_refusal(error)
-        || matches!(error, ClientError::Local { source, .. } if fs::is_full(source))
-}
-
-/// Removes a store. After a crash the next restore takes the rest for its own leftover.
-fn discard(store: &Path) -> io::Result<()> {
-    let rest = store.with_extension("restoring-0");
+/// Removes a volume. After a crash the next restore takes the rest for its own leftover.
+fn discard(volume: &Path) -> io::Result<()> {
+    let rest = volume.with_extension("restoring-0");
     if fs::exists(&rest)? {
         fs::remove_tree(&rest)?;
     }
-    fs::rename(store, &rest)?;
+    fs::rename(volume, &rest)?;
     fs::remove_tree(&rest)
 }

@@ -1,8 +1,8 @@
-//! The file system on a [store](crate::client::tree), without FUSE. The kernel checks permissions and types, and that no directory is
+//! The file system on a [volume](crate::client::volume::format), without FUSE. The kernel checks permissions and types, and that no directory is
 //! moved into itself.
 //!
 //! A change is committed by one write. What is left to do after it (freeing a replaced name, removing a nameless inode, writing times)
-//! may fail on a full disk, and is repeated by [`Store::tidy`].
+//! may fail on a full disk, and is repeated by [`Volume::tidy`].
 
 mod files;
 mod names;
@@ -21,7 +21,7 @@ use rustix::{
 use crate::{
     client::{
         ClientError,
-        tree::{FORMAT, FORMAT_FILE, Inode, ROOT, Slot, Tree, data_path},
+        volume::format::{FORMAT, FORMAT_FILE, Inode, ROOT, Slot, Tree, data_path},
     },
     env::fs::File,
 };
@@ -60,9 +60,9 @@ pub(super) struct Stat {
     pub(super) blocks: u64,
 }
 
-/// A store that is being written.
+/// A volume that is being written.
 #[derive(Debug)]
-pub(super) struct Store<J> {
+pub(super) struct Volume<J> {
     files: Files<J>,
     tree: Tree,
     /// By inode.
@@ -77,15 +77,15 @@ pub(super) struct Store<J> {
     orphans: Vec<usize>,
     /// Inodes whose times are newer than their slots.
     touched: BTreeSet<usize>,
-    /// Whether a name or the end of a file was removed since [`Store::take_has_removed`].
+    /// Whether a name or the end of a file was removed since [`Volume::take_has_removed`].
     has_removed: bool,
 }
 
-impl<J: Journal> Store<J> {
+impl<J: Journal> Volume<J> {
     pub(super) fn load(directory: &Path, journal: Arc<J>) -> Result<Self, ClientError> {
         let mut tree = Tree::load(directory)?;
         tree.inodes.resize(tree.inodes.len().max(ROOT + 1), None);
-        let mut store = Self {
+        let mut volume = Self {
             files: Files::open(directory, journal)
                 .map_err(|e| ClientError::local("open", directory, e))?,
             references: vec![References::default(); tree.inodes.len()],
@@ -98,29 +98,31 @@ impl<J: Journal> Store<J> {
             touched: BTreeSet::new(),
             has_removed: false,
         };
-        store.references[ROOT].names = 1;
-        for slot in (0..store.tree.names.len()).rev() {
-            match &store.tree.names[slot] {
-                None => store.free_names.push(slot),
-                Some(name) if store.tree.entries[&name.key()] != slot => store.replaced.push(slot),
-                Some(_) => store.count(slot),
+        volume.references[ROOT].names = 1;
+        for slot in (0..volume.tree.names.len()).rev() {
+            match &volume.tree.names[slot] {
+                None => volume.free_names.push(slot),
+                Some(name) if volume.tree.entries[&name.key()] != slot => {
+                    volume.replaced.push(slot)
+                }
+                Some(_) => volume.count(slot),
             }
         }
-        for number in (ROOT + 1..store.tree.inodes.len()).rev() {
-            match store.tree.inodes[number] {
-                None => store.free_inodes.push(number),
-                Some(_) if store.references[number].names == 0 => store.orphans.push(number),
+        for number in (ROOT + 1..volume.tree.inodes.len()).rev() {
+            match volume.tree.inodes[number] {
+                None => volume.free_inodes.push(number),
+                Some(_) if volume.references[number].names == 0 => volume.orphans.push(number),
                 Some(_) => {}
             }
         }
-        Ok(store)
+        Ok(volume)
     }
 
     /// Refuses with ENOSPC what would make the files larger than this, with their tables.
     pub(super) fn limit(&mut self, bytes_max: u64) -> io::Result<()> {
         let inodes = self.tree.inodes.iter().enumerate();
         let data = inodes.filter_map(|(number, inode)| inode.map(|_| data_path(number)));
-        let tables = [Inode::FILE, crate::client::tree::Name::FILE].map(str::to_owned);
+        let tables = [Inode::FILE, crate::client::volume::format::Name::FILE].map(str::to_owned);
         self.files.limit(bytes_max, data.chain(tables))
     }
 
@@ -132,7 +134,7 @@ impl<J: Journal> Store<J> {
         &self.files.journal
     }
 
-    /// What [`Store::finish_creation`] was given; `None` before that.
+    /// What [`Volume::finish_creation`] was given; `None` before that.
     pub(super) fn origin(&self) -> Option<&str> {
         self.tree.origin.as_deref()
     }
@@ -175,7 +177,7 @@ impl<J: Journal> Store<J> {
         })
     }
 
-    /// Like [`Store::stat`], and keeps the inode until [`Store::forget`].
+    /// Like [`Volume::stat`], and keeps the inode until [`Volume::forget`].
     pub(super) fn hold(&mut self, number: usize) -> io::Result<Stat> {
         let stat = self.stat(number)?;
         self.references[number].lookups += 1;

@@ -4,12 +4,12 @@ use std::{future::Future, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 
-use super::{
-    Client, ClientError,
-    call::{NodeCall, Plan, stub},
-    calls::unary,
-};
 use crate::{
+    client::{
+        Client, ClientError,
+        call::{NodeCall, Plan, stub},
+        calls::unary,
+    },
     codec::wire::worker_to_pb,
     domain::{ChangeLease, Rejected, WorkerRef},
     env::time,

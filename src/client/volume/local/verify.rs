@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use crate::{
     client::{
         Client, ClientError, Floor, mirror,
-        tree::{DATA_DIR, read_data},
+        volume::format::{DATA_DIR, read_data},
     },
     codec::ops::{
         Op, OpReader, Record,
@@ -403,10 +403,10 @@ mod tests {
 
     /// What is said of a local file, where the cluster had `ab`, a hole, `ef` and a hole, and has `changes` since.
     fn damage(name: &str, content: &[u8], changes: &[Op]) -> Option<String> {
-        let store = tempfile::tempdir().unwrap();
-        fs::create_dir(store.path().join(DATA_DIR)).unwrap();
+        let volume = tempfile::tempdir().unwrap();
+        fs::create_dir(volume.path().join(DATA_DIR)).unwrap();
         fs::write_all_at(
-            &fs::open_or_create(&store.path().join(name)).unwrap(),
+            &fs::open_or_create(&volume.path().join(name)).unwrap(),
             content,
             0,
         )
@@ -417,7 +417,7 @@ mod tests {
             encode(&OpRecord { tag: 0, op }, &mut records).unwrap();
         }
         let changed = Arc::new(Mutex::new(changed));
-        let mut comparison = Comparison::new(store.path(), Arc::downgrade(&changed));
+        let mut comparison = Comparison::new(volume.path(), Arc::downgrade(&changed));
         let compared = comparison
             .compare(records.freeze())
             .and_then(|()| comparison.finish());

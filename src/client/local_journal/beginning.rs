@@ -49,38 +49,38 @@ impl MadeFiles {
     }
 
     #[cfg(feature = "cli")]
-    pub(super) fn count(&self) -> u64 {
+    pub(in crate::client) fn count(&self) -> u64 {
         self.0.len() as u64
     }
 
     #[cfg(feature = "cli")]
-    pub(super) fn least_length(&self, path: &[u8]) -> Option<u64> {
+    pub(in crate::client) fn least_length(&self, path: &[u8]) -> Option<u64> {
         self.0.get(path).copied()
     }
 
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Bytes) -> bool) {
+    pub(in crate::client) fn retain(&mut self, mut keep: impl FnMut(&Bytes) -> bool) {
         self.0.retain(|path, _| keep(path));
     }
 
-    pub(super) fn extend(&mut self, more: Self) {
+    pub(in crate::client) fn extend(&mut self, more: Self) {
         self.0.extend(more.0);
     }
 
     /// Adds files of which only the names are known.
-    pub(super) fn add_paths(&mut self, paths: &[Bytes]) {
+    pub(in crate::client) fn add_paths(&mut self, paths: &[Bytes]) {
         for path in paths {
             self.0.entry(path.clone()).or_default();
         }
     }
 
     /// The paths, in order.
-    pub(super) fn paths(&self) -> Vec<Bytes> {
+    pub(in crate::client) fn paths(&self) -> Vec<Bytes> {
         let mut paths: Vec<_> = self.0.keys().cloned().collect();
         paths.sort_unstable();
         paths
     }
 
-    pub(super) fn lengths(&self) -> Vec<(Bytes, u64)> {
+    pub(in crate::client) fn lengths(&self) -> Vec<(Bytes, u64)> {
         self.0.clone().into_iter().collect()
     }
 }
@@ -94,12 +94,15 @@ pub(in crate::client) struct Beginning {
 
 impl Beginning {
     /// Reads where the journal in a directory begins: at 0, unless it was folded here.
-    pub(super) fn read(directory: &Path, journal: &JournalName) -> Result<Self, ClientError> {
+    pub(in crate::client) fn read(
+        directory: &Path,
+        journal: &JournalName,
+    ) -> Result<Self, ClientError> {
         Self::read_from(FOLDED_FILE, directory, journal).map(Option::unwrap_or_default)
     }
 
     /// Reads it from a file of the directory; `None` if that is missing, or is about another journal.
-    pub(super) fn read_from(
+    pub(in crate::client) fn read_from(
         file: &str,
         directory: &Path,
         journal: &JournalName,
@@ -139,17 +142,21 @@ impl Beginning {
     }
 
     /// Whether what is before it is worth giving back.
-    pub(super) fn is_long(&self) -> bool {
+    pub(in crate::client) fn is_long(&self) -> bool {
         self.at.0 >= RELEASED_BYTES_MIN
     }
 
     /// Writes it, durably.
-    pub(super) fn write(&self, directory: &Path, journal: &JournalName) -> Result<(), ClientError> {
+    pub(in crate::client) fn write(
+        &self,
+        directory: &Path,
+        journal: &JournalName,
+    ) -> Result<(), ClientError> {
         self.write_as(FOLDED_FILE, directory, journal)
     }
 
     /// Writes it to a file of the directory, durably.
-    pub(super) fn write_as(
+    pub(in crate::client) fn write_as(
         &self,
         file: &str,
         directory: &Path,
@@ -189,14 +196,18 @@ impl Beginning {
     }
 
     /// Frees the space of what is before it.
-    pub(super) fn release(&self, journal: &Segments) -> Result<(), ClientError> {
+    pub(in crate::client) fn release(&self, journal: &Segments) -> Result<(), ClientError> {
         let released = journal.release(Offset(self.at.0.saturating_sub(LEFT_BYTES)));
         let padded = released.and_then(|()| journal.pad(self.at));
         padded.map_err(|error| ClientError::local("release a part of", journal.path(), error))
     }
 
     /// Creates a journal that begins and ends here.
-    pub(super) fn create(&self, directory: &Path, name: &JournalName) -> io::Result<Segments> {
+    pub(in crate::client) fn create(
+        &self,
+        directory: &Path,
+        name: &JournalName,
+    ) -> io::Result<Segments> {
         let journal = Segments::open(directory, name)?;
         journal.set_end(self.at)?;
         journal.pad(self.at)?;

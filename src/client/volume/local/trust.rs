@@ -1,7 +1,7 @@
-//! Whether a store has all that was written to it. Nothing in it is synced while it is in use, so it is whole only as long as the
+//! Whether a volume has all that was written to it. Nothing in it is synced while it is in use, so it is whole only as long as the
 //! kernel keeps its pages: in the same boot, while its file system stays mounted, and until a write to the disk fails.
 //!
-//! A file in the store names the mounted file system. It needs no sync, because a lost or older one matches no later mount.
+//! A file in the volume names the mounted file system. It needs no sync, because a lost or older one matches no later mount.
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
@@ -25,7 +25,7 @@ pub(super) fn is_noted(directory: &Path) -> bool {
     has_text(directory, FILE, &file_system(directory))
 }
 
-/// Notes that the store is whole now.
+/// Notes that the volume is whole now.
 pub(super) fn note(directory: &Path) -> Result<(), ClientError> {
     match is_noted(directory) {
         true => Ok(()),

@@ -1,7 +1,7 @@
-//! The format of a *store*: the file system of `dos-cluster run`, kept in the files of a [`JournaledDir`](super::JournaledDir).
+//! The format of a *volume*: the file system of `dos-cluster run`, kept in the files of a [`JournaledDir`](crate::client::JournaledDir).
 //!
 //! ```text
-//! format    the version; written last when a store is created
+//! format    the version; written last when a volume is created
 //! inodes    slot N: type, mode, owner and times of inode N
 //! names     slots: directory, name, inode, sequence number
 //! data/N    the content of inode N, or the target of a symbolic link; missing if it is empty
@@ -12,8 +12,7 @@
 //! does not exist.
 
 mod export;
-#[cfg(feature = "cli")]
-pub(crate) mod seal;
+
 mod slots;
 
 use std::{
@@ -30,15 +29,18 @@ pub(crate) use export::{Content, export};
 pub(crate) use slots::Slot;
 pub(crate) use slots::{Inode, Name};
 
-use super::{ClientError, small_file};
-use crate::{domain::JournalName, env::fs};
+use crate::{
+    client::{ClientError, small_file},
+    domain::JournalName,
+    env::fs,
+};
 
-/// The name of a store's journal, by which a store is recognised.
-pub(crate) const JOURNAL: &str = crate::domain::history::STORE_JOURNAL;
+/// The name of a volume's journal, by which a volume is recognised.
+pub(crate) const JOURNAL: &str = crate::domain::history::VOLUME_JOURNAL;
 /// What `run` keeps below its mount, and locks.
 pub(crate) const RUN_DIR: &str = ".dos";
-/// The store in that.
-pub(crate) const STORE_DIR: &str = "store";
+/// The volume in that.
+pub(crate) const VOLUME_DIR: &str = "store";
 pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = "format";
 /// The first line of that file.
@@ -51,29 +53,29 @@ pub(crate) fn journal_name() -> JournalName {
     JournalName::new(JOURNAL).expect("a valid name")
 }
 
-pub(crate) fn is_store(journal: &JournalName) -> bool {
+pub(crate) fn is_volume(journal: &JournalName) -> bool {
     journal.as_str() == JOURNAL
 }
 
-/// The store in a directory that `run` was given, if it has one.
-pub(crate) fn store_in(directory: &Path) -> Option<PathBuf> {
-    let store = directory.join(RUN_DIR).join(STORE_DIR);
-    fs::exists(&store.join(JOURNAL)).ok()?.then_some(store)
+/// The volume in a directory that `run` was given, if it has one.
+pub(crate) fn volume_in(directory: &Path) -> Option<PathBuf> {
+    let volume = directory.join(RUN_DIR).join(VOLUME_DIR);
+    fs::exists(&volume.join(JOURNAL)).ok()?.then_some(volume)
 }
 
 /// Where a directory has its worker's identity and journals.
 pub(crate) fn home_in(directory: &Path) -> PathBuf {
-    store_in(directory).unwrap_or_else(|| directory.to_owned())
+    volume_in(directory).unwrap_or_else(|| directory.to_owned())
 }
 
 pub(crate) fn data_path(inode: usize) -> String {
     format!("{DATA_DIR}/{inode}")
 }
 
-/// The tables of a store.
+/// The tables of a volume.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    /// What follows the version in `format`; `None` if the creation of the store was not finished.
+    /// What follows the version in `format`; `None` if the creation of the volume was not finished.
     pub(crate) origin: Option<String>,
     pub(crate) inodes: Vec<Option<Inode>>,
     /// By slot; also those that a rename has replaced.
@@ -83,14 +85,14 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Reads and checks the tables. A store may come from anybody who may write the worker.
-    pub(crate) fn load(store: &Path) -> Result<Self, ClientError> {
+    /// Reads and checks the tables. A volume may come from anybody who may write the worker.
+    pub(crate) fn load(volume: &Path) -> Result<Self, ClientError> {
         let next = "use the version of dos-cluster that wrote it";
-        let format = small_file::read(&store.join(FORMAT_FILE), 4096, next)?;
+        let format = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?;
         let origin = format.filter(|text| !text.is_empty()).map(|text| {
             let origin = text.strip_prefix(FORMAT).map(str::to_owned);
             origin.ok_or_else(|| ClientError::LocalState {
-                path: store.to_owned(),
+                path: volume.to_owned(),
                 why: format!(
                     "its format is {:?}",
                     text.lines().next().unwrap_or_default()
@@ -98,11 +100,11 @@ impl Tree {
                 next: next.into(),
             })
         });
-        Self::read(store, origin.transpose()?)
-            .map_err(|e| ClientError::local("load the store", store, e))
+        Self::read(volume, origin.transpose()?)
+            .map_err(|e| ClientError::local("load the volume", volume, e))
     }
 
-    /// What an error of [`Tree::load`] says about the store, without its path.
+    /// What an error of [`Tree::load`] says about the volume, without its path.
     #[cfg(feature = "cli")]
     pub(crate) fn damage(error: &ClientError) -> String {
         match error {
@@ -112,11 +114,11 @@ impl Tree {
         }
     }
 
-    fn read(store: &Path, origin: Option<String>) -> io::Result<Self> {
+    fn read(volume: &Path, origin: Option<String>) -> io::Result<Self> {
         let mut tree = Self {
             origin,
-            inodes: slots::read(store)?,
-            names: slots::read(store)?,
+            inodes: slots::read(volume)?,
+            names: slots::read(volume)?,
             entries: BTreeMap::new(),
         };
         let sequence = |slot: usize| tree.names[slot].as_ref().map(|name| name.sequence);

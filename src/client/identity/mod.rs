@@ -11,13 +11,17 @@
 //!
 //! A second file beside it is locked while a process uses the directory: a worker, or a restore that replaces it.
 
+mod provenance;
+
 use std::{collections::BTreeMap, path::Path};
 
-use super::{ClientError, journaled_dir::Provenance, replay::PathMap, small_file, tree};
+use super::{ClientError, replay::PathMap, small_file};
 use crate::{
     domain::{Epoch, JournalKind, JournalName, WorkerRef, journal::is_fold_copy},
     env::fs::{self, Locked},
 };
+
+pub(super) use provenance::{Provenance, cluster_id};
 
 /// Name of the identity file in a worker's directory.
 pub const IDENTITY_FILE: &str = ".dos-worker";
@@ -57,6 +61,16 @@ pub struct WorkerIdentity {
 }
 
 impl WorkerIdentity {
+    /// That of a directory without journals.
+    pub(super) fn new(worker: &WorkerRef, epoch: Epoch) -> Self {
+        Self {
+            worker: worker.clone(),
+            epoch,
+            in_use: None,
+            journals: BTreeMap::new(),
+        }
+    }
+
     /// Reads the identity of a directory; `None` if it has none.
     ///
     /// # Errors
@@ -196,16 +210,22 @@ impl DirectoryLock {
     /// Locks a directory, or fails at once if another process has it.
     pub(super) fn take(directory: &Path) -> Result<Self, ClientError> {
         let path = directory.join(LOCK_FILE);
-        let failed = |what: &'static str| {
-            let path = path.clone();
-            move |error| ClientError::local(what, path, error)
-        };
-        let file = fs::open_or_create(&path).map_err(failed("open"))?;
+        Self::on(fs::open_or_create(&path), &path, directory)
+    }
+
+    /// The same by another file, which was just opened at `path`.
+    pub(super) fn on(
+        opened: std::io::Result<fs::File>,
+        path: &Path,
+        directory: &Path,
+    ) -> Result<Self, ClientError> {
+        let failed = |what: &'static str| move |error| ClientError::local(what, path, error);
+        let file = opened.map_err(failed("open"))?;
         if !fs::lock_exclusive(&file).map_err(failed("lock"))? {
             return Err(in_use(directory));
         }
         // A restore may have replaced the directory meanwhile.
-        let same = small_file::is_still(&file, &path).map_err(failed("look at"))?;
+        let same = small_file::is_still(&file, path).map_err(failed("look at"))?;
         if !same {
             return Err(ClientError::LocalState {
                 path: directory.to_owned(),
@@ -216,33 +236,6 @@ impl DirectoryLock {
         Ok(Self {
             _file: Locked(file),
         })
-    }
-
-    /// Locks a directory that a worker or `run` has used before; returns `None` if there is none, or neither ever used it.
-    pub(super) fn take_if_used(directory: &Path) -> Result<Option<Self>, ClientError> {
-        if tree::store_in(directory).is_some() {
-            let path = directory.join(tree::RUN_DIR);
-            let failed = |error| ClientError::local("lock", &path, error);
-            let file = fs::open(&path).map_err(failed)?;
-            if !fs::lock_exclusive(&file).map_err(failed)? {
-                return Err(in_use(directory));
-            }
-            // A host that went down has left it sealed.
-            #[cfg(feature = "cli")]
-            tree::seal::uncover(directory)
-                .and_then(|_| fs::open(directory))
-                .and_then(tree::seal::lift)
-                .map_err(|error| ClientError::local("unseal", directory, error))?;
-            return Ok(Some(Self {
-                _file: Locked(file),
-            }));
-        }
-        let path = directory.join(LOCK_FILE);
-        match fs::exists(&path) {
-            Ok(true) => Self::take(directory).map(Some),
-            Ok(false) => Ok(None),
-            Err(error) => Err(ClientError::local("look at", path, error)),
-        }
     }
 }
 

@@ -1,0 +1,98 @@
+//! A local journal together with the files that it makes.
+
+use std::path::Path;
+
+use super::{Beginning, LocalJournal, MadeFiles, RESTORE, Scan};
+use crate::{
+    client::{
+        ClientError,
+        identity::{self, WorkerIdentity},
+        replay::{PathMap, ReplayError, Replayer},
+    },
+    codec::ops::OpRecord,
+    domain::{JournalName, Offset},
+    env::task,
+};
+
+/// The local journal and files; locked during each change.
+#[derive(Debug)]
+pub(in crate::client) struct Local {
+    pub(in crate::client) journal: LocalJournal,
+    pub(in crate::client) files: Replayer,
+    /// The files that the journal has made.
+    pub(in crate::client) made: MadeFiles,
+    pub(in crate::client) next_tag: u64,
+    /// Set when a change failed half way, so that journal and files differ.
+    pub(in crate::client) broken: Option<ClientError>,
+}
+
+/// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
+/// out, and carries out those that may not have been.
+pub(in crate::client) fn settle(
+    directory: &Path,
+    mut journal: LocalJournal,
+    scan: Scan,
+    tail: Offset,
+    identity: &WorkerIdentity,
+) -> Result<Local, ClientError> {
+    if scan.whole < scan.length {
+        journal.cut(scan.whole)?;
+    }
+    let map = PathMap::new(directory.to_owned());
+    let mut files = Replayer::new(map.clone());
+    let is_reserved =
+        |record: &OpRecord| identity::is_reserved(&map, record.op.path(), identity.journals.keys());
+    if identity.in_use.is_some()
+        && let Some((offset, record)) = &scan.last
+        && !is_reserved(record)
+    {
+        // The record may be in the journal but not in the file.
+        match files.apply(*offset, record) {
+            Ok(_) => {}
+            // The change was refused when it was made, too, and the process ended before it could remove the record.
+            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. })
+                if tail.0 <= *offset =>
+            {
+                journal.cut(Offset(*offset))?;
+            }
+            // A restore skipped it, too.
+            Err(ReplayError::RefusedPath { .. } | ReplayError::RefusedRange { .. }) => {}
+            Err(error) => return Err(replay_error(directory, error)),
+        }
+    }
+    Ok(Local {
+        journal,
+        files,
+        made: scan.made,
+        next_tag: 1,
+        broken: None,
+    })
+}
+
+/// Opens the local journal; also returns where it begins, and what is in it.
+pub(in crate::client) async fn open_local(
+    directory: &Path,
+    journal: &JournalName,
+) -> Result<(Offset, LocalJournal, Scan), ClientError> {
+    let (directory, journal) = (directory.to_owned(), journal.clone());
+    let opening = move || {
+        let beginning = Beginning::read(&directory, &journal)?;
+        let begin = beginning.at;
+        LocalJournal::open(&directory, &journal, beginning)
+            .map(|(local, scan)| (begin, local, scan))
+    };
+    task::blocking(opening).await
+}
+
+/// Converts an error of applying a change to a client error.
+pub(in crate::client) fn replay_error(directory: &Path, error: ReplayError) -> ClientError {
+    match error {
+        ReplayError::Io { action, source, .. } => ClientError::local(action, directory, source),
+        ReplayError::Sync { path, source } => ClientError::local("sync", path, source),
+        other => ClientError::LocalState {
+            path: directory.to_owned(),
+            why: other.to_string(),
+            next: format!("its journal and its files differ now: {RESTORE}"),
+        },
+    }
+}

@@ -1,0 +1,27 @@
+//! A *volume*: the files of a worker of `dos-cluster run`. This is the client's half of `run`; the mount and the program are in `crate::run`.
+//!
+//! ```text
+//! format   how a file system is kept in the plain files of a journal
+//! local    one host's copy: whether it can be trusted, and how it is written or follows
+//! copy     keeps that up to date, and promotes it
+//! lease    the calls about the worker's lease
+//! seal     keeps other files out of its directory
+//! ```
+//!
+//! Every restore reads the format. The rest is built with the command line only.
+
+#[cfg(feature = "cli")]
+mod copy;
+pub(crate) mod format;
+#[cfg(feature = "cli")]
+mod lease;
+#[cfg(feature = "cli")]
+mod local;
+#[cfg(feature = "cli")]
+pub(crate) mod seal;
+
+#[cfg(feature = "cli")]
+pub(crate) use {
+    copy::VolumeCopy,
+    local::{LocalVolume, VolumeJournal},
+};
