@@ -4,7 +4,7 @@ use std::{
     io,
     os::unix::process::{CommandExt, ExitStatusExt},
     process::{Command, ExitStatus},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::MutexGuard,
 };
 
 use anyhow::Context as _;
@@ -15,6 +15,7 @@ use tokio::{
 };
 
 use crate::env::{
+    sync::Mutex,
     task,
     time::{self, Duration},
 };
@@ -27,7 +28,7 @@ type Awaited = Vec<(Pid, oneshot::Sender<ExitStatus>)>;
 /// The children whose exit status is wanted. Locked while one is started, so that it is not reaped before it is listed.
 fn awaited() -> MutexGuard<'static, Awaited> {
     static AWAITED: Mutex<Awaited> = Mutex::new(Vec::new());
-    AWAITED.lock().unwrap_or_else(PoisonError::into_inner)
+    AWAITED.lock()
 }
 
 /// Reaps every child that exits. From now on only a [`Child`] can be waited for.

@@ -1,12 +1,6 @@
 //! `dos-cluster run` and `export`, and the hidden command of the guard.
 
-use std::{
-    ffi::OsString,
-    io,
-    path::PathBuf,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{ffi::OsString, io, path::PathBuf, time::Duration};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -23,6 +17,7 @@ use crate::{
         signals,
     },
     domain::{JobName, WorkerName, WorkerRef},
+    env::sync::Mutex,
     run::{self, Event, Signals, guard, seal},
 };
 
@@ -165,7 +160,7 @@ impl Run {
         };
         let drawn = Mutex::new(None);
         let report = |event| {
-            let mut drawn = drawn.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut drawn = drawn.lock();
             match event {
                 Event::Note(text) => context.output.talk(&format!("note: {text}")),
                 Event::Ready(status) => service_manager::ready(status),

@@ -10,13 +10,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use tonic::{Request, Status, service::Interceptor};
 
 use crate::{
     codec::wire::{CLUSTER_HEADER, ErrorCode, unavailable},
+    env::sync::Mutex,
     pb,
 };
 
@@ -51,7 +52,7 @@ struct Known {
 
 impl Choice {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The id of the cluster, once there is one.

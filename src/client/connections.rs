@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     mem,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::env::{
     net::{CONNECTION_WINDOW_BYTES, ChannelOptions, Dialer, STREAM_WINDOW_BYTES},
+    sync::Mutex,
     task, time,
 };
 
@@ -77,10 +78,6 @@ pub(super) struct Place {
     _taken: Arc<()>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Connections {
     pub(super) fn new(options: ChannelOptions, dialer: Dialer) -> Self {
         Self {
@@ -107,11 +104,11 @@ impl Connections {
     }
 
     fn shared(&self, address: &str) -> Result<Channel, ClientError> {
-        if let Some(channel) = lock(&self.calls).get(address) {
+        if let Some(channel) = self.calls.lock().get(address) {
             return Ok(channel.clone());
         }
         let channel = self.open(address)?;
-        let mut calls = lock(&self.calls);
+        let mut calls = self.calls.lock();
         if calls.len() >= NODES_MAX {
             // Whoever is using the channel keeps it; the next use connects again.
             calls.pop_first();
@@ -122,7 +119,7 @@ impl Connections {
 
     /// A channel to `address` for one stream that carries much, and may be read slowly.
     pub(super) fn for_bulk(&self, address: &str) -> Result<BulkChannel, ClientError> {
-        let mut bulk = lock(&self.bulk);
+        let mut bulk = self.bulk.lock();
         let open = bulk.open.entry(address.to_owned()).or_default();
         let has_room = open.iter().any(|one| one.streams() < STREAMS_MAX);
         if !has_room && open.len() < BULK_MAX {
@@ -152,8 +149,8 @@ impl Connections {
 
     /// Forgets the connections to `address`, which may hang. Whoever is using one keeps it.
     pub(super) fn forget(&self, address: &str) {
-        lock(&self.calls).remove(address);
-        lock(&self.bulk).open.remove(address);
+        self.calls.lock().remove(address);
+        self.bulk.lock().open.remove(address);
     }
 
     fn open(&self, address: &str) -> Result<Channel, ClientError> {
@@ -176,7 +173,7 @@ async fn sweep(bulk: Weak<Mutex<Bulk>>) {
         let Some(bulk) = bulk.upgrade() else {
             return;
         };
-        let mut bulk = lock(&bulk);
+        let mut bulk = bulk.lock();
         bulk.open.retain(|_, open| {
             open.retain_mut(|one| one.streams() > 0 || mem::take(&mut one.is_used));
             !open.is_empty()
@@ -195,7 +192,7 @@ mod tests {
     const ADDRESS: &str = "127.0.0.1:7420";
 
     fn open(connections: &Connections) -> Vec<usize> {
-        let bulk = lock(&connections.bulk);
+        let bulk = connections.bulk.lock();
         let open = bulk.open.get(ADDRESS).into_iter().flatten();
         open.map(BulkConnection::streams).collect()
     }
@@ -217,7 +214,7 @@ mod tests {
         assert_eq!(open(&connections), [1], "the others are closed");
         taken.clear();
         time::sleep(3 * SWEEP_EVERY).await;
-        assert!(open(&connections).is_empty() && !lock(&connections.bulk).is_swept);
+        assert!(open(&connections).is_empty() && !connections.bulk.lock().is_swept);
         drop(take());
         assert_eq!(open(&connections), [0], "and it begins again");
     }

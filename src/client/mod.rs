@@ -57,7 +57,7 @@ pub(crate) mod volume;
 use std::{
     fmt,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -80,6 +80,7 @@ use crate::{
     domain::Offset,
     env::{
         net::{ChannelOptions, Dialer},
+        sync::Mutex,
         time,
         tls::{self, Credentials},
     },
@@ -232,8 +233,7 @@ impl Client {
     }
 
     fn directory(&self) -> MutexGuard<'_, Directory> {
-        let directory = &self.inner.directory;
-        directory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.directory.lock()
     }
 
     fn choice(&self) -> &choice::Choice {

@@ -91,7 +91,8 @@ fn style<E>(parsed: Result<ProgressStyle, E>) -> ProgressStyle {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use crate::env::sync::Mutex;
+    use std::sync::Arc;
 
     use indicatif::TermLike;
 
@@ -123,7 +124,7 @@ mod tests {
             self.write_str(text)
         }
         fn write_str(&self, text: &str) -> io::Result<()> {
-            self.0.lock().unwrap().push(text.to_owned());
+            self.0.lock().push(text.to_owned());
             Ok(())
         }
         fn clear_line(&self) -> io::Result<()> {
@@ -149,7 +150,7 @@ mod tests {
             let progress = Progress::drawn_at(target, total, template, long.clone());
             progress.set(total.unwrap_or(1000 << 20) / 2);
             progress.0.tick();
-            let lines = terminal.0.lock().unwrap().clone();
+            let lines = terminal.0.lock().clone();
             let drawn = lines.iter().filter(|line| line.contains("append"));
             assert!(drawn.count() > 0, "{template}: {lines:?}");
             for line in lines {

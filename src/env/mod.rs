@@ -10,6 +10,7 @@
 //! | [`limits`] | what the system lets the process have |
 //! | [`net`] | listeners, connections, gRPC channels over them |
 //! | `tls` | certificates, and whom they trust |
+//! | `sync` | locks |
 //! | [`time`] | clocks and timers |
 //! | [`rng`] | randomness |
 //! | [`task`] | spawning, blocking work, the single writer behind a bounded queue |
@@ -24,6 +25,7 @@ mod read_only;
 pub mod rng;
 #[cfg(feature = "server")]
 mod room;
+pub(crate) mod sync;
 pub mod task;
 pub mod time;
 pub(crate) mod tls;

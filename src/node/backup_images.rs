@@ -4,7 +4,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -12,7 +12,9 @@ use super::status::NodeError;
 use crate::{
     domain::ByteSize,
     env::{
-        fs, rng, task,
+        fs, rng,
+        sync::Mutex,
+        task,
         time::{self, Instant},
     },
     pb,
@@ -48,11 +50,11 @@ impl HeldImage {
 
     /// Keeps the image for a while from now on.
     pub(super) fn touch(&self) {
-        *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.used.lock() = Instant::now();
     }
 
     fn is_idle(&self) -> bool {
-        let used = *self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = *self.used.lock();
         used.elapsed() >= KEEP
     }
 }
@@ -81,7 +83,7 @@ pub(super) struct BackupImages {
 
 impl BackupImages {
     fn held(&self) -> MutexGuard<'_, Vec<Arc<HeldImage>>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// The image with this id, if it is still there.

@@ -1,10 +1,6 @@
 //! The context that all services of a node share: its identity, its phase, and the transitions between phases.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
@@ -25,7 +21,9 @@ use super::{
 use crate::{
     domain::{ClusterId, Member, NodeId},
     env::{
-        rng, task,
+        rng,
+        sync::Mutex,
+        task,
         time::{self, Instant},
     },
     raft::{self, Group, GroupOptions, PeerIdentity},
@@ -329,12 +327,7 @@ impl NodeContext {
 
     /// Opens the log and the state store, once.
     async fn stores(&self) -> Result<Stores, Fault> {
-        if let Some(stores) = self
-            .stores
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-        {
+        if let Some(stores) = self.stores.lock().clone() {
             return Ok(stores);
         }
         let vote = self.in_data_dir(DataDir::empty_for_refill).await?;
@@ -383,7 +376,7 @@ impl NodeContext {
                 "this node begins with an empty log and state, and gets both from the other members"
             );
         }
-        *self.stores.lock().unwrap_or_else(PoisonError::into_inner) = Some(stores.clone());
+        *self.stores.lock() = Some(stores.clone());
         Ok(stores)
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -10,7 +10,7 @@ use super::disk::Disk;
 use crate::{
     codec::wire::worker_to_pb,
     domain::WorkerRef,
-    env::{task, time},
+    env::{sync::Mutex, task, time},
     pb,
 };
 
@@ -47,7 +47,7 @@ pub struct Rehearsals {
 
 impl Rehearsals {
     fn results(&self) -> MutexGuard<'_, Results> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+        self.results.lock()
     }
 
     /// Notes that a worker could be restored within this time, or why it could not.

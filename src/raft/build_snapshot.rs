@@ -3,7 +3,7 @@
 use std::{
     io,
     path::Path,
-    sync::{Arc, PoisonError, RwLock, RwLockWriteGuard},
+    sync::{Arc, RwLockWriteGuard},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     domain::{JournalId, Offset, OffsetRange, State},
-    env::{task, time},
+    env::{sync::RwLock, task, time},
     storage::{
         StorageError,
         state::{StateStore, StateWriter},
@@ -188,7 +188,7 @@ impl SnapshotBuilder {
     }
 
     fn current(&self) -> RwLockWriteGuard<'_, Option<Image>> {
-        self.current.write().unwrap_or_else(PoisonError::into_inner)
+        self.current.write()
     }
 }
 

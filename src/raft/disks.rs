@@ -3,13 +3,17 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
 use tokio::sync::watch;
 
-use crate::{domain::NodeId, env::time::Instant, pb};
+use crate::{
+    domain::NodeId,
+    env::{sync::Mutex, time::Instant},
+    pb,
+};
 
 /// A member whose disk is [spent](pb::DiskBand::Spent) still takes entries of up to so many bytes: a removal, a vote, a change of the
 /// membership.
@@ -47,7 +51,7 @@ struct Known {
 
 impl Disks {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Notes how much room this node has.

@@ -2,12 +2,16 @@
 //! naming the leader until another one is elected, which without a quorum is for ever.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
 use super::{confirmations::Confirmations, types::LeaderId};
-use crate::{domain::NodeId, env::time::Instant, storage::wal::Wal};
+use crate::{
+    domain::NodeId,
+    env::{sync::Mutex, time::Instant},
+    storage::wal::Wal,
+};
 
 /// After this many election timeouts of silence, the leader is reported as lost.
 const ELECTION_TIMEOUTS: u32 = 2;
@@ -40,7 +44,7 @@ impl LeaderContact {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Notes that the current leader, which may be this node, has just sent something.

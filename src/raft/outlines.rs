@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use crate::{
     codec::ops::{LongWrite, Outline},
     domain::{Change, Journal, JournalId, JournalKind, Offset, State, journal::Fold},
+    env::sync::Mutex,
 };
 
 /// Most entries of one journal, and of all. Each takes about a hundred bytes.
@@ -53,7 +54,7 @@ struct Wanted {
 
 impl Outlines {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.known.lock()
     }
 
     /// Follows what applied commands have changed; `state` is locked.

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -16,6 +16,7 @@ use crate::{
     domain::{ClusterId, GroupId, Member, NodeId, limits::MEMBERS_MAX},
     env::{
         net::{Channels, Dialer},
+        sync::Mutex,
         time,
     },
     pb::{self, raft_client::RaftClient},
@@ -117,9 +118,7 @@ impl PeerBook {
     }
 
     fn said_of_me(&self) -> MutexGuard<'_, SaidOfMe> {
-        self.said_of_me
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.said_of_me.lock()
     }
 
     /// Where the others say that this node runs, or did: another process may, on a copy of its data directory.
@@ -162,7 +161,7 @@ impl PeerBook {
     }
 
     fn lock_moved(&self) -> MutexGuard<'_, BTreeMap<NodeId, Moved>> {
-        self.moved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.moved.lock()
     }
 
     /// A member with its current addresses: those that it said itself, else those that the log knows.
@@ -196,16 +195,12 @@ impl PeerBook {
             member: Some((&me).into()),
             since_unix_ms: time::unix_millis(),
         };
-        *self.own.lock().unwrap_or_else(PoisonError::into_inner) = Some(own);
+        *self.own.lock() = Some(own);
     }
 
     /// Where this node and the members that have moved are, to tell others.
     pub(super) fn moved(&self) -> Vec<pb::Whereabouts> {
-        let own = self
-            .own
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let own = self.own.lock().clone();
         let moved = self.lock_moved();
         let whereabouts = |moved: &Moved| pb::Whereabouts {
             member: Some((&moved.to).into()),
@@ -340,10 +335,7 @@ impl PeerBook {
 
     /// A refusal, which is logged, but not over and over: heartbeats come several times a second.
     fn refuse(&self, why: String) -> Status {
-        let mut last = self
-            .last_refusal
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_refusal.lock();
         if *last != why {
             tracing::warn!(%why, "refused a peer's message");
             why.clone_into(&mut last);

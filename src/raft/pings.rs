@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, MutexGuard, OnceLock},
     time::Duration,
 };
 
@@ -26,7 +26,10 @@ use super::{
 };
 use crate::{
     domain::{NodeId, limits::MEMBERS_MAX},
-    env::time::{self, Instant},
+    env::{
+        sync::Mutex,
+        time::{self, Instant},
+    },
     pb::{self, raft_client::RaftClient},
     storage::wal::{self, Wal},
 };
@@ -120,11 +123,11 @@ impl Pings {
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, Pinged>> {
-        self.0.others.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.others.lock()
     }
 
     pub(super) fn clocks(&self) -> MutexGuard<'_, Clocks> {
-        self.0.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.clocks.lock()
     }
 
     fn me(&self) -> NodeId {

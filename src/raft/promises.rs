@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -31,6 +31,7 @@ use crate::{
     codec::{CodecError, value},
     domain::{NodeId, limits::MEMBERS_MAX},
     env::{
+        sync::Mutex,
         task,
         time::{self, Instant},
     },
@@ -212,7 +213,7 @@ impl Promises {
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     /// Notes what another member has just acknowledged.

@@ -15,7 +15,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -24,7 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::types::SnapshotMeta;
 use crate::{
-    env::{fs, rng},
+    env::{fs, rng, sync::Mutex},
     pb,
     storage::state::give_back_segments,
 };
@@ -165,10 +165,7 @@ impl SnapshotHandle {
     }
 
     fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, pb::SnapshotFile>> {
-        self.inner
-            .known
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.known.lock()
     }
 }
 

@@ -4,10 +4,10 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
-use crate::{domain::NodeId, pb};
+use crate::{domain::NodeId, env::sync::Mutex, pb};
 
 /// A sample is kept whenever the log index is a multiple of this; and the newest, by which an idle cluster is compared.
 const SAMPLE_EVERY: u64 = 64;
@@ -71,7 +71,7 @@ fn add(samples: &mut Samples, sample: (u64, u64)) {
 
 impl StateCheck {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Takes a sample.

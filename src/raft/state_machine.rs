@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc, RwLockReadGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -36,7 +36,7 @@ use super::{
 use crate::{
     codec::wire::decode_command,
     domain::{Change, Member, NodeId, State},
-    env::task,
+    env::{sync::RwLock, task},
     storage::{
         StorageError,
         state::{StateBatch, StateStore, StateWriter},
@@ -69,7 +69,7 @@ impl StateView {
     /// hold it across an await: applying waits for it.
     pub fn read(&self) -> RwLockReadGuard<'_, State> {
         // A panic while applying ends the process, so a poisoned lock is never seen by a survivor.
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     /// The members, without waiting for an apply to finish: each message of a peer is checked against them.
@@ -236,7 +236,7 @@ impl StateMachine {
     /// When the image cannot be made.
     pub async fn cover_purge(&self) -> io::Result<Option<u64>> {
         let newest = || {
-            let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+            let current = self.current.read();
             let (meta, _) = current.as_ref()?;
             meta.last_log_id.map(|id| id.index)
         };
@@ -268,7 +268,7 @@ impl StateMachine {
         let mut answers = Vec::with_capacity(chunk.len());
         let mut payloads = Vec::with_capacity(chunk.len());
         {
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             for (entry, responder) in chunk {
                 let log_id = entry.log_id;
                 let checksum = history::checksum(&entry);
@@ -312,7 +312,7 @@ impl StateMachine {
             task::yield_now().await;
         }
         let batch = {
-            let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+            let state = self.state.read();
             StateBatch::new(&state, changes, self.applied.encode()).brought_by(&payloads)
         };
         let end = end_of(self.applied.log_id.as_ref());
@@ -450,7 +450,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .send_replace((self.applied.history.clone(), loaded.counters().hash));
         self.writer.replaced(end_of(self.applied.log_id.as_ref()));
         {
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             *state = loaded;
             self.outlines.clear();
             self.members.send_replace(members_of(&state));
@@ -468,7 +468,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotHandle>>> {
         let newest = || {
             let current = self.current.read();
-            current.unwrap_or_else(PoisonError::into_inner).clone()
+            current.clone()
         };
         // IMPORTANT: openraft takes for granted that the member then has the log up to this image, and no more.
         let image = self.transfers.current().or_else(newest);

@@ -7,13 +7,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use tokio::sync::watch;
 
 use super::{snapshot::SnapshotHandle, types::SnapshotMeta};
-use crate::domain::NodeId;
+use crate::{domain::NodeId, env::sync::Mutex};
 
 /// An image, and what it contains.
 pub type Image = (SnapshotMeta, SnapshotHandle);
@@ -34,9 +34,7 @@ fn index_of(image: &Image) -> u64 {
 
 impl Transfers {
     fn receivers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Image>> {
-        self.receivers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.receivers.lock()
     }
 
     /// The image to send, if one is on its way already: the oldest, whose receiver has probably the most of it.
@@ -61,12 +59,12 @@ impl Transfers {
 
     /// Records that a member has refused an image as damaged.
     pub fn doubt(&self, image: SnapshotHandle) {
-        *self.doubted.lock().unwrap_or_else(PoisonError::into_inner) = Some(image);
+        *self.doubted.lock() = Some(image);
     }
 
     /// Takes the image that a member has refused, to look whether it is damaged here.
     pub fn take_doubted(&self) -> Option<SnapshotHandle> {
-        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut doubted = self.doubted.lock();
         doubted.take()
     }
 

@@ -5,7 +5,7 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     thread,
     time::Duration,
 };
@@ -18,6 +18,7 @@ use crate::{
     client::{ClientError, volume::LocalVolume},
     env::{
         fs::{self, File, FileSystem},
+        sync::Mutex,
         task,
     },
 };
@@ -108,7 +109,7 @@ impl Disk {
     /// Whether the disk neither hangs nor has failed. Never waits for it.
     pub(super) fn works(&self) -> bool {
         let shared = &self.0;
-        let mut waiting = lock(&shared.waiting);
+        let mut waiting = shared.waiting.lock();
         let hanging = waiting.as_mut().and_then(|it| {
             it.hangs(shared.writes(), uptime(), shared.timeout)
                 .then_some(it)
@@ -177,13 +178,13 @@ impl Shared {
 
     fn probe_in_time(&self) {
         let since = uptime();
-        *lock(&self.waiting) = Some(Waiting {
+        *self.waiting.lock() = Some(Waiting {
             since,
             writes: (self.writes(), since),
             is_reported: false,
         });
         self.probe();
-        if lock(&self.waiting).take().is_some_and(|it| it.is_reported) {
+        if self.waiting.lock().take().is_some_and(|it| it.is_reported) {
             tracing::warn!(directory = %self.path.display(), "the disk answers again");
         }
     }
@@ -200,7 +201,7 @@ impl Shared {
     }
 
     fn sync(&self, failed: fn(&Self, &io::Error)) {
-        let file_system = lock(&self.file_system);
+        let file_system = self.file_system.lock();
         if let Err(error) = file_system.sync() {
             failed(self, &error);
         }
@@ -242,10 +243,6 @@ fn repeat(
         .name("disk".into())
         .spawn(repeating)
         .map(drop)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

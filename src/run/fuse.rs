@@ -9,7 +9,7 @@ use std::{
     os::unix::ffi::OsStrExt,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -32,7 +32,7 @@ use super::{
 use crate::{
     client::volume::format::{Inode, ROOT},
     domain::Offset,
-    env::fs,
+    env::{fs, sync::Mutex},
     planted::{self, Bug},
 };
 
@@ -74,7 +74,7 @@ macro_rules! change {
 
 impl Requests {
     fn rhythm(&self) -> MutexGuard<'_, Rhythm> {
-        self.rhythm.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rhythm.lock()
     }
 
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.

@@ -5,7 +5,7 @@ use std::{
     fmt::Display,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, MutexGuard,
         mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
     },
     thread::{self, JoinHandle},
@@ -19,7 +19,7 @@ use super::volume;
 use crate::{
     client::{ClientError, MirrorHandle, volume::VolumeJournal},
     domain::Offset,
-    env::{fs, time},
+    env::{fs, sync::Mutex, time},
 };
 
 pub(super) type Volume = volume::Volume<VolumeJournal>;
@@ -68,7 +68,7 @@ struct Causes(Mutex<HashSet<String>>);
 
 impl Causes {
     fn log(&self, cause: &impl Display) {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         if logged.len() < CAUSES_MAX && logged.insert(cause.to_string()) {
             tracing::error!("a request to the mount has failed: {cause}");
         }
@@ -127,15 +127,9 @@ impl LiveVolume {
 
     /// The error after which nothing becomes durable any more. Does not wait for a busy volume.
     pub(super) fn failure(&self) -> Option<ClientError> {
-        self.mirror.failure().or_else(|| {
-            self.open
-                .try_lock()
-                .ok()?
-                .as_ref()?
-                .volume
-                .journal()
-                .failure()
-        })
+        self.mirror
+            .failure()
+            .or_else(|| self.open.try_lock()?.as_ref()?.volume.journal().failure())
     }
 
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Volume) -> io::Result<T>) -> io::Result<T> {
@@ -222,7 +216,7 @@ impl LiveVolume {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

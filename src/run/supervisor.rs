@@ -11,7 +11,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -40,6 +40,7 @@ use crate::{
     },
     domain::Offset,
     env::{
+        sync::Mutex,
         task,
         time::{self, Instant},
     },

@@ -3,7 +3,7 @@
 mod legacy;
 mod plan;
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Mutex};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{ArgGroup, Args};
 use indicatif::HumanBytes;
@@ -31,6 +31,7 @@ use crate::{
         progress::Progress,
     },
     domain::{Addresses, JobName, JournalKind, RestorePoint, WorkerName, WorkerRef},
+    env::sync::Mutex,
     pb,
 };
 
@@ -413,10 +414,7 @@ impl Drawn {
     }
 
     pub(super) fn draw(&self, progress: RestoreProgress) {
-        let mut bar = self
-            .bar
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut bar = self.bar.lock();
         match &*bar {
             Some((phase, drawn)) if *phase == progress.phase => {
                 drawn.set(progress.bytes_done);

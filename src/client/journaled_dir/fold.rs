@@ -2,12 +2,7 @@
 //!
 //! The servers read only their own bytes. The worker chooses the moment, because it knows which checkpoints are still on their way.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
@@ -24,6 +19,7 @@ use crate::{
         BeginFold, Epoch, JournalRef, Offset, history::FOLD_BYTES_MIN, journal::is_fold_copy,
     },
     env::{
+        sync::Mutex,
         task::{self, JoinHandle},
         time,
     },
@@ -116,7 +112,7 @@ impl Drop for Folder {
     fn drop(&mut self) {
         self.task.abort();
         // A step that is being carried out ends first: after this the directory may be another process's.
-        *lock(&self.is_closed) = true;
+        *self.is_closed.lock() = true;
     }
 }
 
@@ -161,10 +157,6 @@ pub(super) struct Folding {
     pub(super) is_closed: Arc<Mutex<bool>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Folding {
     async fn run(mut self, mut options: watch::Receiver<FoldOptions>) {
         if let Err(error) = self.release_left().await {
@@ -195,14 +187,14 @@ impl Folding {
         if own_from > self.begin {
             self.trim().await?;
         }
-        let length = lock(&self.local).journal.length();
+        let length = self.local.lock().journal.length();
         let history = base_end.0 + length.since(own_from);
         let least = options.bytes_min.max(*measured + *measured / 4);
         if options.times == 0 || history < least {
             return Ok(());
         }
         *measured = history;
-        let (made, map) = (lock(&self.local).made.paths(), self.map.clone());
+        let (made, map) = (self.local.lock().made.paths(), self.map.clone());
         let files = task::blocking(move || bytes_of(&map, &made)).await;
         // Else a history that is no longer than its files would be folded again and again.
         let has_grown = length.since(own_from) >= history / 4;
@@ -291,7 +283,7 @@ impl Folding {
     /// Gives back the room of the local journal's beginning, which the cluster needs no more.
     async fn trim(&mut self) -> Result<(), ClientError> {
         let (_, at) = self.folded;
-        let made = lock(&self.local).made.clone();
+        let made = self.local.lock().made.clone();
         let beginning = Beginning { at, made };
         if self.releases(&beginning) {
             let (directory, journal) = (self.directory.clone(), self.journal.journal.clone());
@@ -332,9 +324,9 @@ impl Folding {
         &self,
         change: impl FnOnce(&Segments) -> Result<(), ClientError> + Send + 'static,
     ) -> Result<(), ClientError> {
-        let (file, is_closed) = (lock(&self.local).journal.file(), self.is_closed.clone());
+        let (file, is_closed) = (self.local.lock().journal.file(), self.is_closed.clone());
         let changing = move || {
-            let is_closed = lock(&is_closed);
+            let is_closed = is_closed.lock();
             match *is_closed {
                 true => Ok(()),
                 false => change(&file),

@@ -25,7 +25,7 @@ use std::{
     collections::BTreeMap,
     future::Future,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -41,7 +41,7 @@ use super::{
 use crate::{
     codec::ops::{Op, OpRecord},
     domain::{CheckpointId, Epoch, JournalName, Offset, WorkerRef},
-    env::{fs, task},
+    env::{fs, sync::Mutex, task},
 };
 use fold::{Checkpoints, Folder};
 
@@ -283,7 +283,7 @@ impl JournaledDir {
         let (lock, unclean, map) = (self.lock, self.unclean, self.map);
         let local = self.local;
         let closing = task::blocking(move || {
-            let mut local = local.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut local = local.lock();
             if let Some(broken) = &local.broken {
                 return Err(broken.clone());
             }
@@ -305,7 +305,7 @@ impl JournaledDir {
     }
 
     pub(super) fn local(&self) -> MutexGuard<'_, Local> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+        self.local.lock()
     }
 
     /// Locks the local state, if `path` may be changed now.

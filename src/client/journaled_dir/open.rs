@@ -1,10 +1,6 @@
 //! Opens a worker's directory: decides whether it goes on where the cluster's journal ends.
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use super::{
     JournaledDir, JournaledDirOptions, Mode,
@@ -26,7 +22,7 @@ use crate::{
         Epoch, JournalKind, JournalName, JournalRef, Offset, OpenWorker, Rejected, WorkerRef,
         journal::is_fold_copy,
     },
-    env::{fs, task},
+    env::{fs, sync::Mutex, task},
 };
 
 /// How much of the journal's end is compared with the cluster's when the directory is opened. Only this library writes the journal,

@@ -12,7 +12,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use super::ReadAt;
@@ -20,7 +20,10 @@ use crate::{
     client::{files::sync_dir, identity::SEGMENTS_DIR},
     codec::ops::padding_heads,
     domain::{JournalName, Offset, OffsetRange},
-    env::fs::{self, File, OpenOptions},
+    env::{
+        fs::{self, File, OpenOptions},
+        sync::Mutex,
+    },
 };
 
 /// The length of a full segment. Stored directories depend on it.
@@ -223,7 +226,7 @@ impl Segments {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -30,6 +30,7 @@ use super::{
 use crate::{
     domain::{JournalName, JournalRef, Offset, TakenOver},
     env::{
+        sync::Mutex,
         task,
         time::{self, Instant},
     },
@@ -98,10 +99,7 @@ pub(super) async fn fetch(
             context.fetch_range(range)
         })
         .await?;
-    Ok(context
-        .fetched
-        .into_inner()
-        .unwrap_or_else(PoisonError::into_inner))
+    Ok(context.fetched.into_inner())
 }
 
 /// The members that say that they serve; all known addresses when none says so.
@@ -261,7 +259,7 @@ impl FetchContext<'_> {
     }
 
     fn count(&self, journal: &JournalName, address: &str, bytes: u64) {
-        let mut fetched = self.fetched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fetched = self.fetched.lock();
         let members = fetched.entry(journal.clone()).or_default();
         *members.entry(address.to_owned()).or_default() += bytes;
         drop(fetched);
@@ -281,7 +279,7 @@ impl FetchContext<'_> {
     }
 
     fn failing(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        self.failing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failing.lock()
     }
 }
 

@@ -12,7 +12,7 @@ mod workers;
 use std::{
     collections::BTreeMap,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
@@ -33,7 +33,10 @@ use crate::{
         Change, Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset,
         Outcome, Rejected, State, WorkerRef,
     },
-    env::net::{self, ChannelOptions},
+    env::{
+        net::{self, ChannelOptions},
+        sync::Mutex,
+    },
     pb::{self, read_response},
 };
 
@@ -151,7 +154,7 @@ impl FakeCluster {
     }
 
     fn shared(&self) -> MutexGuard<'_, FakeState> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     /// Ends a node at once: its connections break.
@@ -342,7 +345,7 @@ struct Node {
 
 impl Node {
     fn shared(&self) -> MutexGuard<'_, FakeState> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     /// Waits for that many syncs, behind those that others wait for.

@@ -1,11 +1,8 @@
 //! Ports for fake nodes that stay theirs over restarts.
 
-use std::{
-    collections::BTreeSet,
-    net::TcpListener,
-    ops::Range,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, net::TcpListener, ops::Range};
+
+use crate::env::sync::Mutex;
 
 /// Below the range from which the system takes ports for outgoing connections, so that nobody gets the port while a node is down.
 const PORTS: Range<u16> = 12_000..32_000;
@@ -14,7 +11,7 @@ static PORTS_TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Returns a loopback address on which nobody listens, and which nobody else in this process gets.
 pub(super) fn free_address() -> String {
-    let mut taken = PORTS_TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut taken = PORTS_TAKEN.lock();
     let span = PORTS.end - PORTS.start;
     // Test processes that run at the same time start at different ports.
     let first = std::process::id().wrapping_mul(7919);

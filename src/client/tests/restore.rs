@@ -3,25 +3,25 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{
-        Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
 
-use super::super::{
-    AppendOptions, AppendStream, Client, ClientError, ClientOptions, Effect, ErrorKind,
-    JournaledDir, JournaledDirOptions, WorkerIdentity,
-    restore::{RestoreOptions, RestorePhase, RestoreProgress},
-    testing::{FakeCluster, worker},
+use super::{
+    super::{
+        AppendOptions, AppendStream, Client, ClientError, ClientOptions, Effect, ErrorKind,
+        JournaledDir, JournaledDirOptions, WorkerIdentity,
+        restore::{RestoreOptions, RestorePhase, RestoreProgress},
+        testing::{FakeCluster, worker},
+    },
+    foreign_takeover, pattern,
 };
-use super::{foreign_takeover, pattern};
 use crate::{
     codec::ops::{Op, OpRecord, encode},
     domain::{CheckpointId, Epoch, JournalKind, JournalName, JournalRef, Offset, RestorePoint},
+    env::sync::Mutex,
 };
 
 fn quiet(_: RestoreProgress) {}
@@ -116,7 +116,7 @@ async fn a_worker_that_died_is_restored_and_goes_on() {
     cluster.lead(1);
 
     let seen = Mutex::new(Vec::new());
-    let watch = |progress: RestoreProgress| seen.lock().unwrap().push(progress);
+    let watch = |progress: RestoreProgress| seen.lock().push(progress);
     let wanted = RestoreOptions {
         point: RestorePoint::Checkpoint(id),
         ..options(&new)
@@ -134,7 +134,7 @@ async fn a_worker_that_died_is_restored_and_goes_on() {
         std::fs::read(new.join("worker.journal")).unwrap(),
         cluster.journal(&journal("worker.journal")).0
     );
-    let fetched = seen.into_inner().unwrap();
+    let fetched = seen.into_inner();
     let last = fetched
         .iter()
         .rfind(|p| p.phase == RestorePhase::Fetching)

@@ -142,7 +142,7 @@ impl Dialer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Channels {
     pub(crate) dialer: Dialer,
-    open: Arc<std::sync::Mutex<std::collections::BTreeMap<String, Channel>>>,
+    open: Arc<crate::env::sync::Mutex<std::collections::BTreeMap<String, Channel>>>,
 }
 
 #[cfg(feature = "server")]
@@ -155,10 +155,7 @@ impl Channels {
     }
 
     pub(crate) fn to(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
-        let mut open = self
-            .open
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut open = self.open.lock();
         if let Some(channel) = open.get(address) {
             return Ok(channel.clone());
         }

@@ -5,13 +5,12 @@ use std::{
     collections::BTreeMap,
     io,
     net::{SocketAddr, ToSocketAddrs},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use tokio::sync::watch;
 
-use crate::env::time;
+use crate::env::{sync::Mutex, time};
 
 /// Most addresses of a name that are tried.
 const ADDRESSES_MAX: usize = 64;
@@ -65,14 +64,14 @@ pub(super) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
 }
 
 pub(super) fn is_known(authority: &str) -> bool {
-    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let names = NAMES.lock();
     names
         .get(authority)
         .is_some_and(|it| !it.borrow().addresses.is_empty())
 }
 
 pub(super) fn is_awaited(authority: &str) -> bool {
-    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let names = NAMES.lock();
     names
         .get(authority)
         .map(watch::Sender::borrow)
@@ -88,7 +87,7 @@ pub(super) fn unanswered(authority: &str) -> String {
 
 /// Begins a lookup, unless one is under way. It has a thread of its own, because a runtime would wait for it at its end.
 fn ask(authority: &str) -> io::Result<watch::Receiver<Name>> {
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = NAMES.lock();
     if names.len() >= NAMES_MAX {
         names.retain(|_, name| name.borrow().is_asked);
     }

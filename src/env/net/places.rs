@@ -4,13 +4,13 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, MutexGuard, OnceLock},
     time::Duration,
 };
 
 use crate::{
     domain::limits::WORKERS_MAX,
-    env::{limits, time::Instant},
+    env::{limits, sync::Mutex, time::Instant},
 };
 
 /// Most descriptors that are set aside for files, and most places at a port that only members, probes and the like use.
@@ -136,7 +136,7 @@ fn few(open_files: usize) -> usize {
 }
 
 fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
-    taken.lock().unwrap_or_else(PoisonError::into_inner)
+    taken.lock()
 }
 
 #[cfg(test)]

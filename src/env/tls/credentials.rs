@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, MutexGuard, Weak},
 };
 
 use rustls::{ClientConfig, ServerConfig};
@@ -14,7 +14,7 @@ use super::{
     files::{Files, exposed_key},
     trust::{Trust, now},
 };
-use crate::env::task;
+use crate::env::{sync::Mutex, task};
 
 /// Most addresses whose last handshake is remembered.
 const DIALLED_MAX: usize = 256;
@@ -74,10 +74,7 @@ impl Credentials {
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.0
-            .current
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.current.lock()
     }
 
     fn trust(&self) -> Arc<Trust> {

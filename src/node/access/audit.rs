@@ -3,13 +3,13 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
 use crate::{
     codec::wire::detail_of,
-    env::{time::Instant, tls::Peer},
+    env::{sync::Mutex, time::Instant, tls::Peer},
     pb::Effect,
 };
 
@@ -93,7 +93,7 @@ struct Period {
 
 impl Refusals {
     fn period(&self) -> MutexGuard<'_, Period> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(in crate::node) fn log(&self, peer: &Peer, what: &str, why: &str) {

@@ -10,7 +10,7 @@ mod rules;
 mod strangers;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, MutexGuard, Weak},
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use super::{Fault, NodeConfig, config::TlsMode, context::NodeContext};
 use crate::{
     env::{
         net::Dialer,
+        sync::Mutex,
         task, time,
         tls::{self, Credentials, Peer},
     },
@@ -88,10 +89,7 @@ impl Security {
     }
 
     fn plaintext(&self) -> MutexGuard<'_, Vec<(Port, Weak<Peer>)>> {
-        let mut open = self
-            .plaintext
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.plaintext.lock();
         open.retain(|(_, peer)| peer.strong_count() > 0);
         open
     }

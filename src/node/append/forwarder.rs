@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -12,7 +12,7 @@ use super::batcher::Batch;
 use crate::{
     codec::wire::answers_from_pb,
     domain::NodeId,
-    env::{net, task},
+    env::{net, sync::Mutex, task},
     node::router::Router,
     pb,
 };
@@ -93,7 +93,7 @@ impl Forwarder {
 }
 
 fn lock(waiting: &Waiting) -> MutexGuard<'_, Option<VecDeque<Sent>>> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    waiting.lock()
 }
 
 /// Fails the batches that wait for an answer, and accepts no more.

@@ -5,13 +5,16 @@
 //! A writer of one small append after the other would still wait behind bulk each time, so it gets a share of the time for itself.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
 use tokio::sync::Notify;
 
-use crate::env::time::{self, Instant};
+use crate::env::{
+    sync::Mutex,
+    time::{self, Instant},
+};
 
 /// How long after a small append the next one is expected.
 const EXPECTED_FOR: Duration = Duration::from_secs(2);
@@ -56,7 +59,7 @@ pub(super) struct Paced {
 
 impl Pacer {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn expects_small(&self) -> bool {

@@ -2,10 +2,13 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
-use crate::domain::{FencingToken, JournalId};
+use crate::{
+    domain::{FencingToken, JournalId},
+    env::sync::Mutex,
+};
 
 /// The open streams. Cheap to clone; bounded by admission.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +26,7 @@ pub(in crate::node) struct OpenWriter {
 
 impl OpenWriters {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(JournalId, FencingToken)>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     /// Lists a stream as open.

@@ -18,7 +18,6 @@ use std::{
     cmp::Reverse,
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -27,7 +26,7 @@ use volume::{Volume, exceeds_quota};
 use super::tasks::disk_space::LargestJob;
 use crate::{
     domain::ByteSize,
-    env::{fs, time::Instant},
+    env::{fs, sync::Mutex, time::Instant},
     pb::{DiskBand, DiskRoom, DiskShortage},
     storage::identity::parts,
 };
@@ -153,17 +152,11 @@ impl Disk {
 
     /// The job that takes most of the room, as far as it was weighed.
     pub(super) fn largest_job(&self) -> Option<LargestJob> {
-        self.largest_job
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.largest_job.lock().clone()
     }
 
     pub(super) fn set_largest_job(&self, job: Option<LargestJob>) {
-        *self
-            .largest_job
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = job;
+        *self.largest_job.lock() = job;
     }
 
     /// What the data directory takes just now. Blocks while the disk does.
@@ -179,10 +172,7 @@ impl Disk {
 
     /// What the disk is short of, and where; empty when that is free space in the data directory, or nothing.
     pub(super) fn shortage(&self) -> String {
-        self.shortage
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.shortage.lock().clone()
     }
 
     /// Refuses background work that would add `bytes` to the data directory, if the disk is low afterwards: that room is for appends.
@@ -211,7 +201,7 @@ impl Disk {
 
     /// Looks how much room there is; sets the reserve aside, or gives it back. Blocks while the disk does.
     pub(super) fn look(&self) -> io::Result<DiskRoom> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let (quota_hit, is_start) = (fs::take_quota_hit(), known.measured_at.is_none());
         let mut found = Vec::new();
         for volume in &mut known.volumes {
@@ -229,12 +219,11 @@ impl Disk {
             known.reported = (band, room.shortage());
         }
         let is_plain = dir == self.dir && room.shortage() == DiskShortage::Unspecified;
-        *self.shortage.lock().unwrap_or_else(PoisonError::into_inner) =
-            if is_plain || band == DiskBand::Roomy {
-                String::new()
-            } else {
-                format!("{why} in {}", dir.display())
-            };
+        *self.shortage.lock() = if is_plain || band == DiskBand::Roomy {
+            String::new()
+        } else {
+            format!("{why} in {}", dir.display())
+        };
         let measure_every = if band == DiskBand::Roomy {
             MEASURE_EVERY
         } else {

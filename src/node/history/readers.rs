@@ -2,12 +2,15 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use crate::{
     domain::{Journal, JournalId, Offset, State},
-    env::time::{Duration, Instant},
+    env::{
+        sync::Mutex,
+        time::{Duration, Instant},
+    },
 };
 
 /// How long a beginning stays after a call, so that the reader can make the next one.
@@ -33,7 +36,7 @@ pub(in crate::node) struct Reading {
 
 impl Readers {
     fn known(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         if known.swept_at.is_none_or(|at| at.elapsed() >= STAYS_FOR) {
             known.beginnings.retain(|_, used| is_read(used));
             known.swept_at = Some(Instant::now());

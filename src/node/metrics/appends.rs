@@ -1,12 +1,7 @@
 //! How long appends take from received to durable: since the start for Prometheus, and period by period for the status page.
 //! A batch takes the lock once, and no task runs.
 
-use std::{
-    collections::VecDeque,
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, fmt, sync::MutexGuard, time::Duration};
 
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
@@ -14,7 +9,10 @@ use prometheus_client::{
 };
 
 use crate::{
-    env::time::{self, Instant},
+    env::{
+        sync::Mutex,
+        time::{self, Instant},
+    },
     pb,
 };
 
@@ -111,7 +109,7 @@ pub(in crate::node) struct Appends(Mutex<Recorded>);
 
 impl Appends {
     fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts the appends of a log entry: when each was received, and its bytes.

@@ -5,7 +5,7 @@ pub(super) mod appends;
 mod gauges;
 
 use std::{
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -21,7 +21,7 @@ use prometheus_client::{
 };
 
 use super::context::NodeContext;
-use crate::env::time::Instant;
+use crate::env::{sync::Mutex, time::Instant};
 
 const SYNCS_COUNT_FOR: Duration = Duration::from_mins(1);
 
@@ -136,14 +136,14 @@ impl Metrics {
         let syncs = &self.inner.syncs;
         syncs.all.observe(took.as_secs_f64());
         self.inner.synced_bytes.inc_by(bytes as u64);
-        let mut last = syncs.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = syncs.last.lock();
         *last = (Some(Instant::now()), [last.1[1], last.1[2], took]);
     }
 
     /// The median of the last three syncs: a single slow one makes no slow disk. `None` if they are too long ago to tell.
     pub(super) fn sync_time(&self) -> Option<Duration> {
         let last = self.inner.syncs.last.lock();
-        let (ended, mut last) = *last.unwrap_or_else(PoisonError::into_inner);
+        let (ended, mut last) = *last;
         last.sort_unstable();
         (ended?.elapsed() < SYNCS_COUNT_FOR).then_some(last[1])
     }

@@ -1,17 +1,13 @@
 //! Follows jobs for the calls that wait for a change of one. There is one look at the state for all of them, after entries were
 //! applied; a call wakes up only when its job has moved.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
 use crate::{
     domain::{JobName, State},
-    env::{task, time},
+    env::{sync::Mutex, task, time},
     raft::StateView,
 };
 
@@ -41,14 +37,10 @@ impl<T> Default for JobWatch<T> {
     }
 }
 
-fn lock<T>(jobs: &Mutex<Jobs<T>>) -> MutexGuard<'_, Jobs<T>> {
-    jobs.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<T: Followed> JobWatch<T> {
     /// Follows a job from its current state on. The receiver ends when this node stops.
     pub(super) fn watch(&self, view: &StateView, job: &JobName) -> watch::Receiver<T> {
-        let mut jobs = lock(&self.jobs);
+        let mut jobs = self.jobs.lock();
         if jobs.is_empty() {
             task::spawn(follow(self.jobs.clone(), view.clone()));
         }
@@ -72,7 +64,7 @@ async fn follow<T: Followed>(jobs: Arc<Mutex<Jobs<T>>>, view: StateView) {
     loop {
         applied.mark_unchanged();
         {
-            let mut jobs = lock(&jobs);
+            let mut jobs = jobs.lock();
             jobs.retain(|_, followed| followed.receiver_count() > 0);
             if jobs.is_empty() {
                 return;
@@ -83,7 +75,7 @@ async fn follow<T: Followed>(jobs: Arc<Mutex<Jobs<T>>>, view: StateView) {
         }
         time::sleep(T::LOOK_EVERY).await;
         if applied.changed().await.is_err() {
-            lock(&jobs).clear();
+            jobs.lock().clear();
             return;
         }
     }
@@ -194,7 +186,7 @@ mod tests {
 
         drop(waiting);
         open(&group, "a/2").await;
-        while !lock(&watch.jobs).is_empty() {
+        while !watch.jobs.lock().is_empty() {
             time::sleep(Duration::from_millis(5)).await;
         }
         let mut last = watch.watch(group.view(), &job);

@@ -15,7 +15,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Component, Path},
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use futures::{Stream, StreamExt};
@@ -108,8 +108,8 @@ pub(super) struct SnapshotReceiver {
     /// Counts the offers. A transfer ends when the next offer comes: its sender has given up, or is no longer the leader.
     offers: watch::Sender<u64>,
     /// The last image found damaged, and why: it is not accepted a second time.
-    damaged: Arc<std::sync::Mutex<Option<(OfferedImage, String)>>>,
-    progress: Arc<std::sync::Mutex<Option<Progress>>>,
+    damaged: Arc<crate::env::sync::Mutex<Option<(OfferedImage, String)>>>,
+    progress: Arc<crate::env::sync::Mutex<Option<Progress>>>,
 }
 
 impl SnapshotReceiver {
@@ -143,7 +143,7 @@ impl SnapshotReceiver {
     }
 
     fn lock_progress(&self) -> std::sync::MutexGuard<'_, Option<Progress>> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock()
     }
 
     fn note(&self, manifest: &pb::SnapshotManifest, step: Step) {
@@ -415,7 +415,7 @@ impl SnapshotReceiver {
     }
 
     fn check_not_damaged(&self, image: OfferedImage) -> Result<(), Status> {
-        let damaged = self.damaged.lock().unwrap_or_else(PoisonError::into_inner);
+        let damaged = self.damaged.lock();
         match &*damaged {
             Some((known, why)) if *known == image => Err(damaged_image(why)),
             _ => Ok(()),
@@ -424,7 +424,7 @@ impl SnapshotReceiver {
 
     fn note_damaged(&self, image: OfferedImage, why: String) -> Status {
         let status = damaged_image(&why);
-        *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = Some((image, why));
+        *self.damaged.lock() = Some((image, why));
         status
     }
 }

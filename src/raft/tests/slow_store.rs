@@ -2,7 +2,7 @@
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, mpsc},
     time::Duration,
 };
 
@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::{
     domain::{JournalId, Offset, OffsetRange, State},
+    env::sync::Mutex,
     storage::{
         StorageError,
         state::{Chunk, MemStore, StateBatch, StateStore},
@@ -45,7 +46,7 @@ impl SlowStore {
     }
 
     pub(in crate::raft) async fn wait_until_it_waits(&self) {
-        while self.gate.lock().unwrap().is_some() {
+        while self.gate.lock().is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -53,7 +54,7 @@ impl SlowStore {
     fn wait(&self, step: Step) {
         if self.step == step {
             // The gate's lock must not be held meanwhile.
-            let gate = self.gate.lock().unwrap().take();
+            let gate = self.gate.lock().take();
             if let Some(gate) = gate {
                 gate.recv().unwrap();
             }

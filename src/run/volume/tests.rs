@@ -2,9 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the model is a real directory")]
 
-use std::{
-    collections::BTreeMap, ffi::OsStr, fs, os::unix::fs::MetadataExt, path::PathBuf, sync::Mutex,
-};
+use std::{collections::BTreeMap, ffi::OsStr, fs, os::unix::fs::MetadataExt, path::PathBuf};
 
 use proptest::prelude::*;
 
@@ -15,6 +13,7 @@ use crate::{
         volume::format::{Content, export},
     },
     codec::ops::{Op, OpRecord},
+    env::sync::Mutex,
 };
 
 #[derive(Default)]
@@ -26,9 +25,9 @@ struct Recorded {
 
 impl Journal for Recorded {
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize> {
-        let mut room = self.room.lock().unwrap();
+        let mut room = self.room.lock();
         *room = room.checked_sub(1).ok_or(Errno::NOSPC)?;
-        self.ops.lock().unwrap().push(op);
+        self.ops.lock().push(op);
         apply()
     }
 }
@@ -133,17 +132,17 @@ proptest! {
         steps in prop::collection::vec((0..10_u8, 0..4_usize, 0..4_usize, 0..8_usize, prop::bool::weighted(0.1)), 80),
     ) {
         let [live, copy, model] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let journal = Arc::new(Recorded { room: 2.into(), ..Recorded::default() });
+        let journal = Arc::new(Recorded { room: Mutex::new(2), ..Recorded::default() });
         let mut volume = Volume::load(live.path(), journal.clone()).unwrap();
         volume.set_inode(ROOT, inode(0o40_755)).unwrap();
         volume.finish_creation("").unwrap();
         let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
         for (kind, one, other, room, restarts) in steps {
-            *journal.room.lock().unwrap() = room;
+            *journal.room.lock() = room;
             let mut state = picture(model.path());
             change(&mut volume, model.path(), kind, one, other).ok();
             let after = picture(model.path());
-            for op in journal.ops.lock().unwrap().drain(..) {
+            for op in journal.ops.lock().drain(..) {
                 replayer.apply(0, &OpRecord { tag: 0, op }).unwrap();
                 let before = std::mem::replace(&mut state, exported(copy.path()));
                 prop_assert!(state == before || state == after, "{state:?}");

@@ -15,16 +15,17 @@
 //!   rehearsal/    a worker that is restored for a trial; see cli/rehearsal.rs
 //! ```
 
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
 
 use super::{
     StorageError, crashsafe, state,
     wal::{self, Wal},
 };
-use crate::env::fs;
+use crate::env::{fs, sync::Mutex};
 
 pub(crate) mod parts;
 mod refill;
@@ -232,7 +233,7 @@ impl DataDir {
     /// The identity; `None` in a directory that has not been through `init` or `join`.
     #[must_use]
     pub fn identity(&self) -> Option<Identity> {
-        *self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.identity.lock()
     }
 
     /// Writes the identity; durable on return. The log must exist already, because an identity without one counts as a lost log.
@@ -300,7 +301,7 @@ impl DataDir {
 
     fn write_identity(&self, identity: Identity) -> Result<Identity, StorageError> {
         write_new(&self.path, identity)?;
-        *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity);
+        *self.identity.lock() = Some(identity);
         Ok(identity)
     }
 

@@ -1,10 +1,8 @@
 //! The journals of which a store has met damaged bytes: nothing of those is served, and the node refills them from other members.
 
-use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{collections::BTreeSet, sync::MutexGuard};
 
-use crate::domain::JournalId;
-use crate::storage::StorageError;
+use crate::{domain::JournalId, env::sync::Mutex, storage::StorageError};
 
 /// Damaged journals, until they are repaired. Forgotten when the store is closed: whoever meets the damage next reports it again.
 #[derive(Debug, Default)]
@@ -12,7 +10,7 @@ pub(super) struct Quarantine(Mutex<BTreeSet<JournalId>>);
 
 impl Quarantine {
     fn journals(&self) -> MutexGuard<'_, BTreeSet<JournalId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn add(&self, journal: JournalId) {

@@ -1,20 +1,28 @@
 //! The log as its callers see it: every call takes effect here at once, durable or not. Also holds the index of what is on disk,
 //! which the writer updates after each sync.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::{
+        Arc, MutexGuard,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::sync::Notify;
 
-use super::index::{DiskIndex, MaxByIndex};
-use super::reader::{Span, push_location};
-use super::segment::Segment;
-use super::{ENTRY_BYTES_MAX, LogEntry, LogId, Recovered, Vote, WalOptions, WalStats};
-use crate::env::time::Instant;
-use crate::storage::{StorageError, WriteGate};
+use super::{
+    ENTRY_BYTES_MAX, LogEntry, LogId, Recovered, Vote, WalOptions, WalStats,
+    index::{DiskIndex, MaxByIndex},
+    reader::{Span, push_location},
+    segment::Segment,
+};
+use crate::{
+    env::{sync::Mutex, time::Instant},
+    storage::{StorageError, WriteGate},
+};
 
 /// How many payload bytes, and entries, may be appended but not durable before [`SharedLog::room`] makes callers wait.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -87,7 +95,7 @@ impl SharedLog {
 
     /// Locks the log in memory. Never held across a wait or a disk access.
     pub(super) fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     pub(super) fn add_queued(&self, bytes: usize) {

@@ -1,10 +1,13 @@
 //! Records when appends of all writers are acknowledged after a server was killed.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use tokio::sync::Notify;
 
-use crate::env::time::{Duration, Instant};
+use crate::env::{
+    sync::Mutex,
+    time::{Duration, Instant},
+};
 
 /// The acknowledgements that the writers report.
 #[derive(Debug)]
@@ -96,7 +99,7 @@ impl Acks {
     }
 
     fn state(&self) -> MutexGuard<'_, SinceKill> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,10 +1,7 @@
 //! C1: workers that commit checkpoints at a steady rate, as stream workers do: each appends bytes to two journals, and then
 //! commits the checkpoint that covers them.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -26,6 +23,7 @@ use crate::{
     console::exit::Failure,
     domain::{CheckpointId, Epoch, JournalKind, JournalName, WorkerName, WorkerRef},
     env::{
+        sync::Mutex,
         task::JoinSet,
         time::{self, Duration, Instant, MissedTickBehavior},
     },
@@ -106,7 +104,7 @@ pub(super) async fn run(
     }
     let outcome = Load::of(phase, running).run(times, || meter.read()).await;
     let commits = context.commits.lock();
-    let commits = commits.unwrap_or_else(PoisonError::into_inner).clone();
+    let commits = commits.clone();
     let head = Head::new(Name::C1, cluster);
     let used = meter.used();
     Ok(Checkpoints::of(
@@ -220,10 +218,7 @@ impl WorkerContext {
             part.total_appends += 1;
             if *self.phase.borrow() == Phase::Measured {
                 part.latencies.record(began.elapsed());
-                let commits = self.commits.lock();
-                commits
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .record(commit);
+                self.commits.lock().record(commit);
             }
         }
         Ok(())

@@ -2,10 +2,7 @@
 //! `dos-cluster restore` does, from one member and from all: with warm caches, and, if the servers can be restarted, with cold
 //! ones.
 
-use std::{
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::path::Path;
 
 use serde::Serialize;
 
@@ -27,6 +24,7 @@ use crate::{
     domain::{JournalRef, Offset},
     env::{
         fs,
+        sync::Mutex,
         time::{Duration, Instant},
     },
 };
@@ -179,7 +177,7 @@ async fn restore(client: &Client, loaded: &Loaded, from: From, to: &Path) -> Res
     let began = Instant::now();
     let fetched: Mutex<Option<Instant>> = Mutex::default();
     let on_progress = |progress: RestoreProgress| {
-        let mut fetched = fetched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fetched = fetched.lock();
         if progress.phase == RestorePhase::Replaying {
             fetched.get_or_insert_with(Instant::now);
         }
@@ -191,7 +189,7 @@ async fn restore(client: &Client, loaded: &Loaded, from: From, to: &Path) -> Res
         report.journals.iter().map(|journal| journal.bytes).sum(),
     )?;
     fs::remove_dir_all(to).map_err(|error| exit::cannot("remove", to, &error))?;
-    let fetched = fetched.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let fetched = fetched.into_inner();
     Ok(Took {
         all,
         fetch: fetched.map(|at| at.duration_since(began)),

@@ -1,9 +1,6 @@
 //! The status of a mirror. The tasks of the files write it; whoever shows it reads it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::MutexGuard};
 
 use tokio::sync::watch;
 
@@ -11,6 +8,7 @@ use super::{fault::MirrorFault, gone::GoneFile};
 use crate::{
     client::{AppendPhase, AppendWatch, ClientError},
     domain::{JournalKind, JournalName, Offset},
+    env::sync::Mutex,
 };
 
 /// Most files that are refused, and most that are removed, that are remembered by name.
@@ -146,7 +144,7 @@ impl Default for Board {
 
 impl Board {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub(super) fn news(&self) -> watch::Receiver<u64> {

@@ -19,7 +19,7 @@ use std::{
     collections::BTreeMap,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::UNIX_EPOCH,
 };
 
@@ -30,7 +30,7 @@ use crate::{
         JournalName, Offset, WorkerRef,
         limits::{JOURNALS_PER_WORKER_MAX, NAME_BYTES_MAX},
     },
-    env::{fs, task},
+    env::{fs, sync::Mutex, task},
 };
 
 /// Longest file that is read, in bytes.
@@ -104,7 +104,7 @@ impl SentSums {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The text of the file and its lines; none, if it is missing, damaged, or about another cluster or directory.

@@ -1,12 +1,7 @@
 //! A [`JournaledDir`] that holds a [volume](crate::client::volume::format). It differs from others in three ways: a change that the disk refuses
 //! is undone, changes are sent only when the caller asks, and the local journal is freed as soon as it is durable.
 
-use std::{
-    collections::VecDeque,
-    io,
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::VecDeque, io, path::Path};
 
 use crate::{
     client::{
@@ -20,7 +15,7 @@ use crate::{
     },
     codec::ops::{Op, OpRecord},
     domain::{Offset, WorkerRef},
-    env::fs,
+    env::{fs, sync::Mutex},
 };
 
 /// The local journal is trimmed in steps of at least this, and of at least [`STEP_BYTES_PER_FILE`]: each step lists all files.
@@ -58,8 +53,8 @@ pub(super) fn trim(
 ) -> Result<(), ClientError> {
     let is_short = fs::available_bytes(directory).is_ok_and(|free| free < 4 * SEGMENT_BYTES);
     let (beginning, journal) = {
-        let local = local.lock().unwrap_or_else(PoisonError::into_inner);
-        let marks = marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let local = local.lock();
+        let marks = marks.lock();
         let step = STEP_BYTES.max(local.made.count() * STEP_BYTES_PER_FILE);
         let at = marks
             .later
@@ -79,7 +74,7 @@ pub(super) fn trim(
     beginning.write(directory, &journal_name())?;
     let at = beginning.at;
     {
-        let mut marks = marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = marks.lock();
         marks.begin = at;
         marks.later.retain(|later| *later > at);
     }
@@ -183,10 +178,7 @@ impl VolumeJournal {
         }
         let written = applied?;
         local.made.note(&record.op);
-        self.marks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .note(at);
+        self.marks.lock().note(at);
         if local.journal.length().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
             self.dir.mirror.grown(local.journal.length());
         }
@@ -197,7 +189,7 @@ impl VolumeJournal {
     /// removals outweigh that, or are large.
     pub(crate) fn freed(&self, bytes: u64) {
         let end = self.end();
-        let (freed, asked_to) = &mut *self.freed.lock().unwrap_or_else(PoisonError::into_inner);
+        let (freed, asked_to) = &mut *self.freed.lock();
         *freed += bytes;
         if *freed
             >= end

@@ -5,7 +5,6 @@ use std::{
     ffi::OsStr,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use bytes::Bytes;
@@ -27,7 +26,9 @@ use crate::{
     codec::ops::{OpReader, OpRecord, Record},
     domain::{Epoch, JournalRef, Offset},
     env::{
-        fs, task,
+        fs,
+        sync::Mutex,
+        task,
         time::{Duration, Instant},
     },
     pb,
@@ -142,17 +143,14 @@ impl Replica {
         if let Some(verification) = &self.verification {
             verification.leave_out(&record.op);
         }
-        let local = self.local.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local.get_mut();
         local.journal.append(record)?;
         local
             .files
             .apply(offset, record)
             .map_err(|e| replay_error(&self.directory, e))?;
         local.made.note(&record.op);
-        self.marks
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .note(Offset(offset));
+        self.marks.get_mut().note(Offset(offset));
         Ok(())
     }
 
@@ -249,7 +247,7 @@ impl Replica {
     }
 
     fn local(&mut self) -> &mut Local {
-        self.local.get_mut().unwrap_or_else(PoisonError::into_inner)
+        self.local.get_mut()
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     ops::Range,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::UNIX_EPOCH,
 };
 
@@ -29,6 +29,7 @@ use crate::{
     domain::{JournalRef, Offset, OffsetRange},
     env::{
         fs::{self, File},
+        sync::Mutex,
         task::{self, JoinHandle},
         time::{self, Duration},
     },
@@ -81,10 +82,7 @@ impl Verification {
 
     /// IMPORTANT: to be called before the change is applied.
     pub(super) fn leave_out(&self, op: &Op) {
-        self.changed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .add_change(op);
+        self.changed.lock().add_change(op);
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -358,7 +356,7 @@ impl Comparison {
         differs: impl IntoIterator<Item = Range<u64>>,
     ) -> Result<(), Stop> {
         let changed = self.changed.upgrade().ok_or(Stop::Dropped)?;
-        let changed = changed.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = changed.lock();
         match differs
             .into_iter()
             .find_map(|range| changed.first_outside(path, range))

@@ -4,18 +4,27 @@
 //! the database says how many of its bytes are used by chunks, written together with the chunks; a file without such a record
 //! belongs to nobody.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, MutexGuard, RwLockReadGuard},
+};
 
 use bytes::Bytes;
 
 use super::usage::Counts;
-use crate::codec::value::Place;
-use crate::env::fs;
-use crate::storage::StorageError;
-use crate::storage::wal::{PayloadPlace, give_back};
+use crate::{
+    codec::value::Place,
+    env::{
+        fs,
+        sync::{Mutex, RwLock},
+    },
+    storage::{
+        StorageError,
+        wal::{PayloadPlace, give_back},
+    },
+};
 
 /// RocksDB ignores file names that it does not know, and its own blob files have numbers for names.
 const PREFIX: &str = "log-";
@@ -104,7 +113,7 @@ impl Segments {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     fn path(&self, segment: u64) -> PathBuf {
@@ -156,7 +165,7 @@ impl Segments {
 
     /// While this is held, no file is removed.
     pub(super) fn reading(&self) -> RwLockReadGuard<'_, ()> {
-        self.reading.read().unwrap_or_else(PoisonError::into_inner)
+        self.reading.read()
     }
 
     /// Reads and checks chunks; neighbours are read together.
@@ -209,7 +218,7 @@ impl Segments {
     }
 
     fn file(&self, segment: u64) -> io::Result<Arc<fs::File>> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if let Some(file) = open.get(&segment) {
             return Ok(file.clone());
         }
@@ -237,7 +246,7 @@ impl Segments {
         if unused.is_empty() {
             return Ok(());
         }
-        let _nobody_reads = self.reading.write().unwrap_or_else(PoisonError::into_inner);
+        let _nobody_reads = self.reading.write();
         unused
             .into_iter()
             .try_for_each(|segment| self.remove(segment))
@@ -251,7 +260,7 @@ impl Segments {
             known.shared.remove(&segment);
             known.log.clone()
         };
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.remove(&segment);
         let path = self.path(segment);
         let given = log.map_or(Ok(false), |log| give_back(&log, &path, segment));

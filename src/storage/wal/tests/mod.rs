@@ -1,17 +1,21 @@
-use std::path::PathBuf;
-use std::sync::Mutex;
-use std::sync::atomic::AtomicI64;
-use std::sync::mpsc;
+use std::{
+    path::PathBuf,
+    sync::{atomic::AtomicI64, mpsc},
+};
 
 mod damage;
 mod model;
 
-use super::memory::Plan;
-use super::record::{Generation, decode};
-use super::segment::{FIRST_RECORD, decode_header, list, segment_path};
-use super::*;
-use crate::env::fs;
-use crate::storage::crashsafe;
+use super::{
+    memory::Plan,
+    record::{Generation, decode},
+    segment::{FIRST_RECORD, decode_header, list, segment_path},
+    *,
+};
+use crate::{
+    env::{fs, sync::Mutex},
+    storage::crashsafe,
+};
 
 fn id(term: u64, index: u64) -> LogId {
     LogId {
@@ -462,7 +466,7 @@ fn a_vote_is_durable_only_after_the_entries_before_it() {
         let order = order.clone();
         let on_durable = move |synced: io::Result<()>| {
             synced.unwrap();
-            order.lock().unwrap().push(index);
+            order.lock().push(index);
         };
         wal.append(vec![entry(1, index, 300)], Box::new(on_durable))
             .unwrap();
@@ -472,9 +476,9 @@ fn a_vote_is_durable_only_after_the_entries_before_it() {
     }
     for (index, ticket) in tickets {
         wait(ticket).unwrap();
-        assert!(order.lock().unwrap().len() as u64 > index);
+        assert!(order.lock().len() as u64 > index);
     }
-    assert_eq!(*order.lock().unwrap(), (0..50).collect::<Vec<_>>());
+    assert_eq!(*order.lock(), (0..50).collect::<Vec<_>>());
     assert_eq!(wal.queued_bytes(), 0);
     assert!(wal.stats().syncs > 0);
 }
@@ -590,7 +594,7 @@ fn syncs_are_watched() {
     let seen = Arc::new(Mutex::new(0));
     let on_sync: OnSync = {
         let seen = seen.clone();
-        Arc::new(move |_, bytes| *seen.lock().unwrap() += bytes as u64)
+        Arc::new(move |_, bytes| *seen.lock() += bytes as u64)
     };
     let (wal, _) = Wal::open(
         dir.path(),
@@ -602,8 +606,8 @@ fn syncs_are_watched() {
     )
     .unwrap();
     append(&wal, vec![entry(1, 0, 1000)]);
-    assert!(*seen.lock().unwrap() > 1000);
-    assert_eq!(wal.stats().synced_bytes, *seen.lock().unwrap());
+    assert!(*seen.lock() > 1000);
+    assert_eq!(wal.stats().synced_bytes, *seen.lock());
 }
 
 #[test]
@@ -632,7 +636,7 @@ fn while_the_disk_hangs_callers_wait_once_enough_is_queued() {
     let hanging = Mutex::new(hanging);
     let options = WalOptions {
         on_sync: Some(Arc::new(move |_, _| {
-            hanging.lock().unwrap().recv().ok(); // until the test drops its end
+            hanging.lock().recv().ok(); // until the test drops its end
         })),
         ..WalOptions::default()
     };

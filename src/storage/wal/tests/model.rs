@@ -104,7 +104,7 @@ fn the_log_is_what_a_vec_would_be_through_rolls_recycling_and_reopening() {
             model.step(&wal, step);
             model.check(&wal);
             if matches!(step, Step::Reopen) {
-                *recycled.lock().unwrap() += wal.stats().spares;
+                *recycled.lock() += wal.stats().spares;
                 close(wal);
                 let recovered;
                 (wal, recovered) = open(dir.path());
@@ -119,5 +119,5 @@ fn the_log_is_what_a_vec_would_be_through_rolls_recycling_and_reopening() {
         }
         close(wal);
     });
-    assert!(*recycled.lock().unwrap() > 0, "no case came to recycling");
+    assert!(*recycled.lock() > 0, "no case came to recycling");
 }

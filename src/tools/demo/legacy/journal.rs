@@ -4,13 +4,12 @@ use std::{
     collections::VecDeque,
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::env::fs;
+use crate::env::{fs, sync::Mutex};
 
 /// Most bytes that are kept for a client that is not in sync; beyond that, the client reads them from the file.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -129,7 +128,7 @@ impl Journal {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
