@@ -76,19 +76,19 @@ pub(crate) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
             (attempts, before, moved_at) = (0, fetch.fetched, time::Instant::now());
         }
         let is_over = attempts >= ATTEMPTS_MAX || moved_at.elapsed() >= context.timeout;
-        if !failure.is_passing && failure.why.exit == Exit::Refused {
-            return Err(failure.why);
+        if !failure.is_outage && failure.exit == Exit::Refused {
+            return Err(failure);
         }
-        if !failure.is_passing || is_over {
+        if !failure.is_outage || is_over {
             let step = format!(
                 "dos-cluster backup create {}, which goes on from there",
                 dir.display()
             );
-            return Err(failure.why.try_next(step));
+            return Err(failure.try_next(step));
         }
         fetch
             .progress
-            .say(format!("trying again: {}", failure.why.message));
+            .say(format!("trying again: {}", failure.message));
         time::sleep(PAUSE).await;
     };
     drop(fetch.progress);
@@ -149,20 +149,6 @@ fn prepare(dir: &Path) -> Result<fs::File, Failure> {
     Err(Failure::refused(message).try_next("a new directory, such as one named after the day"))
 }
 
-/// Why fetching stopped.
-struct Stopped {
-    why: Failure,
-    /// Whether it may succeed when it is tried again.
-    is_passing: bool,
-}
-
-impl From<Failure> for Stopped {
-    fn from(why: Failure) -> Self {
-        let is_passing = [Exit::CannotConnect, Exit::Unhealthy, Exit::Timeout].contains(&why.exit);
-        Self { why, is_passing }
-    }
-}
-
 struct Fetch {
     client: Client,
     dir: PathBuf,
@@ -173,7 +159,7 @@ struct Fetch {
 
 impl Fetch {
     /// Fetches what is still missing of an image: the one that was begun with, or a new one if that is gone.
-    async fn image(&mut self) -> Result<(Begun, BackupSource, Vec<FileEntry>), Stopped> {
+    async fn image(&mut self) -> Result<(Begun, BackupSource, Vec<FileEntry>), Failure> {
         let mark = self.dir.join(UNFINISHED);
         let known = crashsafe::read(&mark).map_err(|error| Failure::error(error.to_string()))?;
         let known = known.and_then(|text| Begun::decode(&String::from_utf8_lossy(&text)));
@@ -181,11 +167,7 @@ impl Fetch {
         let earlier = known
             .as_ref()
             .map(|known| (known.address.clone(), known.id));
-        let source = self
-            .client
-            .begin_backup(earlier)
-            .await
-            .map_err(Failure::from)?;
+        let source = self.client.begin_backup(earlier).await?;
         let begun = match known {
             Some(known) if known.id == source.image.id => known,
             _ => Begun {
@@ -245,7 +227,7 @@ impl Fetch {
         bytes: u64,
         path: &Path,
         done: u64,
-    ) -> Result<u32, Stopped> {
+    ) -> Result<u32, Failure> {
         let there = fs::metadata(path).is_ok_and(|there| there.len() == bytes);
         let have = if there {
             let path = path.to_owned();
@@ -254,15 +236,11 @@ impl Fetch {
             None
         };
         let have = have.map(|(_, crc32c)| crc32c);
-        let mut parts = self
-            .client
-            .read_backup(source, name, have)
-            .await
-            .map_err(Failure::from)?;
+        let mut parts = self.client.read_backup(source, name, have).await?;
         let cannot_write = |error: &io::Error| cannot("write", path, error);
         let file = fs::open_or_create(path).map_err(|error| cannot_write(&error))?;
         let (mut at, mut crc) = (0, 0);
-        while let Some(part) = parts.next().await.map_err(Failure::from)? {
+        while let Some(part) = parts.next().await? {
             let data = match (part, have) {
                 (BackupPart::Same, Some(have)) => {
                     file.sync_all().map_err(|error| cannot_write(&error))?;
@@ -281,7 +259,10 @@ impl Fetch {
         }
         if at != bytes {
             let why = format!("{name} ended after {at} of {bytes} bytes");
-            return Err(Failure::new(Exit::Timeout, why).into());
+            return Err(Failure {
+                is_outage: true,
+                ..Failure::new(Exit::Timeout, why)
+            });
         }
         let synced = file.set_len(bytes).and_then(|()| file.sync_all());
         synced.map_err(|error| cannot_write(&error))?;

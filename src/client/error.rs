@@ -311,6 +311,13 @@ pub enum ClientError {
     },
 }
 
+impl ErrorKind {
+    /// Whether waiting may help: the cluster cannot be reached, or does not serve.
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Self::CannotConnect | Self::Unhealthy | Self::Timeout)
+    }
+}
+
 impl ClientError {
     /// Whether the call may have changed something.
     #[must_use]

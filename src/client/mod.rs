@@ -43,7 +43,7 @@ mod patience;
 mod read;
 pub mod replay;
 pub mod restore;
-mod retry;
+pub(crate) mod retry;
 mod small_file;
 mod survey;
 #[cfg(test)]

@@ -7,14 +7,14 @@ use crate::env::rng;
 
 /// The pauses between attempts. Each is random, between half and all of a limit that doubles up to a maximum.
 #[derive(Debug, Clone)]
-pub(super) struct Backoff {
+pub(crate) struct Backoff {
     next: Duration,
     first: Duration,
     longest: Duration,
 }
 
 impl Backoff {
-    pub(super) fn new(first: Duration, longest: Duration) -> Self {
+    pub(crate) fn new(first: Duration, longest: Duration) -> Self {
         Self {
             next: first,
             first,
@@ -33,7 +33,7 @@ impl Backoff {
     }
 
     /// Returns the next pause; the one after that is longer.
-    pub(super) fn pause(&mut self) -> Duration {
+    pub(crate) fn pause(&mut self) -> Duration {
         let bound = self.next;
         self.next = (bound * 2).min(self.longest);
         let half = bound / 2;

@@ -63,6 +63,8 @@ pub(crate) struct Failure {
     pub(crate) tries: Vec<String>,
     /// Whether the cluster may have changed; `None` if it was not asked for anything.
     pub(crate) effect: Option<Effect>,
+    /// Whether its cause is an [outage](ErrorKind::is_outage) of the cluster.
+    pub(crate) is_outage: bool,
 }
 
 impl Failure {
@@ -72,6 +74,7 @@ impl Failure {
             message: message.into(),
             tries: Vec::new(),
             effect: None,
+            is_outage: false,
         }
     }
 
@@ -146,6 +149,7 @@ impl From<ClientError> for Failure {
         };
         let mut failure = Self {
             effect: Some(error.effect()),
+            is_outage: error.kind().is_outage(),
             ..Self::new(exit, error.to_string())
         };
         if exit == Exit::CannotConnect {

@@ -42,7 +42,7 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 use tokio::runtime::Handle;
 
 use crate::{
-    client::{Client, ClientError, ErrorKind, FoldOptions, restore::RestoreProgress},
+    client::{Client, ClientError, FoldOptions, restore::RestoreProgress},
     domain::{Addresses, WorkerRef},
 };
 pub(crate) use directory::export;
@@ -97,17 +97,15 @@ impl Run<'_> {
     }
 }
 
-/// Whether an error may go away by waiting.
+/// Whether the same step may succeed when it is repeated: after an outage, a cut of the journal, or a lost answer.
 fn is_transient(error: &ClientError) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::CannotConnect | ErrorKind::Unhealthy | ErrorKind::Timeout
-    ) || matches!(
-        error,
-        ClientError::JournalCut { .. }
-            | ClientError::Failed {
-                effect: crate::client::Effect::Unknown,
-                ..
-            }
-    )
+    error.kind().is_outage()
+        || matches!(
+            error,
+            ClientError::JournalCut { .. }
+                | ClientError::Failed {
+                    effect: crate::client::Effect::Unknown,
+                    ..
+                }
+        )
 }

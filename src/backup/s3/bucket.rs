@@ -20,6 +20,7 @@ use object_store::{
 
 use super::{Address, answers::Archived, refusal::Refusal, settings::Settings};
 use crate::{
+    client::retry::Backoff,
     console::exit::{Exit, Failure},
     env::{
         time::{self, Instant},
@@ -286,7 +287,8 @@ impl Bucket {
         within: Duration,
         request: impl Fn() -> F,
     ) -> Result<T, Failure> {
-        let (mut pause, mut failing_since) = (PAUSE_MIN, None);
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut failing_since = None;
         loop {
             let refusal = match time::timeout(within, request()).await {
                 Ok(Ok(answer)) => return Ok(answer),
@@ -299,8 +301,7 @@ impl Bucket {
             if !refusal.may_pass() || failing_for >= self.timeout {
                 return Err(refusal.failure.before(&format!("cannot {what}")));
             }
-            time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            time::sleep(backoff.pause()).await;
         }
     }
 }

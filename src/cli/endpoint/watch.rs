@@ -12,7 +12,7 @@ use super::{
     render::{RenderArguments, Renderer},
 };
 use crate::{
-    client::{Client, ClientError, EndpointWatch},
+    client::{Client, ClientError, EndpointWatch, retry::Backoff},
     console::{
         Context,
         exit::{Exit, Failure},
@@ -182,6 +182,7 @@ async fn open(context: &Context, client: &Client, job: &JobName) -> Result<Endpo
 /// The failed attempts that will be repeated.
 #[derive(Debug, Default)]
 struct Attempts {
+    backoff: Option<Backoff>,
     pause: Option<Duration>,
     said: String,
 }
@@ -192,13 +193,12 @@ impl Attempts {
         self.pause
     }
 
-    /// The next pause: twice the last one, within bounds.
+    /// Counts a failure; returns the pause after it.
     fn longer(&mut self) -> Duration {
-        let pause = self
-            .pause
-            .map_or(PAUSE_MIN, |last| (2 * last).min(PAUSE_MAX));
-        self.pause = Some(pause);
-        pause
+        let backoff = self
+            .backoff
+            .get_or_insert_with(|| Backoff::new(PAUSE_MIN, PAUSE_MAX));
+        *self.pause.insert(backoff.pause())
     }
 
     /// Records a failure, and reports it once for each cause.
@@ -224,19 +224,4 @@ async fn print(context: &Context, changes: &Changes) -> Result<(), Failure> {
         context.output.stream(line.as_bytes()).await?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn attempts_come_at_growing_pauses_within_bounds() {
-        let mut attempts = Attempts::default();
-        assert_eq!(attempts.pause(), None);
-        let pauses: Vec<_> = (0..8).map(|_| attempts.longer()).collect();
-        assert_eq!(pauses[0], PAUSE_MIN);
-        assert!(pauses.is_sorted(), "{pauses:?}");
-        assert_eq!(attempts.pause(), Some(PAUSE_MAX));
-    }
 }

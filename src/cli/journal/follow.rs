@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::is_unknown;
 use crate::{
-    client::{Client, ClientError, ErrorKind, Floor, JournalReader},
+    client::{Client, ClientError, Floor, JournalReader},
     console::Context,
     domain::{JournalRef, Offset},
     env::time,
@@ -178,10 +178,7 @@ impl<'a> Follower<'a> {
 
     /// Says what there is to wait for, once each time; returns an error that waiting does not help against.
     fn wait_out(&mut self, error: ClientError) -> Result<(), ClientError> {
-        let is_outage = matches!(
-            error.kind(),
-            ErrorKind::CannotConnect | ErrorKind::Unhealthy | ErrorKind::Timeout
-        );
+        let is_outage = error.kind().is_outage();
         let is_missing = error.rejected().is_some_and(is_unknown);
         let note = match self.found {
             Some(_) if is_outage => format!("note: waiting for the cluster: {error}"),

@@ -9,11 +9,12 @@ use tokio::sync::watch;
 use super::{Mode, file_records::bytes_of};
 use crate::{
     client::{
-        Client, ClientError, ErrorKind, Floor, WorkerIdentity,
+        Client, ClientError, Floor, WorkerIdentity,
         identity::Provenance,
         local_journal::{Beginning, Local, MadeFiles, Segments},
         mirror::{MirrorHandle, stat},
         replay::PathMap,
+        retry::Backoff,
     },
     domain::{
         BeginFold, Epoch, JournalRef, Offset, history::FOLD_BYTES_MIN, journal::is_fold_copy,
@@ -33,7 +34,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// How long a fold waits for the changes so far to become durable, in order to cover them, too.
 const DURABLE_WITHIN: Duration = Duration::from_secs(1);
 /// How often the cluster is asked at first whether a fold is done, and at last.
-const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// When the history of a [`JournaledDir`](super::JournaledDir) is folded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -253,7 +254,7 @@ impl Folding {
     /// Waits until no fold is under way, which lasts as long as a checkpoint needs the old beginning. Returns where the journal's own
     /// bytes begin then.
     async fn await_folded(&mut self) -> Result<Offset, ClientError> {
-        let (mut pause, longest) = ASK_EVERY;
+        let mut backoff = Backoff::new(ASK_EVERY.0, ASK_EVERY.1);
         loop {
             match stat(&self.client, &self.journal).await {
                 Ok(found) => {
@@ -270,13 +271,10 @@ impl Folding {
                         return Ok(found.own_from());
                     }
                 }
-                Err(error) => match error.kind() {
-                    ErrorKind::CannotConnect | ErrorKind::Unhealthy | ErrorKind::Timeout => {}
-                    _ => return Err(error),
-                },
+                Err(error) if error.kind().is_outage() => {}
+                Err(error) => return Err(error),
             }
-            time::sleep(pause).await;
-            pause = (pause + pause / 4).min(longest);
+            time::sleep(backoff.pause()).await;
         }
     }
 

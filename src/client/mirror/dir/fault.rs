@@ -231,14 +231,6 @@ impl MirrorFault {
 
     /// Whether the fault may pass by itself.
     pub(super) fn is_outage(&self) -> bool {
-        matches!(self, Self::Client(error) if is_outage(error))
+        matches!(self, Self::Client(error) if error.kind().is_outage())
     }
-}
-
-/// Whether the error may pass by itself: the cluster cannot be reached, or does not serve.
-pub(super) fn is_outage(error: &ClientError) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::CannotConnect | ErrorKind::Unhealthy | ErrorKind::Timeout
-    )
 }

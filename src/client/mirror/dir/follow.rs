@@ -8,7 +8,7 @@ use super::{
     MirrorOptions, MirrorSettings,
     audit::Audit,
     epoch,
-    fault::{MirrorError, MirrorFault, is_outage, no_file},
+    fault::{MirrorError, MirrorFault, no_file},
     file::{FileId, FileMirror, Seen},
     gone::{GoneFile, missing},
     names::{NamePattern, Named, named, shown},
@@ -349,7 +349,9 @@ impl DirScanner {
                         sums,
                     }));
                 }
-                Err(MirrorError::Client(error)) if !self.options.once && is_outage(&error) => {
+                Err(MirrorError::Client(error))
+                    if !self.options.once && error.kind().is_outage() =>
+                {
                     self.board.worker(Err(&error));
                 }
                 Err(error) => return Err(error),

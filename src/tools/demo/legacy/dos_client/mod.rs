@@ -18,7 +18,10 @@ use tokio::{
 };
 
 use super::journal::{Journal, Next};
-use crate::env::{net, time};
+use crate::{
+    client::retry::Backoff,
+    env::{net, time},
+};
 
 const REPLY_WITHIN: Duration = Duration::from_secs(2);
 const CONNECT_PAUSE: Duration = Duration::from_millis(500);
@@ -119,15 +122,14 @@ impl DosClient {
         let used = ask(reader, writer, &format!("u{}", self.worker)).await?;
         accepted(&used, "usedir")?;
         let name = self.journal.name();
-        let mut pause = ASK_AGAIN_FIRST;
+        let mut backoff = Backoff::new(ASK_AGAIN_FIRST, ASK_AGAIN_MAX);
         let offset = loop {
             let list = ask(reader, writer, "l").await?;
             match remote(&list, name.as_bytes())? {
                 None => break 0,
                 Some(remote) if !remote.appending => break remote.size,
-                Some(_) => time::sleep(pause).await,
+                Some(_) => time::sleep(backoff.pause()).await,
             }
-            pause = (pause * 2).min(ASK_AGAIN_MAX);
         };
         let appended = ask(reader, writer, &format!("a{name}\t{offset}")).await?;
         accepted(&appended, "append")?;
