@@ -5,43 +5,92 @@ use crate::{domain::JobName, pb};
 /// How the problem of a node begins that goes on to name journals.
 pub(crate) const DAMAGED_COPY: &str = "its copy is damaged of";
 
-/// Removes all that names or counts other jobs, their workers and their journals. Findings are made of what is left.
-pub(crate) fn restrict_to_job(status: &mut pb::StatusResponse, job: &JobName) {
-    if status.largest_job != job.as_str() {
-        (status.largest_job, status.largest_job_percent) = (String::new(), 0);
+/// The fields of a status that say nothing about other jobs, and what the others say about this one. Findings are made of the result.
+///
+/// Every field is named here, so a new one does not compile until somebody has decided what a writer sees of it.
+pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusResponse {
+    let is_largest = all.largest_job == job.as_str();
+    let overdue = |mut stats: Vec<pb::OverdueStat>| {
+        stats.retain(|it| it.job == job.as_str());
+        stats
+    };
+    let problems = |mut stats: Vec<pb::WorkerProblemStat>| {
+        stats.retain(|it| it.worker.as_ref().is_some_and(|it| it.job == job.as_str()));
+        stats
+    };
+    pb::StatusResponse {
+        state: all.state,
+        cluster_id: all.cluster_id,
+        node_id: all.node_id,
+        version: all.version,
+        client_address: all.client_address,
+        peer_address: all.peer_address,
+        http_address: all.http_address,
+        term: all.term,
+        leader_id: all.leader_id,
+        leader_address: all.leader_address,
+        last_log_index: all.last_log_index,
+        applied_index: all.applied_index,
+        snapshot_index: all.snapshot_index,
+        state_hash: all.state_hash,
+        members: all.members,
+        quorum_acknowledged_ms: all.quorum_acknowledged_ms,
+        purged_index: all.purged_index,
+        log_bytes: all.log_bytes,
+        disk: all.disk,
+        disk_shortage: all.disk_shortage,
+        previous_cluster_id: all.previous_cluster_id,
+        retired_cluster_id: all.retired_cluster_id,
+        fork: all.fork,
+        slow: all.slow,
+        warnings: all.warnings,
+        now_unix_ms: all.now_unix_ms,
+        sync_us: all.sync_us,
+        tls: all.tls,
+        backups: all.backups,
+        backup_old_after_s: all.backup_old_after_s,
+        settled_index: all.settled_index,
+
+        largest_job: if is_largest {
+            all.largest_job
+        } else {
+            String::new()
+        },
+        largest_job_percent: if is_largest {
+            all.largest_job_percent
+        } else {
+            0
+        },
+        no_new_data: without_other_jobs(&all.no_new_data, job),
+        problem: match all.problem.starts_with(DAMAGED_COPY) {
+            true => format!("{DAMAGED_COPY} some journals, which other members serve"),
+            false => all.problem,
+        },
+        late_workers: overdue(all.late_workers),
+        silent_holders: overdue(all.silent_holders),
+        history_problems: problems(all.history_problems),
+        histories_dropped: problems(all.histories_dropped),
+        lost_standbys: problems(all.lost_standbys),
+        recent_appends: Vec::new(),
+        rehearsals: all.rehearsals.map(|all| rehearsals_of(all, job)),
     }
-    status.no_new_data = without_other_jobs(&status.no_new_data, job);
-    if status.problem.starts_with(DAMAGED_COPY) {
-        status.problem = format!("{DAMAGED_COPY} some journals, which other members serve");
+}
+
+fn rehearsals_of(all: pb::Rehearsals, job: &JobName) -> pb::Rehearsals {
+    let own = |mut lines: Vec<String>| {
+        lines.retain(|line| line.split('/').next() == Some(job.as_str()));
+        lines
+    };
+    let (failed, skipped) = (own(all.failed), own(all.skipped));
+    pb::Rehearsals {
+        newest_unix_ms: all.newest_unix_ms,
+        failed_workers: failed.len() as u64,
+        skipped_workers: skipped.len() as u64,
+        first_failed: all.first_failed.filter(|first| first.job == job.as_str()),
+        failed,
+        skipped,
+        ..pb::Rehearsals::default()
     }
-    status.late_workers.retain(|late| late.job == job.as_str());
-    status
-        .silent_holders
-        .retain(|silent| silent.job == job.as_str());
-    for all in [
-        &mut status.history_problems,
-        &mut status.histories_dropped,
-        &mut status.lost_standbys,
-    ] {
-        all.retain(|it| it.worker.as_ref().is_some_and(|it| it.job == job.as_str()));
-    }
-    status.recent_appends.clear();
-    status.rehearsals = status.rehearsals.take().map(|all| {
-        let own = |mut lines: Vec<String>| {
-            lines.retain(|line| line.split('/').next() == Some(job.as_str()));
-            lines
-        };
-        let (failed, skipped) = (own(all.failed), own(all.skipped));
-        pb::Rehearsals {
-            newest_unix_ms: all.newest_unix_ms,
-            failed_workers: failed.len() as u64,
-            skipped_workers: skipped.len() as u64,
-            first_failed: all.first_failed.filter(|first| first.job == job.as_str()),
-            failed,
-            skipped,
-            ..pb::Rehearsals::default()
-        }
-    });
 }
 
 /// The reason why a cluster takes no new data, without its clause about the largest job if that is another one. The leader sends
@@ -89,9 +138,7 @@ mod tests {
             ..Default::default()
         };
         let job = JobName::new("shop").unwrap();
-        let mut own = status("shop");
-        restrict_to_job(&mut own, &job);
-        assert_eq!(own, status("shop"));
+        assert_eq!(for_job(status("shop"), &job), status("shop"));
         for name in [
             "secret",
             "shop-secret",
@@ -99,7 +146,7 @@ mod tests {
         ] {
             let mut other = status(name);
             other.problem = format!("{DAMAGED_COPY} {name}/w/log: other members serve that");
-            restrict_to_job(&mut other, &job);
+            let other = for_job(other, &job);
             assert!(!format!("{other:?}").contains("secret"), "{other:?}");
             assert_eq!(other.no_new_data, "full; it goes on");
         }

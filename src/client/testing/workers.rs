@@ -51,7 +51,7 @@ impl pb::workers_server::Workers for Node {
     async fn report_copy(
         &self,
         _: Request<pb::ReportCopy>,
-    ) -> Result<Response<pb::WorkerOpened>, Status> {
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
         Err(Status::unimplemented("not in the fake"))
     }
 

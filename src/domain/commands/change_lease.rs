@@ -11,8 +11,8 @@ use crate::{
     pb::{self, change_lease::Action},
 };
 
-/// Changes the lease of a worker of `dos-cluster run`. The answer is [`Outcome::WorkerOpened`], whose `created` says whether the
-/// runner holds the lease now. The lease fences nobody: its holder does that by a takeover.
+/// Changes the lease of a worker of `dos-cluster run`, and answers whether the runner holds it now. The lease fences nobody: its holder
+/// does that by a takeover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeLease {
     pub(crate) worker: WorkerRef,
@@ -37,13 +37,13 @@ impl State {
         let worker = self.worker(&change.worker)?;
         let (id, epoch) = (worker.id, worker.epoch);
         worker.fence(change.epoch.unwrap_or(epoch))?;
-        let mut created = false;
+        let mut holds = false;
         if let Some(mut lease) = self.lease_or_new(worker, is_first) {
-            created = change.apply_to(&mut lease, log_index);
+            holds = change.apply_to(&mut lease, log_index);
             self.put_lease(id, lease);
             changes.push(Change::Worker(id));
         }
-        Ok(Outcome::WorkerOpened { epoch, created })
+        Ok(Outcome::lease(epoch, holds))
     }
 
     /// Registers a worker, unless it is known.
@@ -152,7 +152,11 @@ mod tests {
 
     fn holds(bench: &mut Bench, id: u64, action: Action) -> bool {
         let answer = bench.accept(&change("j/a", id, action, None));
-        matches!(answer, Outcome::WorkerOpened { created: true, .. })
+        answer
+            == Outcome::lease(
+                bench.state.worker(&"j/a".parse().unwrap()).unwrap().epoch,
+                true,
+            )
     }
 
     #[test]

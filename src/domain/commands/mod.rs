@@ -22,6 +22,7 @@ mod record_backup;
 mod remove_worker;
 mod report_copy;
 mod reset_retention;
+mod reused_outcomes;
 mod revoke_certificate;
 mod set_endpoint;
 mod set_keep_bytes;

@@ -6,7 +6,7 @@ use crate::{
     pb,
 };
 
-/// Records a backup, for `status` and the metrics. The answer is [`Outcome::Expired`].
+/// Records a backup, for `status` and the metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordBackup {
@@ -32,7 +32,7 @@ impl State {
         }
         self.put_cluster_record(ClusterRecord::BACKUPS, ClusterRecord::Backups(times));
         changes.push(Change::Job(ClusterRecord::BACKUPS));
-        Outcome::Expired
+        Outcome::RECORDED
     }
 }
 

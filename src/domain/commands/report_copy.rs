@@ -10,8 +10,7 @@ use crate::{
     pb::{self, report_copy::Report},
 };
 
-/// Notes something about a host's copy in the worker's lease, which it neither takes nor renews. The answer is
-/// [`Outcome::WorkerOpened`].
+/// Notes something about a host's copy in the worker's lease, which it neither takes nor renews.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportCopy {
     pub(crate) worker: WorkerRef,
@@ -33,14 +32,13 @@ impl State {
             self.open_for_run(log_index, &report.worker, None, report.at_unix_ms, changes)?;
         }
         let worker = self.worker(&report.worker)?;
-        let (id, epoch) = (worker.id, worker.epoch);
+        let id = worker.id;
         if let Some(mut lease) = self.lease_or_new(worker, is_offer) {
             report.apply_to(&mut lease);
             self.put_lease(id, lease);
             changes.push(Change::Worker(id));
         }
-        let created = false;
-        Ok(Outcome::WorkerOpened { epoch, created })
+        Ok(Outcome::RECORDED)
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
     pb,
 };
 
-/// Revokes a certificate for good. The answer is [`Outcome::Expired`].
+/// Revokes a certificate for good.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RevokeCertificate {
@@ -35,7 +35,7 @@ impl State {
             self.put_cluster_record(id, ClusterRecord::Revoked(revoke.serial.clone()));
             changes.push(Change::Job(id));
         }
-        Ok(Outcome::Expired)
+        Ok(Outcome::RECORDED)
     }
 }
 

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::{deadline, propose::propose, reads};
+use super::{deadline, propose::decide, reads};
 use crate::{
     codec::CodecError,
+    domain::Command,
     env::{fs, task},
     node::{backup_images::HeldImage, context::NodeContext, status::NodeError},
     pb,
+    pb::outcome::Outcome,
     raft::checksum,
     storage::StorageError,
 };
@@ -117,7 +119,13 @@ impl pb::backups_server::Backups for Backups {
         &self,
         request: Request<pb::RecordBackup>,
     ) -> Result<Response<pb::RecordBackupResponse>, Status> {
-        propose!(&self.context, request, RecordBackup => Expired)?;
+        decide(
+            &self.context,
+            request,
+            Command::RecordBackup,
+            Outcome::into_recorded,
+        )
+        .await?;
         Ok(Response::new(pb::RecordBackupResponse {}))
     }
 

@@ -7,9 +7,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{deadline, propose::propose};
+use super::{deadline, propose::decide};
 use crate::{
-    domain::NodeId,
+    domain::{Command, NodeId},
     env::{task, time},
     health,
     node::{
@@ -20,7 +20,7 @@ use crate::{
         status::NodeError,
         succession::Succession,
     },
-    pb::{self, change_members_request::Change},
+    pb::{self, change_members_request::Change, outcome::Outcome},
 };
 
 /// How often gRPC's health service is updated.
@@ -114,7 +114,7 @@ impl pb::cluster_server::Cluster for Cluster {
         };
         self.succession.describe(context, &mut response);
         if let Some(job) = access::confined_to(&request) {
-            health::restrict_to_job(&mut response, job);
+            response = health::for_job(response, job);
         }
         Ok(Response::new(response))
     }
@@ -150,7 +150,13 @@ impl pb::cluster_server::Cluster for Cluster {
         request: Request<pb::RevokeCertificate>,
     ) -> Result<Response<pb::RevokeResponse>, Status> {
         access::check_revocation(&self.context, &request.get_ref().serial).await?;
-        propose!(&self.context, request, RevokeCertificate => Expired)?;
+        decide(
+            &self.context,
+            request,
+            Command::RevokeCertificate,
+            Outcome::into_recorded,
+        )
+        .await?;
         Ok(Response::new(pb::RevokeResponse {}))
     }
 

@@ -9,14 +9,16 @@ use super::{
     deadline,
     endpoints::{self, Watchers},
     lists::{List, Parts, Scope},
-    propose::propose,
+    propose::{decide, propose},
     reads::{self, ServedFrom},
 };
 use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
+    domain::Command,
     env::time,
     node::{context::NodeContext, history, status::NodeError},
     pb,
+    pb::outcome::Outcome,
 };
 
 /// The service.
@@ -114,18 +116,27 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::ChangeLease>,
     ) -> Result<Response<pb::ChangeLeaseResponse>, Status> {
-        let answer = propose!(&self.context, request, ChangeLease => WorkerOpened)?;
-        Ok(answer.map(|it| pb::ChangeLeaseResponse {
-            holds: it.created,
-            epoch: it.epoch,
-        }))
+        decide(
+            &self.context,
+            request,
+            Command::ChangeLease,
+            Outcome::into_lease,
+        )
+        .await
     }
 
     async fn report_copy(
         &self,
         request: Request<pb::ReportCopy>,
-    ) -> Result<Response<pb::WorkerOpened>, Status> {
-        propose!(&self.context, request, ReportCopy => WorkerOpened)
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        decide(
+            &self.context,
+            request,
+            Command::ReportCopy,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
     async fn stat(

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::NamePattern;
 use crate::{
-    client::{ClientError, Effect, ErrorKind},
+    client::{ClientError, Effect},
     domain::{Epoch, JournalRef, Offset, Rejected, WorkerRef, Writer},
 };
 
