@@ -49,7 +49,7 @@ DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early fold-drops-record
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
-.PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit stories compat features doc cluster soak programs python-test \
+.PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit one stories compat features doc cluster soak programs python-test \
 	monitoring-check kubernetes-test backup-soak disk-bench api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
 
 demo: build
@@ -113,6 +113,17 @@ clippy: packages
 unit: build
 	$(TEST) --quiet --lib --bins --test cost
 
+# make one T=NAME runs the tests with that name, or of that module. Only the kind of test that has the name is compiled: unit tests
+# need no program, and tests on real processes need no second build of the library.
+ONE_OF = $(if $(T),$(shell grep -rlE '(fn|mod) $(lastword $(subst ::, ,$(T)))' cluster-tests/tests cluster-tests/compat/tests | \
+	sed -E 's|.*/tests/([^/]*)/.*|\1|;q'))
+one: $(if $(ONE_OF),build,packages)
+	@[ -n '$(T)' ] || { echo 'name a test or a module, as in: make one T=run::slips' >&2; exit 2; }
+	@.ci/rocksdb $(ROCKSDB_OPT) >/dev/null
+	@$(ONE_TEST) --list | grep -q ': test$$' || { echo 'there is no test $(T)' >&2; exit 2; }
+	$(ONE_TEST)
+ONE_TEST = $(TEST) $(if $(ONE_OF),--test $(ONE_OF),--lib) -- '$(T)'
+
 # A story on real processes for each feature.
 stories: build
 	@.ci/packages $(RUN_PACKAGES)
@@ -140,10 +151,10 @@ api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
 	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # All other tests on real processes.
-cluster: export PATH := $(PROMETHEUS):$(PATH)
-cluster: export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
-cluster: export DOS_TEST_FSX = $(FSX)/bin/fsx
-cluster soak: export DOS_TEST_PYTHON = $(PYTHON)/bin/python
+cluster one: export PATH := $(PROMETHEUS):$(PATH)
+cluster one: export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
+cluster one: export DOS_TEST_FSX = $(FSX)/bin/fsx
+cluster one soak: export DOS_TEST_PYTHON = $(PYTHON)/bin/python
 cluster: build $(DOS_TEST_SERVERS) programs $(PJDFSTEST) $(FSX) $(PROMETHEUS)
 	@NO_RECOMMENDS=1 .ci/packages chromium=chromium
 	@.ci/packages jq=jq /usr/bin/time=time curl=curl ip=iproute2 openssl=openssl

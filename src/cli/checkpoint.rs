@@ -22,7 +22,7 @@ use crate::{
     pb,
 };
 
-/// Make and list checkpoints, show the recovery line, or wait for one
+/// Make and list checkpoints, and show the recovery line
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -28,10 +28,7 @@ use crate::{
 /// How long a gateway that stops may take to commit what its streams have received.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
-/// Serve legacy workers: the DOS protocol over TCP, in front of a cluster
-///
-/// A legacy worker can be given only one address. A gateway beside it finds the leader by itself, so the worker survives the loss
-/// of any node: it sees only a pause, and keeps its connection. Every node serves the same protocol, too.
+/// Serve Wallaroo's workers, which speak the legacy protocol
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,13 +1,64 @@
-//! The texts at the end of a command's help. In the source their lines are as long as the source allows; here each paragraph is
-//! joined, so that clap can break it to the width of the terminal.
+//! The help: the list of commands in groups, and the texts at its end. In the source their lines are as long as the source allows; here
+//! each paragraph is joined, so that clap can break it to the width of the terminal.
 
 use clap::{CommandFactory, FromArgMatches};
 
 use super::Cli;
 
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("Start", &["demo", "dev"]),
+    (
+        "Use",
+        &[
+            "run",
+            "worker",
+            "restore",
+            "export",
+            "job",
+            "journal",
+            "checkpoint",
+            "endpoint",
+            "mirror",
+            "gateway",
+        ],
+    ),
+    (
+        "Operate",
+        &[
+            "serve", "init", "join", "status", "member", "leader", "certs", "backup", "recover",
+            "bench",
+        ],
+    ),
+    ("Reference", &["completions", "man-pages"]),
+];
+
 /// The command tree, with its help texts.
 pub(super) fn command() -> clap::Command {
-    flowing(Cli::command())
+    let command = flowing(Cli::command());
+    let groups = groups(&command);
+    command.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
+}
+
+/// The commands under their headings. clap itself has one heading for all.
+fn groups(command: &clap::Command) -> String {
+    let mut text = String::new();
+    for (heading, names) in GROUPS {
+        text += &format!("{heading}:\n");
+        for child in names
+            .iter()
+            .filter_map(|name| command.find_subcommand(name))
+        {
+            text += &format!(
+                "  {:12} {}\n",
+                child.get_name(),
+                child.get_about().unwrap_or_default()
+            );
+        }
+        text.push('\n');
+    }
+    text
 }
 
 /// Parses the command line.
@@ -71,6 +122,16 @@ mod tests {
     fn after_help(command: &clap::Command) -> String {
         let help = command.get_after_help().map(ToString::to_string);
         help.unwrap_or_default()
+    }
+
+    #[test]
+    fn each_command_is_listed_once_in_a_line_of_a_small_terminal() {
+        let (command, listed) = (command(), groups(&command()));
+        for child in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+            let name = child.get_name();
+            assert_eq!(listed.matches(&format!("\n  {name} ")).count(), 1, "{name}");
+        }
+        assert_eq!(listed.lines().find(|line| line.len() > 80), None);
     }
 
     #[test]

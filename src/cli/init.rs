@@ -11,7 +11,9 @@ use crate::console::{
     progress::Progress,
 };
 
-/// Form a cluster from waiting nodes; done once, from any machine
+/// Form a cluster from waiting servers
+///
+/// This is done once, from any machine.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

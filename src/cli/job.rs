@@ -20,7 +20,7 @@ use crate::{
     pb,
 };
 
-/// List jobs, set how long they keep their history, or remove them
+/// List or remove jobs, and set how much history they keep
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

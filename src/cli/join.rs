@@ -15,7 +15,9 @@ use crate::{
     pb::{self, join_progress::Phase},
 };
 
-/// Admit a waiting node: it catches up as a learner, then gets a vote
+/// Add a waiting server to the cluster
+///
+/// It catches up as a learner, and then gets a vote.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

@@ -73,7 +73,7 @@ Exit codes:
   6  verification failed
   8  timeout: the outcome is unknown";
 
-/// A replicated, fsynced store for the journals of stream-processing workers.
+/// Replicated files for any program: what it has fsynced survives the loss of its host
 #[derive(Debug, Parser)]
 #[command(name = "dos-cluster", version, after_help = EXIT_CODES)]
 // clap's own help command is replaced by a hidden one: listed under every noun, it would be half of the help.

@@ -33,7 +33,9 @@ pub(super) async fn or_recover(client: &Client, failure: Failure) -> Failure {
     failure
 }
 
-/// Make a new cluster of a surviving node's data, after a majority of the machines was lost for good
+/// Make a new cluster from the data of one surviving server
+///
+/// This is for when a majority of the machines is lost for good.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

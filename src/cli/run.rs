@@ -21,7 +21,9 @@ use crate::{
     run::{self, Event, Signals, guard, seal},
 };
 
-/// Run any program on a directory that the cluster keeps: what it has fsynced survives the loss of its host
+/// Run a program on a directory that the cluster keeps
+///
+/// What it has fsynced survives the loss of its host.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -255,7 +257,7 @@ impl RunGuard {
     }
 }
 
-/// Copy the files out of a directory of `run`, without a cluster
+/// Copy the files out of a directory of `run`, offline
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example:

@@ -23,7 +23,9 @@ use crate::{
     storage::{StorageError, identity::begins_anew},
 };
 
-/// Run a node. A new one waits for `init` or `join`; one that is a member continues where it stopped
+/// Run a server
+///
+/// A new one waits for `init` or `join`; one that is a member continues where it stopped.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

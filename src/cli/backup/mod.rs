@@ -27,7 +27,7 @@ use crate::{
 };
 use summary::Summary;
 
-/// Back the running cluster up to a directory or to S3; check, restore and prune backups
+/// Make, check, restore and prune backups of the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -29,7 +29,7 @@ use hook::{Hook, HookArguments};
 use hosts::Scope;
 use render::{RenderArguments, Renderer};
 
-/// Set and show the addresses of workers, and follow them when they move
+/// Set, show and follow the addresses of workers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -25,7 +25,7 @@ use crate::{
 };
 use report::Reporter;
 
-/// Stream growing journal files in a directory to the cluster, and follow new ones
+/// Stream growing journal files of a directory to the cluster
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

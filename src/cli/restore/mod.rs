@@ -35,7 +35,9 @@ use crate::{
     pb,
 };
 
-/// Take a worker over, or all workers of a job, and restore the verified files into a directory, all or nothing
+/// Restore a worker's files from the cluster into a directory
+///
+/// Takes the worker over, or all workers of a job, unless --copy is given. The files are verified, and appear all at once or not at all.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("who").required(true).args(["worker", "all"])))]
 #[command(after_help = "\

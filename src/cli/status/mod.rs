@@ -23,7 +23,9 @@ use crate::{
 const WATCH_EVERY_MIN: Duration = Duration::from_millis(100);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
-/// Show the nodes of the cluster, what is wrong and what helps; exit code 5 if it does not serve
+/// Show the servers, what is wrong, and how to fix it
+///
+/// Exits with 5 if the cluster does not serve.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -172,6 +174,7 @@ fn nodes_table(nodes: &[NodeRow]) -> String {
         ("node", |node| or_dash(node.node.as_ref())),
         ("state", |node| node.state.to_owned()),
         ("address", |node| node.address.clone()),
+        ("version", |node| or_dash(node.version.as_ref())),
         ("term", |node| or_dash(node.term)),
         ("applied", |node| or_dash(node.applied_index)),
         ("lag", |node| or_dash(node.lag)),

@@ -21,7 +21,7 @@ use crate::{
     pb,
 };
 
-/// Open, list or show workers; take one over, rewind it, or remove it
+/// Show, rewind, take over or remove workers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

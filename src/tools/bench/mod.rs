@@ -48,7 +48,7 @@ use workload::{Name, Run, Shape};
 /// Makes certificates for a cluster on this machine in a directory; returns the folder for its nodes, and the admin's file.
 type MakeCertificates = fn(&std::path::Path) -> Result<(PathBuf, PathBuf), Failure>;
 
-/// Measure throughput, durability latency, resource use, restore and failover times
+/// Measure throughput, latency, restores and failovers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -26,7 +26,7 @@ use crate::console::{
 /// The job's name in the cluster.
 const JOB: &str = "wordcount";
 
-/// Kill a worker and the leading server together, restore the worker, and check that nothing acknowledged is lost
+/// Kill a worker and the leader, and show that nothing is lost
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "\

@@ -42,7 +42,9 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Least time that the nodes get to start and elect a leader, even if `--timeout` is shorter.
 const START_WITHIN_MIN: Duration = Duration::from_secs(20);
 
-/// Run a local cluster of real processes until Ctrl-C; started again with the same directory, it continues
+/// Run a cluster on this machine until Ctrl-C
+///
+/// Started again with the same directory, it continues.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
