@@ -1,17 +1,11 @@
-//! dos-cluster: a replicated, fsynced store for the journals of stream-processing workers.
+//! dos-cluster keeps a program's files alive when its machine dies. Every change of them is streamed to a small cluster of servers, and
+//! acknowledged once a majority of the servers has fsynced it.
 //!
-//! Five floors; a module uses its own floor and the floors below it, never one above. The client stands beside those of the server:
+//! The command `dos-cluster run` does that for an unmodified program, and needs nothing of this library. A program in Rust can also
+//! link the [`client`], with `default-features = false`, and write its files through a [`client::JournaledDir`].
 //!
-//! | floor | modules | what it owns |
-//! | --- | --- | --- |
-//! | 0 | [`domain`], [`codec`], [`pb`], `health` | the words and the rules: pure, deterministic, no I/O |
-//! | 1 | [`mod@env`], `storage` | the only door to the outside world; the write-ahead log and the state store |
-//! | 2 | `raft` | the only place that spells openraft |
-//! | 3 | `node` | one server: configuration, append path, services, health |
-//! | 4 | `gateway`, `run`, `cli` | what an old worker speaks, and a file system for any program, in front of the client; what an operator types |
-//! | beside 1 to 3 | [`client`] | what a worker links: on floor 0 and [`mod@env`], without RocksDB or Raft (`default-features = false`) |
-//!
-//! The manual is in [`docs`].
+//! The manual is in [`docs`]; begin with [the concepts](docs::concepts). The other modules are the server and its formats, which
+//! `src/README.md` explains.
 
 #[cfg(feature = "cli")]
 mod backup;

@@ -92,22 +92,41 @@ impl State {
     #[cfg(feature = "server")]
     pub(crate) fn harm_to_run(&self, command: &super::Command) -> Option<String> {
         use super::{Command, RestorePoint, history::VOLUME_JOURNAL};
+        const NEVER_CUT: &str = "a worker of `dos-cluster run` is never cut back; `restore --copy --at` gives its earlier files, and `worker rewind` goes on with them";
+        const ONE_JOURNAL: &str = "a worker of `dos-cluster run` has no other journal than its own; choose another worker";
+        const SERVERS_FOLD: &str =
+            "the servers fold the workers of `dos-cluster run` by themselves";
         let is_of_run = |name| {
             self.worker(name)
                 .is_ok_and(|it| self.leases.contains_key(&it.id))
         };
         match command {
-  Command::DeleteJournal(journal) | Command::PruneJournal(super::PruneJournal { journal, .. })
-   if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) => Some(format!(
-   "it has all files of a worker of `dos-cluster run`. To free space, remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` removes the worker", journal.owner)),
-  Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => Some(
-   "a worker of `dos-cluster run` is never cut back; `restore --copy --at` gives its earlier files, and `worker rewind` goes on with them".into()),
-  Command::OpenJournal(it) if it.journal.journal.as_str() != VOLUME_JOURNAL && is_of_run(&it.journal.owner) => Some(
-   "a worker of `dos-cluster run` has no other journal than its own; choose another worker".into()),
-  Command::FoldJournal(it) if self.journal(&it.journal).is_ok_and(|it| self.is_volume(it)) => Some(
-   "the servers fold the workers of `dos-cluster run` by themselves".into()),
-  _ => None,
- }
+            Command::DeleteJournal(journal)
+            | Command::PruneJournal(super::PruneJournal { journal, .. })
+                if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) =>
+            {
+                Some(format!(
+                    "it has all files of a worker of `dos-cluster run`. To free space, remove files in the mount \
+                 or lower `job set --keep-bytes`; `worker rm {}` removes the worker",
+                    journal.owner
+                ))
+            }
+            Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => {
+                Some(NEVER_CUT.into())
+            }
+            Command::OpenJournal(it)
+                if it.journal.journal.as_str() != VOLUME_JOURNAL
+                    && is_of_run(&it.journal.owner) =>
+            {
+                Some(ONE_JOURNAL.into())
+            }
+            Command::FoldJournal(it)
+                if self.journal(&it.journal).is_ok_and(|it| self.is_volume(it)) =>
+            {
+                Some(SERVERS_FOLD.into())
+            }
+            _ => None,
+        }
     }
 
     /// Whether the job's recovery line waits for a worker. Those of `run` make no checkpoints.

@@ -119,7 +119,7 @@ pub(super) fn mount(
 }
 
 /// Mounts nothing, and unmounts it: a standby must not find out at its promotion that it cannot.
-pub(super) fn rehearse(worker: &WorkerRef, path: &Path) -> Result<(), ClientError> {
+pub(super) fn try_out(worker: &WorkerRef, path: &Path) -> Result<(), ClientError> {
     struct Nothing;
     impl Filesystem for Nothing {}
     mount(Nothing, worker, path).map(drop)

@@ -320,7 +320,7 @@ impl Supervisor<'_> {
         // Files that are not to be imported may be in use: they are refused later, without being hidden first.
         let has_files = !self.directory.plain_files()?.is_empty();
         if self.run.import || !has_files {
-            mount::rehearse(&self.run.worker, &self.directory.path)?;
+            mount::try_out(&self.run.worker, &self.directory.path)?;
         }
         if !has_files {
             self.seal.set();

@@ -42,7 +42,7 @@ impl Client {
             native.make_plain(segmented::of_library(self, worker, &found.listed).await?);
         }
         let checked = Checked::new(restore, found).await?;
-        Checked::rehearse(self, std::slice::from_ref(&checked)).await?;
+        Checked::try_out(self, std::slice::from_ref(&checked)).await?;
         Box::pin(checked.finish_taken(&mut taken)).await
     }
 }

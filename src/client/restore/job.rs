@@ -104,7 +104,7 @@ impl Client {
             let restore = Restore::new(self, options, on_progress).await?;
             checked.push(Checked::new(restore, found).await?);
         }
-        Checked::rehearse(self, &checked).await?;
+        Checked::try_out(self, &checked).await?;
         let mut taken = Vec::new();
         for (worker, one) in workers.iter().zip(&checked) {
             let now = one.take_over().await.map_err(|error| match taken.last() {

@@ -1,7 +1,7 @@
 //! Restores a worker's files from the cluster: fenced, verified, and put into place only when all of them are there.
 //!
 //! ```text
-//! 1 check            whatever can be known to fail, fails before anything is fenced: the target, its room, a rehearsal
+//! 1 check            whatever can be known to fail, fails before anything is fenced: the target, its free space, a trial of the names
 //! 2 take over        fences the old incarnation and fixes what is restored: one replicated command
 //! 3 fetch            ranges of every journal from all healthy members at once; refetched elsewhere when one fails
 //! 4 replay           ops journals into files, in a staging directory; a torn last record is cut, here and in the cluster
@@ -124,7 +124,7 @@ impl Client {
             .is_volume()
             .then(|| (restore.options.clone(), restore.on_progress));
         let checked = Checked::new(restore, found).await?;
-        Checked::rehearse(self, std::slice::from_ref(&checked)).await?;
+        Checked::try_out(self, std::slice::from_ref(&checked)).await?;
         let taken = checked.take_over().await?;
         // A standby or a restarted host may take the worker again at once. The plain files have no epoch that this would end.
         if let Some((options, on_progress)) = copy {

@@ -53,7 +53,7 @@ impl<'a> Checked<'a> {
     }
 
     /// Checks that the restores have enough room together, and that each can begin.
-    pub(super) async fn rehearse(client: &Client, restores: &[Self]) -> Result<(), ClientError> {
+    pub(super) async fn try_out(client: &Client, restores: &[Self]) -> Result<(), ClientError> {
         let needs: Vec<_> = restores
             .iter()
             .map(|one| one.strategy.need(&one.restore.options, &one.needed))
@@ -64,7 +64,7 @@ impl<'a> Checked<'a> {
         for one in restores {
             let (place, needed) = (one.strategy.staging(), one.needed.clone());
             let in_segments = one.in_segments.clone();
-            task::blocking(move || Staging::rehearse(&place, &needed, &in_segments)).await?;
+            task::blocking(move || Staging::try_out(&place, &needed, &in_segments)).await?;
         }
         Ok(())
     }

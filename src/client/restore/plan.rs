@@ -82,7 +82,7 @@ impl Client {
         .await;
         let (place, replaces) = (strategy.staging(), replaces?);
         room::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
-        task::blocking(move || Staging::rehearse(&place, &needed, &in_segments)).await?;
+        task::blocking(move || Staging::try_out(&place, &needed, &in_segments)).await?;
         let planned = match &strategy {
             Strategy::Native(_) => Planned::default(),
             Strategy::Legacy(legacy) => legacy.plan(),

@@ -33,7 +33,7 @@ use crate::{
 };
 
 const INSTALLING: &str = "installing";
-/// The number of a rehearsal: no worker has this epoch, and none has one with more digits.
+/// The number of a trial: no worker has this epoch, and none has one with more digits.
 const TRIAL: u64 = 1_000_000_000_000_000_000;
 
 /// The directories that restores into one target have made: one name, with different numbers.
@@ -130,7 +130,7 @@ impl Staging {
 
     /// Does what a restore begins with, in the nearest existing directory, and undoes it. So missing rights, names that are too long
     /// and quotas show before anything is fenced.
-    pub(super) fn rehearse(
+    pub(super) fn try_out(
         place: &Numbered,
         journals: &[Needed],
         in_segments: &Segmented,

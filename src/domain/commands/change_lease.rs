@@ -152,11 +152,8 @@ mod tests {
 
     fn holds(bench: &mut Bench, id: u64, action: Action) -> bool {
         let answer = bench.accept(&change("j/a", id, action, None));
-        answer
-            == Outcome::lease(
-                bench.state.worker(&"j/a".parse().unwrap()).unwrap().epoch,
-                true,
-            )
+        let epoch = bench.state.workers[&WorkerId(1)].epoch;
+        answer == Outcome::lease(epoch, true)
     }
 
     #[test]

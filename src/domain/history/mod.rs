@@ -208,7 +208,7 @@ impl State {
 
     /// The journal and the history of a worker of `run`.
     #[cfg(feature = "server")]
-    pub(crate) fn store_of(&self, worker: &super::Worker) -> Option<(&Journal, &History)> {
+    pub(crate) fn volume_of(&self, worker: &super::Worker) -> Option<(&Journal, &History)> {
         self.leases.get(&worker.id)?;
         let mut journals = worker.journals.iter();
         let (_, id) = journals.find(|(name, _)| name.as_str() == VOLUME_JOURNAL)?;

@@ -20,7 +20,7 @@ pub(in crate::node) fn folding(state: &State, history: &History) -> Option<pb::F
 
 /// The history of a worker of `run`.
 pub(in crate::node) fn of_worker(state: &State, worker: &Worker) -> Option<pb::HistoryStat> {
-    let (journal, history) = state.store_of(worker)?;
+    let (journal, history) = state.volume_of(worker)?;
     let keep_bytes = state.keep_bytes(Some(&worker.name.job));
     Some(pb::HistoryStat {
         files_bytes: history.size.bytes,
@@ -56,7 +56,7 @@ fn problem_of(state: &State, journal: &Journal, history: &History) -> Option<Str
 
 /// Whether old history of this worker has lately been dropped for lack of space.
 pub(in crate::node) fn was_dropped(state: &State, worker: &Worker, now_unix_ms: u64) -> bool {
-    let shortened = state.store_of(worker).and_then(|(_, it)| it.shortened);
+    let shortened = state.volume_of(worker).and_then(|(_, it)| it.shortened);
     shortened.is_some_and(|it| {
         it.cause() == TrimCause::Space
             && now_unix_ms.saturating_sub(it.at_unix_ms) < DROPPED_SHOWN_MS

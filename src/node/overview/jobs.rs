@@ -52,7 +52,7 @@ impl<'a> WorkerSummary<'a> {
             id: checkpoint.id,
             age_ms: now.saturating_sub(checkpoint.at_unix_ms),
         };
-        let reach = state.store_of(worker).and_then(|(_, history)| {
+        let reach = state.volume_of(worker).and_then(|(_, history)| {
             let age_ms = now.saturating_sub(history.marks.first()?.unix_ms);
             Some((age_ms, history.shortened.is_some()))
         });

@@ -160,7 +160,7 @@ impl pb::workers_server::Workers for Workers {
         let (view, _) = reads::view(&self.context, &call, None).await?;
         let state = view.read();
         let worker = state.worker(&worker).map_err(NodeError::from)?;
-        let store = state.store_of(worker);
+        let store = state.volume_of(worker);
         let mark = store.and_then(|(_, history)| history.marks.at(request.unix_ms));
         Ok(Response::new(pb::LocateResponse {
             unix_ms: mark.map(|mark| mark.unix_ms),

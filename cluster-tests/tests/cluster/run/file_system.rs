@@ -59,7 +59,7 @@ async fn every_kind_of_file_survives_a_move_an_export_a_restore_and_an_import() 
         &["not empty"],
     )
     .await;
-    a.fails("$BIN export --dir exported --to other", 1, &["no store"])
+    a.fails("$BIN export --dir exported --to other", 1, &["no volume"])
         .await;
     cluster.finish().await;
 }
