@@ -1,7 +1,28 @@
 //! The manual, one topic a page. Links between the pages, and to source files, are those of the repository.
 
+#[doc = include_str!("concepts.md")]
+pub mod concepts {}
+
 #[doc = include_str!("cluster.md")]
 pub mod cluster {}
+
+#[doc = include_str!("run.md")]
+pub mod run {}
+
+#[doc = include_str!("workers.md")]
+pub mod workers {}
+
+#[doc = include_str!("recovery_line.md")]
+pub mod recovery_line {}
+
+#[doc = include_str!("mirrors_and_endpoints.md")]
+pub mod mirrors_and_endpoints {}
+
+#[doc = include_str!("wallaroo.md")]
+pub mod wallaroo {}
+
+#[doc = include_str!("troubleshooting.md")]
+pub mod troubleshooting {}
 
 #[doc = include_str!("security.md")]
 pub mod security {}
@@ -12,23 +33,17 @@ pub mod monitoring {}
 #[doc = include_str!("backups.md")]
 pub mod backups {}
 
+#[doc = include_str!("upgrading.md")]
+pub mod upgrading {}
+
 #[doc = include_str!("kubernetes.md")]
 pub mod kubernetes {}
 
-#[doc = include_str!("run.md")]
-pub mod run {}
+#[doc = include_str!("run_hosts.md")]
+pub mod run_hosts {}
 
-#[doc = include_str!("workers.md")]
-pub mod workers {}
-
-#[doc = include_str!("wallaroo.md")]
-pub mod wallaroo {}
-
-#[doc = include_str!("mirrors_and_endpoints.md")]
-pub mod mirrors_and_endpoints {}
-
-#[doc = include_str!("recovery_line.md")]
-pub mod recovery_line {}
+#[doc = include_str!("history.md")]
+pub mod history {}
 
 #[doc = include_str!("guarantees.md")]
 pub mod guarantees {}
@@ -36,8 +51,8 @@ pub mod guarantees {}
 #[doc = include_str!("performance.md")]
 pub mod performance {}
 
-#[doc = include_str!("disk_format.md")]
-pub mod disk_format {}
-
 #[doc = include_str!("limits.md")]
 pub mod limits {}
+
+#[doc = include_str!("disk_format.md")]
+pub mod disk_format {}
