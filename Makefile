@@ -46,7 +46,7 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
-PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early fold-drops-record
+PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 .PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit one stories compat features doc cluster soak programs python-test \
@@ -151,7 +151,7 @@ api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
 	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # All other tests on real processes.
-cluster one: export PATH := $(PROMETHEUS):$(PATH)
+cluster one soak: export PATH := $(PROMETHEUS):$(TOOLS)/bin:$(PATH):/usr/sbin
 cluster one: export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 cluster one: export DOS_TEST_FSX = $(FSX)/bin/fsx
 cluster one soak: export DOS_TEST_PYTHON = $(PYTHON)/bin/python
@@ -160,12 +160,16 @@ cluster: build $(DOS_TEST_SERVERS) programs $(PJDFSTEST) $(FSX) $(PROMETHEUS)
 	@.ci/packages jq=jq /usr/bin/time=time curl=curl ip=iproute2 openssl=openssl
 	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
 
-# SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. As root.
+# SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. Then the
+# recipes for SQLite, Redis and PostgreSQL lose theirs under load. As root.
 soak: build programs
-	DOS_TEST_ROUNDS=$(ROUNDS) $(TEST) --test cluster -- run::rounds --nocapture
+	DOS_TEST_ROUNDS=$(ROUNDS) $(TEST) --test cluster -- run::rounds loses_no_answer --nocapture
 
 programs: $(PYTHON)/installed
 	@.ci/packages $(RUN_PACKAGES) fusermount3=fuse3
+	@NO_RECOMMENDS=1 .ci/packages curl=curl git=git haproxy=haproxy redis-cli=redis-tools
+	@# That is the server too, without the service that its own package would start.
+	@mkdir -p $(TOOLS)/bin && ln -sf /usr/bin/redis-check-rdb $(TOOLS)/bin/redis-server
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || .ci/packages initdb=postgresql
 
 # The alert rules, and the script of the status page.

@@ -22,6 +22,9 @@ pub(crate) enum Bug {
     /// `run` answers an `fsync` before the cluster has the data.
     #[cfg(feature = "cli")]
     FsyncReturnsEarly,
+    /// The gate of `run` lets an answer pass before the cluster has the data.
+    #[cfg(feature = "cli")]
+    GateOpensEarly,
 }
 
 /// Whether this process has the bug.
@@ -45,6 +48,8 @@ pub(crate) fn has(bug: Bug) -> bool {
             "fold-drops-record" => Bug::FoldDropsRecord,
             #[cfg(feature = "cli")]
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
+            #[cfg(feature = "cli")]
+            "gate-opens-early" => Bug::GateOpensEarly,
             _ => panic!("there is no planted bug {name:?}"),
         };
         tracing::warn!(?bug, "this process breaks a promise on purpose");

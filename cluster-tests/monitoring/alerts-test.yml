@@ -155,6 +155,18 @@ tests:
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-is-gone
   - interval: 1m
     input_series:
+      - { series: 'dos_job_failing_programs{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosProgramFailing, eval_time: 62m, exp_alerts: [] }
+      - alertname: DosProgramFailing
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "A program of shop fails its check again and again"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-fails-its-check
+  - interval: 1m
+    input_series:
       - { series: 'dos_job_lost_standbys{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
     alert_rule_test:
       - { alertname: DosStandbyLost, eval_time: 65m, exp_alerts: [] }

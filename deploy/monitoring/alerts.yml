@@ -108,6 +108,13 @@ groups:
         annotations:
           summary: "A program of {{ $labels.job_name }} is gone, and no standby has taken over"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-is-gone
+      - alert: DosProgramFailing
+        expr: min by (job, job_name) (dos_job_failing_programs) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A program of {{ $labels.job_name }} fails its check again and again"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-fails-its-check
       - alert: DosStandbyLost
         expr: min by (job, job_name) (dos_job_lost_standbys) > 0
         for: 5m

@@ -66,6 +66,9 @@ enum Command {
         dir: PathBuf,
         /// By default its process id: one `run` may start it many times.
         seed: Option<u64>,
+        /// Instead of syncing, tells a client of this address about each change.
+        #[arg(long)]
+        answer_at: Option<std::net::SocketAddr>,
     },
     /// Waits until stdin closes, then removes what the run has made.
     #[command(hide = true)]
@@ -80,9 +83,17 @@ fn main() -> ExitCode {
         Command::Check { history } => verdict::of_file(&history).map(|findings| findings.print()),
         Command::Faults => Ok(faults::list()),
         Command::Worker(arguments) => clients::file_process::work(arguments),
-        Command::Mounted { name, dir, seed } => {
-            clients::mounted::work(&name, &dir, seed.unwrap_or(std::process::id().into()))
-        }
+        Command::Mounted {
+            name,
+            dir,
+            seed,
+            answer_at,
+        } => clients::mounted::work(
+            &name,
+            &dir,
+            seed.unwrap_or(std::process::id().into()),
+            answer_at,
+        ),
         Command::CleanUp { run } => hosts::leftovers::clean_up_after(run),
     };
     match ended {

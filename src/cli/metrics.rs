@@ -29,27 +29,39 @@ pub(super) struct MetricsListen {
 impl MetricsListen {
     /// Binds the address.
     pub(super) async fn bind(self, context: &Context) -> Result<MetricsListener, Failure> {
-        let Some(address) = self.metrics_listen else {
-            return Ok(MetricsListener(None));
-        };
-        let is_guarded = self
-            .http_auth
-            .map_or(context.identity.is_some(), |auth| auth != HttpAuth::None);
-        if is_guarded && !address.ip().is_loopback() {
-            let message = format!(
-                "cannot serve metrics on {address}: only nodes can ask for a viewer's certificate"
-            );
-            return Err(Failure::usage(message).try_next(
-                "--metrics-listen 127.0.0.1:PORT, or --http-auth none to show them to everybody",
-            ));
-        }
-        let cannot = |error| {
-            let message = format!("cannot listen on {address} for metrics: {error}");
-            Failure::error(message).try_next("another --metrics-listen")
-        };
-        let listener = net::bind(&address.to_string()).await.map_err(cannot)?;
-        Ok(MetricsListener(Some(listener)))
+        bind(
+            context,
+            ("--metrics-listen", self.metrics_listen),
+            self.http_auth,
+        )
+        .await
     }
+}
+
+/// Binds the address that a flag gives, if it does.
+pub(super) async fn bind(
+    context: &Context,
+    (flag, address): (&str, Option<SocketAddr>),
+    auth: Option<HttpAuth>,
+) -> Result<MetricsListener, Failure> {
+    let Some(address) = address else {
+        return Ok(MetricsListener(None));
+    };
+    let is_guarded = auth.map_or(context.identity.is_some(), |auth| auth != HttpAuth::None);
+    if is_guarded && !address.ip().is_loopback() {
+        let message = format!(
+            "cannot serve metrics on {address}: only nodes can ask for a viewer's certificate"
+        );
+        return Err(Failure::usage(message).try_next(format!(
+            "{flag} 127.0.0.1:PORT, or --http-auth none to show them to everybody"
+        )));
+    }
+    let cannot = |error| {
+        let message = format!("cannot listen on {address} for metrics: {error}");
+        Failure::error(message).try_next(format!("another {flag}"))
+    };
+    let listener = net::bind(&address.to_string()).await.map_err(cannot)?;
+    Ok(MetricsListener(Some(listener)))
 }
 
 /// The bound address, if there is one.
@@ -67,13 +79,22 @@ impl MetricsListener {
     where
         F: Fn() -> String + Clone + Send + Sync + 'static,
     {
+        self.serve_with(Router::new(), text)
+    }
+
+    /// The same with `more` routes.
+    pub(super) fn serve_with<F>(self, more: Router, text: F) -> Serving
+    where
+        F: Fn() -> String + Clone + Send + Sync + 'static,
+    {
         let Some(listener) = self.0 else {
             return Serving(None);
         };
         let routes = Router::new()
             .route("/livez", get(async || "ok\n"))
             .route("/metrics", get(answer::<F>))
-            .with_state(text);
+            .with_state(text)
+            .merge(more);
         Serving(Some(task::spawn(async move {
             if let Err(error) = axum::serve(listener, routes).await {
                 tracing::error!(%error, "the metrics port stopped answering");

@@ -42,7 +42,7 @@ impl Backoff {
     }
 
     /// Starts again with short pauses, after a success.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.next = self.first;
     }
 }

@@ -9,6 +9,12 @@ pub mod cluster {}
 #[doc = include_str!("run.md")]
 pub mod run {}
 
+#[doc = include_str!("clients.md")]
+pub mod clients {}
+
+#[doc = include_str!("recipes.md")]
+pub mod recipes {}
+
 #[doc = include_str!("workers.md")]
 pub mod workers {}
 

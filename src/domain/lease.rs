@@ -65,6 +65,29 @@ impl Lease {
     }
 }
 
+#[cfg(feature = "server")]
+impl Lease {
+    /// The last failure of its program, if more than one program has failed since one was stable, and that is less than an hour ago.
+    pub(crate) fn repeated_failure(&self, now_unix_ms: u64) -> Option<&pb::ProgramFailure> {
+        let failure = self.copies.as_ref()?.failure.as_ref()?;
+        (failure.count > 1 && now_unix_ms.saturating_sub(failure.at_unix_ms) < 3_600_000)
+            .then_some(failure)
+    }
+}
+
+#[cfg(feature = "cli")]
+impl pb::Lease {
+    /// What the present holder has reported of its program.
+    pub(crate) fn program(&self) -> Option<&pb::ProgramState> {
+        let program = self.copies.as_ref()?.program.as_ref()?;
+        (self.holder.as_ref()?.id == program.runner).then_some(program)
+    }
+
+    pub(crate) fn switchover(&self) -> Option<pb::Switchover> {
+        self.copies.as_ref()?.switchover
+    }
+}
+
 impl pb::CopyPosition {
     pub(crate) fn is_newer_than(self, other: Self) -> bool {
         (self.epoch, self.end, self.is_complete) > (other.epoch, other.end, other.is_complete)

@@ -38,6 +38,8 @@ pub const ENDPOINT_WATCHES_MAX: usize = WORKERS_MAX;
 pub const MEMBERS_MAX: usize = 31;
 /// Most standbys that are listed for one worker. More work all the same.
 pub(crate) const STANDBYS_MAX: usize = 8;
+/// Most ports that one `run` publishes.
+pub(crate) const PUBLISHED_PORTS_MAX: usize = 16;
 /// Most replaced beginnings that are kept of one journal. Beyond it two are merged, which shortens no reach.
 pub(crate) const GENERATIONS_MAX: usize = 256;
 /// Most times of one worker that can be restored: two years of changes in every second.

@@ -60,7 +60,7 @@ pub(super) async fn list(connection: &mut Connection) -> Result<(), Ended> {
         });
         Ok(listed.collect())
     });
-    let listed = listed.await??;
+    let listed = Box::pin(listed).await??;
     connection
         .reply(&Reply::Data(legacy::listing(listed)))
         .await

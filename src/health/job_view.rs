@@ -71,6 +71,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         history_problems: problems(all.history_problems),
         histories_dropped: problems(all.histories_dropped),
         lost_standbys: problems(all.lost_standbys),
+        failing_programs: problems(all.failing_programs),
         recent_appends: Vec::new(),
         rehearsals: all.rehearsals.map(|all| rehearsals_of(all, job)),
     }

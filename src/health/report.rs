@@ -58,6 +58,8 @@ pub(crate) struct Report {
     pub(crate) histories_dropped: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) lost_standbys: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) failing_programs: Vec<pb::WorkerProblemStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -204,6 +206,7 @@ impl Report {
             late_workers: best.map_or_else(Vec::new, |it| it.late_workers.clone()),
             silent_holders: best.map_or_else(Vec::new, |it| it.silent_holders.clone()),
             lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
+            failing_programs: best.map_or_else(Vec::new, |it| it.failing_programs.clone()),
             history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),
             histories_dropped: best.map_or_else(Vec::new, |it| it.histories_dropped.clone()),
             now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),

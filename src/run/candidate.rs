@@ -20,6 +20,12 @@ use crate::{
 /// How often the lease and the journal's end are read.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(100);
 
+/// The same by the target of a switchover.
+const SWITCHOVER_POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// For so long a stage of a switchover is attended to.
+const HURRY_MS: u64 = 15_000;
+
 /// A process that wants the lease.
 pub(super) struct Candidate<'a> {
     run: &'a Run<'a>,
@@ -41,6 +47,8 @@ pub(super) struct Candidate<'a> {
     seen: (pb::Lease, Duration),
     /// What the user was last told that this process waits for.
     told: Chance,
+    /// The uptime before which this process leaves the lease to others, because its program has failed.
+    pub(super) not_before: Duration,
 }
 
 impl<'a> Candidate<'a> {
@@ -58,6 +66,7 @@ impl<'a> Candidate<'a> {
             began: None,
             seen: Default::default(),
             told: Chance::Now,
+            not_before: Duration::ZERO,
         }
     }
 
@@ -84,7 +93,13 @@ impl<'a> Candidate<'a> {
                 Chance::Removed => return Err(run.refuse("it was removed")),
                 wait => self.tell(wait),
             }
-            time::sleep(POLL_EVERY).await;
+            let is_next = self.standing.borrow().switchover.is_some();
+            time::sleep(if is_next {
+                SWITCHOVER_POLL_EVERY
+            } else {
+                POLL_EVERY
+            })
+            .await;
         }
     }
 
@@ -123,7 +138,23 @@ impl<'a> Candidate<'a> {
             self.standing
                 .send_if_modified(|it| !std::mem::replace(&mut it.has_seen_holder, true));
         }
+        let switchover = lease.switchover();
+        let is_for_this = |it: &pb::Switchover| it.to == self.claim.runner.id;
+        let asked = switchover.filter(|it| {
+            is_for_this(it)
+                && it.stage() != pb::SwitchoverStage::Cancelled
+                && holder.is_some_and(|holder| {
+                    holder.seen_unix_ms.saturating_sub(it.at_unix_ms) < HURRY_MS
+                })
+        });
+        self.standing
+            .send_if_modified(|it| std::mem::replace(&mut it.switchover, asked) != asked);
+        let is_promised = holder.is_none()
+            && switchover
+                .is_some_and(|it| !is_for_this(&it) && it.stage() == pb::SwitchoverStage::Stopping);
         Facts {
+            backs_off: now < self.not_before && !switchover.is_some_and(|it| is_for_this(&it)),
+            promised_for: is_promised.then(|| now.saturating_sub(*since)),
             stands_by: self.stands_by,
             seizes: self.seizes,
             is_removed,
@@ -203,9 +234,13 @@ impl<'a> Candidate<'a> {
         let mut claim = self.claim.clone();
         claim.runner.lease_ms = claim.runner.lease_ms.max(seized_ms.unwrap_or(0));
         let sent = uptime();
-        let holds = claim.send(action, None).await?;
+        let holds = claim.send(action, None).await?.holds;
         let free_from = seized_ms.map_or(Duration::ZERO, |ms| uptime() + wait_for(ms));
-        Ok(holds.then(|| Held::keep(self.run, claim, self.disk.clone(), (sent, free_from))))
+        Ok(holds.then(|| {
+            let mut held = Held::keep(self.run, claim, self.disk.clone(), (sent, free_from));
+            held.was_released = lease.holder.is_none();
+            held
+        }))
     }
 }
 

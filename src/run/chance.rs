@@ -9,6 +9,9 @@ const MARGIN: Duration = Duration::from_millis(500);
 /// How long the hosts that are running get to offer their copies to a cluster that went back.
 const GATHER_FOR: Duration = Duration::from_secs(3);
 
+/// How long the target of a switchover gets to take the lease.
+const PROMISED_FOR: Duration = Duration::from_secs(3);
+
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Facts {
     pub(super) stands_by: bool,
@@ -24,6 +27,10 @@ pub(super) struct Facts {
     pub(super) offer: Option<CopyPosition>,
     /// This host's copy, if it is newer than the cluster.
     pub(super) own: Option<CopyPosition>,
+    /// Whether this host's own program has failed a moment ago.
+    pub(super) backs_off: bool,
+    /// How long the lease has been free, if its holder has stopped for a switchover to another host.
+    pub(super) promised_for: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +60,8 @@ pub(super) enum Chance {
     AfterOffer,
     /// A host with a newer copy may yet come, within so long of the cluster's return.
     AfterOthers(Duration),
+    /// Another host goes first, if it can.
+    AfterPause,
     Held,
     Removed,
 }
@@ -80,6 +89,11 @@ pub(super) fn decide(facts: &Facts) -> Chance {
         _ if is_outdone => Chance::AfterOffer,
         (_, Some(wait)) => Chance::AfterOthers(wait),
         (Some(_), None) => Chance::AfterLease,
+        (None, None)
+            if facts.backs_off || facts.promised_for.is_some_and(|it| it < PROMISED_FOR) =>
+        {
+            Chance::AfterPause
+        }
         (None, None) => Chance::Now,
     }
 }
@@ -123,6 +137,9 @@ mod tests {
             ("a later epoch", Facts { went_back: back(99_000, false), own: at(4, 90), offer: at(5, 9), ..alone }, AfterOffer),
             ("an older copy", Facts { went_back: back(99_000, true), own: at(5, 9), offer: at(5, 8), ..standby }, Now),
             ("no copy", Facts { offer: at(5, 9), ..alone }, AfterOffer),
+            ("its own program has just failed", Facts { backs_off: true, ..standby }, AfterPause),
+            ("a switchover to another host", Facts { promised_for: Some(ms(2_999)), ..standby }, AfterPause),
+            ("which has not come", Facts { promised_for: Some(ms(3_000)), ..standby }, Now),
             ("--take-over waits for no copy", Facts { went_back: back(0, true), offer: at(5, 9), ..seizing }, Now),
         ] {
             assert_eq!(decide(&facts), chance, "{what}");

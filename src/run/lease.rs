@@ -13,8 +13,12 @@ use super::{Run, disk::Disk};
 use crate::{
     client::{Client, ClientError},
     domain::{ChangeLease, Epoch, WorkerRef, lease::Runner},
-    env::{rng, task::JoinSet, time},
-    pb::{change_lease::Action, report_copy::Report},
+    env::{
+        rng,
+        task::{self, JoinSet},
+        time,
+    },
+    pb::{self, ProgramStage, SwitchoverStage, change_lease::Action, report_copy::Report},
 };
 
 pub(super) const RENEW_EVERY: Duration = Duration::from_millis(500);
@@ -26,6 +30,9 @@ const LEASE_MAX: Duration = Duration::from_secs(30);
 const RENEW_WITHIN: Duration = Duration::from_secs(10);
 /// A lease that cannot be released in this time is left to run out.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Servers of release 0.1.0 refuse reports until all are upgraded.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// The clock of leases, which goes on while the host sleeps.
 pub(super) fn uptime() -> Duration {
@@ -93,12 +100,11 @@ impl Claim {
         }
     }
 
-    /// Returns whether the lease is held now.
     pub(super) async fn send(
         &self,
         action: Action,
         epoch: Option<Epoch>,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<pb::ChangeLeaseResponse, ClientError> {
         let (worker, runner) = (self.worker.clone(), self.runner.clone());
         self.client
             .change_lease(ChangeLease {
@@ -147,6 +153,10 @@ pub(super) struct Held {
     free_from: Duration,
     epoch: Arc<OnceLock<Epoch>>,
     pace: watch::Receiver<Pace>,
+    /// As the last renewal has found it.
+    switchover: watch::Receiver<Option<pb::Switchover>>,
+    /// Whether the previous holder has handed over in order.
+    pub(super) was_released: bool,
     renewing: JoinSet<()>,
 }
 
@@ -161,6 +171,7 @@ impl Held {
         let disk = Arc::new(disk.map(OnceLock::from).unwrap_or_default());
         let (renewed, deadline) = watch::channel(sent + Pace::default().lease(run.lease));
         let (paced, pace) = watch::channel(Pace::default());
+        let (heard, switchover) = watch::channel(None);
         let (epoch, mut renewing) = (Arc::<OnceLock<_>>::default(), JoinSet::new());
         let (client, runtime) = run.renewals.clone();
         let renewals = renew(
@@ -171,7 +182,7 @@ impl Held {
             run.lease,
             free_from,
             (epoch.clone(), disk.clone()),
-            (renewed, paced),
+            (renewed, paced, heard),
         );
         renewing.spawn_on(renewals, &runtime);
         if !run.standby {
@@ -189,6 +200,8 @@ impl Held {
             free_from,
             epoch,
             pace,
+            switchover,
+            was_released: false,
             renewing,
         }
     }
@@ -228,17 +241,81 @@ impl Held {
         }
     }
 
+    /// Keeps the cluster informed of the program's stage and of its published addresses, until the lease is given up.
+    pub(super) fn report_program(&mut self, run: &Run<'_>) {
+        let (claim, stage, addresses) = (
+            self.claim.clone(),
+            run.status.stage.subscribe(),
+            run.ports.addresses(),
+        );
+        self.renewing.spawn(async move {
+            let servers = claim.client.addresses();
+            let addresses = task::blocking(move || addresses(servers)).await;
+            let addresses = addresses.inspect_err(|error| {
+                tracing::error!("standbys cannot forward to this host: {error}")
+            });
+            report_program(claim, stage, addresses.unwrap_or_default()).await;
+        });
+    }
+
+    /// Tells the cluster why the program was ended. Only a finding depends on it.
+    pub(super) async fn report_failure(&self, why: String) {
+        let epoch = self.epoch.get().copied().unwrap_or_default().0;
+        let report = Report::Failed(pb::ProgramFailure {
+            epoch,
+            why,
+            ..Default::default()
+        });
+        if !matches!(
+            time::timeout(RELEASE_WITHIN, self.claim.report(report)).await,
+            Ok(Ok(()))
+        ) {
+            tracing::warn!("the cluster was not told that the program has failed");
+        }
+    }
+
+    /// Returns once a standby has accepted a switchover that can no longer be cancelled; with that standby's name.
+    pub(super) async fn await_switchover(&self) -> String {
+        let (claim, mut heard) = (&self.claim, self.switchover.clone());
+        let is_due = |it: &pb::Switchover| {
+            it.from == claim.runner.id
+                && matches!(
+                    it.stage(),
+                    SwitchoverStage::Accepted | SwitchoverStage::Stopping
+                )
+        };
+        while heard.changed().await.is_ok() {
+            let Some(mut step) = heard.borrow_and_update().filter(is_due) else {
+                continue;
+            };
+            step.set_stage(SwitchoverStage::Stopping);
+            // If one of these fails although the stage was stored, the next renewal brings it back.
+            if claim.report(Report::Switchover(step)).await.is_ok()
+                && let Ok(Some(pb::WorkerStat {
+                    lease: Some(lease), ..
+                })) = claim.client.stat_worker(&claim.worker).await
+                && lease
+                    .switchover()
+                    .is_some_and(|it| (it.id, it.stage) == (step.id, step.stage))
+            {
+                let to = lease.standbys.into_iter().find(|it| it.id == step.to);
+                return to.map_or_else(|| "a standby".into(), |it| it.host);
+            }
+        }
+        std::future::pending().await
+    }
+
     pub(super) fn is_lost(&self) -> bool {
         self.deadline.has_changed().is_err()
     }
 
-    /// Keeps the lease through a rewind, which has ended its epoch. Returns `None` if another host has it by now.
+    /// Keeps the lease for another start of the program, under another epoch. Returns `None` if another host has it by now.
     pub(super) async fn resume(self, run: &Run<'_>) -> Option<Self> {
         let (mut claim, sent) = (self.claim, uptime());
         drop(self.renewing);
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
         let holds = time::timeout(RENEW_WITHIN, claim.send(Action::Renew(true), None)).await;
-        matches!(holds, Ok(Ok(true)))
+        matches!(holds, Ok(Ok(answer)) if answer.holds)
             .then(|| Self::keep(run, claim, self.disk.get().cloned(), (sent, self.free_from)))
     }
 
@@ -251,13 +328,43 @@ impl Held {
     }
 }
 
+async fn report_program(
+    claim: Claim,
+    mut stage: watch::Receiver<ProgramStage>,
+    addresses: Vec<String>,
+) {
+    let mut has_warned = false;
+    loop {
+        let program = pb::ProgramState {
+            runner: claim.runner.id,
+            sequence: uptime().as_micros().try_into().unwrap_or(u64::MAX),
+            addresses: addresses.clone(),
+            stage: (*stage.borrow_and_update()).into(),
+        };
+        match claim.report(Report::Program(program)).await {
+            Ok(()) if stage.changed().await.is_ok() => {}
+            Ok(()) => return,
+            Err(error) => {
+                if !addresses.is_empty() && !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "standbys cannot forward to this host yet");
+                }
+                time::sleep(REPORT_AGAIN_AFTER).await;
+            }
+        }
+    }
+}
+
 /// Sends renewals without waiting for earlier ones, until one is refused. The first lasts at least `until` that uptime.
 async fn renew(
     mut claim: Claim,
     lease: Option<Duration>,
     mut until: Duration,
     (epoch, disk): (Arc<OnceLock<Epoch>>, Arc<OnceLock<Disk>>),
-    (deadline, pace): (watch::Sender<Duration>, watch::Sender<Pace>),
+    (deadline, pace, switchover): (
+        watch::Sender<Duration>,
+        watch::Sender<Pace>,
+        watch::Sender<Option<pb::Switchover>>,
+    ),
 ) {
     let (mut ticks, mut unanswered) = (time::interval(RENEW_EVERY), FuturesUnordered::new());
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
@@ -276,11 +383,12 @@ async fn renew(
                 unanswered.push(async move { (sent, until, time::timeout(within, claim.send(Action::Renew(true), epoch)).await) });
             }
             Some((sent, until, answer)) = unanswered.next() => match answer {
-                Ok(Ok(true)) => {
+                Ok(Ok(answer)) if answer.holds => {
+                    switchover.send_replace(answer.switchover);
                     pace.send_modify(|pace| pace.note(sent, uptime()));
                     deadline.send_modify(|deadline| *deadline = until.max(*deadline));
                 }
-                Ok(Ok(false) | Err(ClientError::Rejected { .. })) => return,
+                Ok(Ok(_) | Err(ClientError::Rejected { .. })) => return,
                 Ok(Err(_)) | Err(_) => {}
             },
         }

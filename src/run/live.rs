@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use prometheus_client::metrics::histogram::Histogram;
 use rustix::io::Errno;
 use tokio::{runtime::Handle, sync::watch};
 
@@ -59,6 +60,7 @@ pub(super) struct LiveVolume {
     mirror: MirrorHandle,
     runtime: Handle,
     sync_timeout: Option<Duration>,
+    waits: Histogram,
     causes: Arc<Causes>,
 }
 
@@ -85,7 +87,11 @@ struct Open {
 }
 
 impl LiveVolume {
-    pub(super) fn start(volume: Volume, sync_timeout: Option<Duration>) -> io::Result<Arc<Self>> {
+    pub(super) fn start(
+        volume: Volume,
+        sync_timeout: Option<Duration>,
+        waits: Histogram,
+    ) -> io::Result<Arc<Self>> {
         let journal = volume.journal().clone();
         let live = Arc::new(Self {
             open: Mutex::new(None),
@@ -93,6 +99,7 @@ impl LiveVolume {
             mirror: journal.mirror().clone(),
             runtime: Handle::current(),
             causes: Arc::default(),
+            waits,
             sync_timeout,
         });
         let ((changed, changes), (tidying, stop)) = (mpsc::sync_channel(1), mpsc::sync_channel(0));
@@ -191,7 +198,11 @@ impl LiveVolume {
                 }
             }
         };
-        let causes = self.causes.clone();
+        let (causes, waits, began) = (
+            self.causes.clone(),
+            self.waits.clone(),
+            time::Instant::now(),
+        );
         self.runtime.spawn(async move {
             answer(tokio::select! {
                 biased;
@@ -199,6 +210,7 @@ impl LiveVolume {
                 _ = is_stopped.wait_for(|is_stopped| *is_stopped) => false,
                 () = given_up => false,
             });
+waits.observe(began.elapsed().as_secs_f64());
         });
     }
 

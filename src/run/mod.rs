@@ -1,7 +1,7 @@
 //! `dos-cluster run`: any program on a directory that the cluster keeps.
 //!
 //! ```text
-//! supervisor   the steps: get the lease, promote the local copy, mount, run the program, hand over
+//! supervisor   gets the lease, and hands it over       turn     promotes the copy, mounts, and runs the program
 //! directory    what is in DIR below the mount          seal     keeps other files out of it
 //! disk         proves that this host's disk works      import   takes existing files in
 //! standby      keeps a copy while it waits             access   what an import keeps of permissions
@@ -11,7 +11,9 @@
 //! processes    finds the program's processes           mount    mounts and unmounts
 //! fuse         the kernel's requests                   live     when they are answered
 //! volume       the file system itself                  rhythm   predicts an fsync
-//! stall        says when changes wait
+//! ports        forwards clients to the program         gate     holds its answers back until they are durable
+//! check        finds a program that has failed         stall    says when changes wait
+//! status       what `--http-listen` shows
 //! ```
 //!
 //! The format of a volume is in [`client::tree`](crate::client::volume::format), because restores read it, too. No simulation runs this module.
@@ -19,14 +21,17 @@
 mod access;
 mod candidate;
 mod chance;
+mod check;
 mod directory;
 mod disk;
 mod fuse;
+mod gate;
 pub(crate) mod guard;
 mod import;
 mod lease;
 mod live;
 mod mount;
+mod ports;
 mod processes;
 mod program;
 mod rhythm;
@@ -34,10 +39,11 @@ pub(crate) mod seal;
 mod signals;
 mod stall;
 mod standby;
+mod status;
 mod supervisor;
 mod volume;
 
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 
@@ -45,8 +51,11 @@ use crate::{
     client::{Client, ClientError, FoldOptions, restore::RestoreProgress},
     domain::{Addresses, WorkerRef},
 };
+pub(crate) use check::Check;
 pub(crate) use directory::export;
+pub(crate) use ports::{Ports, Publish};
 pub(crate) use signals::Signals;
+pub(crate) use status::Status;
 
 /// What to run, and how. `dos-cluster run --help` explains the options.
 pub(crate) struct Run<'a> {
@@ -68,6 +77,11 @@ pub(crate) struct Run<'a> {
     pub(crate) max_size: Option<u64>,
     pub(crate) disk_timeout: Duration,
     pub(crate) verify_every: Duration,
+    pub(crate) ports: Ports,
+    pub(crate) check: Option<Check>,
+    pub(crate) status: Arc<Status>,
+    /// How `run` stops the program by itself, and how long that may take.
+    pub(crate) stop: (i32, Duration),
     /// Options of `run-guard` that are passed on.
     pub(crate) guard_flags: Vec<String>,
     /// For tests: when to ask for a fold, beside those that the servers decide on.

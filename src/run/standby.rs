@@ -10,11 +10,12 @@ use super::{
     disk::Disk,
     is_transient,
     lease::{Claim, Held},
+    status::Role,
 };
 use crate::{
     client::{ClientError, volume::VolumeCopy},
     env::{task::JoinSet, time},
-    pb::{CopyPosition, change_lease::Action, report_copy::Report},
+    pb::{self, CopyPosition, change_lease::Action, report_copy::Report},
 };
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -29,6 +30,8 @@ pub(super) struct Standing {
     pub(super) former: Option<(CopyPosition, bool)>,
     /// Whether another process was seen to renew the lease. A host that only waits out its own is nobody's standby.
     pub(super) has_seen_holder: bool,
+    /// The switchover that is to bring the program to this host.
+    pub(super) switchover: Option<pb::Switchover>,
 }
 
 /// Returns whether the copy had caught up before.
@@ -106,7 +109,11 @@ impl Run<'_> {
     ) -> Result<(), ClientError> {
         loop {
             disk.check_place()?;
+            let began = time::Instant::now();
             let follows = copy.follow(self.verify_every).await?;
+            if follows {
+                self.status.set(Role::Standby(Some(began)));
+            }
             if !publish(standing, copy, follows) && follows {
                 self.note(format!("the copy of worker {} has caught up", self.worker));
             }
@@ -161,11 +168,17 @@ async fn report(
             caught_up,
             former,
             has_seen_holder,
+            switchover,
         } = *standing.borrow_and_update();
         let works = disk.works();
         let reports = async {
             if let Some((position, true)) = former.filter(|_| works) {
                 claim.report(Report::Offer(position)).await?;
+            }
+            let asked = switchover.filter(|it| it.stage() == pb::SwitchoverStage::Asked);
+            if let Some(mut step) = asked.filter(|_| caught_up && works) {
+                step.set_stage(pb::SwitchoverStage::Accepted);
+                claim.report(Report::Switchover(step)).await?;
             }
             if stands_by {
                 claim.runner.caught_up = caught_up && works;

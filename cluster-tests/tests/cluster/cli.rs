@@ -8,7 +8,7 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 15] = [
+const NO_JSON: [(&str, &str); 16] = [
     ("run", "its output is the program's"),
     ("export", "needs FUSE: see run/file_system.rs"),
     ("serve", "a node: it prints nothing"),
@@ -24,6 +24,7 @@ const NO_JSON: [(&str, &str); 15] = [
     ("backup prune", "needs S3: see backup/s3.rs"),
     ("man-pages", "files for a package"),
     ("worker rewind", "needs a mount: see run/rewinds.rs"),
+    ("worker switchover", "needs mounts: see run/clients.rs"),
     ("journal read", "the bytes of a journal"),
     ("endpoint watch", "a document a line: see endpoint.rs"),
     ("endpoint render", "what --format says: see endpoint.rs"),
@@ -35,8 +36,15 @@ async fn leaves() -> Vec<String> {
     while let Some(path) = open.pop() {
         let arguments: Vec<&str> = path.iter().map(String::as_str).chain(["--help"]).collect();
         let help = cli("", &arguments).await.done().stdout;
-        let listed = help.split_once("\nCommands:\n").map(|(_, rest)| rest);
-        let section = listed.and_then(|rest| rest.split("\n\n").next());
+        // The first page has its commands in groups.
+        let (heading, end) = if path.is_empty() {
+            ("\nStart:\n", "\nOptions:")
+        } else {
+            ("\nCommands:\n", "\n\n")
+        };
+        let section = help
+            .split_once(heading)
+            .and_then(|(_, rest)| rest.split(end).next());
         let Some(section) = section else {
             found.push(path.join(" "));
             continue;

@@ -1,11 +1,12 @@
 //! A program under `dos-cluster run`, which is killed, mostly loses its directory too, and is often rewound.
 //!
 //! The program prints the files that it finds, and then its changes as a worker with files does. An `fsync` that returns is the
-//! acknowledgement.
+//! acknowledgement. In every other life it never syncs, and what arrives through the gate of a published port is the acknowledgement.
 
 use std::{
     fs::{self, File},
     io::Write,
+    net::{SocketAddr, TcpListener},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Stdio,
@@ -21,7 +22,7 @@ use dos_jepsen::{
     workload::{Load, files},
 };
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     process::Command,
     time::{Instant, sleep, timeout, timeout_at},
 };
@@ -109,12 +110,15 @@ pub(super) fn place() -> PathBuf {
 
 /// Returns whether the program has started.
 async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Result<bool> {
+    let ports = dice.percent(50).then(free_ports).transpose()?;
     let mut process = Command::new(&clients.program)
         .args(["run", "--endpoints", &clients.endpoints()])
+        .args(ports.map(|[public, local]| format!("--publish={public}={local}")))
         .args(["--job", job, "--worker", NAME, "--dir", job])
         .args(["--lease", "2s", "--fold-from", "20000", "--"])
         .arg(std::env::current_exe()?)
         .args(["mounted", NAME, job, &dice.number().to_string()])
+        .args(ports.map(|[_, local]| format!("--answer-at={local}")))
         .envs(clients.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
         .current_dir(place())
         .stdin(Stdio::null())
@@ -125,6 +129,7 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         .context("cannot start `dos-cluster run`")?;
     let mut lines = BufReader::new(process.stdout.take().context("a program's output")?).lines();
     let (mut end, mut has_started) = (Instant::now() + START_WITHIN, false);
+    let mut told = None;
     loop {
         let Ok(line) = timeout_at(end, lines.next_line()).await else {
             process.start_kill()?;
@@ -136,16 +141,44 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         if let Ok(event) = serde_json::from_str(&line) {
             if let FileEvent::Restored { .. } = event {
                 (end, has_started) = (Instant::now() + dice.millis(300, 4_000), true);
+                told = ports.map(|[public, _]| tokio::task::spawn_local(last_answer(public)));
             }
             load.run.push_files(event);
         }
     }
     process.wait().await?;
+    if let Some(told) = told
+        && let Some(number) = told.await?
+    {
+        load.run.push_files(FileEvent::Durable {
+            worker: NAME.into(),
+            number,
+        });
+    }
     Ok(has_started)
 }
 
+fn free_ports() -> std::io::Result<[SocketAddr; 2]> {
+    let listeners = [
+        TcpListener::bind("127.0.0.1:0")?,
+        TcpListener::bind("127.0.0.1:0")?,
+    ];
+    Ok([listeners[0].local_addr()?, listeners[1].local_addr()?])
+}
+
+/// The number of the last change of which a client of the published port was told.
+async fn last_answer(public: SocketAddr) -> Option<u64> {
+    let mut stream = BufReader::new(tokio::net::TcpStream::connect(public).await.ok()?);
+    let mut last = None;
+    while let Ok(number) = stream.read_u64().await {
+        last = Some(number);
+    }
+    last
+}
+
 /// The program: works until it is killed.
-pub fn work(name: &str, dir: &Path, seed: u64) -> Result<Verdict> {
+pub fn work(name: &str, dir: &Path, seed: u64, answer_at: Option<SocketAddr>) -> Result<Verdict> {
+    let listener = answer_at.map(TcpListener::bind).transpose()?;
     let print = |event: FileEvent| println!("{}", serde_json::json!(event));
     let (worker, mut dice) = (|| Name::from(name), Dice::new(seed, name));
     // Its predecessor may have been killed within a line.
@@ -158,6 +191,7 @@ pub fn work(name: &str, dir: &Path, seed: u64) -> Result<Verdict> {
         worker: worker(),
         files: files::files_in(dir)?,
     });
+    let mut client = listener.map(|it| it.accept()).transpose()?;
     for number in 1.. {
         let (path, mut change) = Change::random(&mut dice, seed, number, 20_000);
         let there = dir.join(&*path);
@@ -182,7 +216,9 @@ pub fn work(name: &str, dir: &Path, seed: u64) -> Result<Verdict> {
             Change::SetLength(length) => file.set_len(length)?,
             Change::Remove => fs::remove_file(there)?,
         }
-        if dice.percent(30) {
+        if let Some((client, _)) = &mut client {
+            client.write_all(&number.to_be_bytes())?;
+        } else if dice.percent(30) {
             let synced = if dice.percent(50) {
                 file
             } else {

@@ -2,6 +2,7 @@
 
 mod rewind;
 mod show;
+mod switchover;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
@@ -21,7 +22,7 @@ use crate::{
     pb,
 };
 
-/// Show, rewind, take over or remove workers
+/// Show, rewind, switch over, take over or remove workers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -31,6 +32,7 @@ Examples:
   dos-cluster worker takeover wordcount/w1 --at line
   dos-cluster worker show shop/db
   dos-cluster worker rewind shop/db --at '10m ago'
+  dos-cluster worker switchover shop/db
   dos-cluster worker rm wordcount/w3")]
 pub(super) struct Worker {
     #[command(subcommand)]
@@ -67,6 +69,7 @@ once another incarnation has taken over.")]
         worker: WorkerRef,
     },
     Rewind(rewind::Rewind),
+    Switchover(switchover::Switchover),
     /// Fence the current incarnation of a worker for good, and cut its journals at a restore point; `restore` does this too
     #[command(after_help = "\
 Examples:
@@ -203,6 +206,7 @@ impl Worker {
             }
             Verb::Show { worker } => show::show(context, &worker).await,
             Verb::Rewind(rewind) => rewind.run(context).await,
+            Verb::Switchover(switchover) => switchover.run(context).await,
             Verb::Rm { worker, removal } => rm(context, &worker, &removal).await,
         }
     }

@@ -101,9 +101,9 @@ impl JournalMirror {
         }
     }
 
-    /// Tells the mirror that the file is `length` bytes long now. Never waits.
+    /// Tells the mirror that the file has at least `length` bytes now. Never waits.
     pub(in crate::client) fn grown(&self, length: Offset) {
-        self.local.send_replace(length);
+        self.local.send_modify(|known| *known = length.max(*known));
     }
 
     /// A handle to watch the mirror from elsewhere.

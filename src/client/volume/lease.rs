@@ -22,31 +22,36 @@ const HEDGE_AFTER: Duration = Duration::from_millis(200);
 const ATTEMPTS_MAX: usize = 16;
 
 impl Client {
-    /// Changes a lease; returns whether the runner holds it now.
-    pub(crate) async fn change_lease(&self, change: ChangeLease) -> Result<bool, ClientError> {
+    /// Changes a lease.
+    pub(crate) async fn change_lease(
+        &self,
+        change: ChangeLease,
+    ) -> Result<pb::ChangeLeaseResponse, ClientError> {
         let what = format!("change the lease of worker {}", change.worker);
         let change = &pb::ChangeLease::from(change);
         let call =
             |plan| async move { unary!(self, plan, WorkersClient.change_lease(change.clone())) };
-        Ok(self.hedged(what, call).await?.holds)
+        self.hedged(what, call).await
     }
 
-    /// Says something about this host's copy of a worker. Fails while a server has an earlier release.
+    /// Says something about a host's copy of a worker, or about its program. Fails while a server has an earlier release.
     pub(crate) async fn report_copy(
         &self,
         worker: &WorkerRef,
         host: &str,
         report: pb::report_copy::Report,
     ) -> Result<(), ClientError> {
-        let plan = self.plan(format!("report a copy of worker {worker}"), true);
-        let report = pb::ReportCopy {
+        let report = &pb::ReportCopy {
             worker: Some(worker_to_pb(worker)),
             host: host.to_owned(),
             at_unix_ms: 0,
             report: Some(report),
         };
-        unary!(self, plan, WorkersClient.report_copy(report))?;
-        Ok(())
+        let call =
+            |plan| async move { unary!(self, plan, WorkersClient.report_copy(report.clone())) };
+        self.hedged(format!("report on worker {worker}"), call)
+            .await
+            .map(drop)
     }
 
     /// A worker with its lease; `None` if it is not known.

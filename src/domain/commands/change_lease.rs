@@ -134,11 +134,16 @@ impl TryFrom<pb::ChangeLease> for ChangeLease {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::{Action, Runner};
     use crate::domain::{bench::*, commands::remove_worker::tests::remove_worker};
 
-    fn change(worker: &str, id: u64, action: Action, epoch: Option<u64>) -> Command {
+    pub(in crate::domain::commands) fn change(
+        worker: &str,
+        id: u64,
+        action: Action,
+        epoch: Option<u64>,
+    ) -> Command {
         Command::ChangeLease(ChangeLease {
             worker: worker.parse().unwrap(),
             runner: Runner {

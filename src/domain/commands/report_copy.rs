@@ -1,14 +1,18 @@
-//! Records what the hosts of `run` say about their local copies.
+//! Records what the hosts of `run` say about their local copies and their programs, and the stages of a switchover.
 
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
         Change, Rejected, State, WorkerRef,
         lease::Lease,
+        limits::PUBLISHED_PORTS_MAX,
         wire::{CodecError, Field, required},
     },
     pb::{self, report_copy::Report},
 };
+
+/// A switchover that has not moved on in this time never will: its operator may be gone.
+const SWITCHOVER_STAGE_MS_MAX: u64 = 15_000;
 
 /// Notes something about a host's copy in the worker's lease, which it neither takes nor renews.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +49,7 @@ impl State {
 impl ReportCopy {
     fn apply_to(&self, lease: &mut Lease) {
         lease.drop_silent(self.at_unix_ms);
+        let holder = lease.holder.as_ref().map(|it| it.id);
         let (copies, host) = (lease.copies.get_or_insert_default(), bounded(&self.host));
         match &self.report {
             Report::Offer(offer) => {
@@ -63,7 +68,65 @@ impl ReportCopy {
                 copies.repaired_unix_ms = self.at_unix_ms;
             }
             Report::ExpectsStandby(expects) => copies.expects_standby = *expects,
+            Report::Program(program) if holder == Some(program.runner) => {
+                note_program(copies, program)
+            }
+            Report::Program(_) => {}
+            Report::Failed(failure) => {
+                let last = copies.failure.clone().unwrap_or_default();
+                if failure.epoch > last.epoch {
+                    copies.failure = Some(pb::ProgramFailure {
+                        epoch: failure.epoch,
+                        why: bounded(&failure.why),
+                        count: last.count.saturating_add(1),
+                        host,
+                        at_unix_ms: self.at_unix_ms,
+                    });
+                }
+            }
+            Report::Switchover(step) => {
+                let step = pb::Switchover {
+                    at_unix_ms: self.at_unix_ms,
+                    ..*step
+                };
+                if holder == Some(step.from) && may_follow(copies.switchover, step) {
+                    copies.switchover = Some(step);
+                }
+            }
         }
+    }
+}
+
+fn note_program(copies: &mut pb::Copies, program: &pb::ProgramState) {
+    let is_late =
+        |last: &pb::ProgramState| last.runner == program.runner && last.sequence > program.sequence;
+    if copies.program.as_ref().is_some_and(is_late) {
+        return;
+    }
+    let addresses = program.addresses.iter().take(PUBLISHED_PORTS_MAX);
+    copies.program = Some(pb::ProgramState {
+        addresses: addresses.map(|it| bounded(it)).collect(),
+        ..*program
+    });
+    copies.switchover.take_if(|it| it.from != program.runner);
+    if program.stage() == pb::ProgramStage::Stable {
+        copies.failure = None;
+    }
+}
+
+/// Whether `step` is the next stage of the `last` switchover, or begins one while no other is under way.
+fn may_follow(last: Option<pb::Switchover>, step: pb::Switchover) -> bool {
+    use pb::SwitchoverStage::{Accepted, Asked, Cancelled, Stopping};
+    let Some(last) = last.filter(|it| it.from == step.from) else {
+        return step.stage() == Asked;
+    };
+    let is_fresh = step.at_unix_ms.saturating_sub(last.at_unix_ms) <= SWITCHOVER_STAGE_MS_MAX;
+    match (last.stage(), step.stage()) {
+        (Stopping, _) => false,
+        (stage, Asked) => last.id != step.id && (stage == Cancelled || !is_fresh),
+        _ if (last.id, last.to) != (step.id, step.to) => false,
+        (Asked, Accepted) | (Accepted, Stopping) => is_fresh,
+        (_, stage) => stage == Cancelled,
     }
 }
 
@@ -93,7 +156,7 @@ impl TryFrom<pb::ReportCopy> for ReportCopy {
 #[cfg(test)]
 mod tests {
     use super::{Report, ReportCopy, pb};
-    use crate::domain::bench::*;
+    use crate::domain::{bench::*, commands::change_lease::tests::change};
 
     fn report(worker: &str, at_unix_ms: u64, report: Report) -> Command {
         Command::ReportCopy(ReportCopy {
@@ -130,6 +193,106 @@ mod tests {
             let offer = lease.copies.as_ref().unwrap().offer;
             assert_eq!(offer.map(|it| it.end), offered, "at {unix_ms}");
             assert_eq!(lease.revision, 0, "the first host can still acquire it");
+        }
+    }
+
+    /// Worker `j/a`, whose lease runner 1 holds.
+    fn held() -> Bench {
+        let mut bench = Bench::default();
+        bench.raise_to_newest();
+        bench.accept(&change(
+            "j/a",
+            1,
+            pb::change_lease::Action::Acquire(0),
+            None,
+        ));
+        bench
+    }
+
+    fn copies(bench: &Bench) -> pb::Copies {
+        bench.state.leases[&WorkerId(1)].copies.clone().unwrap()
+    }
+
+    #[test]
+    fn a_switchover_passes_its_stages_in_order_and_in_time() {
+        use pb::SwitchoverStage::{Accepted, Asked, Cancelled, Stopping};
+        let mut bench = held();
+        for (what, unix_ms, (id, from, stage), now) in [
+            ("not from the holder", 0, (1, 9, Asked), None),
+            ("never asked", 0, (1, 1, Accepted), None),
+            ("asked", 0, (1, 1, Asked), Some((1, Asked))),
+            ("a second one", 1, (2, 1, Asked), Some((1, Asked))),
+            ("not accepted", 2, (1, 1, Stopping), Some((1, Asked))),
+            ("accepted late", 15_001, (1, 1, Accepted), Some((1, Asked))),
+            (
+                "after an abandoned one",
+                15_001,
+                (2, 1, Asked),
+                Some((2, Asked)),
+            ),
+            ("accepted", 15_002, (2, 1, Accepted), Some((2, Accepted))),
+            ("cancelled", 15_003, (2, 1, Cancelled), Some((2, Cancelled))),
+            (
+                "and so never stopped",
+                15_004,
+                (2, 1, Stopping),
+                Some((2, Cancelled)),
+            ),
+            ("a late retry", 15_005, (2, 1, Asked), Some((2, Cancelled))),
+            ("another", 15_006, (3, 1, Asked), Some((3, Asked))),
+            ("accepted", 15_007, (3, 1, Accepted), Some((3, Accepted))),
+            ("stopping", 15_008, (3, 1, Stopping), Some((3, Stopping))),
+            (
+                "cancelled too late",
+                15_009,
+                (3, 1, Cancelled),
+                Some((3, Stopping)),
+            ),
+        ] {
+            let step = pb::Switchover {
+                id,
+                from,
+                to: 2,
+                stage: stage.into(),
+                at_unix_ms: 0,
+            };
+            bench.accept(&report("j/a", unix_ms, Report::Switchover(step)));
+            assert_eq!(
+                copies(&bench).switchover.map(|it| (it.id, it.stage())),
+                now,
+                "{what}"
+            );
+        }
+    }
+
+    #[test]
+    fn each_failure_counts_once_until_the_holders_program_is_stable() {
+        let mut bench = held();
+        let failed = |epoch| {
+            Report::Failed(pb::ProgramFailure {
+                epoch,
+                ..Default::default()
+            })
+        };
+        let stable = |runner, sequence| {
+            Report::Program(pb::ProgramState {
+                runner,
+                sequence,
+                addresses: Vec::new(),
+                stage: pb::ProgramStage::Stable.into(),
+            })
+        };
+        for (reported, count) in [
+            (stable(1, 5), 0),
+            (failed(2), 1),
+            (failed(2), 1),
+            (failed(3), 2),
+            (stable(9, 9), 2),
+            (stable(1, 4), 2),
+            (stable(1, 6), 0),
+        ] {
+            bench.accept(&report("j/a", 0, reported));
+            assert_eq!(copies(&bench).failure.unwrap_or_default().count, count);
         }
     }
 

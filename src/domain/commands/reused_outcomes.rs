@@ -31,6 +31,7 @@ impl crate::pb::outcome::Outcome {
         Some(crate::pb::ChangeLeaseResponse {
             holds: answer.created,
             epoch: answer.epoch,
+            switchover: None,
         })
     }
 }

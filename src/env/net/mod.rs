@@ -186,6 +186,19 @@ pub async fn connect(authority: &str) -> io::Result<Connection> {
     connect_within(authority, None).await
 }
 
+/// The addresses of `host:port`.
+#[cfg(feature = "cli")]
+pub(crate) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec<SocketAddr>> {
+    dns::resolve(authority, within).await
+}
+
+#[cfg(feature = "cli")]
+impl Connection {
+    pub(crate) fn into_stream(self) -> TcpStream {
+        self.stream
+    }
+}
+
 /// Waits for the first lookup of a name, ahead of a single attempt to connect. That attempt reports a failure.
 pub(crate) async fn await_name(authority: &str, within: Duration) {
     #[cfg(not(sim))]

@@ -274,6 +274,10 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
         "job_lost_standbys",
         "Workers of `run` that had a standby, and have none that has caught up",
     );
+    let failing = scrape.labelled(
+        "job_failing_programs",
+        "Workers of `run` whose program fails its check again and again",
+    );
     let line_age = scrape.labelled(
         "recovery_line_age_seconds",
         "Time since the last worker of a job made the checkpoint that is its recovery line",
@@ -295,6 +299,7 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
             (&unbounded, &job.unbounded),
             (&dropped, &job.dropped),
             (&lost, &job.lost_standby),
+            (&failing, &job.failing),
         ] {
             let workers = first.as_ref().map_or(0, |first| first.workers);
             family.get_or_create(&label).inc_by(workers);

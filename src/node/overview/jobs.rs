@@ -44,6 +44,8 @@ pub(in crate::node) struct WorkerSummary<'a> {
     was_dropped: bool,
     /// Whether it had a standby, and has none that has caught up.
     pub(in crate::node) has_lost_standby: bool,
+    /// How often and why its program has failed, if it does so again and again.
+    failing: Option<String>,
 }
 
 impl<'a> WorkerSummary<'a> {
@@ -80,6 +82,12 @@ impl<'a> WorkerSummary<'a> {
             history_problem: history::stat::problem(state, worker),
             was_dropped: history::stat::was_dropped(state, worker, now),
             has_lost_standby: holder.is_some() && lease.is_some_and(|it| it.has_lost_standby(now)),
+            failing: lease.and_then(|it| it.repeated_failure(now)).map(|it| {
+                format!(
+                    "{} times in a row, last on {}: {}",
+                    it.count, it.host, it.why
+                )
+            }),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))
@@ -123,6 +131,7 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) unbounded: Option<pb::WorkerProblemStat>,
     pub(in crate::node) dropped: Option<pb::WorkerProblemStat>,
     pub(in crate::node) lost_standby: Option<pb::WorkerProblemStat>,
+    pub(in crate::node) failing: Option<pb::WorkerProblemStat>,
 }
 
 impl JobSummary {
@@ -137,6 +146,7 @@ impl JobSummary {
             unbounded: None,
             dropped: None,
             lost_standby: None,
+            failing: None,
         }
     }
 
@@ -154,6 +164,7 @@ impl JobSummary {
         for (first, why) in [
             (&mut self.unbounded, summary.history_problem.clone()),
             (&mut self.dropped, dropped),
+            (&mut self.failing, summary.failing.clone()),
             (
                 &mut self.lost_standby,
                 summary.has_lost_standby.then(String::new),

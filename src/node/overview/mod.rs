@@ -76,6 +76,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     status.history_problems = named(|job| job.unbounded.clone());
     status.histories_dropped = named(|job| job.dropped.clone());
     status.lost_standbys = named(|job| job.lost_standby.clone());
+    status.failing_programs = named(|job| job.failing.clone());
     context.metrics.appends().describe(&mut status);
     status
 }

@@ -116,13 +116,20 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::ChangeLease>,
     ) -> Result<Response<pb::ChangeLeaseResponse>, Status> {
-        decide(
+        let worker = worker_from_pb(request.get_ref().worker.clone()).map_err(NodeError::from)?;
+        let mut answer = decide(
             &self.context,
             request,
             Command::ChangeLease,
             Outcome::into_lease,
         )
-        .await
+        .await?;
+        // So a holder hears of a switchover without asking.
+        let active = self.context.active()?;
+        let state = active.router.group().view().read();
+        let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
+        answer.get_mut().switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
+        Ok(answer)
     }
 
     async fn report_copy(

@@ -16,6 +16,7 @@ mod mounted;
 mod native;
 mod payload;
 mod probe;
+mod published;
 mod record;
 mod report;
 mod restart;
@@ -291,6 +292,7 @@ impl Bench {
                 let sizes = (self.measure, run.journal_bytes);
                 return Box::pin(mounted::run(cluster, pool, beside, sizes, print)).await;
             }
+            Name::P1 => return Box::pin(published::run(cluster, self.measure, print)).await,
             Name::T1 => restart::run(cluster, pool, run.journal_bytes).await,
             Name::H1 => {
                 Line::of(&Box::pin(history::run(cluster, pool, shape, run.journal_bytes)).await?)

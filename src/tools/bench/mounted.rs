@@ -41,6 +41,9 @@ const FILES_MAX: u64 = 100_000;
 /// Restarts and promotions, of which the median counts.
 const STARTS: usize = 5;
 
+/// A busy machine must not end the program.
+const LONG_LEASE: &[&str] = &["--lease", "1m"];
+
 /// One figure.
 #[derive(Debug, Serialize)]
 struct Figure {
@@ -71,6 +74,24 @@ impl Printed for Figure {
     }
 }
 
+/// The line for what was measured under `run`, perhaps also without it, and for what that is compared with.
+pub(super) fn figure_line(
+    (name, cluster): (Name, &Cluster),
+    what: &str,
+    (mounted, plain): (f64, Option<f64>),
+    (compared_with, reference): (&'static str, f64),
+) -> Result<Line, Failure> {
+    Line::of(&Figure {
+        head: Head::new(name, cluster),
+        what: what.into(),
+        mounted: round(mounted, 1),
+        plain: plain.map(|plain| round(plain, 1)),
+        compared_with,
+        reference: round(reference, 1),
+        ratio: round(mounted / reference, 2),
+    })
+}
+
 pub(super) async fn run(
     cluster: &Cluster,
     pool: &Pool,
@@ -78,16 +99,13 @@ pub(super) async fn run(
     (lasts, bytes): (Duration, u64),
     mut print: impl FnMut(Line) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut show = |what: &str, mounted: f64, plain: Option<f64>, compared_with, reference: f64| {
-        print(Line::of(&Figure {
-            head: Head::new(Name::M1, cluster),
-            what: what.into(),
-            mounted: round(mounted, 1),
-            plain: plain.map(|plain| round(plain, 1)),
-            compared_with,
-            reference: round(reference, 1),
-            ratio: round(mounted / reference, 2),
-        })?)
+    let mut show = |what: &str, mounted, plain, compared_with, reference| {
+        print(figure_line(
+            (Name::M1, cluster),
+            what,
+            (mounted, plain),
+            (compared_with, reference),
+        )?)
     };
     let plain = Scratch::new(cluster.scratch())?;
     let mut site = Site::start(cluster, &plain).await?;
@@ -134,10 +152,10 @@ pub(super) async fn run(
 }
 
 /// A directory that is removed in the end.
-struct Scratch(PathBuf);
+pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Scratch {
-    fn new(path: PathBuf) -> Result<Self> {
+    pub(super) fn new(path: PathBuf) -> Result<Self> {
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self(path))
     }
@@ -176,7 +194,7 @@ impl<'a> Site<'a> {
         let worker = fresh_worker()?;
         let dir = |host| Scratch::new(scratch.0.join(format!("{}-{host}", worker.job)));
         let dirs = [dir("a")?, dir("b")?];
-        let mut holder = spawn(cluster, &worker, &dirs[0])?;
+        let mut holder = spawn(cluster, &worker, &dirs[0], LONG_LEASE)?;
         started(&mut holder).await?;
         Ok(Self {
             cluster,
@@ -201,32 +219,18 @@ impl<'a> Site<'a> {
     /// The time from the command to its program's start, and that from the exit of one program to the start of the standby's.
     async fn starts_ms(mut self) -> Result<[f64; 2], Failure> {
         let (mut restarts, mut promotions) = (Latencies::new(), Latencies::new());
-        let client = self.cluster.client()?;
+
         for _ in 0..STARTS {
             exit(&mut self.holder).await?;
             let began = Instant::now();
-            self.holder = spawn(self.cluster, &self.worker, self.dir())?;
+            self.holder = spawn(self.cluster, &self.worker, self.dir(), LONG_LEASE)?;
             started(&mut self.holder).await?;
             restarts.record(began.elapsed());
         }
         for _ in 0..STARTS {
             self.dirs.reverse();
-            let mut standby = spawn(self.cluster, &self.worker, self.dir())?;
-            while matches!(standby.try_wait(), Ok(None)) {
-                let lease = client
-                    .stat_worker(&self.worker)
-                    .await?
-                    .and_then(|stat| stat.lease);
-                if lease
-                    .unwrap_or_default()
-                    .standbys
-                    .iter()
-                    .any(|standby| standby.caught_up)
-                {
-                    break;
-                }
-                time::sleep(Duration::from_millis(20)).await;
-            }
+            let mut standby = spawn(self.cluster, &self.worker, self.dir(), LONG_LEASE)?;
+            caught_up(self.cluster, &self.worker, &mut standby).await?;
             let began = Instant::now();
             self.holder.stdin = None;
             started(&mut standby).await?;
@@ -238,7 +242,12 @@ impl<'a> Site<'a> {
     }
 }
 
-fn spawn(cluster: &Cluster, worker: &WorkerRef, dir: &Scratch) -> Result<Child> {
+pub(super) fn spawn(
+    cluster: &Cluster,
+    worker: &WorkerRef,
+    dir: &Scratch,
+    flags: &[&str],
+) -> Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.env_remove("DOS_CLUSTER_IDENTITY").envs(
         cluster
@@ -248,8 +257,6 @@ fn spawn(cluster: &Cluster, worker: &WorkerRef, dir: &Scratch) -> Result<Child> 
     command.args([
         "run",
         "--standby",
-        "--lease",
-        "1m",
         "--sync-timeout",
         "1m",
         "--endpoints",
@@ -264,6 +271,7 @@ fn spawn(cluster: &Cluster, worker: &WorkerRef, dir: &Scratch) -> Result<Child> 
             "--dir",
         ])
         .arg(&dir.0)
+        .args(flags)
         .args(["--", "cat"]);
     command
         .stdin(Stdio::piped())
@@ -273,7 +281,32 @@ fn spawn(cluster: &Cluster, worker: &WorkerRef, dir: &Scratch) -> Result<Child> 
     command.spawn().context("cannot start `dos-cluster run`")
 }
 
-async fn started(run: &mut Child) -> Result<()> {
+/// Waits until the worker has a standby that has caught up, or until `standby` has exited.
+pub(super) async fn caught_up(
+    cluster: &Cluster,
+    worker: &WorkerRef,
+    standby: &mut Child,
+) -> Result<(), Failure> {
+    let client = cluster.client()?;
+    while matches!(standby.try_wait(), Ok(None)) {
+        let lease = client
+            .stat_worker(worker)
+            .await?
+            .and_then(|stat| stat.lease);
+        if lease
+            .unwrap_or_default()
+            .standbys
+            .iter()
+            .any(|standby| standby.caught_up)
+        {
+            break;
+        }
+        time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn started(run: &mut Child) -> Result<()> {
     if let (Some(input), Some(output)) = (&mut run.stdin, &mut run.stdout)
         && input.write_u8(0).await.is_ok()
         && output.read_u8().await.is_ok()
@@ -283,7 +316,7 @@ async fn started(run: &mut Child) -> Result<()> {
     exit(run).await
 }
 
-async fn exit(run: &mut Child) -> Result<()> {
+pub(super) async fn exit(run: &mut Child) -> Result<()> {
     let (status, mut said) = (run.wait().await?, String::new());
     if let Some(errors) = &mut run.stderr {
         errors.read_to_string(&mut said).await?;

@@ -47,6 +47,9 @@ pub(super) enum Name {
     /// A directory of `dos-cluster run` beside a plain one, W1 and W4: fsync, SQLite, writes, reads, memory, restart and promotion
     #[value(name = "M1")]
     M1,
+    /// The published ports of `dos-cluster run`: requests beside HAProxy, SQLite behind the gate, and the gaps of a failover and a switchover
+    #[value(name = "P1")]
+    P1,
 }
 
 /// One run: a workload, and its particular settings.
@@ -97,7 +100,7 @@ impl Name {
 
     pub(super) const fn shape(self) -> Shape {
         let (writers, window, payload) = match self {
-            Self::W1 | Self::M1 => (1, 1, 1 << 10),
+            Self::W1 | Self::M1 | Self::P1 => (1, 1, 1 << 10),
             Self::W2 => (16, 64, 128),
             Self::W3 | Self::F1 | Self::S1 => (16, 32, 4 << 10),
             // The original's workers send as much as the connection accepts. They get status frames ten times a second at most,

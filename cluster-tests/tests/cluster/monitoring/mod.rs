@@ -16,7 +16,7 @@ use dos_cluster::{
 const WITHIN: Duration = Duration::from_secs(90);
 
 /// Whether a program is on the PATH; says so if not.
-fn is_installed(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap();
     let is_there = std::env::split_paths(&path).any(|dir| dir.join(program).exists());
     if !is_there {

@@ -44,6 +44,37 @@ async fn has_data(address: &str, query: &str) {
     .await;
 }
 
+/// Starts two hosts of a program that syncs; returns each with the address of its metrics.
+fn start_hosts(cluster: &TestCluster) -> [(String, tokio::process::Child); 2] {
+    ["a", "b"].map(|name| {
+        let (address, dir) = (free_address(), cluster.dir().join(name));
+        let mut command = tokio::process::Command::from(cli::command());
+        command.args([
+            "run",
+            "--standby",
+            "--lease=1m",
+            "--job=shop",
+            "--worker=db",
+            "--http-listen",
+            &address,
+        ]);
+        command
+            .args(["--endpoints", &cluster.endpoints(), "--identity"])
+            .arg(cluster.certs().issue(name, "admin"));
+        command
+            .arg("--dir")
+            .arg(&dir)
+            .args([
+                "--",
+                "sh",
+                "-c",
+                "while sleep 0.2; do date > $0/f; sync $0/f; done",
+            ])
+            .arg(dir);
+        (address, command.kill_on_drop(true).spawn().unwrap())
+    })
+}
+
 #[test]
 fn every_alert_has_a_test_and_a_section_in_the_manual() {
     for alert in of_alerts("- alert: ") {
@@ -88,6 +119,12 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
     for (node, number) in cluster.nodes.iter().zip(1..) {
         config = config.replace(&format!("n{number}.example:7422"), &node.addresses.http);
     }
+    let hosts = crate::run::site::is_possible().then(|| start_hosts(&cluster));
+    for (address, _) in hosts.iter().flatten() {
+        config += &format!(
+            "  - {{ job_name: '{address}', scrape_interval: 1s, static_configs: [{{ targets: ['{address}'] }}] }}\n"
+        );
+    }
     fs::write(dir.join("prometheus.yml"), config).unwrap();
     fs::write(dir.join("alerts.yml"), ALERTS).unwrap();
     fs::copy(
@@ -127,7 +164,7 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
         ..LoadOptions::default()
     };
     let load = Load::start(&client, "orders/w1/log", slowly).await;
-    has_data(&address, "sum(up) == 3").await;
+    has_data(&address, "sum(up{job='dos-cluster'}) == 3").await;
 
     phase("every query of the dashboard, and every metric of the alerts and the manual");
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
@@ -137,7 +174,9 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
                 .as_str()
                 .unwrap()
                 .replace("$job", "dos-cluster");
-            has_data(&address, &query.replace("$__rate_interval", "1m")).await;
+            if hosts.is_some() || !query.contains("dos_run_") {
+                has_data(&address, &query.replace("$__rate_interval", "1m")).await;
+            }
         }
     }
     let words = [ALERTS, MANUAL]
@@ -151,7 +190,22 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
 
     phase("the values are right, and a member that is killed raises an alert");
     let follower = cluster.follower().await;
-    has_data(&address, "sum(dos_takeovers_total) == 1").await;
+    has_data(
+        &address,
+        &format!(
+            "sum(dos_takeovers_total) == {}",
+            1 + u8::from(hosts.is_some())
+        ),
+    )
+    .await;
+    for (_, mut host) in hosts.into_iter().flatten().rev() {
+        rustix::process::kill_process(
+            rustix::process::Pid::from_raw(host.id().unwrap().cast_signed()).unwrap(),
+            rustix::process::Signal::TERM,
+        )
+        .unwrap();
+        host.wait().await.unwrap();
+    }
     cluster.nodes[follower].kill9();
     load.advance(100_000).await;
     let bytes = load.stop().await;

@@ -1,11 +1,13 @@
 //! `dos-cluster run`, on hosts that have a network and mounts of their own.
 
+mod clients;
 mod command;
 mod copies;
 mod file_system;
 mod folds;
 mod moments;
 mod parent;
+mod recipes;
 mod restores;
 mod rewinds;
 mod rounds;

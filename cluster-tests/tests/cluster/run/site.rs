@@ -23,7 +23,7 @@ pub(super) const WITHIN: Duration = Duration::from_secs(120);
 pub(super) const MOUNT_DISK: &str =
     "mount -o loop /srv/image /srv/shop; mount --bind /srv/shop /srv/below";
 /// Exists in the test's namespaces only.
-const SUBNET: &str = "10.84.0";
+pub(super) const SUBNET: &str = "10.84.0";
 
 /// Whether this user may mount FUSE in namespaces; says so if not.
 pub(crate) fn is_possible() -> bool {
@@ -105,7 +105,7 @@ impl Host {
             "link add {name} up master switch type veth peer name eth0 netns {pid}"
         ));
         host.sh(&format!(
-            "ip addr add {SUBNET}.{number}/24 dev eth0; ip link set eth0 up"
+            "ip link set lo up; ip addr add {SUBNET}.{number}/24 dev eth0; ip link set eth0 up"
         ))
         .await;
         host
@@ -268,6 +268,17 @@ impl Running {
                 .inspect_err(|_| self.assert_alive())
         })
         .await;
+    }
+
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// The most memory that it has had.
+    pub(super) fn peak_kib(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        peak.unwrap().trim_end_matches("kB").trim().parse().unwrap()
     }
 
     pub(super) fn signal(&self, signal: Signal) {

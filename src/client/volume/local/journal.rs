@@ -1,7 +1,12 @@
 //! A [`JournaledDir`] that holds a [volume](crate::client::volume::format). It differs from others in three ways: a change that the disk refuses
 //! is undone, changes are sent only when the caller asks, and the local journal is freed as soon as it is durable.
 
-use std::{collections::VecDeque, io, path::Path};
+use std::{
+    collections::VecDeque,
+    io,
+    path::Path,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use crate::{
     client::{
@@ -93,6 +98,8 @@ pub(super) fn trim(
 #[derive(Debug)]
 pub(crate) struct VolumeJournal {
     dir: JournaledDir,
+    /// The offset after the last change that was applied. Reading it never waits for a change that hangs on the disk.
+    end: AtomicU64,
     marks: Mutex<Marks>,
     /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
     freed: Mutex<(u64, Offset)>,
@@ -114,8 +121,10 @@ impl VolumeJournal {
         dir.unclean = true;
         // Records of two epochs always differ, so the end of a journal tells whose it is.
         dir.local().next_tag = dir.epoch().0 << EPOCH_SHIFT | 1;
+        let end = dir.local().journal.length().0.into();
         Ok(Self {
             dir,
+            end,
             marks: Mutex::default(),
             freed: Mutex::default(),
         })
@@ -178,9 +187,10 @@ impl VolumeJournal {
         }
         let written = applied?;
         local.made.note(&record.op);
+        self.end.store(local.journal.length().0, Ordering::Release);
         self.marks.lock().note(at);
-        if local.journal.length().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
-            self.dir.mirror.grown(local.journal.length());
+        if self.end().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
+            self.send();
         }
         Ok(written)
     }
@@ -225,16 +235,16 @@ impl VolumeJournal {
 
     /// The offset after the last change.
     pub(crate) fn end(&self) -> Offset {
-        self.dir.local().journal.length()
+        Offset(self.end.load(Ordering::Acquire))
     }
 
     /// Starts to send all changes so far; returns their end.
     pub(crate) fn send(&self) -> Offset {
-        let local = self.dir.local();
-        if local.broken.is_none() && local.journal.length() > self.dir.handle.announced() {
-            self.dir.mirror.grown(local.journal.length());
+        let end = self.end();
+        if end > self.dir.handle.announced() {
+            self.dir.mirror.grown(end);
         }
-        local.journal.length()
+        end
     }
 
     /// Frees what is durable of the local journal. Blocks.

@@ -8,12 +8,12 @@
 //! hand over   wait until all is durable, release the lease, and only then unmount and sync; a standby that was ended begins again
 //! ```
 
+mod turn;
+
 use std::{
+    ops::ControlFlow,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,58 +22,35 @@ use super::{
     candidate::Candidate,
     directory::{Busy, Directory},
     disk::Disk,
-    fuse::Requests,
     is_transient,
     lease::{Held, uptime, whoami},
-    live::{LiveVolume, Volume},
+    live::Volume,
     mount::{self, Mounted},
     program::Program,
     seal::Seal,
-    stall::Stall,
+    status::Role,
 };
 use crate::{
     client::{
-        ClientError, Effect, Tried,
+        ClientError,
         history::exact_time,
         restore::{RestoreOptions, mounts},
+        retry::Backoff,
         volume::{LocalVolume, VolumeCopy, format::Tree},
     },
-    domain::Offset,
-    env::{
-        sync::Mutex,
-        task,
-        time::{self, Instant},
-    },
+    env::time::{self, Instant},
 };
+use turn::Ended;
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The pauses before a program that has failed is started again on this host. Each is between half and all of a doubling bound.
+const RESTART_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 /// How long a process that was just killed may keep its directory.
 const EXIT_WITHIN: Duration = Duration::from_secs(1);
 /// How long the cluster is asked why a turn has ended.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
 
 const WENT_BACK: &str = "the cluster was restored or recovered, so the program was ended; the local copy is kept, and the next start sends it";
-
-/// Why a turn as the holder ended before the program did.
-enum Ended {
-    /// A signal came while there was no program; with the exit code.
-    Stopped(u8),
-    Fenced,
-    Expired,
-    Failed(ClientError),
-}
-
-impl From<ClientError> for Ended {
-    fn from(error: ClientError) -> Self {
-        match error.rejected() {
-            Some(crate::domain::Rejected::EpochFenced { .. }) => Self::Fenced,
-            _ if matches!(error, ClientError::Superseded { held, newest, .. } if newest.writer.0 > held.writer.0) => {
-                Self::Fenced
-            }
-            _ => Self::Failed(error),
-        }
-    }
-}
 
 struct Supervisor<'a> {
     run: &'a Run<'a>,
@@ -87,6 +64,7 @@ struct Supervisor<'a> {
     signals: Signals,
     /// Whether the program was asked to stop, and so must not be started again.
     is_stopping: bool,
+    restarts: Backoff,
 }
 
 impl Run<'_> {
@@ -110,10 +88,12 @@ impl Run<'_> {
             hidden,
             signals,
             is_stopping: false,
+            restarts: Backoff::new(RESTART_AFTER.0, RESTART_AFTER.1),
         };
         let ended = Box::pin(supervisor.run(held)).await;
         supervisor.mounted = None;
         supervisor.park().await;
+        self.ports.linger().await;
         ended.map_err(|error| supervisor.directory.explain(error))
     }
 
@@ -251,40 +231,39 @@ impl Supervisor<'_> {
     async fn run(&mut self, mut seized: Option<Held>) -> Result<u8, ClientError> {
         let run = self.run;
         self.check()?;
-        let mut options = RestoreOptions::new(
-            run.worker.clone(),
-            self.directory.volume(),
-            format!("dos-cluster run on {}", whoami()),
-        );
-        options.endpoint = run.addresses.clone();
-        let mut held_in = None;
+        let (mut held_in, mut not_before) = (None, Duration::ZERO);
         loop {
-            let mut copy = VolumeCopy::new(run.client.clone(), options.clone(), whoami());
-            let is_first = held_in.is_none();
-            let mut candidate = Candidate::new(run, Some(self.disk.clone()), held_in.take());
-            let held = match seized.take() {
+            let mut copy = self.copy();
+            let mut held = match seized.take() {
                 Some(held) => held,
-                None => tokio::select! {
-                    held = Box::pin(run.acquire((&self.directory, &self.disk), &mut candidate, &mut copy, is_first)) => held?,
-                    failure = self.disk.failed() => return Err(failure),
-                    code = self.signals.stop() => {
-                        // A lease that may just have been seized must run out.
-                        if !run.take_over {
-                            candidate.claim.release().await;
-                        }
-                        return Ok(if run.standby { 0 } else { code });
-                    }
+                None => match self.wait(&mut copy, held_in.take(), not_before).await? {
+                    ControlFlow::Continue(held) => held,
+                    ControlFlow::Break(code) => return Ok(code),
                 },
             };
             held_in = Some(run.client.cluster_id().unwrap_or_default());
+            run.status.set(Role::Promoting);
+            held.report_program(run);
             let ended = Box::pin(self.hold(copy, &held)).await;
             if let Err(Ended::Fenced) = ended
                 && !self.is_stopping
                 && let Some(to) = run.rewound_to().await
             {
-                run.note(format!("worker {} was rewound to {}; the program was ended, and starts again on those files", run.worker, exact_time(to)));
+                let (worker, to) = (&run.worker, exact_time(to));
+                run.note(format!("worker {worker} was rewound to {to}; the program was ended, and starts again on those files"));
+                run.status.restarts.inc();
                 (self.mounted, seized) = (None, held.resume(run).await);
                 continue;
+            }
+            if let Err(Ended::Unhealthy) = ended {
+                not_before = uptime() + self.restarts.pause();
+                if !run.standby {
+                    match self.pause(held, not_before).await {
+                        ControlFlow::Continue(held) => seized = held,
+                        ControlFlow::Break(code) => return Ok(code),
+                    }
+                    continue;
+                }
             }
             let advice = held.advice();
             held.release().await;
@@ -295,23 +274,88 @@ impl Supervisor<'_> {
                     return Ok(code);
                 }
                 Err(Ended::Stopped(code)) => return Ok(code),
+                Err(Ended::Unhealthy | Ended::SwitchedOver) => None,
                 Err(Ended::Failed(_) | Ended::Fenced)
                     if run.is_restored_since(held_in.as_ref()).await =>
                 {
-                    run.refuse(WENT_BACK)
+                    Some(run.refuse(WENT_BACK))
                 }
-                Err(Ended::Fenced) => run.fenced().await,
-                Err(Ended::Expired) => run.refuse(format!(
+                Err(Ended::Fenced) => Some(run.fenced().await),
+                Err(Ended::Expired) => Some(run.refuse(format!(
                     "its lease ran out, and the program was ended{advice}"
-                )),
-                Err(Ended::Failed(error)) if is_transient(&error) => error,
+                ))),
+                Err(Ended::Failed(error)) if is_transient(&error) => Some(error),
                 Err(Ended::Failed(error)) => return Err(error),
             };
-            if !run.standby || self.is_stopping {
-                return Err(error);
+            match error {
+                Some(error) if !run.standby || self.is_stopping => return Err(error),
+                Some(error) => run.note(format!("{error}; standing by")),
+                None => run.note("the lease was handed over; standing by".into()),
             }
-            run.note(format!("{error}; standing by"));
+            run.status.restarts.inc();
         }
+    }
+
+    fn copy(&self) -> VolumeCopy {
+        let run = self.run;
+        let mut options = RestoreOptions::new(
+            run.worker.clone(),
+            self.directory.volume(),
+            format!("dos-cluster run on {}", whoami()),
+        );
+        options.endpoint = run.addresses.clone();
+        VolumeCopy::new(run.client.clone(), options, whoami())
+    }
+
+    /// Keeps the lease until the uptime at which a failed program is started again. A signal ends that with an exit code.
+    async fn pause(&mut self, held: Held, until: Duration) -> ControlFlow<u8, Option<Held>> {
+        let (run, pause) = (self.run, until.saturating_sub(uptime()));
+        run.note(format!(
+            "starting the program again in {:.1} s",
+            pause.as_secs_f64()
+        ));
+        run.status.restarts.inc();
+        self.mounted = None;
+        tokio::select! {
+            () = time::sleep(pause) => ControlFlow::Continue(held.resume(run).await),
+            code = self.signals.stop() => {
+                held.release().await;
+                ControlFlow::Break(code)
+            }
+        }
+    }
+
+    /// Waits for the lease, and forwards clients to its holder meanwhile. A signal ends that with an exit code.
+    async fn wait(
+        &mut self,
+        copy: &mut VolumeCopy,
+        held_in: Option<String>,
+        not_before: Duration,
+    ) -> Result<ControlFlow<u8, Held>, ClientError> {
+        let (run, is_first) = (self.run, held_in.is_none());
+        let mut candidate = Candidate::new(run, Some(self.disk.clone()), held_in);
+        candidate.not_before = not_before;
+        run.status.set(Role::Standby(None));
+        let following = run.ports.follow(run);
+        let acquire = run.acquire(
+            (&self.directory, &self.disk),
+            &mut candidate,
+            copy,
+            is_first,
+        );
+        let held = tokio::select! {
+            held = Box::pin(acquire) => held?,
+            failure = self.disk.failed() => return Err(failure),
+            code = self.signals.stop() => {
+                // A lease that may just have been seized must run out.
+                if !run.take_over {
+                    candidate.claim.release().await;
+                }
+                return Ok(ControlFlow::Break(if run.standby { 0 } else { code }));
+            }
+        };
+        following.stop(held.was_released).await;
+        Ok(ControlFlow::Continue(held))
     }
 
     /// Checks the program and FUSE, and seals the directory.
@@ -326,128 +370,6 @@ impl Supervisor<'_> {
             self.seal.set();
         }
         Ok(())
-    }
-
-    /// One turn as the holder. Returns the program's exit code and the volume, in which all is durable.
-    async fn hold(&mut self, copy: VolumeCopy, held: &Held) -> Result<(u8, Volume), Ended> {
-        let (run, directory) = (self.run, &self.directory);
-        let prepare = async {
-            self.disk.settled().await;
-            let mut volume = run.promote(directory, copy, held).await?;
-            if let Some(bytes) = run.max_size {
-                volume
-                    .limit(bytes)
-                    .map_err(|e| ClientError::local("measure the files of", &run.dir, e))?;
-            }
-            let volume = run.complete(directory, &mut self.seal, volume).await?;
-            held.await_start(run)
-                .await
-                .then_some(volume)
-                .ok_or(Ended::Fenced)
-        };
-        let volume = tokio::select! {
-            volume = prepare => volume?,
-            failure = self.disk.failed() => return Err(failure.into()),
-            code = self.signals.stop() => return Err(Ended::Stopped(code)),
-        };
-        let live = LiveVolume::start(volume, run.sync_timeout)
-            .map_err(|e| ClientError::local("serve", &run.dir, e))?;
-        let is_unmounted = Arc::<AtomicBool>::default();
-        let requests = Requests {
-            live: live.clone(),
-            sync_writes: run.sync_writes.clone(),
-            is_unmounted: is_unmounted.clone(),
-            rhythm: Mutex::default(),
-        };
-        let mount = || mount::mount(requests, &run.worker, &self.directory.path);
-        self.mounted = Some(self.seal.for_mounting(mount)?);
-        let program = Program::start(run, held, self.hidden.as_deref());
-        let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
-        (run.report)(Event::Ready("running the program"));
-        let mut stall = Stall::new(run, live.mirror());
-        let ended = self
-            .serve(&mut program, held, (&live, &is_unmounted), &mut stall)
-            .await;
-        // The kill comes first. A process that is exiting may wait for the volume.
-        let stopped = live.clone();
-        let ((), volume) = futures::join!(program.end(), task::blocking(move || stopped.stop()));
-
-        let (code, mut volume) = (ended?, volume.expect("a volume is stopped once"));
-        self.is_stopping = true;
-        volume.tidy().ok();
-        self.drain(volume.journal().send(), stall).await?;
-        Ok((code, volume))
-    }
-
-    async fn serve(
-        &mut self,
-        program: &mut Program,
-        held: &Held,
-        (live, is_unmounted): (&LiveVolume, &AtomicBool),
-        stall: &mut Stall<'_>,
-    ) -> Result<u8, Ended> {
-        loop {
-            let mut exited = None;
-            tokio::select! {
-                code = program.wait() => exited = Some(code.ok_or(Ended::Expired)),
-                signal = self.signals.next() => {
-                    // Some programs go on after SIGQUIT, as a JVM does.
-                    self.is_stopping |= signal.asks_to_stop() && signal.number != signal_hook::consts::SIGQUIT;
-                    if !signal.is_typed {
-                        program.signal(signal.number);
-                    }
-                }
-                () = time::sleep(CHECK_EVERY) => stall.check(),
-            }
-            // These come before the exit code, which may only be the program's reaction to EIO.
-            if held.is_lost() {
-                return Err(Ended::Fenced);
-            }
-            self.disk.check()?;
-            if let Some(failure) = live.failure() {
-                return Err(failure.into());
-            }
-            if is_unmounted.load(Ordering::Relaxed)
-                || !self.mounted.as_ref().is_some_and(Mounted::is_in_place)
-            {
-                return Err(self
-                    .run
-                    .refuse("its directory was unmounted, so the program was ended")
-                    .into());
-            }
-            if let Some(exited) = exited {
-                return exited;
-            }
-            if self.run.standby && uptime() >= *held.deadline.borrow() {
-                return Err(Ended::Expired);
-            }
-        }
-    }
-
-    /// Waits until `end` is durable. `--sync-timeout` ends that wait, and so does a signal once the user was told of it.
-    async fn drain(&mut self, end: Offset, mut stall: Stall<'_>) -> Result<(), ClientError> {
-        let (began, mirror) = (Instant::now(), stall.mirror);
-        while self
-            .run
-            .sync_timeout
-            .is_none_or(|timeout| began.elapsed() < timeout)
-        {
-            tokio::select! {
-                durable = mirror.wait_durable(end) => return durable.map(drop),
-                _ = self.signals.stop(), if stall.is_reported => break,
-                () = time::sleep(CHECK_EVERY) => stall.check(),
-            }
-        }
-        let kept = "it has the changes, and the next run there sends them";
-        Err(ClientError::Timeout {
-            what: format!(
-                "make the last changes of worker {} durable",
-                self.run.worker
-            ),
-            after: began.elapsed(),
-            tried: Tried(vec![(self.run.dir.display().to_string(), kept.into())]),
-            effect: Effect::Unknown,
-        })
     }
 
     /// Syncs a copy that is still in use: the cluster may be gone, and this copy the only one. If that fails, it is restored when in doubt.

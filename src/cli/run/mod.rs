@@ -1,10 +1,13 @@
 //! `dos-cluster run` and `export`, and the hidden command of the guard.
 
-use std::{ffi::OsString, io, path::PathBuf, time::Duration};
+mod clients;
+
+use std::{ffi::OsString, io, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use clap::Args;
 use glob::Pattern;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{restore::Drawn, service_manager, threads_of_node};
 use crate::{
@@ -17,7 +20,7 @@ use crate::{
         signals,
     },
     domain::{JobName, WorkerName, WorkerRef},
-    env::sync::Mutex,
+    env::{limits, sync::Mutex},
     run::{self, Event, Signals, guard, seal},
 };
 
@@ -29,7 +32,7 @@ use crate::{
 Examples:
   dos-cluster run --job shop --worker db --dir /srv/shop -- python app.py
   dos-cluster run --job shop --worker db --dir /srv/shop --import -- python app.py
-  dos-cluster run --job shop --worker db --dir /srv/shop --standby -- python app.py
+  dos-cluster run --job shop --worker db --dir /srv/shop --standby --publish 80=3000 -- python app.py
 
 Restores the files if this host lacks them, mounts them at DIR with FUSE, and starts the program. An fsync there returns once a
 majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
@@ -76,7 +79,12 @@ pub(super) struct Run {
     /// How often a standby compares every byte of its copy with the cluster
     #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "24h")]
     verify_every: Duration,
-    /// How long the program's other processes get to finish after it has exited, before they are killed
+    #[command(flatten)]
+    clients: clients::Clients,
+    /// Signal with which `run` stops the program, for a switchover or after failed checks
+    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal, default_value = "TERM")]
+    stop_signal: i32,
+    /// How long the program gets to stop for a switchover, and its other processes after its exit, before they are killed
     #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, default_value = "30s")]
     stop_timeout: Duration,
     /// Log filter: a level, or directives such as warn,dos_cluster=info
@@ -105,6 +113,16 @@ fn lease(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "it must be between 2s and 1h".into())
 }
 
+fn stop_signal(text: &str) -> Result<i32, String> {
+    use signal_hook::consts::signal::{
+        SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
+    };
+    let name = format!("SIG{}", text.to_uppercase().trim_start_matches("SIG"));
+    let mut known = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGWINCH].into_iter();
+    let found = known.find(|signal| signal_hook::low_level::signal_name(*signal) == Some(&name));
+    found.ok_or_else(|| "expected TERM, INT, QUIT, HUP, USR1, USR2 or WINCH".into())
+}
+
 fn at_least_a_second(text: &str) -> Result<Duration, String> {
     let time = Some(arguments::positive_duration(text)?).filter(|time| time.as_secs() > 0);
     time.ok_or_else(|| "it must be at least 1s".into())
@@ -123,12 +141,17 @@ fn pattern(text: &str) -> Result<Pattern, String> {
 }
 
 impl Run {
-    /// The guard writes its notes in the same format.
+    /// The guard writes its notes in the same format, and gives the program the limits that `run` was started with.
     fn guard_flags(&self, context: &Context) -> Vec<String> {
         let mut flags = vec![format!(
             "--stop-timeout={}",
             humantime::format_duration(self.stop_timeout)
         )];
+        if !self.clients.publish.is_empty() {
+            // Each connection takes two descriptors. The program keeps the limit that it would have had.
+            flags.push(format!("--open-files={}", limits::open_files()));
+            super::gateway::raise_open_files();
+        }
         flags.extend(context.output.is_json().then(|| "--output=json".into()));
         flags.push(format!(
             "--log-format={}",
@@ -179,7 +202,13 @@ impl Run {
         let addresses = Some(self.addresses).filter(|given| !given.is_empty());
         let ended = runtime.block_on(async {
             signals::survive_file_size_limit()?;
+            let status = Arc::default();
+            let _http = self.clients.serve_http(context, &worker, &status).await?;
             let run = run::Run {
+                ports: self.clients.publish(&status).await?,
+                check: self.clients.check(),
+                status,
+                stop: (self.stop_signal, self.stop_timeout),
                 client: context.client()?,
                 renewals: (context.client()?, renewals.handle().clone()),
                 report: &report,
@@ -220,6 +249,9 @@ pub(super) struct RunGuard {
     /// Lift the seal of the directory that is stdout, when stdin closes
     #[arg(long)]
     unseal: bool,
+    /// The soft limit of open files for the program
+    #[arg(long)]
+    open_files: Option<u64>,
     /// As for `run`
     #[arg(long, value_parser = arguments::positive_duration, default_value = "30s")]
     stop_timeout: Duration,
@@ -240,6 +272,13 @@ impl RunGuard {
         if let Some(pipe) = self.pipe {
             // Nobody who fails to read the notes may keep the guard from its deadline.
             log::never_block()?;
+            if let Some(current) = self.open_files {
+                let limit = Rlimit {
+                    current: Some(current),
+                    ..getrlimit(Resource::Nofile)
+                };
+                setrlimit(Resource::Nofile, limit).context("cannot set the limit of open files")?;
+            }
             let note = |text: &str| context.output.warn(&format!("note: {text}"));
             return Ok(guard::guard(pipe, &self.command, self.stop_timeout, &note)
                 .context("cannot guard the program")?);

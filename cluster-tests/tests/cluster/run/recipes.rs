@@ -1,0 +1,260 @@
+//! The lines of `recipes.md`, as they are written, while hosts are lost. `DOS_TEST_ROUNDS` says how often.
+
+use std::time::Duration;
+
+use dos_cluster_tests::{TestCluster, eventually, phase, wait::check};
+use rustix::process::Signal;
+
+use super::{
+    clients::three_hosts,
+    site::{self, Host, Running, SUBNET, WITHIN},
+};
+
+const PAGE: &str = include_str!("../../../../src/docs/recipes.md");
+
+/// A recipe on two hosts. The first is the holder at the beginning.
+struct Kitchen {
+    runs: Vec<Running>,
+    hosts: [Host; 3],
+    cluster: TestCluster,
+    line: String,
+}
+
+impl Kitchen {
+    /// Runs all blocks of a section but the last on the first host, and then the last on both.
+    async fn open(section: &str, edit: fn(&str) -> String) -> Option<Self> {
+        let (cluster, hosts) = three_hosts().await?;
+        let text = PAGE.split(&format!("\n## {section}\n")).nth(1).unwrap();
+        let blocks = text
+            .split("\n## ")
+            .next()
+            .unwrap()
+            .split("```bash\n")
+            .skip(1);
+        let mut blocks: Vec<_> = blocks
+            .map(|block| {
+                edit(block.split("```").next().unwrap())
+                    .replace("dos-cluster ", "$BIN ")
+                    .replace("/etc/shop/", "/srv/etc/")
+            })
+            .collect();
+        for host in &hosts {
+            host.sh("mount -t tmpfs none /dev/shm; mkdir /srv/etc; echo secret > password; cp password $PROGRAMS/shop.py /srv/etc
+                echo 'requirepass secret' > /srv/etc/redis.conf
+                echo 'scrape_configs: [{job_name: own, scrape_interval: 100ms, static_configs: [{targets: [127.0.0.1:19090]}]}]' > /srv/etc/prometheus.yml").await;
+        }
+        let line = blocks.pop().unwrap();
+        for block in blocks {
+            hosts[0].sh(&format!("cd /\n{block}")).await;
+        }
+        let mut kitchen = Self {
+            runs: Vec::new(),
+            hosts,
+            cluster,
+            line,
+        };
+        for host in 0..2 {
+            let run = kitchen.start(host);
+            kitchen.runs.push(run);
+            kitchen.shows(["holder", "standby"][host], host).await;
+        }
+        Some(kitchen)
+    }
+
+    fn start(&self, host: usize) -> Running {
+        self.hosts[host].start(&format!(
+            "env -C / PATH=$DOS_TEST_SERVERS:$PATH {}",
+            self.line
+        ))
+    }
+
+    /// Waits until a host is the holder, or a standby that has caught up.
+    async fn shows(&self, role: &str, host: usize) {
+        let name = format!("host{} ", host + 1);
+        eventually(role, WITHIN, async || {
+            let listed = self
+                .cluster
+                .client()
+                .list_workers(None, dos_cluster::client::Floor::Linearizable)
+                .await
+                .map_err(|e| e.to_string())?;
+            let lease = listed
+                .workers
+                .first()
+                .and_then(|it| it.lease.clone())
+                .unwrap_or_default();
+            let mut runners: Vec<_> = lease.standbys.iter().filter(|it| it.caught_up).collect();
+            if role == "holder" {
+                runners = lease.holder.iter().collect();
+            }
+            check(runners.iter().any(|it| it.host.starts_with(&name)), || {
+                format!("{lease:?}")
+            })
+        })
+        .await;
+    }
+
+    /// Has a client write through the standby, loses the holder, and returns what the client reads then. `$HOST` is that standby.
+    async fn survives(mut self, write: &str, read: &str) -> String {
+        let client = |script| format!("PATH=$DOS_TEST_SERVERS:$PATH HOST={SUBNET}.2\n{script}");
+        self.hosts[2].sh(&client(write)).await;
+        self.runs.remove(0);
+        self.shows("holder", 1).await;
+        let read = self.hosts[2].sh(&client(read)).await;
+        self.runs.clear();
+        self.cluster.finish().await;
+        read
+    }
+
+    /// The times at which clients got an answer through a host.
+    fn answers(&self, host: usize) -> Vec<f64> {
+        let told = std::fs::read_to_string(self.cluster.dir().join("told")).unwrap_or_default();
+        let through = format!(" {SUBNET}.{} ", host + 1);
+        told.lines()
+            .filter_map(|line| line.split_once(&through)?.1.parse().ok())
+            .collect()
+    }
+
+    async fn serves(&self, host: usize) {
+        let before = self.answers(host).len();
+        eventually("clients get answers", WITHIN, async || {
+            check(self.answers(host).len() > before + 100, String::new)
+        })
+        .await;
+    }
+
+    /// Under load, loses the holder together with the leader in each round. Returns how many acknowledged ids are missing after the
+    /// first round that loses any.
+    async fn rounds(mut self, kind: &str, faults: impl Iterator<Item = usize>) -> u64 {
+        let customers = format!("python3 $PROGRAMS/customers.py {kind}");
+        let load = self.hosts[2].start(&format!("{customers} load {SUBNET}.1 {SUBNET}.2"));
+        let mut missing = 0;
+        for (round, fault) in faults.enumerate() {
+            let (holder, standby) = (round % 2, 1 - round % 2);
+            self.shows("standby", standby).await;
+            self.serves(standby).await;
+            let (leader, before) = (self.cluster.leader().await, self.answers(standby).len());
+            let fault = ["kill", "stop", "cut off"][fault % 3];
+            match fault {
+                "kill" => self.runs[holder].signal(Signal::KILL),
+                "stop" => self.runs[holder].signal(Signal::STOP),
+                _ => self.hosts[holder].plug(false),
+            }
+            match fault {
+                "kill" => self.cluster.nodes[leader].kill9(),
+                _ => self.cluster.nodes[leader].pause(),
+            }
+            self.shows("holder", standby).await;
+            self.serves(standby).await;
+            let answers = self.answers(standby);
+            let gap = answers[before - 1..]
+                .windows(2)
+                .map(|pair| pair[1] - pair[0])
+                .fold(0.0, f64::max);
+            let verified = self.hosts[2]
+                .sh(&format!("{customers} verify {SUBNET}.{}", standby + 1))
+                .await;
+            missing = verified.trim().parse().unwrap();
+            phase(&format!(
+                "round {round}: {fault}: no answer for {gap:.1} s; {missing} of {} are missing",
+                answers.len()
+            ));
+            // Far above the goal, for a busy machine; but less than the clients' timeout.
+            assert!(Duration::from_secs_f64(gap) < Duration::from_secs(30));
+            if fault == "kill" {
+                self.cluster.start_all();
+                self.runs[holder] = self.start(holder);
+            } else {
+                self.cluster.nodes[leader].resume();
+                self.runs[holder].signal(Signal::CONT);
+                self.hosts[holder].plug(true);
+            }
+            self.cluster.ready().await;
+            if missing > 0 {
+                break;
+            }
+        }
+        drop(load);
+        self.runs.clear();
+        self.cluster.finish().await;
+        missing
+    }
+}
+
+/// The programs begin with different faults, so that one round of each has all of them.
+async fn loses_nothing(section: &str, first_fault: usize) {
+    let rounds = usize::try_from(site::setting("DOS_TEST_ROUNDS", 1)).unwrap();
+    if let Some(kitchen) = Kitchen::open(section, str::to_owned).await {
+        assert_eq!(
+            kitchen
+                .rounds(&section.to_lowercase(), (first_fault..).take(rounds))
+                .await,
+            0
+        );
+    }
+}
+
+#[tokio::test]
+async fn sqlite_loses_no_answer() {
+    loses_nothing("SQLite", 2).await;
+}
+
+#[tokio::test]
+async fn redis_loses_no_answer() {
+    loses_nothing("Redis", 1).await;
+}
+
+#[tokio::test]
+async fn postgresql_loses_no_answer() {
+    loses_nothing("PostgreSQL", 0).await;
+}
+
+#[tokio::test]
+async fn without_the_gate_answers_are_lost() {
+    if let Some(kitchen) =
+        Kitchen::open("Redis", |block| block.replace("=16379", "=16379,gate=off")).await
+    {
+        assert_ne!(kitchen.rounds("redis", [0; 20].into_iter()).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn etcd_keeps_its_keys() {
+    if site::tool("DOS_TEST_SERVERS").is_some_and(|dir| std::path::Path::new(&dir).exists())
+        && let Some(kitchen) = Kitchen::open("etcd", str::to_owned).await
+    {
+        let etcdctl = "etcdctl --endpoints $HOST:2379 --dial-timeout 30s --command-timeout 30s";
+        assert_eq!(
+            kitchen
+                .survives(
+                    &format!("{etcdctl} put order tea"),
+                    &format!("{etcdctl} get order")
+                )
+                .await,
+            "order\ntea\n"
+        );
+    }
+}
+
+#[tokio::test]
+async fn git_keeps_a_push() {
+    if let Some(kitchen) = Kitchen::open("git", str::to_owned).await {
+        let push = "git init -q work; cd work; git -c user.name=a -c user.email=a@b commit -qm tea --allow-empty; git push -q git://$HOST/shop.git HEAD:refs/heads/main";
+        let clone = "git clone -qb main git://$HOST/shop.git again; git -C again fsck; git -C again log --format=%s";
+        assert_eq!(kitchen.survives(push, clone).await, "tea\n");
+    }
+}
+
+#[tokio::test]
+async fn prometheus_keeps_the_samples_that_it_has_shown() {
+    if crate::monitoring::is_installed("prometheus")
+        && let Some(kitchen) = Kitchen::open("Prometheus", str::to_owned).await
+    {
+        let samples = "curl -s \"$HOST:9090/api/v1/query?query=up%5B1h%5D\" | jq -c '.data.result[0].values[]'";
+        let until_some = |file| {
+            format!("until {samples} > {file} && test $(wc -l < {file}) -gt 3; do sleep 0.1; done")
+        };
+        let missing = format!("{}; grep -vxFf after before || true", until_some("after"));
+        assert_eq!(kitchen.survives(&until_some("before"), &missing).await, "");
+    }
+}

@@ -1,0 +1,146 @@
+//! The options of `run` that concern the program's clients: its published ports, its check, and the port for load balancers.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::{Router, http::StatusCode, routing::get};
+use clap::Args;
+
+use crate::{
+    cli::metrics::{self, Serving},
+    console::{Context, arguments::positive_duration, exit::Failure},
+    domain::{WorkerRef, limits::PUBLISHED_PORTS_MAX},
+    env::net,
+    node::config::HttpAuth,
+    run::{Check, Ports, Publish, Status},
+};
+
+#[derive(Debug, Args)]
+pub(super) struct Clients {
+    /// Forward TCP from this host's PUBLIC address to the program's LOCAL one, on whichever host it runs; may be repeated
+    ///
+    /// Such as 0.0.0.0:80=127.0.0.1:3000, or 80=3000 for the same. An answer leaves only when all that the program has written before is
+    /// durable, unless ,gate=off follows.
+    #[arg(long, value_name = "PUBLIC=LOCAL")]
+    pub(super) publish: Vec<Publish>,
+    /// How long a new connection waits for the program before it is closed
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "30s", requires = "publish")]
+    publish_wait: Duration,
+    /// Name or address at which standbys reach this host's published ports [default: the one from which it reaches the cluster]
+    #[arg(long, value_name = "HOST", value_parser = host, requires = "publish")]
+    advertise: Option<String>,
+    /// Shell command that exits with 0 while the program works; after repeated failures the program is ended and started anew
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    check: Option<String>,
+    /// Pause between two checks
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "2s", requires = "check")]
+    check_every: Duration,
+    /// How long a check may take
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "5s", requires = "check")]
+    check_timeout: Duration,
+    /// How many checks must fail in a row
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), default_value = "3", requires = "check")]
+    check_failures: u32,
+    /// How long the program may take to pass its first check
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "5m", requires = "check")]
+    check_start: Duration,
+    /// Address to serve /primary, /readyz and /metrics at [default: not served]
+    #[arg(long, value_name = "HOST:PORT")]
+    http_listen: Option<SocketAddr>,
+    /// `none` serves these beyond loopback although there is an --identity: in plaintext, to everybody
+    #[arg(long, value_name = "none", requires = "http_listen", value_parser = HttpAuth::parse)]
+    http_auth: Option<HttpAuth>,
+}
+
+/// Parses a host without a port; returns it as it stands before one.
+fn host(text: &str) -> Result<String, String> {
+    let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    match text.trim_matches(['[', ']']).parse::<std::net::Ipv6Addr>() {
+        Ok(address) => Ok(format!("[{address}]")),
+        Err(_) if (1..=240).contains(&text.len()) && text.chars().all(is_name) => {
+            Ok(text.to_owned())
+        }
+        Err(_) => Err("expected a name or an address, without a port".into()),
+    }
+}
+
+impl Clients {
+    pub(super) fn check(&self) -> Option<Check> {
+        Some(Check {
+            command: self.check.clone()?,
+            every: self.check_every,
+            timeout: self.check_timeout,
+            failures: self.check_failures,
+            start_within: self.check_start,
+        })
+    }
+
+    /// Binds the published ports, before anything is asked of the cluster.
+    pub(super) async fn publish(&self, status: &Arc<Status>) -> Result<Ports, Failure> {
+        if self.publish.len() > PUBLISHED_PORTS_MAX {
+            return Err(Failure::usage(format!(
+                "at most {PUBLISHED_PORTS_MAX} ports can be published"
+            )));
+        }
+        let mut listeners = Vec::new();
+        for publish in &self.publish {
+            let public = publish.public;
+            if self.publish.iter().any(|other| other.leads_to(publish)) {
+                let message =
+                    format!("cannot publish {public}: the program would have to listen there, too");
+                return Err(Failure::usage(message)
+                    .try_next("another port for the program, as in --publish 5432=15432"));
+            }
+            let cannot = |error| {
+                Failure::error(format!("cannot publish {public}: {error}"))
+                    .try_next("another address, or the right to use this one")
+            };
+            listeners.push((
+                *publish,
+                net::bind(&public.to_string()).await.map_err(cannot)?,
+            ));
+        }
+        Ok(Ports::open(
+            listeners,
+            self.advertise.clone(),
+            self.publish_wait,
+            status.clone(),
+        ))
+    }
+
+    /// Serves `--http-listen` until the result is dropped.
+    pub(super) async fn serve_http(
+        &self,
+        context: &Context,
+        worker: &WorkerRef,
+        status: &Arc<Status>,
+    ) -> Result<Serving, Failure> {
+        let listener =
+            metrics::bind(context, ("--http-listen", self.http_listen), self.http_auth).await?;
+        let probe = |is: fn(&Status) -> bool, otherwise: &'static str| {
+            let status = status.clone();
+            let answer = move || match is(&status) {
+                true => std::future::ready((StatusCode::OK, "ok\n")),
+                false => std::future::ready((StatusCode::SERVICE_UNAVAILABLE, otherwise)),
+            };
+            // HAProxy asks with OPTIONS by default.
+            get(answer.clone()).options(answer)
+        };
+        let routes = Router::new()
+            .route(
+                "/primary",
+                probe(
+                    Status::is_primary,
+                    "the program does not serve on this host\n",
+                ),
+            )
+            .route(
+                "/readyz",
+                probe(
+                    Status::is_ready,
+                    "neither does the program serve on this host, nor has its copy caught up\n",
+                ),
+            );
+        let (status, worker) = (status.clone(), worker.clone());
+        Ok(listener.serve_with(routes, move || metrics::text(&status.metrics(&worker))))
+    }
+}

@@ -1,0 +1,74 @@
+//! Holds the program's answers back until everything that it has written before is durable.
+//!
+//! This is sound because the mount is write-through: a `write` is in the journal before it returns. So the journal's end, taken after
+//! an answer was read from the program, covers all that the answer can depend on.
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use prometheus_client::metrics::histogram::Histogram;
+
+use crate::{
+    client::{MirrorHandle, volume::VolumeJournal},
+    domain::Offset,
+    env::time,
+    planted::{self, Bug},
+};
+
+/// The gate of one turn as the holder. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct Gate {
+    /// A connection that lingers must not keep the journal from being closed.
+    journal: Weak<VolumeJournal>,
+    mirror: MirrorHandle,
+    sync_timeout: Option<Duration>,
+    waits: Histogram,
+}
+
+impl Gate {
+    pub(super) fn new(
+        journal: &Arc<VolumeJournal>,
+        sync_timeout: Option<Duration>,
+        waits: Histogram,
+    ) -> Self {
+        Self {
+            journal: Arc::downgrade(journal),
+            mirror: journal.mirror().clone(),
+            sync_timeout,
+            waits,
+        }
+    }
+
+    /// The end of all changes so far. When the journal is closed, either all were handed to the mirror, or the connections were cut.
+    pub(super) fn end(&self) -> Offset {
+        self.journal
+            .upgrade()
+            .map_or_else(|| self.mirror.announced(), |it| it.end())
+    }
+
+    pub(super) fn durable(&self) -> Offset {
+        self.mirror.durable()
+    }
+
+    /// Returns once all changes so far are durable, and at once if they are. Fails if they never will be, or at `--sync-timeout`.
+    pub(super) async fn pass(&self) -> io::Result<()> {
+        let end = self.end();
+        if self.durable() >= end || planted::has(Bug::GateOpensEarly) {
+            return Ok(());
+        }
+        if let Some(journal) = self.journal.upgrade() {
+            journal.send();
+        }
+        let (began, durable) = (time::Instant::now(), self.mirror.wait_durable(end));
+        match self.sync_timeout {
+            Some(timeout) => time::timeout(timeout, durable).await?,
+            None => durable.await,
+        }
+        .map_err(io::Error::other)?;
+        self.waits.observe(began.elapsed().as_secs_f64());
+        Ok(())
+    }
+}

@@ -1,0 +1,235 @@
+//! The published ports: plain TCP, which the holder forwards to its program and every other host to the holder.
+//!
+//! ```text
+//! publish      the value of `--publish`
+//! connection   waits for a destination, and copies the bytes
+//! follow       keeps a waiting host's route pointed at the holder
+//! ```
+//!
+//! No connection goes in a circle. A host stops forwarding before it reports its addresses, and afterwards goes only by what it reads
+//! later than that. So each hop leads to a later holder.
+
+mod connection;
+mod follow;
+mod publish;
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::sync::{Semaphore, watch};
+
+use super::{gate::Gate, status::Status};
+use crate::env::{
+    fs, limits,
+    net::TcpListener,
+    task::{self, JoinSet},
+    time,
+};
+pub(crate) use publish::Publish;
+
+/// Most connections, if the limit of open files allows as many. Further ones stay in the kernel's queue.
+const CONNECTIONS_MAX: usize = 8192;
+/// Open files that are left to the rest of `run`.
+const FILES_RESERVED: usize = 512;
+/// Most connections that wait for a destination; further ones are closed.
+const WAITING_MAX: usize = 4096;
+/// How long the last answers of a program that has exited may take to reach their clients.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// Closes all connections that were made by one route. Dropping it closes none.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Cut(watch::Sender<bool>);
+
+impl Cut {
+    fn now(&self) {
+        self.0.send_replace(true);
+    }
+
+    async fn done(&self) {
+        // This is a sender, so the wait cannot fail.
+        self.0.subscribe().wait_for(|is_cut| *is_cut).await.ok();
+    }
+}
+
+/// Where new connections go.
+#[derive(Debug, Clone, Default)]
+enum Route {
+    /// They wait.
+    #[default]
+    Nowhere,
+    /// To the published ports of the runner with this id.
+    Holder {
+        runner: u64,
+        addresses: Vec<String>,
+        cut: Cut,
+    },
+    Program {
+        gate: Gate,
+        cut: Cut,
+    },
+}
+
+/// What the connections of all ports share.
+#[derive(Debug)]
+struct Shared {
+    ports: Vec<Publish>,
+    route: watch::Sender<Route>,
+    wait: Duration,
+    waiting: Semaphore,
+    status: Arc<Status>,
+}
+
+/// Accepts connections until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Ports {
+    shared: Arc<Shared>,
+    /// The host that others are told; `None`: the one from which the cluster is reached.
+    advertised: Option<String>,
+    _accepting: JoinSet<()>,
+}
+
+impl Ports {
+    /// A connection waits for a destination no longer than `wait`.
+    pub(crate) fn open(
+        listeners: Vec<(Publish, TcpListener)>,
+        advertised: Option<String>,
+        wait: Duration,
+        status: Arc<Status>,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            ports: listeners.iter().map(|(publish, _)| *publish).collect(),
+            route: watch::Sender::default(),
+            wait,
+            waiting: Semaphore::new(WAITING_MAX),
+            status,
+        });
+        let places =
+            (limits::open_files().saturating_sub(FILES_RESERVED) / 2).clamp(16, CONNECTIONS_MAX);
+        let (places, mut accepting) = (Arc::new(Semaphore::new(places)), JoinSet::new());
+        for (index, (_, listener)) in listeners.into_iter().enumerate() {
+            let (port, places) = (connection::Port::new(shared.clone(), index), places.clone());
+            accepting.spawn(async move {
+                while let Ok(place) = places.clone().acquire_owned().await {
+                    let (client, port) = (listener.accept().await, port.clone());
+                    task::spawn(async move {
+                        port.serve(client).await;
+                        drop(place);
+                    });
+                }
+            });
+        }
+        Self {
+            shared,
+            advertised,
+            _accepting: accepting,
+        }
+    }
+
+    /// Sends new connections to this host's program. The result closes them.
+    pub(super) fn lead_to_program(&self, gate: Gate) -> Cut {
+        let cut = Cut::default();
+        self.shared.route.send_replace(Route::Program {
+            gate,
+            cut: cut.clone(),
+        });
+        cut
+    }
+
+    /// Makes new connections wait.
+    pub(super) fn hold_back(&self) {
+        self.shared.route.send_replace(Route::Nowhere);
+    }
+
+    /// Closes the connections to a program that has ended. If it did so in order, its last answers are delivered first.
+    pub(super) fn close(cut: Cut, is_orderly: bool) {
+        if !is_orderly {
+            return cut.now();
+        }
+        task::spawn(async move {
+            time::sleep(LINGER).await;
+            cut.now();
+        });
+    }
+
+    /// Waits, but not for long, until the answers of a program that has exited are delivered.
+    pub(super) async fn linger(&self) {
+        let delivered = async {
+            while self.shared.status.connections.get() > 0 {
+                time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        time::timeout(LINGER, delivered).await.ok();
+    }
+
+    /// Whether the program listens at its first port, as far as that can be seen without connecting: a probe might be its only client.
+    pub(super) fn is_program_listening(&self) -> bool {
+        let Some(first) = self.shared.ports.first().filter(|it| is_own(it.local.ip())) else {
+            return true;
+        };
+        let port = format!(":{:04X}", first.local.port());
+        ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
+            .iter()
+            .any(|table| {
+                let table = fs::read(table).unwrap_or_default();
+                String::from_utf8_lossy(&table).lines().any(|line| {
+                    let mut fields = line.split_whitespace();
+                    fields.nth(1).is_some_and(|it| it.ends_with(&port))
+                        && fields.nth(1) == Some("0A")
+                })
+            })
+    }
+
+    /// The addresses at which other hosts reach these ports. `servers` are addresses of the cluster. Blocks on their names.
+    pub(super) fn addresses(
+        &self,
+    ) -> impl FnOnce(Vec<String>) -> io::Result<Vec<String>> + Send + use<> {
+        let (ports, advertised) = (self.shared.ports.clone(), self.advertised.clone());
+        move |servers| {
+            let address = |public: SocketAddr| match &advertised {
+                Some(host) => Ok(format!("{host}:{}", public.port())),
+                None if public.ip().is_unspecified() => Ok(SocketAddr::new(
+                    source_towards(&servers, public)?,
+                    public.port(),
+                )
+                .to_string()),
+                None => Ok(public.to_string()),
+            };
+            ports.iter().map(|it| address(it.public)).collect()
+        }
+    }
+}
+
+/// The address of this host from which one of the `servers` is reached, and at which `public` listens. Loopback is the last choice.
+fn source_towards(servers: &[String], public: SocketAddr) -> io::Result<IpAddr> {
+    // Connecting a datagram socket sends nothing.
+    let source = |server: &String| {
+        let socket = UdpSocket::bind((public.ip(), 0)).ok()?;
+        socket.connect(server).ok()?;
+        Some(socket.local_addr().ok()?.ip().to_canonical())
+    };
+    let found = servers
+        .iter()
+        .filter_map(source)
+        .min_by_key(IpAddr::is_loopback);
+    found.ok_or_else(|| {
+        io::Error::other(format!(
+            "no address of {public} reaches the cluster; name this host with --advertise"
+        ))
+    })
+}
+
+fn is_own(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// Whether a connection to `address` arrives at a listener of this host on `bound`.
+fn is_at(address: SocketAddr, bound: SocketAddr) -> bool {
+    let takes_family = bound.is_ipv6() || address.is_ipv4();
+    address.port() == bound.port()
+        && (address.ip() == bound.ip()
+            || bound.ip().is_unspecified() && takes_family && is_own(address.ip()))
+}

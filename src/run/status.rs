@@ -1,0 +1,154 @@
+//! What this `run` is doing, for `--http-listen` and for the reports to the cluster.
+
+use std::time::Duration;
+
+use prometheus_client::{
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::{ConstGauge, Gauge},
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::Registry,
+};
+use tokio::sync::watch;
+
+use super::{gate::Gate, lease::uptime};
+use crate::{
+    domain::WorkerRef,
+    env::{sync::Mutex, time::Instant},
+    pb::ProgramStage,
+};
+
+/// A standby whose copy was last complete longer ago than this is not ready.
+const LAG_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct Status {
+    /// `Starting` also while there is no program, or it is being stopped.
+    pub(super) stage: watch::Sender<ProgramStage>,
+    role: Mutex<Role>,
+    pub(super) waits: Histogram,
+    pub(super) restarts: Counter,
+    pub(super) connections: Gauge,
+    pub(super) waiting: Gauge,
+    pub(super) given_up: Counter,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Role {
+    /// It waits for the lease. Its copy had everything that was durable at this time, if it ever had.
+    Standby(Option<Instant>),
+    /// It has the lease, and prepares the files or waits to start the program again.
+    Promoting,
+    /// It runs the program. If that is ended with the lease, this has the lease's deadline.
+    Holder(Gate, Option<watch::Receiver<Duration>>),
+}
+
+impl Default for Status {
+    fn default() -> Self {
+        Self {
+            stage: watch::Sender::default(),
+            role: Mutex::new(Role::Standby(None)),
+            waits: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
+            restarts: Counter::default(),
+            connections: Gauge::default(),
+            waiting: Gauge::default(),
+            given_up: Counter::default(),
+        }
+    }
+}
+
+impl Status {
+    pub(super) fn set(&self, role: Role) {
+        *self.role.lock() = role;
+    }
+
+    /// A stable program stays so through a failed check.
+    pub(super) fn reach(&self, stage: ProgramStage) {
+        self.stage
+            .send_if_modified(|now| stage > *now && std::mem::replace(now, stage) != stage);
+    }
+
+    /// Notes that the program is being stopped, or is gone.
+    pub(super) fn stop_serving(&self) {
+        self.stage.send_replace(ProgramStage::Starting);
+    }
+
+    /// Whether this host holds the lease, and its program serves.
+    pub(crate) fn is_primary(&self) -> bool {
+        let Role::Holder(_, deadline) = &*self.role.lock() else {
+            return false;
+        };
+        *self.stage.borrow() >= ProgramStage::Serving
+            && deadline.as_ref().is_none_or(|it| *it.borrow() > uptime())
+    }
+
+    /// Whether it is the primary, or a standby that could take over.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_primary()
+            || matches!(*self.role.lock(), Role::Standby(Some(at)) if at.elapsed() < LAG_MAX)
+    }
+
+    pub(crate) fn metrics(&self, worker: &WorkerRef) -> Registry {
+        let labels = [
+            ("job_name", worker.job.to_string()),
+            ("worker", worker.worker.to_string()),
+        ];
+        let labels = labels.map(|(name, value)| (name.into(), value.into()));
+        let mut registry = Registry::with_prefix_and_labels("dos_run", labels.into_iter());
+        let (role, roles) = (
+            self.role.lock().clone(),
+            Family::<[(&str, &str); 1], Gauge>::default(),
+        );
+        let is_standby = matches!(role, Role::Standby(_));
+        for (name, is) in [("holder", !is_standby), ("standby", is_standby)] {
+            roles.get_or_create(&[("role", name)]).set(is.into());
+        }
+        registry.register("role", "1 for the role that this host has", roles);
+        registry.register(
+            "primary",
+            "1 while /primary answers 200",
+            ConstGauge::new(i64::from(self.is_primary())),
+        );
+        match role {
+            Role::Holder(gate, _) => registry.register(
+                "backlog_bytes",
+                "Changes that are not durable yet",
+                ConstGauge::new(gate.end().since(gate.durable())),
+            ),
+            Role::Standby(Some(at)) => registry.register(
+                "standby_lag_seconds",
+                "Time since the copy last had every durable change",
+                ConstGauge::new(at.elapsed().as_secs_f64()),
+            ),
+            _ => {}
+        }
+        registry.register(
+            "durable_seconds",
+            "Time that an fsync or an answer waited for the cluster",
+            self.waits.clone(),
+        );
+        registry.register(
+            "restarts",
+            "Times that `run` has ended the program, to start it again here or elsewhere",
+            self.restarts.clone(),
+        );
+        registry.register(
+            "connections",
+            "Connections that are being forwarded",
+            self.connections.clone(),
+        );
+        registry.register(
+            "connections_waiting",
+            "Connections that wait for the program",
+            self.waiting.clone(),
+        );
+        registry.register(
+            "connections_given_up",
+            "Connections that were closed because they waited too long, or were too many",
+            self.given_up.clone(),
+        );
+        registry
+    }
+}
