@@ -71,7 +71,9 @@ Exit codes:
   4  refused: fenced, conflict, unknown name, permission denied
   5  no quorum, or unhealthy
   6  verification failed
-  8  timeout: the outcome is unknown";
+  8  timeout: the outcome is unknown
+
+`run` exits with the code of its program.";
 
 /// Replicated files for any program: what it has fsynced survives the loss of its host
 #[derive(Debug, Parser)]

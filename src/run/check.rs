@@ -1,12 +1,15 @@
 //! `--check`: finds out when the program serves, and when it has failed.
 
-use std::{cell::Cell, convert::Infallible, io, process::Stdio, time::Duration};
+use std::{
+    cell::Cell, collections::VecDeque, convert::Infallible, io, process::Stdio, time::Duration,
+};
 
-use rustix::process::{self, Pid, Signal, WaitOptions};
+use rustix::process::Pid;
 use tokio::{io::AsyncReadExt, process::Command};
 
-use super::{Run, gate::Gate};
+use super::{Run, gate::Gate, processes::kill_descendants};
 use crate::{
+    domain::Offset,
     env::time::{self, Instant},
     pb::ProgramStage,
 };
@@ -16,10 +19,12 @@ const STARTING_EVERY: (Duration, Duration) =
     (Duration::from_millis(20), Duration::from_millis(200));
 /// A program is stable after so many good checks in a row.
 const STABLE_AFTER: u32 = 10;
-/// A change that is not durable after this time may be what the program waits for.
-const SLOW: Duration = Duration::from_millis(100);
-/// For so long after such a wait, a program may still be working off its queue.
-const RECOVERY: Duration = Duration::from_secs(1);
+/// How often it is looked whether changes wait for the cluster.
+const SAMPLE_EVERY: Duration = Duration::from_millis(100);
+/// A backlog that moves is a wait too, once a change has been in it for so many samples.
+const BACKLOG_SAMPLES: usize = 10;
+/// How long a program may take to listen before that is pointed out.
+const LISTENS_WITHIN: Duration = Duration::from_secs(10);
 const SAID_BYTES_MAX: u64 = 160;
 
 /// The options that begin with `--check`.
@@ -33,35 +38,43 @@ pub(crate) struct Check {
 }
 
 impl Run<'_> {
-    /// Reports the stages of a program that was just started. Returns when it has failed, with the reason.
-    pub(super) async fn watch_program(&self, gate: &Gate) -> String {
+    /// Reports the stages of a program that was just started. Returns when it has failed, with the reason. Processes that are not
+    /// `spared` belong to a check.
+    pub(super) async fn watch_program(&self, gate: &Gate, spared: &[Pid]) -> String {
         let Some(check) = &self.check else {
-            let began = Instant::now();
-            while !self.ports.is_program_listening() {
+            let (began, mut is_told) = (Instant::now(), false);
+            while let Some(port) = self.ports.silent_port() {
+                if began.elapsed() >= LISTENS_WITHIN && !std::mem::replace(&mut is_told, true) {
+                    self.note(format!(
+                        "the program does not listen at {port} yet, so its clients wait"
+                    ));
+                }
                 time::sleep(pause_while_starting(began)).await;
             }
             self.status.reach(ProgramStage::Stable);
             return std::future::pending().await;
         };
-        let waited_at = Cell::new(None);
+        let waits = Cell::default();
         tokio::select! {
-            why = self.repeat(check, &waited_at) => why,
-            never = note_waits(gate, &waited_at) => match never {},
+            why = self.repeat(check, &waits, spared) => why,
+            never = sample_waits(gate, &waits) => match never {},
         }
     }
 
-    async fn repeat(&self, check: &Check, waited_at: &Cell<Option<Instant>>) -> String {
+    async fn repeat(&self, check: &Check, waits: &Cell<Waits>, spared: &[Pid]) -> String {
         let (started, mut verdict) = (Instant::now(), Verdict::default());
         let mut last = started;
         loop {
-            let began = Instant::now();
+            let (began, before) = (Instant::now(), waits.get());
             let result = check.once().await;
-            let is_excused = waited_at.get().is_some_and(|at| at + RECOVERY >= began);
+            // What a check leaves behind becomes a child of `run`. The next round reaps those that are not dead yet.
+            kill_descendants(spared);
+            let is_excused = waits.get().excuse(before, began.elapsed());
             let took = std::mem::replace(&mut last, Instant::now()).elapsed();
             match result {
                 Ok(()) => self.status.reach(verdict.passed()),
                 // Every other host would wait for the cluster, too.
-                Err(why) if is_excused => tracing::info!(
+                Err(why) if is_excused => tracing::warn!(
                     "the check has failed while changes waited for the cluster: {why}"
                 ),
                 Err(why) => {
@@ -87,14 +100,37 @@ fn pause_while_starting(began: Instant) -> Duration {
     (began.elapsed() / 5).clamp(STARTING_EVERY.0, STARTING_EVERY.1)
 }
 
-/// Notes the last time at which a change had to wait for the cluster.
-async fn note_waits(gate: &Gate, waited_at: &Cell<Option<Instant>>) -> Infallible {
+/// How long changes have waited for the cluster so far, and whether they do now.
+#[derive(Debug, Clone, Copy, Default)]
+struct Waits {
+    total: Duration,
+    is_waiting: bool,
+}
+
+impl Waits {
+    /// Whether the waits since `before` have filled most of a check. One that is too short to be measured goes by the last sample.
+    fn excuse(self, before: Self, took: Duration) -> bool {
+        2 * self.total.saturating_sub(before.total) > took
+            || self.is_waiting && took < 3 * SAMPLE_EVERY
+    }
+}
+
+/// Changes wait while none becomes durable, or while they are far behind. A program that merely writes much does not.
+async fn sample_waits(gate: &Gate, waits: &Cell<Waits>) -> Infallible {
+    let mut ends = VecDeque::from([Offset::ZERO; BACKLOG_SAMPLES]);
     loop {
-        let end = gate.end();
-        time::sleep(SLOW).await;
-        if gate.durable() < end {
-            waited_at.set(Some(Instant::now()));
-        }
+        let (began, end, durable) = (Instant::now(), gate.end(), gate.durable());
+        ends.push_back(end);
+        time::sleep(SAMPLE_EVERY).await;
+        let is_behind = ends.pop_front() > Some(gate.durable());
+        let is_waiting = is_behind || durable < end && gate.durable() == durable;
+        let total = waits.get().total
+            + if is_waiting {
+                began.elapsed()
+            } else {
+                Duration::ZERO
+            };
+        waits.set(Waits { total, is_waiting });
     }
 }
 
@@ -164,7 +200,7 @@ impl Check {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()?;
-        let _group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+
         let mut stderr = child.stderr.take().expect("it is piped");
         let listen = async {
             (&mut stderr).take(SAID_BYTES_MAX).read_to_end(said).await?;
@@ -179,28 +215,30 @@ impl Check {
     }
 }
 
-/// The processes of one check. They are killed when this is dropped.
-struct Group(Option<Pid>);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        // This fails if all have exited. Those that the shell has left are children of `run`, which is a subreaper.
-        if let Some(group) = self
-            .0
-            .filter(|it| process::kill_process_group(*it, Signal::KILL).is_ok())
-        {
-            crate::env::task::spawn(async move {
-                while process::waitpgid(group, WaitOptions::NOHANG).is_ok() {
-                    time::sleep(Duration::from_millis(10)).await;
-                }
-            });
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_check_is_excused_only_if_the_cluster_was_waited_for_most_of_its_time() {
+        let ms = Duration::from_millis;
+        for (waited_ms, is_waiting, took_ms, is_excused) in [
+            (2_600, false, 5_000, true),
+            (2_400, true, 5_000, false),
+            (0, true, 10, true),
+            (0, false, 10, false),
+        ] {
+            let waits = Waits {
+                total: ms(waited_ms),
+                is_waiting,
+            };
+            assert_eq!(
+                waits.excuse(Waits::default(), ms(took_ms)),
+                is_excused,
+                "{waited_ms} of {took_ms}"
+            );
+        }
+    }
 
     #[test]
     fn only_failures_in_a_row_or_a_start_that_takes_too_long_end_a_program() {

@@ -98,6 +98,20 @@ impl Program {
         })
     }
 
+    /// The children of `run` that no check has started.
+    pub(super) fn processes(&self) -> Vec<Pid> {
+        let guard = self
+            .guard
+            .id()
+            .and_then(|id| Pid::from_raw(id.cast_signed()));
+        self.others.iter().copied().chain(guard).collect()
+    }
+
+    /// Whether [`Program::wait`] has returned.
+    pub(super) fn has_exited(&self) -> bool {
+        self.guard.id().is_none()
+    }
+
     pub(super) fn signal(&self, number: i32) {
         send(&self.pipe, Message::Signal(number));
     }

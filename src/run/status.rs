@@ -41,8 +41,8 @@ pub(super) enum Role {
     Standby(Option<Instant>),
     /// It has the lease, and prepares the files or waits to start the program again.
     Promoting,
-    /// It runs the program. If that is ended with the lease, this has the lease's deadline.
-    Holder(Gate, Option<watch::Receiver<Duration>>),
+    /// It runs the program; with the uptime at which its lease runs out.
+    Holder(Gate, watch::Receiver<Duration>),
 }
 
 impl Default for Status {
@@ -80,8 +80,7 @@ impl Status {
         let Role::Holder(_, deadline) = &*self.role.lock() else {
             return false;
         };
-        *self.stage.borrow() >= ProgramStage::Serving
-            && deadline.as_ref().is_none_or(|it| *it.borrow() > uptime())
+        *self.stage.borrow() >= ProgramStage::Serving && *deadline.borrow() > uptime()
     }
 
     /// Whether it is the primary, or a standby that could take over.

@@ -7,6 +7,7 @@ import socketserver
 import ssl
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -71,15 +72,19 @@ def gated() -> None:
     assert server.recv(1) == b"w"
 
 
-def moves() -> None:
-    """A connection to a holder that is lost is reset, and a new one waits for its successor."""
+def resets() -> None:
+    """A connection that is cut does not end like a whole answer."""
     server = connect(b"e")
     assert echoes(server)
     print("connected", flush=True)
-    try:
+    with suppress(ConnectionResetError):
         raise AssertionError(server.recv(1))
-    except ConnectionResetError:
-        assert echoes(connect(b"e"))
+
+
+def moves() -> None:
+    """A connection to a holder that is lost is reset, and a new one waits for its successor."""
+    resets()
+    assert echoes(connect(b"e"))
 
 
 def hammers() -> None:

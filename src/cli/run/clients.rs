@@ -23,7 +23,7 @@ pub(super) struct Clients {
     #[arg(long, value_name = "PUBLIC=LOCAL")]
     pub(super) publish: Vec<Publish>,
     /// How long a new connection waits for the program before it is closed
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "30s", requires = "publish")]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "1m", requires = "publish")]
     publish_wait: Duration,
     /// Name or address at which standbys reach this host's published ports [default: the one from which it reaches the cluster]
     #[arg(long, value_name = "HOST", value_parser = host, requires = "publish")]
@@ -55,6 +55,13 @@ pub(super) struct Clients {
 fn host(text: &str) -> Result<String, String> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     match text.trim_matches(['[', ']']).parse::<std::net::Ipv6Addr>() {
+        _ if text
+            .trim_matches(['[', ']'])
+            .parse()
+            .is_ok_and(|it: std::net::IpAddr| it.is_unspecified()) =>
+        {
+            Err("that is the address of no host".into())
+        }
         Ok(address) => Ok(format!("[{address}]")),
         Err(_) if (1..=240).contains(&text.len()) && text.chars().all(is_name) => {
             Ok(text.to_owned())

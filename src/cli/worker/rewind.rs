@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::{
     cli::{confirm::confirm, when},
     client::{
-        Effect, ErrorKind,
+        Client, Effect, ErrorKind,
         history::{When, exact_time},
     },
     console::{
@@ -16,7 +16,9 @@ use crate::{
         progress::Progress,
     },
     domain::WorkerRef,
+    env::time,
     health::words::quoted,
+    pb,
 };
 
 /// Have a worker of `run` go on with the files that it had at an earlier time; it can be undone
@@ -26,7 +28,8 @@ Examples:
   dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker rewind shop/db --at 2026-12-26T09:14:00Z --yes
 
-The program goes on while the servers copy the old files. Then it is killed, and `run` starts it again on them; standbys follow. What
+The program goes on while the servers copy the old files. Then it is killed, and `run` starts it again on them, which this command waits for.
+Standbys follow. What
 came after that time stays in the history, and the command prints how to get it back. To look first, use `dos-cluster restore --copy`.
 
 Exit code 4 if the time is out of reach, or the rewind is not confirmed.")]
@@ -90,6 +93,14 @@ impl Rewind {
             ErrorKind::Rejected => error.into(),
             _ => goes_on(error.into()),
         })?;
+        if time::timeout(context.timeout, await_restart(&client, worker, done.epoch))
+            .await
+            .is_err()
+        {
+            context
+                .output
+                .talk("note: the program does not serve yet; `run` is starting it on those files");
+        }
         let undo_at = exact_time(done.undo_unix_ms);
         let rewound = Rewound {
             undo: match end_of_flags {
@@ -109,5 +120,27 @@ impl Rewind {
             ])
         })?;
         Ok(Exit::Done)
+    }
+}
+
+/// Waits until a live holder has taken the worker over after the rewind, and its program serves. Until then clients may see the old files.
+async fn await_restart(client: &Client, worker: &WorkerRef, rewound_epoch: u64) {
+    let _progress = Progress::spinner("restarting the program");
+    while let Ok(Some(pb::WorkerStat {
+        lease: Some(lease),
+        epoch,
+        ..
+    })) = client.stat_worker(worker).await
+    {
+        let is_alive =
+            |it: &pb::Runner| it.seen_unix_ms.saturating_add(it.lease_ms) > time::unix_millis();
+        // A holder of release 0.1.0 reports no stage.
+        let serves = lease
+            .program()
+            .is_none_or(|it| it.stage() >= pb::ProgramStage::Serving);
+        if !lease.holder.as_ref().is_some_and(is_alive) || epoch > rewound_epoch && serves {
+            return;
+        }
+        time::sleep(time::Duration::from_millis(20)).await;
     }
 }

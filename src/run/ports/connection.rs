@@ -63,37 +63,31 @@ impl Port {
 
     pub(super) async fn serve(&self, client: Connection) {
         let (mut client, status) = (client.into_stream(), &self.shared.status);
+        reset_on_close(&client, true);
         let Some(Destination {
             mut stream,
             gate,
             cut,
         }) = self.wait_for_destination().await
         else {
-            return abort(&client);
+            return;
         };
         for socket in [&client, &stream] {
             SockRef::from(socket).set_tcp_keepalive(&KEEPALIVE).ok();
         }
         status.connections.inc();
         let ((requests, answers), (from_program, to_program)) = (client.split(), stream.split());
-        let both = async {
-            // A program may answer and close before it has read the whole request. That answer is still delivered.
-            let asking = async {
-                match copy(requests, to_program, None).await {
-                    Err(Broken::Other) => Ok(()),
-                    copied => copied,
-                }
-            };
-            tokio::try_join!(asking, copy(from_program, answers, gate.as_ref()))
+        // A program may stop reading a request, and still answer it.
+        let asking = async {
+            match copy(requests, to_program, None, &cut).await {
+                Err(Broken::Other) => Ok(()),
+                copied => copied,
+            }
         };
-        let is_whole = tokio::select! {
+        tokio::select! {
             biased;
-            () = cut.done() => false,
-            copied = both => copied.is_ok(),
-        };
-        if !is_whole {
-            abort(&client);
-            abort(&stream);
+            () = cut.done() => {}
+            _ = futures::future::try_join(asking, copy(from_program, answers, gate.as_ref(), &cut)) => {}
         }
         status.connections.dec();
     }
@@ -148,13 +142,14 @@ impl Port {
                 cut,
             ),
             Route::Holder { addresses, cut, .. } => {
-                // Hosts that share a machine have different ports, in the same order.
-                let same = addresses
-                    .iter()
-                    .find(|it| it.ends_with(&format!(":{}", port.public.port())));
+                // The port of the same number counts, and else the one in the same place: hosts that share a machine have different ports.
+                let has_number = |it: &&String| it.ends_with(&format!(":{}", port.public.port()));
                 let in_order = addresses
                     .get(self.index)
                     .filter(|_| addresses.len() == self.shared.ports.len());
+                let same = in_order
+                    .filter(has_number)
+                    .or_else(|| addresses.iter().find(has_number));
                 (same.or(in_order).cloned(), None, cut)
             }
         };
@@ -190,9 +185,9 @@ impl Port {
         let stream = time::timeout(CONNECT_WITHIN, net::connect(address))
             .await??
             .into_stream();
+        reset_on_close(&stream, true);
         // While nothing listens, the kernel may choose the program's own port for this end, which then connects to itself.
         if stream.local_addr()? == stream.peer_addr()? {
-            abort(&stream);
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         Ok(stream)
@@ -210,6 +205,7 @@ async fn copy(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     gate: Option<&Gate>,
+    cut: &Cut,
 ) -> Result<(), Broken> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     loop {
@@ -222,13 +218,21 @@ async fn copy(
             gate.pass().await.map_err(|_| Broken::Other)?;
         }
         if read == 0 {
+            // When the lease runs out, the guard kills the program before `run` has cut anything.
+            if cut.is_due() {
+                return Err(Broken::Source);
+            }
+            reset_on_close(to.as_ref(), false);
             return to.shutdown().await.map_err(|_| Broken::Other);
         }
         to.write_all(&buffer).await.map_err(|_| Broken::Other)?;
     }
 }
 
-/// Makes closing a socket reset its connection, so that the peer does not take a broken answer for a whole one.
-fn abort(socket: &TcpStream) {
-    SockRef::from(socket).set_linger(Some(Duration::ZERO)).ok();
+/// Until all that a socket is to send has been sent, closing it resets the connection, also if `run` is killed. So the peer does not
+/// take a broken answer for a whole one.
+fn reset_on_close(socket: &TcpStream, resets: bool) {
+    SockRef::from(socket)
+        .set_linger(resets.then_some(Duration::ZERO))
+        .ok();
 }

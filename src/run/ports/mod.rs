@@ -22,10 +22,11 @@ use std::{
 
 use tokio::sync::{Semaphore, watch};
 
-use super::{gate::Gate, status::Status};
+use super::{Run, gate::Gate, lease::uptime, status::Status};
 use crate::env::{
     fs, limits,
     net::TcpListener,
+    sync::Mutex,
     task::{self, JoinSet},
     time,
 };
@@ -40,18 +41,43 @@ const WAITING_MAX: usize = 4096;
 /// How long the last answers of a program that has exited may take to reach their clients.
 const LINGER: Duration = Duration::from_secs(5);
 
+/// How long a `run` that exits waits for a standby to take over the connections that are waiting.
+const NEXT_HOLDER_WITHIN: Duration = Duration::from_secs(2);
+
 /// Closes all connections that were made by one route. Dropping it closes none.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Cut(watch::Sender<bool>);
+pub(super) struct Cut {
+    is_cut: watch::Sender<bool>,
+    /// The uptime at which the guard kills the program, if it does.
+    deadline: Option<watch::Receiver<Duration>>,
+}
 
 impl Cut {
-    fn now(&self) {
-        self.0.send_replace(true);
+    pub(super) fn now(&self) {
+        self.is_cut.send_replace(true);
+    }
+
+    /// The same when the last answers of a program that has exited have had their time.
+    pub(super) fn soon(self) {
+        task::spawn(async move {
+            time::sleep(LINGER).await;
+            self.now();
+        });
+    }
+
+    fn is_due(&self) -> bool {
+        self.deadline
+            .as_ref()
+            .is_some_and(|it| *it.borrow() <= uptime())
     }
 
     async fn done(&self) {
         // This is a sender, so the wait cannot fail.
-        self.0.subscribe().wait_for(|is_cut| *is_cut).await.ok();
+        self.is_cut
+            .subscribe()
+            .wait_for(|is_cut| *is_cut)
+            .await
+            .ok();
     }
 }
 
@@ -89,7 +115,7 @@ pub(crate) struct Ports {
     shared: Arc<Shared>,
     /// The host that others are told; `None`: the one from which the cluster is reached.
     advertised: Option<String>,
-    _accepting: JoinSet<()>,
+    accepting: Mutex<JoinSet<()>>,
 }
 
 impl Ports {
@@ -125,13 +151,20 @@ impl Ports {
         Self {
             shared,
             advertised,
-            _accepting: accepting,
+            accepting: Mutex::new(accepting),
         }
     }
 
     /// Sends new connections to this host's program. The result closes them.
-    pub(super) fn lead_to_program(&self, gate: Gate) -> Cut {
-        let cut = Cut::default();
+    pub(super) fn lead_to_program(
+        &self,
+        gate: Gate,
+        deadline: Option<watch::Receiver<Duration>>,
+    ) -> Cut {
+        let cut = Cut {
+            deadline,
+            ..Cut::default()
+        };
         self.shared.route.send_replace(Route::Program {
             gate,
             cut: cut.clone(),
@@ -144,43 +177,37 @@ impl Ports {
         self.shared.route.send_replace(Route::Nowhere);
     }
 
-    /// Closes the connections to a program that has ended. If it did so in order, its last answers are delivered first.
-    pub(super) fn close(cut: Cut, is_orderly: bool) {
-        if !is_orderly {
-            return cut.now();
+    /// Before `run` exits: accepts no more connections, and gives the present ones a moment. Those that wait go to the next holder.
+    pub(super) async fn close(&self, run: &Run<'_>) {
+        self.accepting.lock().abort_all();
+        let (_following, status, began) =
+            (self.follow(run), &self.shared.status, time::Instant::now());
+        while status.connections.get() > 0 && began.elapsed() < LINGER
+            || status.waiting.get() > 0 && began.elapsed() < NEXT_HOLDER_WITHIN
+        {
+            time::sleep(Duration::from_millis(5)).await;
         }
-        task::spawn(async move {
-            time::sleep(LINGER).await;
-            cut.now();
-        });
     }
 
-    /// Waits, but not for long, until the answers of a program that has exited are delivered.
-    pub(super) async fn linger(&self) {
-        let delivered = async {
-            while self.shared.status.connections.get() > 0 {
-                time::sleep(Duration::from_millis(5)).await;
-            }
+    /// The program's first port, unless it listens there. That is looked up without connecting: a probe might be its only client.
+    pub(super) fn silent_port(&self) -> Option<SocketAddr> {
+        let local = self
+            .shared
+            .ports
+            .first()
+            .filter(|it| is_own(it.local.ip()))?
+            .local;
+        let is_listed = |table: &&str| {
+            let table = fs::read(table).unwrap_or_default();
+            String::from_utf8_lossy(&table)
+                .lines()
+                .filter_map(listener_in)
+                .any(|bound| is_at(local, bound))
         };
-        time::timeout(LINGER, delivered).await.ok();
-    }
-
-    /// Whether the program listens at its first port, as far as that can be seen without connecting: a probe might be its only client.
-    pub(super) fn is_program_listening(&self) -> bool {
-        let Some(first) = self.shared.ports.first().filter(|it| is_own(it.local.ip())) else {
-            return true;
-        };
-        let port = format!(":{:04X}", first.local.port());
-        ["/proc/self/net/tcp", "/proc/self/net/tcp6"]
+        (!["/proc/self/net/tcp", "/proc/self/net/tcp6"]
             .iter()
-            .any(|table| {
-                let table = fs::read(table).unwrap_or_default();
-                String::from_utf8_lossy(&table).lines().any(|line| {
-                    let mut fields = line.split_whitespace();
-                    fields.nth(1).is_some_and(|it| it.ends_with(&port))
-                        && fields.nth(1) == Some("0A")
-                })
-            })
+            .any(is_listed))
+        .then_some(local)
     }
 
     /// The addresses at which other hosts reach these ports. `servers` are addresses of the cluster. Blocks on their names.
@@ -220,6 +247,32 @@ fn source_towards(servers: &[String], public: SocketAddr) -> io::Result<IpAddr> 
             "no address of {public} reaches the cluster; name this host with --advertise"
         ))
     })
+}
+
+/// The address in a line of `/proc/net/tcp` or `tcp6`, if that socket listens.
+fn listener_in(line: &str) -> Option<SocketAddr> {
+    let mut fields = line.split_whitespace();
+    let (ip, port) = fields
+        .nth(1)
+        .filter(|_| fields.nth(1) == Some("0A"))?
+        .split_once(':')?;
+    let word = |at| {
+        u32::from_str_radix(ip.get(at..at + 8)?, 16)
+            .ok()
+            .map(u32::to_ne_bytes)
+    };
+    let bytes = (0..ip.len())
+        .step_by(8)
+        .map(word)
+        .collect::<Option<Vec<_>>>()?
+        .concat();
+    let ip = <[u8; 4]>::try_from(&*bytes)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from));
+    Some(SocketAddr::new(
+        ip.ok()?.to_canonical(),
+        u16::from_str_radix(port, 16).ok()?,
+    ))
 }
 
 fn is_own(ip: IpAddr) -> bool {

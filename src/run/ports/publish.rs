@@ -1,7 +1,7 @@
 //! The value of `--publish`.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr, ToSocketAddrs},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs},
     str::FromStr,
 };
 
@@ -33,9 +33,16 @@ impl FromStr for Publish {
         let (public, local) = ports
             .split_once('=')
             .ok_or("expected PUBLIC=LOCAL, such as 0.0.0.0:80=127.0.0.1:3000 or 80=3000")?;
+        let mut local = address(local, Ipv4Addr::LOCALHOST)?;
+        // That is where the kernel leads a connection to "any address".
+        match local.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => local.set_ip(Ipv4Addr::LOCALHOST.into()),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => local.set_ip(Ipv6Addr::LOCALHOST.into()),
+            ip => local.set_ip(ip.to_canonical()),
+        }
         Ok(Self {
             public: address(public, Ipv4Addr::UNSPECIFIED)?,
-            local: address(local, Ipv4Addr::LOCALHOST)?,
+            local,
             is_gated,
         })
     }
@@ -81,6 +88,8 @@ mod tests {
             ("[::]:80=80", true),
             ("127.0.0.2:80=80", false),
             ("80=81", false),
+            ("127.0.0.1:80=0.0.0.0:80", true),
+            ("127.0.0.1:80=[::ffff:127.0.0.1]:80", true),
         ] {
             let publish = parse(text).unwrap();
             assert_eq!(publish.leads_to(&publish), is_circle, "{text}");

@@ -93,7 +93,7 @@ impl Run<'_> {
         let ended = Box::pin(supervisor.run(held)).await;
         supervisor.mounted = None;
         supervisor.park().await;
-        self.ports.linger().await;
+        self.ports.close(self).await;
         ended.map_err(|error| supervisor.directory.explain(error))
     }
 
@@ -270,6 +270,7 @@ impl Supervisor<'_> {
             self.mounted = None;
             let error = match ended {
                 Ok((code, volume)) => {
+                    let _following = run.ports.follow(run);
                     self.close(volume).await;
                     return Ok(code);
                 }

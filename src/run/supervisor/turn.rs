@@ -20,7 +20,7 @@ use crate::{
     },
     pb::ProgramStage,
     run::{
-        Event, Ports,
+        Event,
         fuse::Requests,
         gate::Gate,
         lease::{Held, uptime},
@@ -86,15 +86,19 @@ impl Supervisor<'_> {
         let serving = self.mount(volume)?;
         let program = Program::start(run, held, self.hidden.as_deref());
         let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
-        let connections = run.ports.lead_to_program(serving.gate.clone());
         let deadline = run.standby.then(|| held.deadline.clone());
-        run.status.set(Role::Holder(serving.gate.clone(), deadline));
+        let connections = run.ports.lead_to_program(serving.gate.clone(), deadline);
+        run.status
+            .set(Role::Holder(serving.gate.clone(), held.deadline.clone()));
         (run.report)(Event::Ready("running the program"));
         let mut stall = Stall::new(run, serving.live.mirror());
         let exit = self.serve(&mut program, held, &serving, &mut stall).await;
         self.stop_serving();
         run.status.set(Role::Promoting);
-        Ports::close(connections, exit.is_ok());
+        match exit.is_ok() && program.has_exited() {
+            true => connections.soon(),
+            false => connections.now(),
+        }
         // The kill comes first. A process that is exiting may wait for the volume.
         let live = serving.live.clone();
         let ((), volume) = futures::join!(program.end(), task::blocking(move || live.stop()));
@@ -168,9 +172,10 @@ impl Supervisor<'_> {
         stall: &mut Stall<'_>,
     ) -> Result<Exit, Ended> {
         let run = self.run;
+        let own = program.processes();
         let mut reason_to_stop = pin!(async {
             tokio::select! {
-                why = run.watch_program(&serving.gate) => {
+                why = run.watch_program(&serving.gate, &own) => {
                     run.note(format!("ending the program: {why}"));
                     (Exit::Unhealthy(why), FAILED_STOPS_WITHIN.min(run.stop.1))
                 }

@@ -20,7 +20,7 @@ struct Page {
 struct Block {
     language: String,
     code: String,
-    /// Nothing but blank lines is between the block before and this one.
+    /// Nothing but blank lines, or a line that ends with "print:", is between the block before and this one.
     follows: bool,
 }
 
@@ -64,7 +64,7 @@ impl Page {
                         follows,
                     });
                 }
-                (None, None) => follows &= line.is_empty(),
+                (None, None) => follows &= line.is_empty() || line.ends_with("print:"),
             }
         }
         assert_eq!(open, None, "{}: a block has no end", self.path.display());

@@ -90,6 +90,11 @@ async fn ports_carry_any_stream_and_follow_the_holder() {
             "printf w | curl -s telnet://{SUBNET}.1:80 | grep -q w"
         ))
         .await;
+    phase("a standby that is killed resets its connections");
+    let mut resets = client.start(&format!("{STREAMS} resets {SUBNET}.1"));
+    resets.says("connected").await;
+    drop(holder);
+    resets.exits_with(0, "").await;
     cluster.finish().await;
 }
 
@@ -171,12 +176,13 @@ async fn a_program_that_fails_its_check_is_replaced_unless_the_cluster_is_the_ca
     let Some((cluster, [a, b, client])) = three_hosts().await else {
         return;
     };
-    let checked = "--check 'curl -fsS 127.0.0.1:3000/up' --check-every 200ms --check-timeout 1s";
+    let checked =
+        "--check 'timeout 99 curl -fsS 127.0.0.1:3000/up' --check-every 200ms --check-timeout 1s";
 
     phase("without a standby: not before the first success, and then in place");
     a.sh("touch /srv/broken").await;
     let mut alone = a.start(&format!(
-        "$RUN --http-listen 127.0.0.1:7423 {checked} --log info -- {SHOP}"
+        "$RUN --http-listen 127.0.0.1:7423 {checked} -- {SHOP}"
     ));
     eventually("it listens", WITHIN, async || {
         check(

@@ -40,6 +40,7 @@ async fn rm_rf_is_undone_while_the_program_runs_and_so_is_the_rewind() {
     let rewind = format!("$BIN worker rewind shop/db --at {before}");
     b.fails(&rewind, 4, &["--yes"]).await;
     let undo = b.sh(&format!("{rewind} --yes -o json | jq -r .undo")).await;
+    a.sh("test -s /srv/shop/orders").await;
     holder.says("has orders .").await;
     a.sh("cd /srv/shop; echo y > since; sync since").await;
     let since = next_second().await;
