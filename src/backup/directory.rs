@@ -8,11 +8,7 @@ use std::{
 
 use crate::{
     client::{BackupPart, BackupSource, Client},
-    console::{
-        Context,
-        exit::{Exit, Failure, cannot},
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress, cannot},
     domain::ClusterId,
     env::{fs, task, time},
     node::backup::{self, BackupError, FileEntry, Manifest, is_plain},

@@ -9,7 +9,7 @@ pub(crate) mod workers;
 use std::io;
 
 use crate::{
-    console::exit::{Exit, Failure, cannot},
+    console::{Exit, Failure, cannot},
     node::backup::BackupError,
     storage::StorageError,
 };

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    console::exit::{Failure, cannot},
+    console::{Failure, cannot},
     env::{fs, rng},
 };
 

@@ -7,11 +7,7 @@ use super::{
     scratch::Scratch,
 };
 use crate::{
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress},
     domain::{ClusterId, NodeId},
     env::task,
     node::backup::{self, BackupError, Manifest, OldCluster, Restoring},

@@ -13,11 +13,7 @@ use crate::{
         restore::{Earlier, RestoreOptions, RestoreReport, is_unmapped, refusal},
     },
     codec::wire,
-    console::{
-        Context,
-        exit::{Failure, cannot, or_what_is_there},
-        progress::Progress,
-    },
+    console::{Context, Failure, Progress, cannot, exit::or_what_is_there},
     domain::{JournalKind, RestorePoint, WorkerRef},
     env::fs,
     node::backup::{OfflineNode, OldCluster, Restoring},

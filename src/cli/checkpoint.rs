@@ -11,11 +11,9 @@ use serde::Serialize;
 use crate::{
     client::Floor,
     console::{
-        Context,
+        Column, Context, Exit, Failure, Progress,
         arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
-        exit::{Exit, Failure, cannot},
-        output::{Column, fields, moment, or_dash, table},
-        progress::Progress,
+        cannot, fields, moment, or_dash, table,
     },
     domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
     env::fs,

@@ -3,10 +3,7 @@
 use clap::Args;
 use clap_complete::Shell;
 
-use crate::console::{
-    Context,
-    exit::{Exit, Failure},
-};
+use crate::console::{Context, Exit, Failure};
 
 /// Print a completion script for a shell
 #[derive(Debug, Args)]

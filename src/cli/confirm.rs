@@ -4,10 +4,7 @@ use std::io::{self, BufRead};
 
 use crate::{
     client::Effect,
-    console::{
-        Context,
-        exit::{Exit, Failure},
-    },
+    console::{Context, Exit, Failure},
     env::task,
 };
 

@@ -9,8 +9,7 @@ use super::metrics::{self, MetricsListen};
 use crate::{
     client::Client,
     console::{
-        Context,
-        exit::{Exit, Failure},
+        Context, Exit, Failure,
         lifeline::{LISTENING_ON, UntilStdinCloses},
         log::{self, LogFormatArgument},
         signals,

@@ -4,12 +4,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::member::MemberRow;
-use crate::console::{
-    Context,
-    exit::{Exit, Failure},
-    output::fields,
-    progress::Progress,
-};
+use crate::console::{Context, Exit, Failure, Progress, fields};
 
 /// Form a cluster from waiting servers
 ///

@@ -10,11 +10,9 @@ use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
     client::Floor,
     console::{
-        Context,
+        Column, Context, Exit, Failure, Progress,
         arguments::{self, FloorArguments, checkpoint_name},
-        exit::{Exit, Failure},
-        output::{Column, counted, fields, or_dash},
-        progress::Progress,
+        counted, fields, or_dash,
     },
     domain::{JobName, Retention},
     pb,

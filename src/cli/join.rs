@@ -7,12 +7,9 @@ use serde::Serialize;
 use super::{member::MemberRow, recover::or_recover};
 use crate::{
     client::Effect,
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        progress::Progress,
-    },
-    pb::{self, join_progress::Phase},
+    console::{Context, Exit, Failure, Progress},
+    pb,
+    pb::join_progress::Phase,
 };
 
 /// Add a waiting server to the cluster

@@ -5,11 +5,7 @@ use serde::Serialize;
 
 use super::member::check_member;
 use crate::{
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress},
     domain::NodeId,
 };
 

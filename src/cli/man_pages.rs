@@ -7,10 +7,7 @@ use clap_mangen::Man;
 
 use super::help;
 use crate::{
-    console::{
-        Context,
-        exit::{self, Exit, Failure},
-    },
+    console::{Context, Exit, Failure, exit},
     env::fs,
 };
 

@@ -6,12 +6,7 @@ use serde::Serialize;
 use super::recover;
 use crate::{
     client::Client,
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{Column, table},
-        progress::Progress,
-    },
+    console::{Column, Context, Exit, Failure, Progress, table},
     domain::NodeId,
     env::tls,
     pb,

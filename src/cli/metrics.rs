@@ -7,7 +7,7 @@ use clap::Args;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 
 use crate::{
-    console::{Context, exit::Failure},
+    console::{Context, Failure},
     env::{
         net::{self, TcpListener},
         task::{self, JoinHandle},

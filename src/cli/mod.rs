@@ -45,13 +45,7 @@ mod worker;
 
 use crate::{
     client::IDENTITY_VARIABLE,
-    console::{
-        Context, arguments,
-        exit::{Exit, Failure},
-        log,
-        output::{Format, Output},
-        signals,
-    },
+    console::{Context, Exit, Failure, Output, arguments, log, output::Format, signals},
     env::task,
     tools::{bench, demo, dev},
 };

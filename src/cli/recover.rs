@@ -13,11 +13,7 @@ use super::confirm::confirm;
 use crate::{
     client::Client,
     console::{
-        Context,
-        exit::{Exit, Failure, cannot},
-        nodes::ask_all,
-        output::{Column, fields, moment, table},
-        progress::Progress,
+        Column, Context, Exit, Failure, Progress, cannot, fields, moment, nodes::ask_all, table,
     },
     env::fs,
     health::{Report, way_back},

@@ -7,11 +7,7 @@ use super::confirm::confirm;
 use crate::{
     client::{Client, RemoveOptions},
     codec::wire::worker_from_pb,
-    console::{
-        Context,
-        exit::Failure,
-        output::{moment, whoami},
-    },
+    console::{Context, Failure, moment, output::whoami},
     domain::{Epoch, WorkerRef},
     pb,
 };

@@ -18,7 +18,7 @@ use std::{
 };
 
 use crate::{
-    console::exit::{Failure, cannot},
+    console::{Failure, cannot},
     env::{fs, time::Duration},
 };
 

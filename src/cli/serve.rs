@@ -9,7 +9,7 @@ use clap::Args;
 use super::{gateway, service_manager, setting_flags::SettingFlags};
 use crate::{
     console::{
-        exit::{self, Exit, Failure},
+        Exit, Failure, exit,
         lifeline::{Lifeline, UntilStdinCloses},
         log::{self, LogFormatArgument},
         signals::Signals,

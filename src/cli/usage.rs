@@ -9,10 +9,9 @@ use clap::{
 
 use super::help;
 use crate::console::{
-    Context,
-    exit::{Exit, Failure},
+    Context, Exit, Failure, Output,
     log::{self, LogFormat},
-    output::{Format, Output},
+    output::Format,
 };
 
 /// Show the help of a command

@@ -11,7 +11,7 @@ use jiff::{
 use crate::{
     client::{Client, Floor, history::When},
     codec::wire::checkpoint_id_to_pb,
-    console::{arguments, exit::Failure},
+    console::{Failure, arguments},
     domain::{RestorePoint, WorkerRef},
     env::time,
 };

@@ -9,7 +9,7 @@ pub(crate) mod lifeline;
 pub(crate) mod log;
 pub(crate) mod nodes;
 pub(crate) mod output;
-pub(crate) mod progress;
+mod progress;
 pub(crate) mod signals;
 
 use std::{path::PathBuf, sync::OnceLock, time::Duration};
@@ -21,8 +21,10 @@ use crate::{
         tls::{self, Credentials},
     },
 };
-use exit::Failure;
-use output::Output;
+pub(crate) use exit::{Exit, Failure, cannot};
+pub(crate) use output::{Column, Output, counted, fields, moment, or_dash, table};
+pub(crate) use progress::Progress;
+pub(crate) use signals::stop_signal;
 
 /// What every command gets: options, output, and how to make clients.
 #[derive(Debug, Clone)]

@@ -4,7 +4,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -82,26 +82,27 @@ pub(super) struct BackupImages {
 }
 
 impl BackupImages {
-    fn held(&self) -> MutexGuard<'_, Vec<Arc<HeldImage>>> {
-        self.held.lock()
-    }
-
     /// The image with this id, if it is still there.
     pub(super) fn get(&self, id: u64) -> Option<Arc<HeldImage>> {
-        let image = self.held().iter().find(|image| image.id == id).cloned()?;
+        let image = self
+            .held
+            .lock()
+            .iter()
+            .find(|image| image.id == id)
+            .cloned()?;
         image.touch();
         Some(image)
     }
 
     /// Removes an image as soon as nobody reads from it.
     pub(super) fn end(&self, id: u64) {
-        self.held().retain(|image| image.id != id);
+        self.held.lock().retain(|image| image.id != id);
     }
 
     /// Ends the backups if the disk is about to be full, and their images alone hold space that matters. An image of data that is
     /// still in use takes none, so a full cluster can be backed up. Blocks while the disk does.
     pub(super) fn make_room(&self, room: &pb::DiskRoom) {
-        let images = self.held().clone();
+        let images = self.held.lock().clone();
         if room.free_bytes / 2 >= room.full_below_bytes {
             return;
         }
@@ -128,7 +129,7 @@ impl BackupImages {
         snapshots: &Path,
     ) -> Result<Arc<HeldImage>, NodeError> {
         let _one_at_a_time = self.making.lock().await;
-        if self.held().len() >= IMAGES_MAX {
+        if self.held.lock().len() >= IMAGES_MAX {
             return Err(NodeError::Overloaded {
                 what: "too many backups under way",
             });
@@ -149,7 +150,7 @@ impl BackupImages {
             dir,
             used: Mutex::new(Instant::now()),
         });
-        self.held().push(image.clone());
+        self.held.lock().push(image.clone());
         self.expire(id);
         Ok(image)
     }
@@ -160,7 +161,7 @@ impl BackupImages {
         task::spawn(async move {
             loop {
                 time::sleep(LOOK_EVERY).await;
-                let mut held = images.held();
+                let mut held = images.held.lock();
                 let Some(place) = held.iter().position(|image| image.id == id) else {
                     return;
                 };

@@ -1,10 +1,6 @@
 //! What the standing rehearsal has found: which workers could be restored, when, and how long it took.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::disk::Disk;
 use crate::{
@@ -46,14 +42,10 @@ pub struct Rehearsals {
 }
 
 impl Rehearsals {
-    fn results(&self) -> MutexGuard<'_, Results> {
-        self.results.lock()
-    }
-
     /// Notes that a worker could be restored within this time, or why it could not.
     pub fn note(&self, worker: &WorkerRef, result: Result<Duration, String>) {
         let now = time::unix_millis();
-        let mut results = self.results();
+        let mut results = self.results.lock();
         let last = results.last.entry(worker.clone()).or_default();
         (last.tried_unix_ms, last.skipped) = (now, None);
         match result {
@@ -83,7 +75,7 @@ impl Rehearsals {
 
     /// Notes that a worker was skipped, and logs it the first time. It stays due, unless the attempt has `used_room`.
     pub fn skip(&self, worker: &WorkerRef, why: String, used_room: bool) {
-        let mut results = self.results();
+        let mut results = self.results.lock();
         let last = results.last.entry(worker.clone()).or_default();
         if last.skipped.is_none() {
             tracing::warn!(%worker, "the rehearsal of a restore is skipped: {why}");
@@ -97,7 +89,7 @@ impl Rehearsals {
     /// Forgets what was skipped or has failed, because another node rehearses now: this one would never learn of a fix. If its turn
     /// comes again, all workers are due.
     pub fn hand_over(&self) {
-        self.results().last.retain(|_, last| {
+        self.results.lock().last.retain(|_, last| {
             last.tried_unix_ms = 0;
             last.skipped.is_none() && last.failed.is_none()
         });
@@ -109,7 +101,7 @@ impl Rehearsals {
         let has_all = other.workers > 0
             && other.verified_workers + other.failed_workers + other.skipped_workers
                 >= other.workers;
-        self.results().last.retain(|worker, last| {
+        self.results.lock().last.retain(|worker, last| {
             let was_skipped = last.skipped.take().is_some();
             last.tried_unix_ms = 0;
             if last.failed.is_none() {
@@ -129,7 +121,7 @@ impl Rehearsals {
     /// A line for each worker that could not be restored, for [`Self::recall`].
     #[cfg(feature = "cli")]
     pub(crate) fn failures(&self) -> String {
-        let results = self.results();
+        let results = self.results.lock();
         let lines = results.last.iter().filter_map(|(worker, last)| {
             Some(format!(
                 "{}\t{worker}\t{}\n",
@@ -143,7 +135,8 @@ impl Rehearsals {
     /// Takes over the failures of an earlier process. Those workers are due.
     #[cfg(feature = "cli")]
     pub(crate) fn recall(&self, failures: &str) {
-        self.results()
+        self.results
+            .lock()
             .last
             .extend(failures.lines().filter_map(|line| {
                 let mut parts = line.splitn(3, '\t');
@@ -165,7 +158,7 @@ impl Rehearsals {
     pub fn due(&self, workers: &[WorkerRef], every: Duration) -> Vec<WorkerRef> {
         let every = u64::try_from(every.as_millis()).unwrap_or(u64::MAX);
         let tried_before = time::unix_millis().saturating_sub(every);
-        let mut results = self.results();
+        let mut results = self.results.lock();
         results.workers = workers.len();
         results.last.retain(|worker, _| workers.contains(worker));
         let last = &results.last;
@@ -180,7 +173,7 @@ impl Rehearsals {
 
     /// All of them together; `None` before the first.
     pub(super) fn summary(&self) -> Option<pb::Rehearsals> {
-        let results = self.results();
+        let results = self.results.lock();
         if results.last.is_empty() {
             return None;
         }

@@ -1,11 +1,6 @@
 //! Builds and installs this node's images, one at a time, and knows the newest.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, RwLockWriteGuard},
-    time::Duration,
-};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use openraft::{RaftSnapshotBuilder, alias::SnapshotOf};
 
@@ -111,7 +106,7 @@ impl SnapshotBuilder {
         let builder = self.clone();
         let newest = task::blocking(move || {
             let applied = AppliedMark::decode(builder.store.applied()?).map_err(other)?;
-            let current = builder.current().clone();
+            let current = builder.current.write().clone();
             io::Result::Ok(current.filter(|(meta, _)| meta.last_log_id >= applied.log_id))
         });
         match newest.await? {
@@ -154,7 +149,7 @@ impl SnapshotBuilder {
         let mark = self.store.snapshot_applied(building)?;
         let meta = AppliedMark::decode(mark).map_err(other)?.meta();
         let handle = self.snapshots.complete(lock, building, &meta)?;
-        let older = self.current().replace((meta.clone(), handle.clone()));
+        let older = self.current.write().replace((meta.clone(), handle.clone()));
         if let Some((_, older)) = older.filter(|(_, older)| older.dir() != handle.dir()) {
             handle.inherit(&older);
             older.recycle_into(self.wal.dir());
@@ -182,13 +177,10 @@ impl SnapshotBuilder {
         }
         let state = self.store.install(image.dir())?;
         // When the store falls back to the current snapshot, installing consumes that snapshot's files.
-        self.current()
+        self.current
+            .write()
             .take_if(|(_, current)| current.dir() == image.dir());
         Ok((applied, state))
-    }
-
-    fn current(&self) -> RwLockWriteGuard<'_, Option<Image>> {
-        self.current.write()
     }
 }
 

@@ -1,11 +1,7 @@
 //! What the members know of each other's disks. Followers tell the leader how much room they have, with heartbeats; the leader tells
 //! them whether the cluster takes new data. The rules are in `node/tasks/disk_space.rs`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
@@ -50,25 +46,21 @@ struct Known {
 }
 
 impl Disks {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
-    }
-
     /// Notes how much room this node has.
     pub fn set_own(&self, room: pb::DiskRoom) {
-        self.known().own = Some(room);
+        self.known.lock().own = Some(room);
     }
 
     /// How much room this node has, once it has looked.
     #[must_use]
     pub fn own(&self) -> Option<pb::DiskRoom> {
-        self.known().own
+        self.known.lock().own
     }
 
     /// How much room another member has, as it last told this node when that led.
     #[must_use]
     pub fn of(&self, member: NodeId) -> Option<pb::DiskRoom> {
-        self.known().others.get(&member).copied()
+        self.known.lock().others.get(&member).copied()
     }
 
     /// Decides, as the leader, whether the cluster takes new data.
@@ -88,13 +80,13 @@ impl Disks {
 
     /// Decides, as the leader, which member is to drop what it has.
     pub fn begin_anew(&self, member: Option<NodeId>) {
-        self.known().begins_anew = member;
+        self.known.lock().begins_anew = member;
     }
 
     /// Whether this node is to drop what it has, as its leader says.
     #[must_use]
     pub fn is_to_begin_anew(&self) -> bool {
-        self.known().told_to_begin_anew
+        self.known.lock().told_to_begin_anew
     }
 
     /// What the leader tells a member.
@@ -103,7 +95,7 @@ impl Disks {
         pb::DiskVerdict {
             no_folding: decided.as_ref().is_some_and(|decided| decided.no_folding),
             no_new_data: decided.map_or_else(String::new, |decided| decided.why.to_string()),
-            begin_anew: self.known().begins_anew == Some(member),
+            begin_anew: self.known.lock().begins_anew == Some(member),
         }
     }
 
@@ -115,12 +107,12 @@ impl Disks {
             no_folding: verdict.no_folding,
         });
         self.decide(decided);
-        self.known().told_to_begin_anew = verdict.begin_anew;
+        self.known.lock().told_to_begin_anew = verdict.begin_anew;
     }
 
     /// Takes in what a follower told; one of an older version tells nothing.
     pub(super) fn hear(&self, from: NodeId, room: Option<pb::DiskRoom>) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         match room {
             Some(room) => known.others.insert(from, room),
             None => known.others.remove(&from),
@@ -140,19 +132,19 @@ impl Disks {
 
     /// Whether the appends of `run` are logged all the same: the streams let only those through that lead to the removal of files.
     pub(super) fn takes_removals(&self) -> bool {
-        let own = self.known().own;
+        let own = self.known.lock().own;
         own.is_some_and(|room| room.free_bytes > 4 * LAST_BYTES)
     }
 
     fn is_spent(&self) -> bool {
-        let own = self.known().own;
+        let own = self.known.lock().own;
         own.is_some_and(|room| room.band() == pb::DiskBand::Spent)
     }
 
     /// Whether there is little room, here or at a member that needs a snapshot. Then what was removed is to be given back soon, and not
     /// kept by older snapshots.
     pub(super) fn are_short(&self) -> bool {
-        let known = self.known();
+        let known = self.known.lock();
         known
             .own
             .is_some_and(|room| room.band() >= pb::DiskBand::Low)
@@ -182,7 +174,7 @@ impl Disks {
     pub(super) fn take(&self, bytes: usize) -> bool {
         // Then hardly any are left that are large, and the small ones behind them make room.
         let is_last_data = self.no_new_data.borrow().is_some();
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let takes = known.own.is_none_or(|room| {
             let left = room.free_bytes.saturating_sub(bytes as u64);
             let is_spent = room.band() == pb::DiskBand::Spent;
@@ -196,7 +188,7 @@ impl Disks {
 
     /// Whether this node has just refused an entry: for a while it takes none.
     pub(super) fn is_closed(&self) -> bool {
-        let refused_at = self.known().refused_at;
+        let refused_at = self.known.lock().refused_at;
         let is_last_data = self.no_new_data.borrow().is_some();
         self.is_spent() && !is_last_data && refused_at.is_some_and(|at| at.elapsed() < CLOSED_FOR)
     }

@@ -1,10 +1,7 @@
 //! Remembers when this node last heard from its leader, and what else its [timers](super::timers) and its votes go by. Raft itself keeps
 //! naming the leader until another one is elected, which without a quorum is for ever.
 
-use std::{
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use super::{confirmations::Confirmations, types::LeaderId};
 use crate::{
@@ -43,18 +40,14 @@ impl LeaderContact {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
-    }
-
     /// Notes that the current leader, which may be this node, has just sent something.
     pub(super) fn record(&self) {
-        self.known().heard_at = Some(Instant::now());
+        self.known.lock().heard_at = Some(Instant::now());
     }
 
     /// When the leader was last heard from; `None` when it never was.
     pub(super) fn heard_at(&self) -> Option<Instant> {
-        self.known().heard_at
+        self.known.lock().heard_at
     }
 
     fn was_heard(&self, within: Duration) -> bool {
@@ -73,29 +66,29 @@ impl LeaderContact {
 
     /// Whether this node leads and no majority answers it.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.known().is_cut_off
+        self.known.lock().is_cut_off
     }
 
     pub(super) fn set_cut_off(&self, is_cut_off: bool) {
-        self.known().is_cut_off = is_cut_off;
+        self.known.lock().is_cut_off = is_cut_off;
     }
 
     /// Notes that this node, as `leader`, hands over. Doing so again wins no time.
     pub(super) fn hand_over(&self, leader: LeaderId, to: NodeId) {
         if self.successor(leader).is_none() {
-            self.known().successor = Some((leader, to, Instant::now()));
+            self.known.lock().successor = Some((leader, to, Instant::now()));
         }
     }
 
     /// To whom this node has handed over as `leader`, and when.
     pub(super) fn successor(&self, leader: LeaderId) -> Option<(NodeId, Instant)> {
-        let (from, to, at) = self.known().successor?;
+        let (from, to, at) = self.known.lock().successor?;
         (from == leader).then_some((to, at))
     }
 
     /// Returns a guard to hold while a member that is there decides on its vote for this node.
     pub(super) fn await_vote(&self) -> Arc<()> {
-        self.known().votes_awaited.clone()
+        self.known.lock().votes_awaited.clone()
     }
 
     /// Whether an election waits for a disk: this node's, or that of a voter which it has asked. A new one would only undo it.
@@ -103,7 +96,7 @@ impl LeaderContact {
         let is_open = wal.vote().is_some_and(|vote| !vote.committed);
         is_open
             && (wal.durable_vote() != wal.vote()
-                || Arc::strong_count(&self.known().votes_awaited) > 1)
+                || Arc::strong_count(&self.known.lock().votes_awaited) > 1)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, MutexGuard, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -117,35 +117,31 @@ impl PeerBook {
         self.identity
     }
 
-    fn said_of_me(&self) -> MutexGuard<'_, SaidOfMe> {
-        self.said_of_me.lock()
-    }
-
     /// Where the others say that this node runs, or did: another process may, on a copy of its data directory.
     #[must_use]
     pub fn said_addresses(&self) -> BTreeSet<String> {
-        self.said_of_me().addresses.clone()
+        self.said_of_me.lock().addresses.clone()
     }
 
     /// Notes that a node of the cluster that has replaced this one answers in a member's place.
     pub(crate) fn hear_replaced(&self, why: String) {
-        self.said_of_me().replaced = Some(why);
+        self.said_of_me.lock().replaced = Some(why);
     }
 
     /// Which cluster has replaced this one, and what to do; `None` as far as is known.
     pub(crate) fn replacement(&self) -> Option<String> {
-        self.said_of_me().replaced.clone()
+        self.said_of_me.lock().replaced.clone()
     }
 
     /// Whether this node's cluster was given up. It must not elect a leader then, or there are two clusters.
     pub(super) fn is_replaced(&self) -> bool {
-        self.said_of_me().replaced.is_some()
+        self.said_of_me.lock().replaced.is_some()
     }
 
     /// Why this node has no place in its cluster any more, and what to do; `None` as far as is known.
     #[must_use]
     pub fn outcast(&self) -> Option<String> {
-        let said = self.said_of_me();
+        let said = self.said_of_me.lock();
         let removed = |by| {
             let PeerIdentity { node, cluster, .. } = self.identity;
             format!(
@@ -160,14 +156,10 @@ impl PeerBook {
         })
     }
 
-    fn lock_moved(&self) -> MutexGuard<'_, BTreeMap<NodeId, Moved>> {
-        self.moved.lock()
-    }
-
     /// A member with its current addresses: those that it said itself, else those that the log knows.
     fn member(&self, node: NodeId) -> Option<Member> {
         let known = self.view.members().get(&node).cloned();
-        let mut moved = self.lock_moved();
+        let mut moved = self.moved.lock();
         if let Some(elsewhere) = moved.get(&node) {
             if elsewhere.from == known {
                 return Some(elsewhere.to.clone());
@@ -201,7 +193,7 @@ impl PeerBook {
     /// Where this node and the members that have moved are, to tell others.
     pub(super) fn moved(&self) -> Vec<pb::Whereabouts> {
         let own = self.own.lock().clone();
-        let moved = self.lock_moved();
+        let moved = self.moved.lock();
         let whereabouts = |moved: &Moved| pb::Whereabouts {
             member: Some((&moved.to).into()),
             since_unix_ms: moved.since_unix_ms,
@@ -247,7 +239,7 @@ impl PeerBook {
     pub(super) fn hear_log(&self, from: NodeId, log_index: u64, members: Vec<pb::Member>) {
         let me = self.identity.node.0;
         let is_removed = !members.is_empty() && members.iter().all(|member| member.node_id != me);
-        self.said_of_me().removed_by = is_removed.then_some((from, log_index));
+        self.said_of_me.lock().removed_by = is_removed.then_some((from, log_index));
         for member in members.into_iter().take(MEMBERS_MAX) {
             self.note_moved(member.into(), 0, false);
         }
@@ -255,7 +247,7 @@ impl PeerBook {
 
     fn note_moved(&self, to: Member, since_unix_ms: u64, is_own_word: bool) {
         if to.node == self.identity.node {
-            let addresses = &mut self.said_of_me().addresses;
+            let addresses = &mut self.said_of_me.lock().addresses;
             if to.incarnation == self.identity.incarnation && addresses.len() < MEMBERS_MAX {
                 addresses.insert(to.peer_address);
             }
@@ -270,7 +262,7 @@ impl PeerBook {
             return;
         }
         self.has_news.fetch_or(is_own_word, Ordering::Relaxed);
-        let mut moved = self.lock_moved();
+        let mut moved = self.moved.lock();
         let earlier = moved.get(&to.node);
         if !is_own_word && earlier.is_some_and(|earlier| earlier.since_unix_ms > since_unix_ms) {
             return;

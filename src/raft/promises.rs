@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -212,13 +212,9 @@ impl Promises {
         }
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock()
-    }
-
     /// Notes what another member has just acknowledged.
     pub(super) fn note(&self, node: NodeId, promise: Promise) {
-        let mut memory = self.memory();
+        let mut memory = self.memory.lock();
         let known = memory.others.entry(node.0).or_default();
         let before = *known;
         known.raise(promise);
@@ -228,7 +224,7 @@ impl Promises {
 
     /// Notes that the leader has replaced entries of this node's log.
     pub(super) fn note_replaced(&self) {
-        let mut memory = self.memory();
+        let mut memory = self.memory.lock();
         memory.replaced_by = memory.replaced_by.max(self.followed());
         memory.is_saved = false;
     }
@@ -242,18 +238,22 @@ impl Promises {
     /// Notes that a member is starting, and will say what it remembers.
     pub(super) fn await_greeting(&self, member: NodeId) {
         let until = Instant::now() + GREETED_WITHIN;
-        self.memory().awaited.entry(member).or_insert(until);
+        self.memory.lock().awaited.entry(member).or_insert(until);
     }
 
     /// Notes that a member has said what it remembers.
     pub(super) fn was_greeted(&self, by: NodeId) {
-        self.memory().awaited.remove(&by);
+        self.memory.lock().awaited.remove(&by);
     }
 
     /// Whether a member that is starting may remember more of this node than it does itself.
     pub(super) fn awaits_greetings(&self) -> bool {
         let now = Instant::now();
-        self.memory().awaited.values().any(|until| now < *until)
+        self.memory
+            .lock()
+            .awaited
+            .values()
+            .any(|until| now < *until)
     }
 
     /// What to tell another member.
@@ -262,7 +262,7 @@ impl Promises {
         let led = self.followed().filter(|leader| leader.node_id == self.me.0);
         let own = led.zip(self.wal.last_durable().map(log_id_from_wal));
         let own = own.map(|(leader, last)| Promise::of_log(leader, last).to_pb(self.me.0));
-        let memory = self.memory();
+        let memory = self.memory.lock();
         let others = memory.others.iter();
         let others = others.map(|(node, promise)| promise.to_pb(*node));
         own.into_iter().chain(others).collect()
@@ -281,7 +281,7 @@ impl Promises {
     }
 
     fn check_own(&self, promised: Promise) {
-        let mut memory = self.memory();
+        let mut memory = self.memory.lock();
         // The vote is read first: a log that grows meanwhile does no harm.
         let vote = self.wal.vote().map(|vote| vote_from_wal(vote).leader_id);
         let last = self.wal.last_log_id().map(log_id_from_wal);
@@ -303,7 +303,7 @@ impl Promises {
     pub(super) async fn lose_all(&self) -> Result<Option<wal::Vote>, StorageError> {
         let vote = self.wal.vote();
         {
-            let mut memory = self.memory();
+            let mut memory = self.memory.lock();
             let last = self.wal.last_log_id().map(log_id_from_wal);
             let vote = vote.map(|vote| vote_from_wal(vote).leader_id);
             memory.lost.raise(Promise {
@@ -319,7 +319,7 @@ impl Promises {
     /// What this node has acknowledged and does not have; `None` as long as it keeps its promises.
     pub(super) fn lost(&self) -> Option<LostPromise> {
         let lost = {
-            let memory = self.memory();
+            let memory = self.memory.lock();
             if memory.lost == Promise::default() {
                 return None;
             }
@@ -330,7 +330,7 @@ impl Promises {
         let acknowledged = lost.log.map(|(_, promised)| promised).max(last);
         let voted = lost.vote.max(vote);
         if voted == vote && acknowledged == last {
-            self.memory().lost = Promise::default();
+            self.memory.lock().lost = Promise::default();
             tracing::info!("{} has everything again that it had acknowledged", self.me);
             return None;
         }
@@ -358,12 +358,12 @@ impl Promises {
 
     /// Whether any other member has been heard of.
     pub(super) fn knows_others(&self) -> bool {
-        !self.memory().others.is_empty()
+        !self.memory.lock().others.is_empty()
     }
 
     /// The members when this node last knew them: one whose state was emptied finds them by that, wherever it is itself.
     pub(super) fn members(&self) -> Vec<pb::Member> {
-        self.memory().members.clone()
+        self.memory.lock().members.clone()
     }
 
     /// Forgets who is no member any more, and writes the file, if anything has changed.
@@ -374,7 +374,7 @@ impl Promises {
         let members = peers.members_now();
         // A node whose state was emptied knows none, and forgets none.
         if !members.is_empty() {
-            let mut memory = self.memory();
+            let mut memory = self.memory.lock();
             memory
                 .others
                 .retain(|node, _| peers.is_member(NodeId(*node)));
@@ -389,7 +389,7 @@ impl Promises {
     async fn write(&self) -> Result<(), StorageError> {
         let _one_at_a_time = self.saving.lock().await;
         let stored = {
-            let mut memory = self.memory();
+            let mut memory = self.memory.lock();
             if std::mem::replace(&mut memory.is_saved, true) {
                 return Ok(());
             }
@@ -405,7 +405,9 @@ impl Promises {
         let saved = task::blocking(move || {
             crashsafe::replace(&path, &value::seal(&stored.encode_to_vec()))
         });
-        saved.await.inspect_err(|_| self.memory().is_saved = false)
+        saved
+            .await
+            .inspect_err(|_| self.memory.lock().is_saved = false)
     }
 
     /// The same, where a lack of room does no harm: the others remember, too.

@@ -5,10 +5,7 @@
 //! behind it is kept. When that takes too much log, [`Transfers::purge`] ends the attempt, and the next one begins with the newest
 //! image. It also ends the replication to members that would need what is purged: openraft purges nothing that it is replicating.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::watch;
 
@@ -33,13 +30,9 @@ fn index_of(image: &Image) -> u64 {
 }
 
 impl Transfers {
-    fn receivers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Image>> {
-        self.receivers.lock()
-    }
-
     /// The image to send, if one is on its way already: the oldest, whose receiver has probably the most of it.
     pub fn current(&self) -> Option<Image> {
-        let receivers = self.receivers();
+        let receivers = self.receivers.lock();
         receivers
             .values()
             .min_by_key(|image| index_of(image))
@@ -49,12 +42,12 @@ impl Transfers {
     /// Records that a member is sent an image. It counts as on its way until [`settle`](Self::settle) finds that the member
     /// follows.
     pub fn begin(&self, to: NodeId, image: Image) {
-        self.receivers().insert(to, image);
+        self.receivers.lock().insert(to, image);
     }
 
     /// Last log index of the image that is on its way to a member.
     pub fn image_of(&self, member: NodeId) -> Option<u64> {
-        self.receivers().get(&member).map(index_of)
+        self.receivers.lock().get(&member).map(index_of)
     }
 
     /// Records that a member has refused an image as damaged.
@@ -70,12 +63,12 @@ impl Transfers {
 
     /// Forgets the image for a member that does not take it.
     pub fn end(&self, to: NodeId) {
-        self.receivers().remove(&to);
+        self.receivers.lock().remove(&to);
     }
 
     /// Forgets the images of members that have them, as `matched` says, or are no members any more.
     pub fn settle(&self, matched: &BTreeMap<NodeId, Option<u64>>) {
-        self.receivers().retain(|member, image| {
+        self.receivers.lock().retain(|member, image| {
             let known = matched.get(member);
             known.is_some_and(|matched| matched.is_none_or(|matched| matched < index_of(image)))
         });
@@ -83,14 +76,15 @@ impl Transfers {
 
     /// Records that the log is about to be purged up to `through`, and ends what needs it.
     pub fn purge(&self, through: u64) {
-        self.receivers()
+        self.receivers
+            .lock()
             .retain(|_, image| index_of(image) >= through);
         self.purged.send_replace(through);
     }
 
     /// Forgets everything: this node does not lead.
     pub fn clear(&self) {
-        self.receivers().clear();
+        self.receivers.lock().clear();
         self.purged
             .send_if_modified(|purged| std::mem::take(purged) > 0);
     }

@@ -9,7 +9,7 @@ use std::{
     os::unix::ffi::OsStrExt,
     path::Path,
     sync::{
-        Arc, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -73,10 +73,6 @@ macro_rules! change {
 }
 
 impl Requests {
-    fn rhythm(&self) -> MutexGuard<'_, Rhythm> {
-        self.rhythm.lock()
-    }
-
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
     fn handle(&self, volume: &mut Volume, number: usize, flags: i32) -> FileHandle {
         let options = MatchOptions {
@@ -380,7 +376,7 @@ impl Filesystem for Requests {
             if bytes < data.len() && flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
                 return Err(rustix::io::Errno::NOSPC.into());
             }
-            if let Some(commit) = self.rhythm().wrote(number(inode)) {
+            if let Some(commit) = self.rhythm.lock().wrote(number(inode)) {
                 send(volume, inode, commit.only_data);
             }
             Ok((
@@ -406,7 +402,7 @@ impl Filesystem for Requests {
             if let Some(failure) = volume.journal().failure() {
                 return Err(io::Error::other(failure));
             }
-            self.rhythm().synced(number(inode), only_data);
+            self.rhythm.lock().synced(number(inode), only_data);
             Ok(send(volume, inode, only_data))
         });
         if planted::has(Bug::FsyncReturnsEarly) {

@@ -21,7 +21,7 @@ use object_store::{
 use super::{Address, answers::Archived, refusal::Refusal, settings::Settings};
 use crate::{
     client::retry::Backoff,
-    console::exit::{Exit, Failure},
+    console::{Exit, Failure},
     env::{
         time::{self, Instant},
         tls,

@@ -11,10 +11,7 @@ use super::{
     bucket::{Bucket, Folder},
     stored::{Hash, Stored},
 };
-use crate::console::{
-    Context,
-    exit::{Exit, Failure},
-};
+use crate::console::{Context, Exit, Failure};
 
 /// What is known of a backup, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,12 +12,7 @@ use super::{
     stored::{Hash, Piece, Stored},
 };
 use crate::{
-    console::{
-        Context,
-        exit::{Exit, Failure, cannot},
-        output::counted,
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress, cannot, counted},
     env::{fs, task},
 };
 

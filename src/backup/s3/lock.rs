@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::bucket::{Bucket, Folder, Object};
 use crate::{
-    console::{Context, exit::Failure, signals::until_signal},
+    console::{Context, Failure, signals::until_signal},
     env::{rng, time},
 };
 

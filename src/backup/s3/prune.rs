@@ -15,7 +15,7 @@ use super::{
     stored::{Hash, Stored},
 };
 use crate::{
-    console::{Context, exit::Failure},
+    console::{Context, Failure},
     domain::ClusterId,
 };
 

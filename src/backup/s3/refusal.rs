@@ -5,7 +5,7 @@ use std::{error::Error as StdError, io};
 use rustls::CertificateError;
 
 use crate::{
-    console::exit::{Exit, Failure},
+    console::{Exit, Failure},
     env::tls,
 };
 

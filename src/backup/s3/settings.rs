@@ -9,7 +9,7 @@ use object_store::{
 
 use super::{answers::Connector, self_signed::SelfSigned};
 use crate::{
-    console::exit::{Failure, cannot},
+    console::{Failure, cannot},
     env::{fs, tls::Pem},
 };
 

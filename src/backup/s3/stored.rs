@@ -7,7 +7,7 @@ use std::{
 
 use super::bucket::{Bucket, Folder};
 use crate::{
-    console::exit::{Exit, Failure},
+    console::{Exit, Failure},
     env::rng,
     node::backup::{FileEntry, Manifest, NotRead},
 };

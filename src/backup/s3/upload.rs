@@ -14,12 +14,7 @@ use super::{
 use crate::{
     backup::directory::{ATTEMPTS_MAX, PAUSE, check_image},
     client::{BackupPart, BackupSource, Client},
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        nodes::ask_all,
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress, nodes::ask_all},
     env::{task::JoinSet, time},
     node::backup::{FileEntry, Manifest},
     pb,

@@ -18,9 +18,8 @@ use crate::{
         workers,
     },
     console::{
-        Context,
+        Context, Exit, Failure,
         arguments::{local_path, looks_like_url},
-        exit::{Exit, Failure},
         signals::until_signal,
     },
     node::backup::{self, OldCluster},

@@ -15,9 +15,8 @@ use crate::{
     },
     client::{Client, restore::RestoreOptions},
     console::{
-        Context,
+        Context, Failure,
         arguments::{self, PathRule},
-        exit::Failure,
     },
     domain::{JobName, WorkerName, WorkerRef},
 };

@@ -8,11 +8,7 @@ use serde::Serialize;
 use crate::{
     backup::{Source, workers::WorkerRow},
     client::history::exact_time,
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{Column, counted, fields, moment, or_dash, table},
-    },
+    console::{Column, Context, Exit, Failure, counted, fields, moment, or_dash, table},
     domain::{ClusterId, NodeId},
 };
 

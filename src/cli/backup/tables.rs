@@ -5,11 +5,7 @@ use serde::Serialize;
 
 use crate::{
     backup::s3::{ARCHIVE_ADVICE, Bucket, Catalog, Condition, Decision, Pruned},
-    console::{
-        Context,
-        exit::Failure,
-        output::{Column, counted, moment, table},
-    },
+    console::{Column, Context, Failure, counted, moment, table},
 };
 
 #[derive(Debug, Serialize)]

@@ -26,7 +26,7 @@ use x509_parser::{
 
 use crate::{
     cli::replace::{replace, replace_secret},
-    console::exit::{Failure, cannot},
+    console::{Failure, cannot},
     env::{
         fs, rng, time,
         tls::{CA_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, Pem, Role, Subject},

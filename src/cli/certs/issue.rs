@@ -14,11 +14,7 @@ use super::{
     authority::{self, Authority, Order, Step},
 };
 use crate::{
-    console::{
-        arguments,
-        exit::{Failure, cannot},
-        output::Output,
-    },
+    console::{Failure, Output, arguments, cannot},
     domain::{JobName, WorkerName},
     env::{
         fs, time,

@@ -10,11 +10,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{Column, table},
-    },
+    console::{Column, Context, Exit, Failure, table},
     env::tls::{self, Certificate},
 };
 pub(super) use issue::for_loopback;

@@ -7,10 +7,7 @@ use serde::Serialize;
 
 use super::authority;
 use crate::{
-    console::{
-        Context,
-        exit::{Exit, Failure},
-    },
+    console::{Context, Exit, Failure},
     env::{fs, time},
 };
 

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 
 use super::Row;
 use crate::{
-    console::exit::Failure,
+    console::Failure,
     domain::{Endpoint, WorkerRef},
 };
 

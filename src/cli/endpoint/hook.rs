@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::{super::children::Child, Row, format::variable};
 use crate::{
-    console::{arguments, log, output::Output},
+    console::{Output, arguments, log},
     domain::WorkerRef,
     env::time::{self, Duration},
 };

@@ -17,11 +17,13 @@ use serde::Serialize;
 use crate::{
     client::Floor,
     console::{
-        Context,
+        Column, Context, Exit, Failure,
         arguments::{self, FloorArguments},
-        exit::{Exit, Failure},
+        fields,
         log::{LogFormat, LogFormatArgument},
-        output::{Column, fields, moment, table, whoami},
+        moment,
+        output::whoami,
+        table,
     },
     domain::{Endpoint as EndpointRecord, JobName, WorkerRef},
 };

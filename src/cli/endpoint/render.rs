@@ -14,10 +14,7 @@ use super::{
 };
 use crate::{
     cli::replace::{replace, update},
-    console::{
-        exit::{Failure, cannot},
-        output::Output,
-    },
+    console::{Failure, Output, cannot},
     env::fs,
 };
 

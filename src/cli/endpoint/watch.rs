@@ -13,11 +13,7 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, EndpointWatch, retry::Backoff},
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        log, output, signals,
-    },
+    console::{Context, Exit, Failure, log, output, signals},
     domain::{JobName, Rejected, WorkerRef},
     env::time::{self, Duration},
 };

@@ -19,11 +19,7 @@ use crate::{
     client::{
         AppendOptions, AppendStream, Client, ClientError, Effect, Floor, volume::format::is_volume,
     },
-    console::{
-        Context, arguments,
-        exit::{self, Exit, Failure},
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress, arguments, exit},
     domain::{Epoch, JournalKind, JournalRef, Offset, Rejected},
     env::fs,
 };

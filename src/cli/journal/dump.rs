@@ -18,11 +18,10 @@ use crate::{
     },
     codec::ops::{OpReader, Record, Tail},
     console::{
-        Context,
+        Context, Exit, Failure, Progress,
         arguments::{self, PathRule},
-        exit::{self, Exit, Failure},
+        exit,
         output::{self, stdout_failure},
-        progress::Progress,
     },
     env::fs,
 };

@@ -9,10 +9,9 @@ use super::confirm::confirm;
 use crate::{
     client::{Client, ClientError, Floor},
     console::{
-        Context,
+        Column, Context, Exit, Failure,
         arguments::{FloorArguments, Scope, checkpoint_name, journal_name, kind_name},
-        exit::{Exit, Failure},
-        output::{Column, fields},
+        fields,
     },
     domain::{JournalRef, Rejected},
     pb,

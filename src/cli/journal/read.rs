@@ -5,14 +5,7 @@ use clap::Args;
 use super::follow::Follower;
 use crate::{
     client::{Client, ClientError, JournalReader},
-    console::{
-        Context,
-        arguments::FloorArguments,
-        exit::{Exit, Failure},
-        output,
-        progress::Progress,
-        signals,
-    },
+    console::{Context, Exit, Failure, Progress, arguments::FloorArguments, output, signals},
     domain::{JournalRef, Offset},
 };
 

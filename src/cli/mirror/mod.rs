@@ -14,8 +14,7 @@ use crate::{
         preview,
     },
     console::{
-        Context,
-        exit::{Exit, Failure},
+        Context, Exit, Failure,
         log::{self, LogFormatArgument},
         output,
         signals::Signals,

@@ -16,12 +16,7 @@ use crate::{
         },
     },
     codec::wire,
-    console::{
-        Context, arguments,
-        exit::{Exit, Failure},
-        output::{self, Output},
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Output, Progress, arguments, output},
     domain::{JournalName, WorkerRef},
     env::time::{self, Instant},
 };

@@ -6,11 +6,7 @@ use serde::Serialize;
 
 use crate::{
     client::restore::{PlannedJournal, RestorePlan},
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{Column, fields, or_dash, table},
-    },
+    console::{Column, Context, Exit, Failure, fields, or_dash, table},
     domain::WorkerRef,
 };
 

@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::{
     cli::metrics::{self, Serving},
-    console::{Context, arguments::positive_duration, exit::Failure},
+    console::{Context, Failure, arguments::positive_duration},
     domain::{WorkerRef, limits::PUBLISHED_PORTS_MAX},
     env::net,
     node::config::HttpAuth,

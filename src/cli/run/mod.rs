@@ -13,10 +13,8 @@ use super::{restore::Drawn, service_manager, threads_of_node};
 use crate::{
     client::FoldOptions,
     console::{
-        Context, arguments,
-        exit::{Exit, Failure, cannot},
+        Context, Exit, Failure, arguments, cannot, counted,
         log::{self, LogFormat, LogFormatArgument},
-        output::counted,
         signals,
     },
     domain::{JobName, WorkerName, WorkerRef},

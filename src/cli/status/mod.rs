@@ -9,11 +9,11 @@ use serde::Serialize;
 use crate::{
     client::Client,
     console::{
-        Context,
-        exit::{Exit, Failure},
+        Column, Context, Exit, Failure, fields, moment,
         nodes::{Asked, Silence, ask_all, verdict},
-        output::{Column, fields, moment, or_dash, output_closed, stdout_is_terminal, table},
-        signals::stop_signal,
+        or_dash,
+        output::{output_closed, stdout_is_terminal},
+        stop_signal, table,
     },
     domain::ByteSize,
     env::time,

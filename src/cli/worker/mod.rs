@@ -12,11 +12,13 @@ use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
     client::{Client, Effect, Floor, TakeoverOptions},
     console::{
-        Context,
+        Column, Context, Exit, Failure, Progress,
         arguments::{self, FloorArguments, checkpoint_name, worker_name},
-        exit::{Exit, Failure, or_what_is_there},
-        output::{Column, counted, fields, moment, or_dash, table, whoami},
-        progress::Progress,
+        counted,
+        exit::or_what_is_there,
+        fields, moment, or_dash,
+        output::whoami,
+        table,
     },
     domain::{Epoch, JobName, RestorePoint, WorkerRef},
     pb,

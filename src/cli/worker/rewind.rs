@@ -9,12 +9,7 @@ use crate::{
         Client, Effect, ErrorKind,
         history::{When, exact_time},
     },
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{fields, whoami},
-        progress::Progress,
-    },
+    console::{Context, Exit, Failure, Progress, fields, output::whoami},
     domain::WorkerRef,
     env::time,
     health::words::quoted,

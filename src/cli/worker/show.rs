@@ -8,11 +8,7 @@ use super::WorkerRow;
 use crate::{
     cli::job::kept_for,
     client::history::exact_time,
-    console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{fields, moment, or_dash},
-    },
+    console::{Context, Exit, Failure, fields, moment, or_dash},
     domain::{ByteSize, Retention, WorkerRef},
     env::time,
     pb::{self, TrimCause},

@@ -10,11 +10,7 @@ use serde::Serialize;
 use crate::{
     client::{Client, Effect},
     console::{
-        Context,
-        arguments::positive_duration,
-        exit::{Exit, Failure},
-        output::{fields, whoami},
-        progress::Progress,
+        Context, Exit, Failure, Progress, arguments::positive_duration, fields, output::whoami,
     },
     domain::WorkerRef,
     env::{

@@ -12,7 +12,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
 };
 
 use super::ReadAt;
@@ -133,7 +133,7 @@ impl Segments {
         }
         file.set_len(at.0 - base)?;
         if base == 0 {
-            self.state().first_end = at.0.max(SEGMENT_BYTES);
+            self.state.lock().first_end = at.0.max(SEGMENT_BYTES);
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Segments {
 
     /// Fills the first file with padding up to `to`, if the records go on there: then other programs can read it as a journal.
     pub(in crate::client) fn pad(&self, to: Offset) -> io::Result<()> {
-        if to.0 > self.state().first_end {
+        if to.0 > self.state.lock().first_end {
             return Ok(());
         }
         let from = Offset::ZERO;
@@ -192,7 +192,7 @@ impl Segments {
 
     /// Where the segment begins and ends that has the byte `at`.
     fn segment_of(&self, at: u64) -> (u64, u64) {
-        let (first_end, base) = (self.state().first_end, at - at % SEGMENT_BYTES);
+        let (first_end, base) = (self.state.lock().first_end, at - at % SEGMENT_BYTES);
         match at < first_end {
             true => (0, first_end),
             false => (base, base.saturating_add(SEGMENT_BYTES)),
@@ -200,7 +200,7 @@ impl Segments {
     }
 
     fn file(&self, base: u64, create: bool) -> io::Result<Arc<File>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some((_, file)) = state.open.as_ref().filter(|(open, _)| *open == base) {
             return Ok(file.clone());
         }
@@ -221,12 +221,8 @@ impl Segments {
     }
 
     fn remove_segment(&self, base: u64) -> io::Result<()> {
-        self.state().open.take_if(|(open, _)| *open == base);
+        self.state.lock().open.take_if(|(open, _)| *open == base);
         fs::remove_unsynced(&segment_path(&self.later, base))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -177,10 +177,10 @@ impl FetchContext<'_> {
                     progressed = Instant::now();
                 }
                 let Err(failure) = result else {
-                    self.failing().remove(&address);
+                    self.failing.lock().remove(&address);
                     return Ok(());
                 };
-                self.failing().insert(address.clone());
+                self.failing.lock().insert(address.clone());
                 tried.record(&address, &failure.reason);
                 let is_final = !failure.may_retry(true);
                 if worst
@@ -269,17 +269,13 @@ impl FetchContext<'_> {
 
     /// All members, beginning with number `first`; those that failed come last.
     fn order(&self, first: usize) -> Vec<String> {
-        let failing = self.failing();
+        let failing = self.failing.lock();
         let count = self.members.len();
         let mut order: Vec<_> = (0..count)
             .map(|step| self.members[(first + step) % count].clone())
             .collect();
         order.sort_by_key(|address| failing.contains(address));
         order
-    }
-
-    fn failing(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        self.failing.lock()
     }
 }
 

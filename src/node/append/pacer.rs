@@ -4,10 +4,7 @@
 //! turn, within a window. That grows while they take little longer than one of them takes alone, and shrinks when they take longer.
 //! A writer of one small append after the other would still wait behind bulk each time, so it gets a share of the time for itself.
 
-use std::{
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Notify;
 
@@ -58,16 +55,12 @@ pub(super) struct Paced {
 }
 
 impl Pacer {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     pub(super) fn expects_small(&self) -> bool {
-        self.state().expects_small()
+        self.state.lock().expects_small()
     }
 
     pub(super) fn note_small(&self) {
-        let (mut state, now) = (self.state(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         state.small_at = Some(now);
         if state.under_way > 0 {
             state.period.get_or_insert((now, 0)).1 += 1;
@@ -78,17 +71,17 @@ impl Pacer {
     pub(super) async fn admit(self: Arc<Self>, bytes: usize) -> Paced {
         let turn = async {
             let turn = self.turn.lock().await;
-            if self.state().ends_busy_period() {
+            if self.state.lock().ends_busy_period() {
                 time::sleep(PAUSE).await;
-                self.state().period = None;
+                self.state.lock().period = None;
             }
-            while !self.state().admits(bytes) {
+            while !self.state.lock().admits(bytes) {
                 self.settled.notified().await;
             }
             turn
         };
         let _turn = time::timeout(WAIT_MAX, turn).await;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let ahead = state.under_way;
         state.under_way += bytes;
         Paced {
@@ -123,7 +116,7 @@ impl State {
 
 impl Drop for Paced {
     fn drop(&mut self) {
-        let (mut state, now) = (self.pacer.state(), Instant::now());
+        let (mut state, now) = (self.pacer.state.lock(), Instant::now());
         let took = now - self.since;
         state.under_way -= self.bytes;
         let mut alone = state.alone.map_or(took, |(alone, _)| alone);

@@ -1,7 +1,5 @@
 //! Records when appends of all writers are acknowledged after a server was killed.
 
-use std::sync::MutexGuard;
-
 use tokio::sync::Notify;
 
 use crate::env::{
@@ -55,14 +53,14 @@ impl Acks {
     /// Notes that a server is being killed now.
     pub(super) fn killed(&self) {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.killed = Some(now);
         state.last = Some(now);
     }
 
     /// Notes an acknowledgement for a writer; `sent` is when the newest acknowledged append was sent.
     pub(super) fn note(&self, writer: usize, sent: Instant, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (Some(killed), Some(last)) = (state.killed, state.last) else {
             return;
         };
@@ -87,7 +85,7 @@ impl Acks {
     }
 
     pub(super) fn seen(&self) -> Seen {
-        let state = self.state();
+        let state = self.state.lock();
         let since = |at: Option<Instant>| Some(at?.saturating_duration_since(state.killed?));
         let went_on = || state.went_on.iter().copied();
         let all = went_on().collect::<Option<Vec<_>>>();
@@ -96,10 +94,6 @@ impl Acks {
             failover: since(went_on().flatten().min()),
             all_writers: since(all.and_then(|all| all.into_iter().max())),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, SinceKill> {
-        self.state.lock()
     }
 }
 

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     client::{AppendOptions, AppendStream, Client},
-    console::exit::Failure,
+    console::Failure,
     domain::{CheckpointId, Epoch, JournalKind, JournalName, WorkerName, WorkerRef},
     env::{
         sync::Mutex,

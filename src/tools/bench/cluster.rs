@@ -8,10 +8,7 @@ use super::{
 };
 use crate::{
     client::Client,
-    console::{
-        Context,
-        exit::{self, Failure},
-    },
+    console::{Context, Failure, exit},
     env::{fs, rng},
     storage::identity::parts,
     tools::{

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     client::{Client, Floor},
-    console::exit::{Exit, Failure},
+    console::{Exit, Failure},
     domain::{JournalRef, Offset, WorkerRef},
     env::time::{self, Duration},
 };

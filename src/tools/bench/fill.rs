@@ -3,7 +3,7 @@
 use super::payload::Pool;
 use crate::{
     client::{AppendOptions, AppendStream, Client},
-    console::exit::Failure,
+    console::Failure,
     domain::{JournalKind, JournalRef},
     env::time::{Duration, Instant},
 };

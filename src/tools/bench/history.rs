@@ -19,10 +19,7 @@ use crate::{
         Client, Floor, FoldOptions, JournaledDir, JournaledDirOptions, RemoveOptions,
         restore::RestoreOptions,
     },
-    console::{
-        exit::{self, Failure},
-        output::or_dash,
-    },
+    console::{Failure, exit, or_dash},
     domain::{CheckpointId, JournalName, JournalRef},
     env::{
         fs::{self, FileSystem},

@@ -6,7 +6,7 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 
 use super::{load::Writer, workload::Shape};
 use crate::{
-    console::exit::Failure,
+    console::Failure,
     env::{net, rng},
     tools::demo::dos_client::{self, Ended},
 };

@@ -6,10 +6,7 @@ use serde::Serialize;
 
 use super::{cluster::Cluster, workload::Name};
 use crate::{
-    console::{
-        exit::Failure,
-        output::{Output, aligned, or_dash},
-    },
+    console::{Failure, Output, or_dash, output::aligned},
     env::time,
 };
 

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::{acks::Acks, latency::Latencies, payload::Pool, workload::Shape};
 use crate::{
-    console::exit::Failure,
+    console::Failure,
     env::{
         task::JoinSet,
         time::{self, Duration, Instant},

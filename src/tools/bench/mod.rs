@@ -31,10 +31,7 @@ use clap::Args;
 
 use crate::{
     client::Client,
-    console::{
-        Context, arguments,
-        exit::{Exit, Failure},
-    },
+    console::{Context, Exit, Failure, arguments},
     env::time::Duration,
 };
 use cluster::{Cluster, Meter};

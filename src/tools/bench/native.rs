@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{load::Writer, workload::Shape};
 use crate::{
     client::{AppendOptions, AppendStream, AppendWatch, Client, ClientError},
-    console::exit::Failure,
+    console::Failure,
     domain::{JobName, JournalKind, JournalName, JournalRef, Offset, WorkerName, WorkerRef},
     env::rng,
 };

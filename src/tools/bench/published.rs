@@ -21,7 +21,7 @@ use super::{
     workload::Name,
 };
 use crate::{
-    console::exit::Failure,
+    console::Failure,
     domain::WorkerRef,
     env::{
         fs, net,

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     client::Client,
-    console::exit::{Exit, Failure},
+    console::{Exit, Failure},
     domain::NodeId,
     env::{
         net,

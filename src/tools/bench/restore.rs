@@ -20,7 +20,7 @@ use crate::{
         Client, Floor,
         restore::{RestoreOptions, RestorePhase, RestoreProgress},
     },
-    console::exit::{self, Failure},
+    console::{Failure, exit},
     domain::{JournalRef, Offset},
     env::{
         fs,

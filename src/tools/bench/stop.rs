@@ -5,7 +5,7 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 
-use crate::console::{exit::Failure, signals};
+use crate::console::{Failure, signals};
 
 /// Whether a signal has asked to stop.
 #[derive(Debug, Clone)]

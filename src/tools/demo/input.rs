@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    console::exit::{self, Failure},
+    console::{Failure, exit},
     env::fs,
 };
 

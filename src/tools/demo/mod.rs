@@ -18,10 +18,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::console::{
-    Context,
-    exit::{Exit, Failure},
-};
+use crate::console::{Context, Exit, Failure};
 
 /// The job's name in the cluster.
 const JOB: &str = "wordcount";

@@ -10,11 +10,7 @@ use tokio::process::Child;
 use super::super::dev::{self, DevNode, Layout};
 use crate::{
     client::Client,
-    console::{
-        Context,
-        exit::{self, Exit, Failure},
-        signals,
-    },
+    console::{Context, Exit, Failure, exit, signals},
     domain::NodeId,
     env::{
         fs, rng,

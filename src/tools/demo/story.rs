@@ -26,10 +26,7 @@ use crate::{
         Client,
         restore::{RestoreOptions, RestoreReport},
     },
-    console::{
-        Context,
-        exit::{self, Exit, Failure},
-    },
+    console::{Context, Exit, Failure, exit},
     domain::{CheckpointId, NodeId, RestorePoint, WorkerName, WorkerRef},
     env::{
         fs, task,

@@ -9,10 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{JOB, wordcount::WordCount};
 use crate::{
     client::{JournaledDir, JournaledDirOptions},
-    console::{
-        Context,
-        exit::{self, Exit, Failure},
-    },
+    console::{Context, Exit, Failure, exit},
     domain::{CheckpointId, WorkerName, WorkerRef},
     env::{
         fs,

@@ -16,11 +16,8 @@ use serde::Serialize;
 use crate::{
     client::Client,
     console::{
-        Context,
-        exit::{Exit, Failure},
-        output::{Column, or_dash, stderr_is_terminal, table},
-        progress::Progress,
-        signals,
+        Column, Context, Exit, Failure, Progress, or_dash, output::stderr_is_terminal, signals,
+        table,
     },
     env::time::{self, Instant},
     pb,

@@ -12,11 +12,7 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use super::ports::{Layout, write_file};
 use crate::{
-    console::{
-        Context,
-        exit::{self, Failure},
-        lifeline::UNTIL_STDIN_CLOSES,
-    },
+    console::{Context, Failure, exit, lifeline::UNTIL_STDIN_CLOSES},
     env::{fs, time},
     health::words::quoted,
 };

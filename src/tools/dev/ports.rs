@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     client::DEFAULT_PORT,
-    console::exit::{self, Failure},
+    console::{Failure, exit},
     env::{fs, rng},
 };
 

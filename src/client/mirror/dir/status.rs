@@ -1,6 +1,6 @@
 //! The status of a mirror. The tasks of the files write it; whoever shows it reads it.
 
-use std::{collections::BTreeMap, sync::MutexGuard};
+use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
@@ -143,10 +143,6 @@ impl Default for Board {
 }
 
 impl Board {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
-    }
-
     pub(super) fn news(&self) -> watch::Receiver<u64> {
         self.news.subscribe()
     }
@@ -158,7 +154,7 @@ impl Board {
 
     /// The current status.
     pub(super) fn snapshot(&self) -> MirrorSnapshot {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         let files = inner.files.iter().map(|(name, tracked)| {
             let mut status = tracked.status.clone();
             if let Some(stream) = &tracked.stream {
@@ -181,7 +177,7 @@ impl Board {
 
     /// Records that a file was found, or has another length.
     pub(super) fn seen(&self, name: &JournalName, kind: JournalKind, local: Offset) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         if let Some(tracked) = inner.files.get_mut(name) {
             tracked.status.local = local;
             return;
@@ -205,28 +201,28 @@ impl Board {
 
     /// Records how much of a file's journal the cluster has.
     pub(super) fn durable(&self, name: &JournalName, tail: Offset) {
-        if let Some(tracked) = self.inner().files.get_mut(name) {
+        if let Some(tracked) = self.inner.lock().files.get_mut(name) {
             tracked.status.durable = tracked.status.durable.max(tail);
         }
     }
 
     /// Records how far a file is compared with what the cluster has.
     pub(super) fn compared(&self, name: &JournalName, to: Offset, tail: Offset) {
-        if let Some(tracked) = self.inner().files.get_mut(name) {
+        if let Some(tracked) = self.inner.lock().files.get_mut(name) {
             tracked.compared = Some((to.0, tail.0));
         }
     }
 
     /// How many bytes are compared of those that the cluster has, of all files that are being compared; `None` if there are none.
     pub(super) fn comparison(&self) -> Option<(u64, u64)> {
-        let inner = self.inner();
+        let inner = self.inner.lock();
         let compared = inner.files.values().filter_map(|tracked| tracked.compared);
         compared.reduce(|sum, next| (sum.0 + next.0, sum.1 + next.1))
     }
 
     /// Replaces a part of the status, and tells so if that is another one now.
     fn replace<T: PartialEq>(&self, part: impl FnOnce(&mut Inner) -> &mut T, new: T) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         let known = part(&mut inner);
         if *known != new {
             *known = new;
@@ -242,7 +238,7 @@ impl Board {
 
     /// Records a file's new phase, and keeps the progress of its last stream.
     pub(super) fn phase(&self, name: &JournalName, phase: FilePhase, stream: Option<AppendWatch>) {
-        if let Some(tracked) = self.inner().files.get_mut(name) {
+        if let Some(tracked) = self.inner.lock().files.get_mut(name) {
             for stream in tracked.stream.iter().chain(&stream) {
                 let durable = stream.progress().durable;
                 tracked.status.durable = tracked.status.durable.max(durable);
@@ -269,20 +265,21 @@ impl Board {
 
     /// How many files match the pattern and are not mirrored.
     pub(super) fn refused_count(&self) -> usize {
-        self.inner().refused_count
+        self.inner.lock().refused_count
     }
 
     /// Records that a file is gone from the directory, which is no fault: what the cluster has of it is all there will be.
     pub(super) fn gone(&self, name: &JournalName) {
         self.phase(name, FilePhase::Durable, None);
-        if let Some(tracked) = self.inner().files.get_mut(name) {
+        if let Some(tracked) = self.inner.lock().files.get_mut(name) {
             tracked.status.local = tracked.status.durable;
             tracked.is_gone = true;
         }
     }
 
     pub(super) fn is_gone(&self, name: &JournalName) -> bool {
-        self.inner()
+        self.inner
+            .lock()
             .files
             .get(name)
             .is_some_and(|tracked| tracked.is_gone)
@@ -290,7 +287,7 @@ impl Board {
 
     /// Drops the status of a file whose mirror starts anew.
     pub(super) fn forget(&self, name: &JournalName) {
-        self.inner().files.remove(name);
+        self.inner.lock().files.remove(name);
     }
 
     /// Records the journals whose files were never seen here.
@@ -299,7 +296,7 @@ impl Board {
     }
 
     pub(super) fn all_unseen(&self) -> Vec<JournalName> {
-        self.inner().unseen.clone()
+        self.inner.lock().unseen.clone()
     }
 
     /// Records a problem that does not stop the mirror.
@@ -308,12 +305,12 @@ impl Board {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        self.inner().warning.clone()
+        self.inner.lock().warning.clone()
     }
 
     /// Records that the journal of a file that is gone was removed from the cluster.
     pub(super) fn removed(&self, name: JournalName) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         inner.files.remove(&name);
         inner.removed_count += 1;
         if inner.removed.len() < NAMED_MAX {
@@ -330,22 +327,22 @@ impl Board {
 
     /// How many journals were removed.
     pub(super) fn removed_count(&self) -> usize {
-        self.inner().removed_count
+        self.inner.lock().removed_count
     }
 
     /// Which ones, or the first of very many.
     pub(super) fn all_removed(&self) -> Vec<JournalName> {
-        self.inner().removed.clone()
+        self.inner.lock().removed.clone()
     }
 
     /// The files that are gone, and whose journals are still needed.
     pub(super) fn all_held(&self) -> Vec<GoneFile> {
-        self.inner().held.clone()
+        self.inner.lock().held.clone()
     }
 
     /// Records that the worker is open, or why it could not be opened yet.
     pub(super) fn worker(&self, opened: Result<bool, &ClientError>) {
-        let mut inner = self.inner();
+        let mut inner = self.inner.lock();
         match opened {
             Ok(is_new) => (inner.worker_is_new, inner.outage) = (is_new, None),
             Err(error) => inner.outage = Some(error.to_string()),

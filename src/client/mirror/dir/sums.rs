@@ -19,7 +19,7 @@ use std::{
     collections::BTreeMap,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
     time::UNIX_EPOCH,
 };
 
@@ -97,14 +97,10 @@ impl SentSums {
                 known: Mutex::default(),
                 saving: tokio::sync::Mutex::default(),
             };
-            sums.known().earlier = sums.saved().1;
+            sums.known.lock().earlier = sums.saved().1;
             Arc::new(sums)
         })
         .await
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
     }
 
     /// The text of the file and its lines; none, if it is missing, damaged, or about another cluster or directory.
@@ -119,7 +115,7 @@ impl SentSums {
 
     /// What was sent of a file to the journal with this history.
     pub(super) fn get(&self, name: &JournalName, history: History) -> Option<Line> {
-        let known = self.known();
+        let known = self.known.lock();
         let line = known
             .own
             .get(name)
@@ -131,14 +127,14 @@ impl SentSums {
         let was_open = self
             .get(name, line.history)
             .is_some_and(|line| line.is_open);
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.has_news |= !was_open;
         known.own.insert(name.clone(), Some(line));
     }
 
     /// Notes that the journal of this name is no copy of a file here.
     pub(super) fn forget(&self, name: &JournalName) {
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.has_news = true;
         known.earlier.remove(name);
         known.own.insert(name.clone(), None);
@@ -147,7 +143,7 @@ impl SentSums {
     /// Saves if a journal was opened or forgotten. Callers at the same time share a write. A failure is left to the next [`Self::save`].
     pub(super) async fn save_news(self: &Arc<Self>) {
         let _saving = self.saving.lock().await;
-        if self.known().has_news {
+        if self.known.lock().has_news {
             let sums = self.clone();
             task::blocking(move || sums.write()).await.ok();
         }
@@ -163,7 +159,7 @@ impl SentSums {
     fn write(&self) -> Result<(), ClientError> {
         // Another mirror of this worker may follow other files here.
         let (saved, mut lines) = self.saved();
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.has_news = false;
         known.own.retain(|name, line| match line {
             Some(line) => {

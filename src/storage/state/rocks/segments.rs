@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard, RwLockReadGuard},
+    sync::{Arc, RwLockReadGuard},
 };
 
 use bytes::Bytes;
@@ -105,15 +105,11 @@ impl Segments {
     /// Removes segment files that the database does not mention: a crash came before the record that would have.
     pub(super) fn remove_unknown(&self) -> Result<(), StorageError> {
         for segment in Self::list(&self.dir)? {
-            if !self.known().counts.used.contains_key(&segment) {
+            if !self.known.lock().counts.used.contains_key(&segment) {
                 self.remove(segment)?;
             }
         }
         Ok(())
-    }
-
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock()
     }
 
     fn path(&self, segment: u64) -> PathBuf {
@@ -124,14 +120,14 @@ impl Segments {
     /// cannot be kept, for instance because the log is on another file system.
     pub(super) fn keep(&self, place: &PayloadPlace, data: &[u8]) -> Option<Place> {
         let segment = place.segment();
-        if !self.known().shared.contains(&segment) {
+        if !self.known.lock().shared.contains(&segment) {
             let shared = self.share(place);
             if !matches!(shared, Ok(true)) {
                 tracing::debug!(segment = %place.path().display(), ?shared, "copying what the log has");
                 return None;
             }
         }
-        let mut known = self.known();
+        let mut known = self.known.lock();
         known.shared.insert(segment);
         known.counts.used.entry(segment).or_default();
         known.newest = Some(segment);
@@ -150,7 +146,7 @@ impl Segments {
     /// the data directory that did not preserve hard links.
     fn share(&self, place: &PayloadPlace) -> io::Result<bool> {
         let path = self.path(place.segment());
-        if self.known().counts.used.contains_key(&place.segment()) {
+        if self.known.lock().counts.used.contains_key(&place.segment()) {
             return fs::is_same_file(place.path(), &path);
         }
         fs::link_growing(place.path(), &path)?;
@@ -160,7 +156,7 @@ impl Segments {
 
     /// Reads or changes how much of each segment is used.
     pub(super) fn with_counts<T>(&self, change: impl FnOnce(&mut Counts) -> T) -> T {
-        change(&mut self.known().counts)
+        change(&mut self.known.lock().counts)
     }
 
     /// While this is held, no file is removed.
@@ -232,7 +228,7 @@ impl Segments {
 
     /// Links all segments into the directory of an image, durably.
     pub(super) fn link_into(&self, image: &Path) -> Result<(), StorageError> {
-        let known: Vec<_> = self.known().counts.used.keys().copied().collect();
+        let known: Vec<_> = self.known.lock().counts.used.keys().copied().collect();
         for segment in known {
             let name = image.join(file_name(segment));
             fs::hard_link(self.path(segment), &name).map_err(StorageError::io("link", &name))?;
@@ -255,7 +251,7 @@ impl Segments {
     /// Removes a segment, or gives it back to the log.
     fn remove(&self, segment: u64) -> Result<(), StorageError> {
         let log = {
-            let mut known = self.known();
+            let mut known = self.known.lock();
             known.counts.used.remove(&segment);
             known.shared.remove(&segment);
             known.log.clone()
@@ -273,7 +269,7 @@ impl Segments {
     /// The segments to empty, as [`WORTH_MOVING`] says. The emptiest first, and only as many as [`MOVED_BYTES_MAX`] allows.
     pub(super) fn wasteful(&self) -> Result<BTreeSet<u64>, StorageError> {
         let (used, newest) = {
-            let known = self.known();
+            let known = self.known.lock();
             (known.counts.used.clone(), known.newest)
         };
         let mut sizes = Vec::new();

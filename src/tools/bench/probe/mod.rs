@@ -13,7 +13,7 @@ use super::{
     stop::Stop,
 };
 use crate::{
-    console::exit::{self, Failure},
+    console::{Failure, exit},
     env::{fs, time},
 };
 

@@ -8,7 +8,7 @@ use std::{fmt::Write, path::Path};
 use serde_json::Value;
 
 use crate::{
-    console::exit::{self, Failure},
+    console::{Failure, exit},
     env::fs,
 };
 use chart::{Axis, bars, curves, escape, figure};

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     client::{Client, Floor},
-    console::exit::{Exit, Failure},
+    console::{Exit, Failure},
     domain::JobName,
     env::time::{self, Duration, Instant},
 };

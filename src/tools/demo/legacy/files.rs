@@ -24,7 +24,7 @@ use crate::{
         evlog::{self, Event},
         ops::{self, Op, OpRecord},
     },
-    console::exit::{self, Failure},
+    console::{Failure, exit},
     env::fs,
 };
 

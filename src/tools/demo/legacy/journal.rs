@@ -77,7 +77,7 @@ impl Journal {
 
     /// Appends to the file, and hands the same bytes to the client.
     pub(super) fn append(&self, bytes: Bytes) -> io::Result<()> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         fs::write_all_at(&inner.file, &bytes, inner.length)?;
         let offset = inner.length;
         inner.length += bytes.len() as u64;
@@ -95,7 +95,7 @@ impl Journal {
 
     /// The file's size. Drops the kept writes, because the file holds them.
     pub(super) fn local_size(&self) -> u64 {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.forget();
         inner.length
     }
@@ -103,13 +103,13 @@ impl Journal {
     /// A piece of the file.
     pub(super) fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
-        fs::read_exact_at(&self.lock().file, &mut bytes, offset)?;
+        fs::read_exact_at(&self.inner.lock().file, &mut bytes, offset)?;
         Ok(bytes)
     }
 
     /// Takes the oldest kept write.
     pub(super) fn next(&self) -> Next {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.overflowed {
             return Next::Overflowed;
         }
@@ -125,10 +125,6 @@ impl Journal {
     /// Waits until something was written since the last call, or since the beginning.
     pub(super) async fn written(&self) {
         self.written.notified().await;
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 

@@ -22,10 +22,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::console::{
-    Context,
-    exit::{Exit, Failure},
-};
+use crate::console::{Context, Exit, Failure};
 
 /// Restart and move workers that speak the original's protocol, kill them together with a server, and check that nothing is lost
 #[derive(Debug, Args)]

@@ -17,10 +17,7 @@ use super::{
     talk::{Order, Said},
 };
 use crate::{
-    console::{
-        exit::{self, Exit, Failure},
-        lifeline::UNTIL_STDIN_CLOSES,
-    },
+    console::{Exit, Failure, exit, lifeline::UNTIL_STDIN_CLOSES},
     env::{fs, time},
 };
 

@@ -14,10 +14,7 @@ use super::{
 };
 use crate::{
     client::Client,
-    console::{
-        Context,
-        exit::{self, Exit, Failure},
-    },
+    console::{Context, Exit, Failure, exit},
     domain::{CheckpointId, NodeId},
     env::{fs, time::Instant},
 };

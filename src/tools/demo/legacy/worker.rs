@@ -20,10 +20,7 @@ use super::{
 };
 use crate::{
     codec::evlog::Event,
-    console::{
-        Context,
-        exit::{Exit, Failure},
-    },
+    console::{Context, Exit, Failure},
     env::task,
 };
 
