@@ -54,8 +54,7 @@ impl HeldImage {
     }
 
     fn is_idle(&self) -> bool {
-        let used = *self.used.lock();
-        used.elapsed() >= KEEP
+        self.used.lock().elapsed() >= KEEP
     }
 }
 

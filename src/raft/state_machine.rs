@@ -466,10 +466,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotHandle>>> {
-        let newest = || {
-            let current = self.current.read();
-            current.clone()
-        };
+        let newest = || self.current.read().clone();
         // IMPORTANT: openraft takes for granted that the member then has the log up to this image, and no more.
         let image = self.transfers.current().or_else(newest);
         Ok(image

@@ -32,8 +32,8 @@ fn index_of(image: &Image) -> u64 {
 impl Transfers {
     /// The image to send, if one is on its way already: the oldest, whose receiver has probably the most of it.
     pub fn current(&self) -> Option<Image> {
-        let receivers = self.receivers.lock();
-        receivers
+        self.receivers
+            .lock()
             .values()
             .min_by_key(|image| index_of(image))
             .cloned()
@@ -57,8 +57,7 @@ impl Transfers {
 
     /// Takes the image that a member has refused, to look whether it is damaged here.
     pub fn take_doubted(&self) -> Option<SnapshotHandle> {
-        let mut doubted = self.doubted.lock();
-        doubted.take()
+        self.doubted.lock().take()
     }
 
     /// Forgets the image for a member that does not take it.

@@ -59,10 +59,20 @@ impl Gate {
         if self.durable() >= end || planted::has(Bug::GateOpensEarly) {
             return Ok(());
         }
-        if let Some(journal) = self.journal.upgrade() {
-            journal.send();
-        }
-        let (began, durable) = (time::Instant::now(), self.mirror.wait_durable(end));
+        let began = time::Instant::now();
+        let durable = async {
+            // While one append is on its way, the next gathers the changes of all answers. They are sent after 2 ms in any case.
+            let sent = self.mirror.announced();
+            if sent < end {
+                self.mirror.wait_durable(sent).await?;
+                if self.mirror.announced() < end
+                    && let Some(journal) = self.journal.upgrade()
+                {
+                    journal.send();
+                }
+            }
+            self.mirror.wait_durable(end).await
+        };
         match self.sync_timeout {
             Some(timeout) => time::timeout(timeout, durable).await?,
             None => durable.await,

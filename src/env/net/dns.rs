@@ -64,15 +64,15 @@ pub(super) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
 }
 
 pub(super) fn is_known(authority: &str) -> bool {
-    let names = NAMES.lock();
-    names
+    NAMES
+        .lock()
         .get(authority)
         .is_some_and(|it| !it.borrow().addresses.is_empty())
 }
 
 pub(super) fn is_awaited(authority: &str) -> bool {
-    let names = NAMES.lock();
-    names
+    NAMES
+        .lock()
         .get(authority)
         .map(watch::Sender::borrow)
         .is_some_and(|it| it.is_asked && it.addresses.is_empty())
