@@ -8,10 +8,7 @@
 //! | include some of a retired cluster | leaves those out |
 //! | are all of one other cluster | moves to it if it is at an endpoint or has retired its own, unless that is the one that its own has replaced |
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, MutexGuard},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tonic::{Request, Status, service::Interceptor};
 
@@ -51,32 +48,29 @@ struct Known {
 }
 
 impl Choice {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock()
-    }
-
     /// The id of the cluster, once there is one.
     pub(super) fn cluster(&self) -> Option<String> {
-        self.known().cluster.clone()
+        self.0.lock().cluster.clone()
     }
 
     /// Whether calls may be sent without asking all nodes first.
     pub(super) fn is_settled(&self) -> bool {
-        let known = self.known();
+        let known = self.0.lock();
         known.cluster.is_some() && known.conflict.is_none() && !known.is_in_doubt
     }
 
     pub(super) fn has_conflict(&self) -> bool {
-        self.known().conflict.is_some()
+        self.0.lock().conflict.is_some()
     }
 
     pub(super) fn doubt(&self) {
-        self.known().is_in_doubt = true;
+        self.0.lock().is_in_doubt = true;
     }
 
     /// Whether a node is of the chosen cluster, or none is chosen yet.
     pub(super) fn admits(&self, status: &pb::StatusResponse) -> bool {
-        self.known()
+        self.0
+            .lock()
             .cluster
             .as_ref()
             .is_none_or(|id| *id == status.cluster_id)
@@ -84,7 +78,7 @@ impl Choice {
 
     /// Why the node at `address` is left out, if it is.
     pub(super) fn foreign(&self, address: &str) -> Option<String> {
-        let known = self.known();
+        let known = self.0.lock();
         let (own, other) = (known.cluster.as_ref()?, known.clusters.get(address)?);
         (own != other)
             .then(|| format!("it belongs to another cluster, {other}, and this client uses {own}"))
@@ -92,7 +86,7 @@ impl Choice {
 
     /// Refuses a call to the node at `address` that must not be sent.
     pub(super) fn check(&self, address: &str) -> Result<(), Status> {
-        if let Some(why) = self.known().conflict.clone() {
+        if let Some(why) = self.0.lock().conflict.clone() {
             return Err(unavailable(ErrorCode::TwoClusters, why));
         }
         self.foreign(address)
@@ -105,7 +99,7 @@ impl Choice {
         nodes.retain(|node| {
             !node.status.cluster_id.is_empty() && node.status.state() != pb::NodeState::Waiting
         });
-        let mut known = self.known();
+        let mut known = self.0.lock();
         let clusters = nodes
             .iter()
             .map(|node| (node.address.to_owned(), node.status.cluster_id.clone()));

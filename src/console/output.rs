@@ -1,7 +1,6 @@
 //! The only place that prints: data to stdout, messages to stderr.
 
 use std::{
-    borrow::Cow,
     collections::BTreeMap,
     io::{self, IsTerminal, Write},
     os::fd::AsFd,
@@ -19,6 +18,7 @@ use tracing::Level;
 use unicode_width::UnicodeWidthStr;
 
 use super::{exit::Failure, log};
+pub(crate) use crate::domain::text::plain;
 pub(crate) use crate::health::words::counted;
 use crate::{
     client::Effect,
@@ -236,22 +236,6 @@ fn failure_text(failure: &Failure) -> String {
         text.push_str(&plain(step));
     }
     text
-}
-
-/// Removes control characters from text that comes from elsewhere: a journal or a worker must not control the terminal.
-pub(crate) fn plain(text: &str) -> Cow<'_, str> {
-    if !text.contains(char::is_control) {
-        return text.into();
-    }
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown.into()
 }
 
 fn failure_json(failure: &Failure) -> serde_json::Value {

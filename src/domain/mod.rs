@@ -22,6 +22,8 @@ pub mod rejected;
 pub mod retention;
 pub mod size;
 pub mod state;
+#[cfg(feature = "cli")]
+pub(crate) mod text;
 pub mod token;
 pub mod version;
 pub(crate) mod wire;

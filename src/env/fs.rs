@@ -4,10 +4,7 @@
 //! only after [`sync_dir`] of its directory; its bytes are there only after a sync of the file. Sync the directory
 //! before a renamed file is opened under its new name: the simulated disk binds a handle to a name.
 
-use std::ffi::OsString;
-use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::{ffi::OsString, io, os::unix::fs::FileExt, path::Path};
 
 #[cfg(not(sim))]
 use std::fs as disk;
@@ -648,5 +645,13 @@ mod tests {
     #[test]
     fn there_is_room_in_the_temporary_directory() {
         assert!(available_bytes(tempfile::tempdir().unwrap().path()).unwrap() > 0);
+    }
+}
+
+/// The result of a removal, for which it is no failure that there was nothing to remove.
+pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }

@@ -65,9 +65,7 @@ impl Drop for HeldImage {
 }
 
 fn remove(dir: &Path) {
-    if let Err(error) = fs::remove_dir_all(dir)
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = fs::unless_missing(fs::remove_dir_all(dir)) {
         tracing::warn!(dir = %dir.display(), %error, "cannot remove the image of a backup; the next start does");
     }
 }

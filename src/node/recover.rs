@@ -320,12 +320,8 @@ impl StoppedNode {
         let identity = self.dir.begin_recovery(rng::u128())?;
         // What members of the lost cluster have promised each other binds nobody here.
         let promises = self.dir.promises_path();
-        match fs::remove_file(&promises) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(StorageError::io("remove", &promises)(error).into());
-            }
-            _ => {}
-        }
+        fs::unless_missing(fs::remove_file(&promises))
+            .map_err(StorageError::io("remove", &promises))?;
         let (dir, readable, applied) = (self.dir, self.readable, self.applied);
         let prepared = task::blocking(move || {
             dir.take_back()?;

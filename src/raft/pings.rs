@@ -122,10 +122,6 @@ impl Pings {
         Ok(())
     }
 
-    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, Pinged>> {
-        self.0.others.lock()
-    }
-
     pub(super) fn clocks(&self) -> MutexGuard<'_, Clocks> {
         self.0.clocks.lock()
     }
@@ -136,11 +132,11 @@ impl Pings {
 
     /// What is known of another member.
     pub(super) fn of(&self, node: NodeId) -> Pinged {
-        self.others().get(&node).copied().unwrap_or_default()
+        self.0.others.lock().get(&node).copied().unwrap_or_default()
     }
 
     fn update(&self, node: NodeId, change: impl FnOnce(&mut Pinged)) {
-        let mut others = self.others();
+        let mut others = self.0.others.lock();
         if others.len() < MEMBERS_MAX * 2 || others.contains_key(&node) {
             change(others.entry(node).or_default());
         }
@@ -148,7 +144,10 @@ impl Pings {
 
     /// Forgets all but these other members.
     pub(super) fn keep(&self, members: &[NodeId]) {
-        self.others().retain(|node, _| members.contains(node));
+        self.0
+            .others
+            .lock()
+            .retain(|node, _| members.contains(node));
         self.clocks()
             .tick(time::unix_millis(), members.iter().copied());
     }
@@ -314,7 +313,7 @@ impl Pings {
 
     /// Which disks and links are slow, as far as their members answer.
     pub(super) fn slowness(&self) -> Vec<String> {
-        let mut members = self.others().clone();
+        let mut members = self.0.others.lock().clone();
         members.retain(|_, known| known.has_answered(ANSWER_WITHIN));
         members.entry(self.me()).or_default().sync = self.0.wal.sync_time();
         let slow = |way: &str, time: fn(&Pinged) -> Duration| {

@@ -111,7 +111,7 @@ impl SnapshotHandle {
     /// When a file cannot be read.
     pub fn files(&self) -> io::Result<Vec<pb::SnapshotFile>> {
         // Locked while reading, so that two members that are sent the image do not have it read twice.
-        let mut known = self.known();
+        let mut known = self.inner.known.lock();
         let mut files = Vec::new();
         for name in fs::list_dir(&self.inner.dir)? {
             let name = name
@@ -156,16 +156,12 @@ impl SnapshotHandle {
 
     /// Takes over the checksums of the files that this image shares with an older one, so that they are not read again.
     pub fn inherit(&self, older: &Self) {
-        let known = older.known().clone();
+        let known = older.inner.known.lock().clone();
         let is_shared = |name: &str| {
             fs::is_same_file(&self.dir().join(name), &older.dir().join(name)).unwrap_or(false)
         };
         let shared = known.into_iter().filter(|(name, _)| is_shared(name));
-        self.known().extend(shared);
-    }
-
-    fn known(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, pb::SnapshotFile>> {
-        self.inner.known.lock()
+        self.inner.known.lock().extend(shared);
     }
 }
 
@@ -182,9 +178,7 @@ impl Drop for Inner {
 
 /// Removes a directory that nobody needs any more. A failure costs only space, so it is logged.
 pub fn remove_dir_all(dir: &Path) {
-    if let Err(error) = fs::remove_dir_all(dir)
-        && error.kind() != io::ErrorKind::NotFound
-    {
+    if let Err(error) = fs::unless_missing(fs::remove_dir_all(dir)) {
         tracing::warn!(dir = %dir.display(), %error, "cannot remove an old snapshot; its space is not freed");
     }
 }

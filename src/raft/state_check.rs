@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
 };
 
 use crate::{domain::NodeId, env::sync::Mutex, pb};
@@ -70,20 +70,16 @@ fn add(samples: &mut Samples, sample: (u64, u64)) {
 }
 
 impl StateCheck {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock()
-    }
-
     /// Takes a sample.
     pub(super) fn applied(&self, log_index: u64, hash: u64) {
         if log_index > 0 {
-            add(&mut self.known().own, (log_index, hash));
+            add(&mut self.0.lock().own, (log_index, hash));
         }
     }
 
     /// What to tell the leader.
     pub(super) fn newest(&self) -> Vec<pb::StateSample> {
-        let known = self.known();
+        let known = self.0.lock();
         let newest = known.own.iter().rev().take(TOLD_AT_ONCE);
         newest
             .map(|(log_index, hash)| pb::StateSample {
@@ -98,7 +94,7 @@ impl StateCheck {
         let samples = samples.into_iter().take(TOLD_AT_ONCE);
         let samples = samples.map(|sample| (sample.log_index, sample.hash));
         let samples: Samples = samples.collect();
-        let mut known = self.known();
+        let mut known = self.0.lock();
         if samples.is_empty() {
             known.differ.remove(&from); // it has begun anew
         }
@@ -107,7 +103,8 @@ impl StateCheck {
 
     /// Where a member differs, for the leader to tell it; 0: nowhere.
     pub(super) fn differs_at(&self, member: NodeId) -> u64 {
-        self.known()
+        self.0
+            .lock()
             .differ
             .get(&member)
             .copied()
@@ -116,23 +113,23 @@ impl StateCheck {
 
     /// Takes in what the leader said of this node.
     pub(super) fn told(&self, differs_at: u64) {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         known.told = Some(differs_at).filter(|at| *at > 0 && !known.own.is_empty());
     }
 
     /// Where this node differs from a majority, as its leader said.
     pub(super) fn told_to_differ(&self) -> Option<u64> {
-        self.known().told
+        self.0.lock().told
     }
 
     /// Where no majority agrees, as this node found while it led.
     pub(super) fn split_at(&self) -> Option<u64> {
-        self.known().split_at
+        self.0.lock().split_at
     }
 
     /// Compares the voters, `me` among them, at the newest index that a majority has reached.
     pub(super) fn compare(&self, me: NodeId, voters: &[NodeId]) -> StateVerdict {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         known.others.retain(|node, _| voters.contains(node));
         let of = |node: &NodeId| {
             let samples = if *node == me {

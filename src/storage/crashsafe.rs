@@ -1,6 +1,5 @@
 //! Replaces small files so that a crash leaves either the old content or the new one.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use super::StorageError;
@@ -34,12 +33,7 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
 
 /// Removes a directory with all that is in it; does nothing if there is none.
 pub fn remove_dir(path: &Path) -> Result<(), StorageError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(StorageError::io("remove", path)(error))
-        }
-        _ => Ok(()),
-    }
+    fs::unless_missing(fs::remove_dir_all(path)).map_err(StorageError::io("remove", path))
 }
 
 /// Makes the creation, renaming or removal of `path` durable.

@@ -9,7 +9,10 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 
 use super::replay::{Applied, PathMap, ReplayError, Replayer};
-use crate::codec::ops::{OpError, OpReader, RawRecord, Record, Tail};
+use crate::codec::{
+    legacy::python_repr,
+    ops::{OpError, OpReader, RawRecord, Record, Tail},
+};
 
 /// Bytes read from the journal at a time.
 const READ_BYTES: usize = 64 * 1024;
@@ -186,7 +189,7 @@ fn line(record: &RawRecord) -> Vec<u8> {
     let strings: Vec<String> = record
         .strings
         .iter()
-        .map(|string| python_string(string))
+        .map(|string| python_repr(string))
         .collect();
     format!(
         "version={} op={} tag={} ints=[{}] strings=[{}]\n",
@@ -205,33 +208,6 @@ fn python_int(int: u64) -> String {
         Ok(int) => int.to_string(),
         Err(_) => format!("{int}L"),
     }
-}
-
-/// Formats like `repr` of a Python 2 `str`: single quotes, unless the string has some and no double ones.
-fn python_string(string: &[u8]) -> String {
-    let quote = if string.contains(&b'\'') && !string.contains(&b'"') {
-        '"'
-    } else {
-        '\''
-    };
-    let mut shown = String::with_capacity(string.len() + 2);
-    shown.push(quote);
-    for byte in string {
-        match *byte {
-            b'\t' => shown.push_str("\\t"),
-            b'\n' => shown.push_str("\\n"),
-            b'\r' => shown.push_str("\\r"),
-            b'\\' => shown.push_str("\\\\"),
-            byte if char::from(byte) == quote => {
-                shown.push('\\');
-                shown.push(quote);
-            }
-            byte @ b' '..=b'~' => shown.push(char::from(byte)),
-            byte => shown.push_str(&format!("\\x{byte:02x}")),
-        }
-    }
-    shown.push(quote);
-    shown
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ mod fetch;
 mod job;
 mod legacy;
 mod listed;
-mod lock;
+
 pub(crate) mod mounts;
 mod native;
 mod options;

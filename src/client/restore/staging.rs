@@ -23,9 +23,9 @@ use crate::{
     client::{
         ClientError,
         files::{sync_dir, sync_tree_on},
-        identity::DirectoryLock,
+        identity::{DirectoryLock, LOCK_FILE},
         local_journal::{SEGMENT_BYTES, Segments},
-        restore::lock::lock_if_used,
+        volume::format,
     },
     codec::ops::padding_heads,
     domain::{Epoch, JournalName, Offset, OffsetRange, TakenOver},
@@ -286,6 +286,22 @@ pub(super) fn around(padding: OffsetRange, tail: Offset) -> [OffsetRange; 2] {
 /// Whether a restore ended while it put files into the target one by one, so that some of them are there.
 pub(super) fn is_half_installed(place: &Numbered) -> Result<bool, ClientError> {
     Ok(unfinished(place)?.iter().any(|path| was_installing(path)))
+}
+
+/// Locks a directory that a worker or `run` has used before; returns `None` if there is none, or neither ever used it.
+pub(super) fn lock_if_used(directory: &Path) -> Result<Option<DirectoryLock>, ClientError> {
+    if format::volume_in(directory).is_some() {
+        let path = directory.join(format::RUN_DIR);
+        let lock = DirectoryLock::on(fs::open(&path), &path, directory)?;
+        // A `run` that was killed with its container, or a host that went down, has left it sealed.
+        #[cfg(feature = "cli")]
+        crate::client::volume::seal::lift_all(directory)
+            .map_err(|error| ClientError::local("unseal", directory, error))?;
+        return Ok(Some(lock));
+    }
+    let path = directory.join(LOCK_FILE);
+    let is_used = fs::exists(&path).map_err(|error| ClientError::local("look at", path, error))?;
+    is_used.then(|| DirectoryLock::take(directory)).transpose()
 }
 
 /// Staging directories of restores that are no longer running.

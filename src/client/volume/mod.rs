@@ -12,6 +12,10 @@
 
 #[cfg(feature = "cli")]
 mod copy;
+#[cfg_attr(
+    not(feature = "cli"),
+    allow(unused, reason = "only `run` writes a volume")
+)]
 pub(crate) mod format;
 #[cfg(feature = "cli")]
 mod lease;

@@ -16,6 +16,7 @@ mod listing;
 mod number;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+pub(crate) use number::python_repr;
 
 pub use listing::{Listed, listing};
 pub use number::Number;

@@ -81,7 +81,7 @@ fn trim(mut text: &[u8]) -> &[u8] {
 }
 
 /// Formats a byte string as Python 2 does.
-fn python_repr(text: &[u8]) -> String {
+pub(crate) fn python_repr(text: &[u8]) -> String {
     let quote = if text.contains(&b'\'') && !text.contains(&b'"') {
         '"'
     } else {

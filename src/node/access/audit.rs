@@ -1,11 +1,6 @@
 //! The audit log: one line with who, from where, what and the outcome.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, MutexGuard},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use crate::{
     codec::wire::detail_of,
@@ -92,16 +87,12 @@ struct Period {
 }
 
 impl Refusals {
-    fn period(&self) -> MutexGuard<'_, Period> {
-        self.0.lock()
-    }
-
     pub(in crate::node) fn log(&self, peer: &Peer, what: &str, why: &str) {
         let source = (
             peer.address.map(|address| address.ip()),
             peer.certificate.as_ref().map(|known| known.serial.clone()),
         );
-        let mut period = self.period();
+        let mut period = self.0.lock();
         period.since.get_or_insert_with(Instant::now);
         if period.logged.get(&source) >= Some(&OF_ONE_MAX)
             || period.logged.values().sum::<u32>() >= OF_ALL_MAX
@@ -115,7 +106,7 @@ impl Refusals {
 
     /// Ends a period that is over.
     pub(super) fn report_suppressed(&self) {
-        let mut period = self.period();
+        let mut period = self.0.lock();
         if period.since.is_some_and(|since| since.elapsed() >= PERIOD) {
             let Period { suppressed, .. } = std::mem::take(&mut *period);
             if suppressed > 0 {

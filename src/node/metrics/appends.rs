@@ -1,7 +1,7 @@
 //! How long appends take from received to durable: since the start for Prometheus, and period by period for the status page.
 //! A batch takes the lock once, and no task runs.
 
-use std::{collections::VecDeque, fmt, sync::MutexGuard, time::Duration};
+use std::{collections::VecDeque, fmt, time::Duration};
 
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet},
@@ -108,10 +108,6 @@ struct Recorded {
 pub(in crate::node) struct Appends(Mutex<Recorded>);
 
 impl Appends {
-    fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.0.lock()
-    }
-
     /// Counts the appends of a log entry: when each was received, and its bytes.
     pub(in crate::node) fn record(
         &self,
@@ -123,7 +119,7 @@ impl Appends {
         for (received_at, bytes) in appends {
             tally.observe(now - received_at, bytes);
         }
-        let Recorded { total, periods } = &mut *self.lock();
+        let Recorded { total, periods } = &mut *self.0.lock();
         total.add(&tally.counts, tally.bytes);
         total.took += tally.took;
         if let Some(last) = periods.back_mut().filter(|last| last.number == number) {
@@ -142,13 +138,13 @@ impl Appends {
     }
 
     pub(super) fn total(&self) -> Tally {
-        self.lock().total
+        self.0.lock().total
     }
 
     /// Adds the periods that are over to a status.
     pub(in crate::node) fn describe(&self, status: &mut pb::StatusResponse) {
         let current = current_period();
-        for period in &self.lock().periods {
+        for period in &self.0.lock().periods {
             let periods_ago = current.saturating_sub(period.number);
             if periods_ago >= SETTLED_AFTER {
                 status.settled_index = period.log_index;

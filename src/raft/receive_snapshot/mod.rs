@@ -127,7 +127,7 @@ impl SnapshotReceiver {
     /// What this node does, or needs, to get the snapshot without which it cannot follow. `None` if it needs none: it has applied
     /// the log up to `applied`.
     pub(super) fn progress(&self, applied: u64) -> Option<String> {
-        let progress = self.lock_progress();
+        let progress = self.progress.lock();
         let progress = progress
             .as_ref()
             .filter(|known| applied < known.image.index)?;
@@ -136,18 +136,14 @@ impl SnapshotReceiver {
 
     /// Whether this node has no room for the snapshot without which it cannot follow.
     pub(super) fn lacks_room(&self, applied: u64) -> bool {
-        let progress = self.lock_progress();
+        let progress = self.progress.lock();
         progress.as_ref().is_some_and(|known| {
             applied < known.image.index && matches!(known.step, Step::NoRoom(_))
         })
     }
 
-    fn lock_progress(&self) -> std::sync::MutexGuard<'_, Option<Progress>> {
-        self.progress.lock()
-    }
-
     fn note(&self, manifest: &pb::SnapshotManifest, step: Step) {
-        *self.lock_progress() = Some(Progress {
+        *self.progress.lock() = Some(Progress {
             image: offered(manifest),
             from: sender(manifest),
             bytes: manifest.files.iter().map(|file| file.bytes).sum(),
@@ -218,7 +214,7 @@ impl SnapshotReceiver {
         if let Some(incoming) = current.take() {
             remove_dir_all(incoming.dir());
         }
-        let before = self.lock_progress().as_ref().map(|known| known.step);
+        let before = self.progress.lock().as_ref().map(|known| known.step);
         self.note(manifest, Step::NoRoom(needed - available));
         let why = self.progress(0).unwrap_or_default();
         // Once: the leader goes on to offer it.
@@ -276,7 +272,7 @@ impl SnapshotReceiver {
             })
         });
         let received = handed_out.await.map_err(io_failed)?;
-        *self.lock_progress() = None;
+        *self.progress.lock() = None;
         Ok(Some(received))
     }
 
@@ -352,7 +348,7 @@ impl SnapshotReceiver {
     }
 
     fn arrived(&self, bytes: u64) {
-        if let Some(progress) = self.lock_progress().as_mut()
+        if let Some(progress) = self.progress.lock().as_mut()
             && let Step::Receiving(received) = &mut progress.step
         {
             *received += bytes;

@@ -1,6 +1,6 @@
 //! The journals of which a store has met damaged bytes: nothing of those is served, and the node refills them from other members.
 
-use std::{collections::BTreeSet, sync::MutexGuard};
+use std::collections::BTreeSet;
 
 use crate::{domain::JournalId, env::sync::Mutex, storage::StorageError};
 
@@ -9,12 +9,8 @@ use crate::{domain::JournalId, env::sync::Mutex, storage::StorageError};
 pub(super) struct Quarantine(Mutex<BTreeSet<JournalId>>);
 
 impl Quarantine {
-    fn journals(&self) -> MutexGuard<'_, BTreeSet<JournalId>> {
-        self.0.lock()
-    }
-
     pub(super) fn add(&self, journal: JournalId) {
-        self.journals().insert(journal);
+        self.0.lock().insert(journal);
     }
 
     /// Adds a journal whose last chunk before a cut is damaged. The cut goes on without that chunk, for other members have
@@ -27,10 +23,10 @@ impl Quarantine {
     }
 
     pub(super) fn list(&self) -> Vec<JournalId> {
-        self.journals().iter().copied().collect()
+        self.0.lock().iter().copied().collect()
     }
 
     pub(super) fn remove(&self, journal: JournalId) {
-        self.journals().remove(&journal);
+        self.0.lock().remove(&journal);
     }
 }

@@ -212,12 +212,8 @@ pub(super) fn is_epoch_file(name: &[u8]) -> bool {
 pub fn forget(directory: &Path, worker: &WorkerRef) -> Result<(), ClientError> {
     for name in [file_name(worker), sums_file_name(worker)] {
         let path = directory.join(name);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(ClientError::local("remove", path, error));
-            }
-            _ => {}
-        }
+        fs::unless_missing(fs::remove_file(&path))
+            .map_err(|error| ClientError::local("remove", path, error))?;
     }
     Ok(())
 }

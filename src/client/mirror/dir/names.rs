@@ -5,7 +5,7 @@ use std::{ffi::OsStr, fmt, os::unix::ffi::OsStrExt, str::FromStr};
 use super::epoch;
 use crate::{
     client::identity,
-    domain::{JournalKind, JournalName, legacy},
+    domain::{JournalKind, JournalName, legacy, text::plain},
 };
 
 /// Longest pattern, in bytes: the same as for names.
@@ -114,18 +114,10 @@ pub(super) fn named(pattern: &NamePattern, name: &OsStr) -> Named {
 
 /// Escapes a name so that it can be shown and kept, whatever bytes it has.
 pub(super) fn shown(name: &OsStr) -> String {
-    let Some(text) = name.to_str() else {
-        return name.as_bytes().escape_ascii().to_string();
-    };
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
+    match name.to_str() {
+        Some(text) => plain(text).into_owned(),
+        None => name.as_bytes().escape_ascii().to_string(),
     }
-    shown
 }
 
 #[cfg(test)]

@@ -30,10 +30,10 @@ use crate::{
         replay::PathMap,
         restore::{
             listed::Listed,
-            lock::lock_if_used,
             mounts,
             options::RestoreOptions,
             owner::{Created, Owner, make_dir, nearest},
+            staging::lock_if_used,
             staging::{Numbered, remove},
         },
         volume::format,

@@ -24,7 +24,6 @@ const TARGET_BYTES_MAX: usize = 4096;
 pub(crate) enum Content {
     /// Destroys the volume, and needs no space.
     Move,
-    #[cfg(feature = "cli")]
     Copy,
 }
 

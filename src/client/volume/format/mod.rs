@@ -22,10 +22,8 @@ use std::{
     sync::Arc,
 };
 
-#[cfg(feature = "cli")]
 pub(crate) use export::read_data;
 pub(crate) use export::{Content, export};
-#[cfg(feature = "cli")]
 pub(crate) use slots::Slot;
 pub(crate) use slots::{Inode, Name};
 
@@ -48,7 +46,6 @@ pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
 /// The inode of the top directory.
 pub(crate) const ROOT: usize = 1;
 
-#[cfg(feature = "cli")]
 pub(crate) fn journal_name() -> JournalName {
     JournalName::new(JOURNAL).expect("a valid name")
 }
@@ -105,7 +102,6 @@ impl Tree {
     }
 
     /// What an error of [`Tree::load`] says about the volume, without its path.
-    #[cfg(feature = "cli")]
     pub(crate) fn damage(error: &ClientError) -> String {
         match error {
             ClientError::Local { source, .. } => source.to_string(),

@@ -10,9 +10,7 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use bytes::Buf;
-#[cfg(feature = "cli")]
-use bytes::BufMut;
+use bytes::{Buf, BufMut};
 use rustix::fs::{FileType, Timespec};
 
 use crate::{client::local_journal::blocks, env::fs};
@@ -28,11 +26,9 @@ pub(crate) trait Slot: Sized {
 
     fn decode(body: &[u8]) -> Option<Self>;
 
-    #[cfg(feature = "cli")]
     fn body(&self) -> Vec<u8>;
 
     /// The bytes that fill a slot, or free it.
-    #[cfg(feature = "cli")]
     fn encode(content: Option<&Self>) -> Vec<u8> {
         let body = content.map(Self::body).unwrap_or_default();
         let length = u16::try_from(body.len()).expect("a body fits its slot");
@@ -88,7 +84,6 @@ impl Slot for Inode {
         })
     }
 
-    #[cfg(feature = "cli")]
     fn body(&self) -> Vec<u8> {
         let mut body = [self.mode, self.user, self.group, self.device]
             .map(u32::to_be_bytes)
@@ -136,7 +131,6 @@ impl Slot for Name {
         (!is_special && body.len() <= Self::BYTES_MAX).then_some(name)
     }
 
-    #[cfg(feature = "cli")]
     fn body(&self) -> Vec<u8> {
         let numbers = [self.parent as u64, self.inode as u64, self.sequence].map(u64::to_be_bytes);
         [numbers.as_flattened(), &self.name].concat()
@@ -180,7 +174,6 @@ pub(super) fn damaged<S: Slot>(slot: usize) -> io::Error {
 }
 
 #[cfg(test)]
-#[cfg(feature = "cli")]
 mod tests {
     use super::*;
 

@@ -10,7 +10,7 @@
 mod consent;
 mod examine;
 mod journal;
-mod provenance;
+
 mod replica;
 mod sent;
 mod trust;
@@ -117,12 +117,8 @@ impl LocalVolume {
 /// Removes a file of a volume, unless it is missing.
 fn remove(directory: &Path, name: &str) -> Result<(), ClientError> {
     let path = directory.join(name);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(ClientError::local("remove", path, error))
-        }
-        _ => Ok(()),
-    }
+    fs::unless_missing(fs::remove_file(&path))
+        .map_err(|error| ClientError::local("remove", path, error))
 }
 
 /// Replaces the text of a file of a volume, without a sync. Losing it, or half of it, must do no harm.

@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::codec::value;
-use crate::env::fs;
-use crate::storage::{StorageError, crashsafe};
+use crate::{
+    codec::value,
+    env::fs,
+    storage::{StorageError, crashsafe},
+};
 
 /// The file that names the live database.
 pub(super) const POINTER_NAME: &str = "CURRENT_STATE";
@@ -48,12 +50,7 @@ pub(in crate::storage::state) fn noted_damage(
 /// Forgets damage that is gone with its database.
 pub(super) fn forget_damage(dir: &Path) -> Result<(), StorageError> {
     let path = dir.join(DAMAGE_NAME);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(StorageError::io("remove", &path)(error))
-        }
-        _ => Ok(()),
-    }
+    fs::unless_missing(fs::remove_file(&path)).map_err(StorageError::io("remove", &path))
 }
 
 /// Makes a database the live one, durably; a crash before this returns leaves the previous one live.
