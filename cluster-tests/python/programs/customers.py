@@ -19,13 +19,14 @@ from pathlib import Path
 KIND, VERB, *HOSTS = sys.argv[1:]
 PASSWORD = Path("password").read_text().strip()
 os.environ.update(PGUSER="postgres", PGPASSWORD=PASSWORD)
-PSQL = ["psql", "-XAtq", "-vON_ERROR_STOP=1", "-h"]
+# A host that is cut off cannot tell its clients, so they need timeouts or keepalives.
+PSQL = ["psql", "-XAtq", "-vON_ERROR_STOP=1", "-dkeepalives_idle=2", "-h"]
 Ids = Iterator[str]
 Stored = Generator[str, None, None]
 
 
 def store_sqlite(host: str, ids: Ids) -> Stored:
-    with closing(http.client.HTTPConnection(host, timeout=60)) as server:
+    with closing(http.client.HTTPConnection(host, timeout=15)) as server:
         for id in ids:
             server.request("POST", f"/{id}")
             answer = server.getresponse()
@@ -34,7 +35,7 @@ def store_sqlite(host: str, ids: Ids) -> Stored:
 
 
 def store_redis(host: str, ids: Ids) -> Stored:
-    with socket.create_connection((host, 6379), 60) as server:
+    with socket.create_connection((host, 6379), 15) as server:
         answers = server.makefile("rb")
         server.sendall(f"AUTH {PASSWORD}\r\n".encode())
         assert answers.readline() == b"+OK\r\n"
