@@ -32,12 +32,7 @@ struct Begun {
 
 impl Begun {
     fn encode(&self) -> String {
-        let Self {
-            address,
-            id,
-            at_unix_ms,
-        } = self;
-        format!("{address} {id:016x} {at_unix_ms}\n")
+        format!("{} {:016x} {}\n", self.address, self.id, self.at_unix_ms)
     }
 
     /// An image that cannot be read is none: a new one is made.

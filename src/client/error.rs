@@ -395,6 +395,19 @@ impl ClientError {
         matches!(self, Self::Refused { why, .. } | Self::Failed { reason: why, .. } if why.starts_with(DENIED))
     }
 
+    /// A file or directory that cannot be used as it is, and what to do `next`.
+    pub(crate) fn unusable(
+        path: impl Into<PathBuf>,
+        why: impl Into<String>,
+        next: impl Into<String>,
+    ) -> Self {
+        Self::LocalState {
+            path: path.into(),
+            why: why.into(),
+            next: next.into(),
+        }
+    }
+
     /// Makes the error of a local file operation.
     pub(crate) fn local(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self::Local {

@@ -14,11 +14,7 @@ pub(super) fn read(path: &Path, bytes_max: u64, next: &str) -> Result<Option<Str
     if !fs::exists(path).map_err(read)? {
         return Ok(None);
     }
-    let bad = |why: String| ClientError::LocalState {
-        path: path.to_owned(),
-        why,
-        next: next.to_owned(),
-    };
+    let bad = |why: String| ClientError::unusable(path, why, next);
     if fs::metadata(path).map_err(read)?.len() > bytes_max {
         return Err(bad(format!("it is longer than {bytes_max} bytes")));
     }
@@ -38,11 +34,11 @@ pub(super) fn replace(path: &Path, new: &Path, content: &[u8]) -> Result<(), Cli
     let is_ours =
         fs::lock_exclusive(&file).map_err(write)? && is_still(&file, new).map_err(write)?;
     if !is_ours {
-        return Err(ClientError::LocalState {
-            path: path.to_owned(),
-            why: "another process writes it just now".into(),
-            next: "try again".into(),
-        });
+        return Err(ClientError::unusable(
+            path,
+            "another process writes it just now",
+            "try again",
+        ));
     }
     file.set_len(0).map_err(write)?;
     fs::write_all_at(&file, content, 0).map_err(write)?;

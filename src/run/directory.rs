@@ -130,32 +130,28 @@ impl Drop for Directory {
 /// Copies the files of a directory of `run`, or of a bare volume, into the missing or empty directory `to`. Returns their number, and
 /// whether the volume is known to be intact.
 pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientError> {
-    let refuse = |path: &Path, why: &str, next: &str| ClientError::LocalState {
-        path: path.to_owned(),
-        why: why.into(),
-        next: next.into(),
-    };
-    let no_store = || {
-        refuse(
+    let no_volume = || {
+        ClientError::unusable(
             dir,
             "it holds no volume of `dos-cluster run`",
             "give the directory that was its --dir",
         )
     };
     if !fs::exists(dir).unwrap_or(true) {
-        return Err(no_store());
+        return Err(no_volume());
     }
     let locked = Directory::lock(dir).await?;
-    let locked =
-        locked.map_err(|_| refuse(dir, "`dos-cluster run` is using it", "stop that first"))?;
+    let locked = locked.map_err(|_| {
+        ClientError::unusable(dir, "`dos-cluster run` is using it", "stop that first")
+    })?;
     let volume = format::home_in(&locked.path);
     if !volume.join(format::JOURNAL).exists() {
-        return Err(no_store());
+        return Err(no_volume());
     }
     let is_intact = LocalVolume::is_intact(&volume).unwrap_or(false);
     let failed = |e| ClientError::local("export to", to, e);
     if is_inside(to, &locked.path) {
-        return Err(refuse(
+        return Err(ClientError::unusable(
             to,
             "it is inside the exported directory",
             "choose another directory",
@@ -163,7 +159,11 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     }
     fs::create_private_dir_all(to).map_err(failed)?;
     if !fs::list_content(to).map_err(failed)?.is_empty() {
-        return Err(refuse(to, "it is not empty", "choose another directory"));
+        return Err(ClientError::unusable(
+            to,
+            "it is not empty",
+            "choose another directory",
+        ));
     }
     let disk = FileSystem::of(to).map_err(failed)?;
     let files = format::export(

@@ -216,13 +216,11 @@ impl Shared {
 
     fn fail(&self, error: &io::Error) {
         self.distrust(error);
-        self.failure.send_replace(Some(ClientError::LocalState {
-            path: self.path.clone(),
-            why: format!("a write to its disk has failed: {error}"),
-            next:
-                "repair the disk and start again; the local copy is then restored from the cluster"
-                    .into(),
-        }));
+        self.failure.send_replace(Some(ClientError::unusable(
+            self.path.clone(),
+            format!("a write to its disk has failed: {error}"),
+            "repair the disk and start again; the local copy is then restored from the cluster",
+        )));
     }
 }
 

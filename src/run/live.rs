@@ -5,7 +5,7 @@ use std::{
     fmt::Display,
     io,
     sync::{
-        Arc, MutexGuard,
+        Arc,
         mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
     },
     thread::{self, JoinHandle},
@@ -108,7 +108,7 @@ impl LiveVolume {
             thread::Builder::new().spawn(move || send_unsynced(&journal, &changes))?,
             thread::Builder::new().spawn(move || tidied.tidy_until(&stop))?,
         ];
-        *live.lock() = Some(Open {
+        *live.open.lock() = Some(Open {
             volume,
             changed,
             tidying,
@@ -120,7 +120,7 @@ impl LiveVolume {
     /// Makes all requests fail with EIO, also those that wait. Blocks.
     pub(super) fn stop(&self) -> Option<Volume> {
         self.is_stopped.send_replace(true);
-        let open = self.lock().take()?;
+        let open = self.open.lock().take()?;
         drop((open.changed, open.tidying));
         for thread in open.threads {
             thread.join().ok();
@@ -140,7 +140,7 @@ impl LiveVolume {
     }
 
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Volume) -> io::Result<T>) -> io::Result<T> {
-        let done = work(&mut self.lock().as_mut().ok_or(Errno::IO)?.volume);
+        let done = work(&mut self.open.lock().as_mut().ok_or(Errno::IO)?.volume);
         done.inspect_err(|error| self.log(error))
     }
 
@@ -156,7 +156,7 @@ impl LiveVolume {
         &self,
         work: impl FnOnce(&mut Volume) -> io::Result<T>,
     ) -> io::Result<(T, Offset)> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         let open = open.as_mut().ok_or(Errno::IO)?;
         let end = open.volume.journal().end();
         if end.since(self.mirror.durable()) > 2 * BACKLOG_BYTES_MAX {
@@ -225,10 +225,6 @@ waits.observe(began.elapsed().as_secs_f64());
                     .ok();
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock()
     }
 }
 

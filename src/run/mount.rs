@@ -87,11 +87,7 @@ pub(super) fn mount(
     worker: &WorkerRef,
     path: &Path,
 ) -> Result<Mounted, ClientError> {
-    let failed = |why| ClientError::LocalState {
-        path: path.to_owned(),
-        why,
-        next: CURES.into(),
-    };
+    let failed = |why| ClientError::unusable(path, why, CURES);
     fs::metadata(DEVICE).map_err(|error| failed(format!("{DEVICE}: {error}")))?;
     let mut config = Config::default();
     config.mount_options = vec![

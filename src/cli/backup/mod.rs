@@ -2,7 +2,6 @@
 
 mod one_worker;
 mod summary;
-mod tables;
 
 use std::path::{Path, PathBuf};
 
@@ -204,7 +203,7 @@ impl Backup {
                     _ => until_signal(verified).await?,
                 }
             }
-            Verb::List { address } => tables::list(context, &open(address)?).await?,
+            Verb::List { address } => summary::list(context, &open(address)?).await?,
             Verb::Prune {
                 address,
                 keep,
@@ -212,7 +211,7 @@ impl Backup {
             } => {
                 let bucket = open(address)?;
                 let pruned = s3::prune(context, &bucket, keep, dry_run).await?;
-                tables::show_pruned(context, &bucket, &pruned)?;
+                summary::show_pruned(context, &bucket, &pruned)?;
             }
             Verb::Restore {
                 from,

@@ -80,18 +80,16 @@ impl WorkerIdentity {
         let Some(text) = text(directory)? else {
             return Ok(None);
         };
-        let bad = |why: String, next: &str| ClientError::LocalState {
-            path,
-            why,
-            next: next.into(),
-        };
         if text == MARK {
             let why = "a restore into its directory has not ended";
-            return Err(bad(why.into(), "wait for it, or repeat it"));
+            return Err(ClientError::unusable(
+                path,
+                why,
+                "wait for it, or repeat it",
+            ));
         }
-        Self::parse(&text)
-            .map(Some)
-            .map_err(|why| bad(why, UNUSABLE))
+        let parsed = Self::parse(&text).map(Some);
+        parsed.map_err(|why| ClientError::unusable(path, why, UNUSABLE))
     }
 
     /// Replaces the identity of a directory. Durable, and all or nothing.
@@ -227,11 +225,11 @@ impl DirectoryLock {
         // A restore may have replaced the directory meanwhile.
         let same = small_file::is_still(&file, path).map_err(failed("look at"))?;
         if !same {
-            return Err(ClientError::LocalState {
-                path: directory.to_owned(),
-                why: "it was replaced while it was being opened".into(),
-                next: "try again".into(),
-            });
+            return Err(ClientError::unusable(
+                directory,
+                "it was replaced while it was being opened",
+                "try again",
+            ));
         }
         Ok(Self {
             _file: Locked(file),
@@ -240,11 +238,11 @@ impl DirectoryLock {
 }
 
 fn in_use(directory: &Path) -> ClientError {
-    ClientError::LocalState {
-        path: directory.to_owned(),
-        why: "another process has it open: its worker, or a restore".into(),
-        next: "stop that process first, and give each worker a directory of its own".into(),
-    }
+    ClientError::unusable(
+        directory,
+        "another process has it open: its worker, or a restore",
+        "stop that process first, and give each worker a directory of its own",
+    )
 }
 
 /// Whether an operation's path would touch the identity file or the file of a journal.

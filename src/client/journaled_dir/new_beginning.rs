@@ -69,11 +69,7 @@ pub(super) struct Place<'a> {
 
 impl Place<'_> {
     pub(super) fn refuse(&self, why: String, next: &str) -> ClientError {
-        ClientError::LocalState {
-            path: self.directory.to_owned(),
-            why,
-            next: next.to_owned(),
-        }
+        ClientError::unusable(self.directory.to_owned(), why, next)
     }
 
     /// Makes the directory's files the worker's newest state in the cluster; refuses, with nothing changed, unless the cluster went back.

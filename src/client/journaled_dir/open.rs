@@ -194,12 +194,8 @@ impl Opening<'_> {
         &self,
         identity: &WorkerIdentity,
     ) -> Result<Option<BTreeMap<JournalName, Offset>>, ClientError> {
-        let Place {
-            client,
-            journal,
-            directory,
-        } = self.place;
-        let own = &journal.journal;
+        let (client, directory) = (self.place.client, self.place.directory);
+        let own = &self.place.journal.journal;
         let mut others = BTreeMap::new();
         for (name, kind) in &identity.journals {
             if name == own || is_fold_copy(name.as_str().as_bytes()) {
@@ -281,11 +277,7 @@ async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, 
             return Ok(lock);
         };
         let refuse = |why: String, next: &str| {
-            Err(ClientError::LocalState {
-                path: directory.clone(),
-                why,
-                next: next.to_owned(),
-            })
+            Err(ClientError::unusable(directory.clone(), why, next))
         };
         if identity.worker != worker {
             let owner = &identity.worker;
@@ -315,13 +307,7 @@ fn check_tail(
     tail: Offset,
     directory: &Path,
 ) -> Result<(), ClientError> {
-    let refuse = |why: String, next: String| {
-        Err(ClientError::LocalState {
-            path: directory.to_owned(),
-            why,
-            next,
-        })
-    };
+    let refuse = |why: String, next: String| Err(ClientError::unusable(directory, why, next));
     if tail > length {
         let why = format!("its journal has {length} bytes, but the cluster has {tail}");
         return refuse(why, RESTORE.into());
@@ -365,14 +351,14 @@ impl LocalCopy<'_> {
         let there = client.read(self.journal, from, Some(tail), Floor::Linearizable);
         match mirror::compare(there.await?, &self.file, self.file.path(), |_| {}).await? {
             None => Ok(()),
-            Some(difference) => Err(ClientError::LocalState {
-                path: self.directory.to_owned(),
-                why: format!(
+            Some(difference) => Err(ClientError::unusable(
+                self.directory.to_owned(),
+                format!(
                     "its journal {} differs from the cluster's from byte {} on: another copy of the directory was used",
                     self.journal.journal, difference.at
                 ),
-                next: format!("{RESTORE}; or, {}", how_to_adopt(self.directory)),
-            }),
+                format!("{RESTORE}; or, {}", how_to_adopt(self.directory)),
+            )),
         }
     }
 

@@ -162,11 +162,7 @@ impl InCluster {
                     worker: worker.clone(),
                 }),
             },
-            Some(_) => ClientError::LocalState {
-                path: directory.to_owned(),
-                why,
-                next,
-            },
+            Some(_) => ClientError::unusable(directory, why, next),
         })
     }
 

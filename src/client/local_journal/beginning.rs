@@ -115,10 +115,12 @@ impl Beginning {
         let mut reader = OpReader::new(0);
         reader.push(fs::read(&path).map_err(failed)?.into());
         let mut found: Option<Self> = None;
-        let damaged = || ClientError::LocalState {
-            path: path.clone(),
-            why: format!("the list of files in {file} cannot be read"),
-            next: format!("it is damaged: {}", super::RESTORE),
+        let damaged = || {
+            ClientError::unusable(
+                path.clone(),
+                format!("the list of files in {file} cannot be read"),
+                format!("it is damaged: {}", super::RESTORE),
+            )
         };
         while let Some(record) = reader.next_record().map_err(|_| damaged())? {
             let Record::Op { record, .. } = record else {

@@ -89,10 +89,10 @@ pub(in crate::client) fn replay_error(directory: &Path, error: ReplayError) -> C
     match error {
         ReplayError::Io { action, source, .. } => ClientError::local(action, directory, source),
         ReplayError::Sync { path, source } => ClientError::local("sync", path, source),
-        other => ClientError::LocalState {
-            path: directory.to_owned(),
-            why: other.to_string(),
-            next: format!("its journal and its files differ now: {RESTORE}"),
-        },
+        other => ClientError::unusable(
+            directory,
+            other.to_string(),
+            format!("its journal and its files differ now: {RESTORE}"),
+        ),
     }
 }

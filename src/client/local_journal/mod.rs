@@ -146,11 +146,8 @@ impl LocalJournal {
         let local = |what: &'static str| move |e| ClientError::local(what, path, e);
         let file = Segments::open(directory, name).map_err(local("open"))?;
         let length = file.length().map_err(local("read the length of"))?.0;
-        let damaged = |why| ClientError::LocalState {
-            path: path.clone(),
-            why,
-            next: format!("it is damaged: {RESTORE}"),
-        };
+        let damaged =
+            |why| ClientError::unusable(path.clone(), why, format!("it is damaged: {RESTORE}"));
         if length < begin.at.0 {
             return Err(damaged(format!(
                 "it ends at {length}, before its first record"

@@ -83,11 +83,11 @@ impl JournalMirror {
         let task = task::spawn(async move {
             let result = run(feed, receiver).await.map_err(|error| match error {
                 FeedError::Client(error) => error,
-                FeedError::Changed => ClientError::LocalState {
+                FeedError::Changed => ClientError::unusable(
                     path,
-                    why: "another program has changed what was sent of it to the cluster".into(),
-                    next: RESTORE.into(),
-                },
+                    "another program has changed what was sent of it to the cluster",
+                    RESTORE,
+                ),
             });
             if let Err(error) = &result {
                 let _ = failure.set(error.clone()); // the first reason stands

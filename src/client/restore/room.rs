@@ -109,11 +109,11 @@ pub(super) async fn check(
     if room >= needed {
         return Ok(());
     }
-    Err(ClientError::LocalState {
-        path: directory.to_owned(),
-        why: format!("there is room for {room} bytes, and the restore needs at least {needed}"),
-        next: MAKE_ROOM.into(),
-    })
+    Err(ClientError::unusable(
+        directory,
+        format!("there is room for {room} bytes, and the restore needs at least {needed}"),
+        MAKE_ROOM,
+    ))
 }
 
 /// Whether this is the error of [`check`].

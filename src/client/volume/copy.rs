@@ -153,11 +153,11 @@ impl VolumeCopy {
                 (Some(damage), Some(repaired)) if damage == repaired => {
                     let next = "if this host's disk and version are right, the cluster has the damage too: \
                                 go back with `dos-cluster worker rewind`";
-                    return Err(ClientError::LocalState {
-                        path: self.options.to.clone(),
-                        why: format!("{damage}, also after it was restored from the cluster"),
-                        next: next.into(),
-                    });
+                    return Err(ClientError::unusable(
+                        self.options.to.clone(),
+                        format!("{damage}, also after it was restored from the cluster"),
+                        next,
+                    ));
                 }
                 (Some(damage), _) => return self.give_up(damage).map(|()| false),
                 (None, _) => {}

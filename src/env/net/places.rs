@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Arc, MutexGuard, OnceLock},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -85,7 +85,7 @@ impl Places {
 
     /// Takes a place for a connection from `address`; `None`, which is logged now and then, if there is none left for it.
     pub(super) fn take(&self, address: IpAddr) -> Option<Place> {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         let own = taken.by_address.get(&address).copied().unwrap_or(0);
         let own_max = self.count_max - self.count_max / FOR_OTHERS;
         if taken.count < self.count_max && own < own_max {
@@ -120,7 +120,7 @@ impl Places {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         taken.count -= 1;
         if let Some(own) = taken.by_address.get_mut(&self.address) {
             *own -= 1;
@@ -133,10 +133,6 @@ impl Drop for Place {
 
 fn few(open_files: usize) -> usize {
     FEW_MAX.min(open_files / 16)
-}
-
-fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
-    taken.lock()
 }
 
 #[cfg(test)]

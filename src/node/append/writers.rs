@@ -1,9 +1,6 @@
 //! The append streams that are open at this node. The leader asks every member for them, to find writers whose stream is lost.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, MutexGuard},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     domain::{FencingToken, JournalId},
@@ -25,14 +22,10 @@ pub(in crate::node) struct OpenWriter {
 }
 
 impl OpenWriters {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<(JournalId, FencingToken)>> {
-        self.open.lock()
-    }
-
     /// Lists a stream as open.
     pub(in crate::node) fn enter(&self, journal: JournalId, token: FencingToken) -> OpenWriter {
         let stream = (journal, token);
-        self.lock().insert(stream);
+        self.open.lock().insert(stream);
         OpenWriter {
             writers: self.clone(),
             stream,
@@ -41,19 +34,19 @@ impl OpenWriters {
 
     /// Keeps the writers whose stream is not open here.
     pub(in crate::node) fn retain_lacking(&self, writers: &mut Vec<(JournalId, FencingToken)>) {
-        let open = self.lock();
+        let open = self.open.lock();
         writers.retain(|writer| !open.contains(writer));
     }
 
     /// The open streams, including any that was fenced and has not noticed yet.
     pub(in crate::node) fn all(&self) -> BTreeSet<(JournalId, FencingToken)> {
-        self.lock().clone()
+        self.open.lock().clone()
     }
 }
 
 impl Drop for OpenWriter {
     fn drop(&mut self) {
-        self.writers.lock().remove(&self.stream);
+        self.writers.open.lock().remove(&self.stream);
     }
 }
 

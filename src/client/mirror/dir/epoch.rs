@@ -151,17 +151,14 @@ async fn check_never_taken_over(
             .is_some_and(|name| name.worker == worker.worker.as_str())
     });
     match found.and_then(|stat| stat.succession) {
-        Some(succession) if succession.by != OpenWorker::FIRST_OPEN => {
-            Err(ClientError::LocalState {
-                path: options.directory.clone(),
-                why: format!(
-                    "worker {worker} was taken over (by {:?}), and the mirror cannot record here which incarnation the files belong to",
-                    succession.by
-                ),
-                next: "if they are the current ones, name a writable directory with --state-dir"
-                    .into(),
-            })
-        }
+        Some(succession) if succession.by != OpenWorker::FIRST_OPEN => Err(ClientError::unusable(
+            options.directory.clone(),
+            format!(
+                "worker {worker} was taken over (by {:?}), and the mirror cannot record here which incarnation the files belong to",
+                succession.by
+            ),
+            "if they are the current ones, name a writable directory with --state-dir",
+        )),
         _ => Ok(()),
     }
 }
@@ -253,11 +250,9 @@ impl MirroredEpoch {
             same.then_some(mirrored)
                 .ok_or_else(|| "it is another worker's".to_owned())
         });
-        mirrored.map(Some).map_err(|why| ClientError::LocalState {
-            path,
-            why,
-            next: next.into(),
-        })
+        mirrored
+            .map(Some)
+            .map_err(|why| ClientError::unusable(path, why, next))
     }
 
     /// Records this in the directory. Durable, and all or nothing.

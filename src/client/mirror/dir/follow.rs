@@ -281,13 +281,11 @@ impl DirScanner {
         let directory = &self.options.directory;
         DirWatch::new(directory).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => self.cannot_follow(error),
-            _ => ClientError::LocalState {
-                path: directory.clone(),
-                why: format!("it cannot be watched: {error}"),
-                next:
-                    "if a limit is reached, raise fs.inotify.max_user_watches or max_user_instances"
-                        .into(),
-            },
+            _ => ClientError::unusable(
+                directory.clone(),
+                format!("it cannot be watched: {error}"),
+                "if a limit is reached, raise fs.inotify.max_user_watches or max_user_instances",
+            ),
         })
     }
 
@@ -387,14 +385,14 @@ impl DirScanner {
         };
         let parent = path.parent().filter(|parent| *parent != Path::new(""));
         let parent = parent.unwrap_or(Path::new(".")).display();
-        ClientError::LocalState {
-            path: path.clone(),
-            why: "it is a file, and a mirror follows the files in a directory".into(),
-            next: format!(
+        ClientError::unusable(
+            path.clone(),
+            "it is a file, and a mirror follows the files in a directory",
+            format!(
                 "give the directory and the name: {parent} --journal {}",
                 name.display()
             ),
-        }
+        )
     }
 
     /// Starts the mirrors of new files, and tells the others what the scan found.
@@ -450,11 +448,11 @@ impl DirScanner {
     }
 
     fn gone(&self) -> ClientError {
-        ClientError::LocalState {
-            path: self.options.directory.clone(),
-            why: "it was replaced while it was mirrored".into(),
-            next: "start the mirror again to compare what is there now".into(),
-        }
+        ClientError::unusable(
+            self.options.directory.clone(),
+            "it was replaced while it was mirrored",
+            "start the mirror again to compare what is there now",
+        )
     }
 }
 

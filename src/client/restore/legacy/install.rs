@@ -145,11 +145,7 @@ impl SharedDir {
     }
 
     fn refuse(&self, path: &Path, why: String, next: &str) -> ClientError {
-        ClientError::LocalState {
-            path: path.to_owned(),
-            why,
-            next: next.to_owned(),
-        }
+        ClientError::unusable(path, why, next)
     }
 
     /// Adds the files that the operations do not make: event logs, the file of keys, addresses.

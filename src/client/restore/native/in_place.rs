@@ -71,10 +71,12 @@ pub(super) fn replace(directory: &Path, files: &Path) -> Result<(), ClientError>
     let Err(error) = replaced else {
         return Ok(());
     };
-    undo(directory).map_err(|back| ClientError::LocalState {
-        path: directory.to_owned(),
-        why: format!("its content could not be replaced ({error}), nor be put back ({back})"),
-        next: "restore into it again, which begins by putting it back".into(),
+    undo(directory).map_err(|back| {
+        ClientError::unusable(
+            directory,
+            format!("its content could not be replaced ({error}), nor be put back ({back})"),
+            "restore into it again, which begins by putting it back",
+        )
     })?;
     Err(error)
 }

@@ -73,11 +73,11 @@ impl TargetDir {
             named.clone()
         };
         let (Some(parent), Some(name)) = (directory.parent(), directory.file_name()) else {
-            return Err(ClientError::LocalState {
-                path: directory,
-                why: "it is no directory to restore into".into(),
-                next: "choose another".into(),
-            });
+            return Err(ClientError::unusable(
+                directory,
+                "it is no directory to restore into",
+                "choose another",
+            ));
         };
         let target = Self {
             parent: parent.to_owned(),
@@ -399,11 +399,7 @@ impl TargetDir {
     }
 
     fn refuse(&self, why: &str, next: &str) -> ClientError {
-        ClientError::LocalState {
-            path: self.named.clone(),
-            why: why.to_owned(),
-            next: next.to_owned(),
-        }
+        ClientError::unusable(self.named.clone(), why, next)
     }
 }
 
@@ -425,11 +421,11 @@ fn swap(new: &Path, target: &Path, old: &Path) -> Result<bool, ClientError> {
         return Ok(true);
     };
     if let Err(back) = fs::rename(old, target) {
-        return Err(ClientError::LocalState {
-            path: target.to_owned(),
-            why: format!("it could not be replaced ({error}), nor be put back ({back})"),
-            next: format!("its content is in {}: rename that", old.display()),
-        });
+        return Err(ClientError::unusable(
+            target,
+            format!("it could not be replaced ({error}), nor be put back ({back})"),
+            format!("its content is in {}: rename that", old.display()),
+        ));
     }
     Err(ClientError::local("rename", new, error))
 }

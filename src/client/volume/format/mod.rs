@@ -88,13 +88,15 @@ impl Tree {
         let format = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?;
         let origin = format.filter(|text| !text.is_empty()).map(|text| {
             let origin = text.strip_prefix(FORMAT).map(str::to_owned);
-            origin.ok_or_else(|| ClientError::LocalState {
-                path: volume.to_owned(),
-                why: format!(
-                    "its format is {:?}",
-                    text.lines().next().unwrap_or_default()
-                ),
-                next: next.into(),
+            origin.ok_or_else(|| {
+                ClientError::unusable(
+                    volume,
+                    format!(
+                        "its format is {:?}",
+                        text.lines().next().unwrap_or_default()
+                    ),
+                    next,
+                )
             })
         });
         Self::read(volume, origin.transpose()?)

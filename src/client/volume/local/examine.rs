@@ -351,14 +351,14 @@ impl Examination<'_> {
 fn set_aside(directory: &Path, damage: &str) -> Result<(), ClientError> {
     let kept = directory.with_extension(KEPT);
     if kept.exists() {
-        return Err(ClientError::LocalState {
-            path: directory.to_owned(),
-            why: format!(
+        return Err(ClientError::unusable(
+            directory,
+            format!(
                 "{damage}, and {} has an earlier damaged copy",
                 kept.display()
             ),
-            next: "check this host's disk, and remove both".into(),
-        });
+            "check this host's disk, and remove both",
+        ));
     }
     fs::rename(directory, &kept).map_err(|e| ClientError::local("move", directory, e))?;
     tracing::warn!(

@@ -224,10 +224,12 @@ impl VolumeJournal {
         };
         let error = super::trust::withdraw(self.dir.path())
             .err()
-            .unwrap_or_else(|| ClientError::LocalState {
-                path: self.dir.path().to_owned(),
-                why: format!("the local copy is damaged: {damage}"),
-                next: "start again; it is then restored from the cluster".into(),
+            .unwrap_or_else(|| {
+                ClientError::unusable(
+                    self.dir.path().to_owned(),
+                    format!("the local copy is damaged: {damage}"),
+                    "start again; it is then restored from the cluster",
+                )
             });
         local.broken = Some(error.clone());
         Err(io::Error::other(error))

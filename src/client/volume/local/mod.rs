@@ -4,7 +4,7 @@
 //! examine   gathers the facts about a copy         verdict   decides what becomes of it
 //! trust     whether its unsynced pages are there   consent   the operator's leave to replace the cluster's files
 //! replica   follows the cluster                    verify    compares all its bytes with the cluster's
-//! journal   writes it                              sent      where it was before it was sent
+//! journal   writes it
 //! ```
 
 mod consent;
@@ -12,7 +12,7 @@ mod examine;
 mod journal;
 
 mod replica;
-mod sent;
+
 mod trust;
 mod verdict;
 mod verify;
@@ -31,6 +31,7 @@ use crate::{
     },
     domain::{Offset, WorkerRef},
     env::fs,
+    pb::CopyPosition,
 };
 pub(crate) use examine::Examined;
 pub(crate) use journal::VolumeJournal;
@@ -38,6 +39,7 @@ use replica::Replica;
 
 /// Exists in a volume that was synced and closed although the cluster may lack its last changes.
 const PARKED_FILE: &str = "parked";
+const SENT_FILE: &str = "sent-from";
 
 /// What a directory holds.
 #[derive(Debug)]
@@ -106,6 +108,31 @@ impl LocalVolume {
     pub(crate) fn note_restored(directory: &Path) -> Result<(), ClientError> {
         trust::note(directory)?;
         verify::note_done(directory)
+    }
+
+    /// Notes where a copy is before it is sent to a cluster that went back. Sending changes its epoch and may remove its journal, but the
+    /// other hosts must learn that position, also if this one is killed meanwhile. If the note is lost, they keep their copies.
+    pub(crate) fn note_sent(directory: &Path, from: CopyPosition) -> Result<(), ClientError> {
+        write(
+            directory,
+            SENT_FILE,
+            &format!("{} {} {}\n", from.epoch, from.end, from.is_complete),
+        )
+    }
+
+    /// The position that was noted, until the cluster has been told of it.
+    pub(crate) fn sent_from(directory: &Path) -> Option<CopyPosition> {
+        let text = small_file::read(&directory.join(SENT_FILE), 64, "").ok()??;
+        let mut words = text.split_whitespace();
+        Some(CopyPosition {
+            epoch: words.next()?.parse().ok()?,
+            end: words.next()?.parse().ok()?,
+            is_complete: words.next()?.parse().ok()?,
+        })
+    }
+
+    pub(crate) fn forget_sent(directory: &Path) -> Result<(), ClientError> {
+        remove(directory, SENT_FILE)
     }
 
     /// Makes a volume that is in use count as damaged.
