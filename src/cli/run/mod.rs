@@ -30,7 +30,7 @@ use crate::{
 Examples:
   dos-cluster run --job shop --worker db --dir /srv/shop -- python app.py
   dos-cluster run --job shop --worker db --dir /srv/shop --import -- python app.py
-  dos-cluster run --job shop --worker db --dir /srv/shop --standby --publish 80=3000 -- python app.py
+  dos-cluster run --job shop --worker db --dir /srv/shop --standby --publish 80=3000 -- ./app
 
 Restores the files if this host lacks them, mounts them at DIR with FUSE, and starts the program. An fsync there returns once a
 majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
