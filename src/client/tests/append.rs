@@ -18,6 +18,13 @@ use crate::{
     env::time::Instant,
 };
 
+async fn worker_on_one_node() -> (FakeCluster, Client, Epoch, JournalRef) {
+    let cluster = FakeCluster::start(1).await;
+    let client = cluster.client(&[0]);
+    let (epoch, journal) = open_worker(&client, "j").await;
+    (cluster, client, epoch, journal)
+}
+
 async fn open(client: &Client, epoch: Epoch, journal: &JournalRef) -> AppendStream {
     open_with(client, epoch, journal, AppendOptions::of(client)).await
 }
@@ -188,9 +195,7 @@ async fn lost_nodes_and_lost_answers_neither_lose_nor_double_bytes() {
 
 #[tokio::test]
 async fn what_a_reopen_finds_durable_comes_with_a_log_index_that_covers_it() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     let end = stream.append(Bytes::from_static(b"abc")).await.unwrap();
     let heard = stream.wait_durable(end).await.unwrap();
@@ -224,9 +229,7 @@ async fn close_without_a_session(
 
 #[tokio::test]
 async fn a_stream_that_ends_between_two_nodes_leaves_its_journal_free() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     close_without_a_session(&mut cluster, &mut stream, |cluster| {
         assert!(cluster.is_being_written(&journal), "nobody said it ended");
@@ -240,9 +243,7 @@ async fn a_stream_that_ends_between_two_nodes_leaves_its_journal_free() {
 
 #[tokio::test]
 async fn a_stream_that_ends_between_two_nodes_leaves_alone_who_has_come_since() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     close_without_a_session(&mut cluster, &mut stream, |cluster| {
         foreign_append(cluster, &journal, epoch, b"def");
@@ -257,9 +258,7 @@ async fn a_stream_that_ends_between_two_nodes_leaves_alone_who_has_come_since() 
 
 #[tokio::test]
 async fn a_stream_without_anything_to_send_ends_although_no_node_answers() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open_with(&client, epoch, &journal, patient(&client)).await;
     close_without_a_session(&mut cluster, &mut stream, |_| {}).await;
     let closed = tokio::time::timeout(Duration::from_secs(10), stream.close()).await;
@@ -293,9 +292,7 @@ async fn a_takeover_ends_the_stream_for_good_and_none_of_its_later_bytes_appear(
 
 #[tokio::test]
 async fn a_second_writer_of_the_same_epoch_ends_the_first() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut first = open(&client, epoch, &journal).await;
     let mut second = open(&client, epoch, &journal).await;
     let end = first.append(Bytes::from_static(b"first")).await.unwrap();
@@ -308,9 +305,7 @@ async fn a_second_writer_of_the_same_epoch_ends_the_first() {
 
 #[tokio::test]
 async fn a_writer_that_came_and_went_during_an_outage_ends_the_stream() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     // Sent and not answered: without the token's word, the stranger's bytes would pass for these.
     cluster.fault(0, |faults| faults.swallow_appends = true);
@@ -332,9 +327,7 @@ async fn a_writer_that_came_and_went_during_an_outage_ends_the_stream() {
 
 #[tokio::test]
 async fn a_stranger_is_found_out_even_where_a_lost_open_of_this_stream_could_explain_it() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     cluster.fault(0, |faults| faults.swallow_appends = true);
     stream.append(Bytes::from_static(b"mine!")).await.unwrap();
@@ -355,9 +348,7 @@ async fn a_stranger_is_found_out_even_where_a_lost_open_of_this_stream_could_exp
 
 #[tokio::test]
 async fn a_first_open_that_is_carried_out_late_does_not_hide_a_stranger() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     cluster.fault(0, |faults| faults.late_opens = 1);
     let mut stream = open(&client, epoch, &journal).await;
     cluster.fault(0, |faults| faults.swallow_appends = true);
@@ -376,9 +367,7 @@ async fn a_first_open_that_is_carried_out_late_does_not_hide_a_stranger() {
 
 #[tokio::test]
 async fn a_first_open_that_is_carried_out_late_does_not_end_its_own_stream() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     cluster.fault(0, |faults| faults.late_opens = 1);
     let mut stream = open(&client, epoch, &journal).await;
     assert_eq!(cluster.fired(0).late_opens, 1);
@@ -411,9 +400,7 @@ async fn a_first_open_without_an_answer_may_yet_be_carried_out() {
 
 #[tokio::test]
 async fn an_own_open_that_is_carried_out_without_an_answer_does_not_count_as_a_stranger() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     cluster.fault(0, |faults| {
         faults.break_appends_after = Some(1);
@@ -434,9 +421,7 @@ async fn an_own_open_that_is_carried_out_without_an_answer_does_not_count_as_a_s
 
 #[tokio::test]
 async fn bytes_damaged_on_the_way_are_sent_again() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     stream.append(Bytes::from_static(b"abc")).await.unwrap();
     cluster.fault(0, |faults| faults.damaged_appends = 2);
@@ -448,9 +433,7 @@ async fn bytes_damaged_on_the_way_are_sent_again() {
 
 #[tokio::test]
 async fn bytes_that_always_arrive_damaged_end_the_stream_with_unknown_effect() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open_with(&client, epoch, &journal, patient(&client)).await;
     cluster.fault(0, |faults| faults.damaged_appends = u32::MAX);
     let end = stream.append(Bytes::from_static(b"abc")).await.unwrap();
@@ -463,9 +446,7 @@ async fn bytes_that_always_arrive_damaged_end_the_stream_with_unknown_effect() {
 
 #[tokio::test]
 async fn a_session_that_dies_at_once_is_not_opened_again_without_a_pause() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open_with(&client, epoch, &journal, patient(&client)).await;
     cluster.fault(0, |faults| faults.swallow_appends = true);
     stream.append(Bytes::from_static(b"abc")).await.unwrap();
@@ -491,9 +472,7 @@ async fn a_session_that_dies_at_once_is_not_opened_again_without_a_pause() {
 
 #[tokio::test]
 async fn an_open_is_told_even_when_its_session_is_lost_at_once() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     cluster.fault(0, |faults| faults.break_opened = true);
     let options = patient(&client);
     let opened = AppendStream::open(&client, &journal, RAW, epoch, None, options);
@@ -512,9 +491,7 @@ async fn an_open_is_told_even_when_its_session_is_lost_at_once() {
 
 #[tokio::test]
 async fn what_only_a_lost_leader_had_no_longer_counts_as_written() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let mut stream = open(&client, epoch, &journal).await;
     cluster.fault(0, |faults| faults.only_write_appends = true);
     stream.append(Bytes::from_static(b"abc")).await.unwrap();
@@ -540,9 +517,7 @@ async fn what_only_a_lost_leader_had_no_longer_counts_as_written() {
 
 #[tokio::test]
 async fn a_stream_that_is_dropped_leaves_open_what_arrives() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (cluster, client, epoch, journal) = worker_on_one_node().await;
     cluster.fault(0, |faults| faults.swallow_appends = true);
     let mut stream = open(&client, epoch, &journal).await;
     let end = stream.append(Bytes::from_static(b"abc")).await.unwrap();
@@ -575,9 +550,7 @@ async fn appends_wait_while_the_window_is_full() {
 
 #[tokio::test]
 async fn a_stream_without_progress_gives_up_with_unknown_effect() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     let options = AppendOptions {
         give_up_after: Some(Duration::from_millis(500)),
         ..AppendOptions::of(&client)
@@ -597,9 +570,7 @@ async fn a_stream_without_progress_gives_up_with_unknown_effect() {
 
 #[tokio::test]
 async fn opening_while_no_node_runs_fails_in_time() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let (epoch, journal) = open_worker(&client, "j").await;
+    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
     cluster.kill(0);
     cluster.gone(0).await;
     let client = cluster.client(&[0]); // without a connection that breaks under the open

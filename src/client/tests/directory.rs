@@ -10,7 +10,7 @@ use super::super::{
     restore::RestoreOptions,
     testing::{FakeCluster, worker},
 };
-use super::{checkpoint, foreign_takeover, journal, pattern};
+use super::{checkpoint, foreign_takeover, journal, one_node, pattern};
 use crate::{
     codec::ops::{Op, OpRecord, encode},
     domain::{JournalKind, Rejected, RestorePoint},
@@ -86,9 +86,7 @@ async fn paths_outside_and_reserved_names_are_refused_and_change_nothing() {
 
 #[tokio::test]
 async fn a_crashed_process_goes_on_where_it_was() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -104,9 +102,7 @@ async fn a_crashed_process_goes_on_where_it_was() {
 
 #[tokio::test]
 async fn a_torn_record_that_the_cluster_lacks_is_cut_and_one_that_it_has_asks_for_a_restore() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (mut cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -142,9 +138,7 @@ async fn a_torn_record_that_the_cluster_lacks_is_cut_and_one_that_it_has_asks_fo
 
 #[tokio::test]
 async fn an_outage_is_caught_up_with_from_the_local_journal() {
-    let mut cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (mut cluster, client, temp) = one_node().await;
     let options = JournaledDirOptions {
         journal: None,
         window_bytes: Some(100_000),
@@ -170,9 +164,7 @@ async fn an_outage_is_caught_up_with_from_the_local_journal() {
 
 #[tokio::test]
 async fn a_worker_that_was_taken_over_stops_and_cannot_come_back() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -193,9 +185,7 @@ async fn a_worker_that_was_taken_over_stops_and_cannot_come_back() {
 
 #[tokio::test]
 async fn a_directory_that_lost_its_journal_or_is_anothers_is_not_used() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.close().await.unwrap();
@@ -210,9 +200,7 @@ async fn a_directory_that_lost_its_journal_or_is_anothers_is_not_used() {
 
 #[tokio::test]
 async fn after_the_machine_went_down_a_directory_in_use_is_not_believed() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     drop(open(&client, temp.path()).await.unwrap());
     let mut identity = WorkerIdentity::read(temp.path()).unwrap().unwrap();
     assert!(identity.in_use.is_some());
@@ -224,9 +212,7 @@ async fn after_the_machine_went_down_a_directory_in_use_is_not_believed() {
 
 #[tokio::test]
 async fn a_directory_has_one_process_and_a_second_one_does_not_disturb_it() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -265,9 +251,7 @@ fn put_what_cannot_be_synced(below: &Path, beside: &Path) {
 
 #[tokio::test]
 async fn a_clean_close_after_a_crash_syncs_also_what_only_the_crashed_process_wrote() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let inside = temp.path().join("dir");
     let dir = open(&client, &inside).await.unwrap();
     dir.write_at("deep/f1", 0, b"one").unwrap();
@@ -293,9 +277,7 @@ async fn a_clean_close_after_a_crash_syncs_also_what_only_the_crashed_process_wr
 
 #[tokio::test]
 async fn a_refused_change_changes_nothing_and_the_directory_goes_on() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("a", 0, b"file").unwrap();
     dir.write_at("d/f", 0, b"in a directory").unwrap();
@@ -336,9 +318,7 @@ async fn a_refused_change_changes_nothing_and_the_directory_goes_on() {
 
 #[tokio::test]
 async fn a_refused_record_of_a_process_that_ended_before_it_was_cut_off_is_cut_off() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("a", 0, b"file").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -360,9 +340,7 @@ async fn a_refused_record_of_a_process_that_ended_before_it_was_cut_off_is_cut_o
 
 #[tokio::test]
 async fn a_checkpoint_of_a_directory_that_broke_fails_instead_of_waiting_for_ever() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let inside = temp.path().join("dir");
     let dir = open(&client, &inside).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
@@ -377,9 +355,7 @@ async fn a_checkpoint_of_a_directory_that_broke_fails_instead_of_waiting_for_eve
 
 #[tokio::test]
 async fn a_directory_that_is_refused_does_not_fence_the_worker_that_runs() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let (running, stale) = (temp.path().join("running"), temp.path().join("stale"));
     let dir = open(&client, &running).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
@@ -413,9 +389,7 @@ async fn open_with(
 /// A restore at a checkpoint cuts every journal that it does not cover.
 #[tokio::test]
 async fn a_checkpoint_covers_the_journals_that_were_written_before_this_one() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let path = temp.path().join("dir");
     std::fs::create_dir(&path).unwrap();
     for (journal, file, number) in [("a.journal", "first", 1), ("b.journal", "second", 2)] {
@@ -438,9 +412,7 @@ async fn a_checkpoint_covers_the_journals_that_were_written_before_this_one() {
 /// What only one journal has would be in no restore of what another one goes on with.
 #[tokio::test]
 async fn another_journal_whose_end_is_only_here_is_brought_up_first() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let open = async |journal| open_with(&client, temp.path(), journal).await;
     let dir = open("a.journal").await.unwrap();
     dir.write_at("f", 0, b"x").unwrap();
@@ -466,9 +438,7 @@ async fn another_journal_whose_end_is_only_here_is_brought_up_first() {
 
 #[tokio::test]
 async fn a_journal_that_another_program_changes_is_not_mirrored_any_further() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -485,9 +455,7 @@ async fn a_journal_that_another_program_changes_is_not_mirrored_any_further() {
 /// Two copies of a directory, each of which has gone on by itself: length alone does not tell them apart.
 #[tokio::test]
 async fn a_journal_that_differs_from_the_clusters_at_the_same_length_is_refused() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let (ours, copy) = (temp.path().join("ours"), temp.path().join("copy"));
     let dir = open(&client, &ours).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();

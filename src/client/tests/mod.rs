@@ -20,8 +20,18 @@ mod rehearsal;
 mod restore;
 mod slow_disks;
 
-use super::testing::worker;
+use super::{
+    Client,
+    testing::{FakeCluster, worker},
+};
 use crate::domain::{CheckpointId, Command, JournalRef, RestorePoint, Takeover, WorkerRef};
+
+/// A cluster of one node, its client, and an empty directory.
+async fn one_node() -> (FakeCluster, Client, tempfile::TempDir) {
+    let cluster = FakeCluster::start(1).await;
+    let client = cluster.client(&[0]);
+    (cluster, client, tempfile::tempdir().unwrap())
+}
 
 /// A takeover by someone else.
 fn foreign_takeover(worker: &WorkerRef) -> Command {

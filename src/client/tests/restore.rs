@@ -16,7 +16,7 @@ use super::{
         restore::{RestoreOptions, RestorePhase, RestoreProgress},
         testing::{FakeCluster, worker},
     },
-    foreign_takeover, pattern,
+    foreign_takeover, one_node, pattern,
 };
 use crate::{
     codec::ops::{Op, OpRecord, encode},
@@ -168,9 +168,7 @@ async fn raw_journals_come_back_as_files_and_empty_ones_too() {
 
 #[tokio::test]
 async fn no_path_of_a_journal_leaves_the_directory_or_takes_a_name_of_ours() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let to = temp.path().join("dir");
     let absolute = format!("{}/mapped", to.display());
     let evil = [
@@ -408,9 +406,7 @@ async fn a_restore_that_is_overtaken_leaves_no_directory() {
 
 #[tokio::test]
 async fn an_unknown_worker_and_a_foreign_member_are_refused() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let to = temp.path().join("dir");
     let error = client.restore(options(&to), &quiet).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Rejected, "{error}");
@@ -482,9 +478,7 @@ async fn what_can_be_known_to_fail_is_refused_before_anything_is_fenced() {
 
 #[tokio::test]
 async fn a_directory_that_a_process_uses_is_not_replaced_and_the_process_goes_on() {
-    let cluster = FakeCluster::start(1).await;
-    let client = cluster.client(&[0]);
-    let temp = tempfile::tempdir().unwrap();
+    let (cluster, client, temp) = one_node().await;
     let to = temp.path().join("dir");
     let dir = reopen(&client, &to).await;
     dir.write_at("f", 0, b"one").unwrap();
