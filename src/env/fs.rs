@@ -583,6 +583,15 @@ pub fn space(path: &Path) -> io::Result<Space> {
     }
 }
 
+/// The result of a removal, for which it is no failure that there was nothing to remove.
+#[cfg(feature = "server")]
+pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 #[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
@@ -645,13 +654,5 @@ mod tests {
     #[test]
     fn there_is_room_in_the_temporary_directory() {
         assert!(available_bytes(tempfile::tempdir().unwrap().path()).unwrap() > 0);
-    }
-}
-
-/// The result of a removal, for which it is no failure that there was nothing to remove.
-pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
-    match removed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
     }
 }

@@ -570,7 +570,7 @@ async fn a_stream_without_progress_gives_up_with_unknown_effect() {
 
 #[tokio::test]
 async fn opening_while_no_node_runs_fails_in_time() {
-    let (mut cluster, client, epoch, journal) = worker_on_one_node().await;
+    let (mut cluster, _client, epoch, journal) = worker_on_one_node().await;
     cluster.kill(0);
     cluster.gone(0).await;
     let client = cluster.client(&[0]); // without a connection that breaks under the open

@@ -185,7 +185,7 @@ async fn a_worker_that_was_taken_over_stops_and_cannot_come_back() {
 
 #[tokio::test]
 async fn a_directory_that_lost_its_journal_or_is_anothers_is_not_used() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
     dir.close().await.unwrap();
@@ -200,7 +200,7 @@ async fn a_directory_that_lost_its_journal_or_is_anothers_is_not_used() {
 
 #[tokio::test]
 async fn after_the_machine_went_down_a_directory_in_use_is_not_believed() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     drop(open(&client, temp.path()).await.unwrap());
     let mut identity = WorkerIdentity::read(temp.path()).unwrap().unwrap();
     assert!(identity.in_use.is_some());
@@ -251,7 +251,7 @@ fn put_what_cannot_be_synced(below: &Path, beside: &Path) {
 
 #[tokio::test]
 async fn a_clean_close_after_a_crash_syncs_also_what_only_the_crashed_process_wrote() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let inside = temp.path().join("dir");
     let dir = open(&client, &inside).await.unwrap();
     dir.write_at("deep/f1", 0, b"one").unwrap();
@@ -318,7 +318,7 @@ async fn a_refused_change_changes_nothing_and_the_directory_goes_on() {
 
 #[tokio::test]
 async fn a_refused_record_of_a_process_that_ended_before_it_was_cut_off_is_cut_off() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.write_at("a", 0, b"file").unwrap();
     dir.checkpoint(checkpoint(1)).await.unwrap();
@@ -340,7 +340,7 @@ async fn a_refused_record_of_a_process_that_ended_before_it_was_cut_off_is_cut_o
 
 #[tokio::test]
 async fn a_checkpoint_of_a_directory_that_broke_fails_instead_of_waiting_for_ever() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let inside = temp.path().join("dir");
     let dir = open(&client, &inside).await.unwrap();
     dir.write_at("f", 0, b"one").unwrap();
@@ -389,7 +389,7 @@ async fn open_with(
 /// A restore at a checkpoint cuts every journal that it does not cover.
 #[tokio::test]
 async fn a_checkpoint_covers_the_journals_that_were_written_before_this_one() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let path = temp.path().join("dir");
     std::fs::create_dir(&path).unwrap();
     for (journal, file, number) in [("a.journal", "first", 1), ("b.journal", "second", 2)] {
@@ -412,7 +412,7 @@ async fn a_checkpoint_covers_the_journals_that_were_written_before_this_one() {
 /// What only one journal has would be in no restore of what another one goes on with.
 #[tokio::test]
 async fn another_journal_whose_end_is_only_here_is_brought_up_first() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let open = async |journal| open_with(&client, temp.path(), journal).await;
     let dir = open("a.journal").await.unwrap();
     dir.write_at("f", 0, b"x").unwrap();

@@ -122,7 +122,7 @@ async fn a_history_that_has_outgrown_its_files_is_folded_and_the_worker_goes_on(
 
 #[tokio::test]
 async fn room_that_a_crash_has_left_taken_is_given_back_when_the_directory_is_opened() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     dir.fold_when(FoldOptions {
         bytes_min: 8 << 20,
@@ -150,7 +150,7 @@ async fn room_that_a_crash_has_left_taken_is_given_back_when_the_directory_is_op
 
 #[tokio::test]
 async fn a_copy_that_a_crash_has_left_is_made_anew() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let dir = open(&client, temp.path()).await.unwrap();
     let left = worker().journal(".dos-fold.worker.journal".parse().unwrap());
     let stream = super::super::AppendStream::open(

@@ -168,7 +168,7 @@ async fn raw_journals_come_back_as_files_and_empty_ones_too() {
 
 #[tokio::test]
 async fn no_path_of_a_journal_leaves_the_directory_or_takes_a_name_of_ours() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let to = temp.path().join("dir");
     let absolute = format!("{}/mapped", to.display());
     let evil = [
@@ -406,7 +406,7 @@ async fn a_restore_that_is_overtaken_leaves_no_directory() {
 
 #[tokio::test]
 async fn an_unknown_worker_and_a_foreign_member_are_refused() {
-    let (cluster, client, temp) = one_node().await;
+    let (_cluster, client, temp) = one_node().await;
     let to = temp.path().join("dir");
     let error = client.restore(options(&to), &quiet).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Rejected, "{error}");

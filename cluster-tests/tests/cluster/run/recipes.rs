@@ -157,7 +157,7 @@ impl Kitchen {
             missing = verified.trim().parse().unwrap();
             phase(&format!(
                 "round {round}: {fault}: no answer for {gap:.1} s; {missing} of {} are missing",
-                answers.len()
+                self.answers(0).len() + self.answers(1).len()
             ));
             // Far above the goal, for a busy machine; but less than the clients' timeout.
             assert!(Duration::from_secs_f64(gap) < Duration::from_secs(30));
