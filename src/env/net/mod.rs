@@ -462,6 +462,9 @@ pub fn server(options: ChannelOptions) -> tonic::transport::Server {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(Some(FRAME_BYTES_MAX))
+        // After a stall, a server finds all calls that timed out meanwhile. With the default of 20 it takes them for an attack, and
+        // closes the connection.
+        .http2_max_pending_accept_reset_streams(Some(1024))
         .http2_keepalive_interval(Some(options.keep_alive_interval))
         .http2_keepalive_timeout(Some(options.keep_alive_timeout))
 }
