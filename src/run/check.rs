@@ -74,6 +74,7 @@ impl Run<'_> {
             match result {
                 Ok(()) => self.status.reach(verdict.passed()),
                 // Every other host would wait for the cluster, too.
+                Err(_) if is_excused && !verdict.has_served => {}
                 Err(why) if is_excused => tracing::warn!(
                     "the check has failed while changes waited for the cluster: {why}"
                 ),

@@ -215,6 +215,7 @@ async fn a_program_that_fails_its_check_is_replaced_unless_the_cluster_is_the_ca
     phase("a standby takes over");
     let flags = format!("--standby {checked} --check-start 3s");
     let mut holder = start(&a, &flags, SHOP).await;
+    answers(&a, "/primary", "200").await;
     let _standby = start(&b, &flags, SHOP).await;
     a.sh("touch /srv/broken").await;
     holder

@@ -165,11 +165,13 @@ async fn beyond_loopback_names_are_checked_and_pages_need_a_viewer() {
         "needs \"other.example\"",
     )
     .await;
-    node.expect(
-        &format!("{admin} gateway --metrics-listen 0.0.0.0:7460"),
-        "--http-auth none",
-    )
-    .await;
+    for command in [
+        "gateway --metrics-listen 0.0.0.0:7460",
+        "run --job j --worker w --dir d --http-listen 0.0.0.0:7460 -- true",
+    ] {
+        node.expect(&format!("{admin} {command}"), "--http-auth none")
+            .await;
+    }
     eventually(
         "the node is its own client, at an address that its certificate lacks",
         SETTLE_WITHIN,
