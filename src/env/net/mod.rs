@@ -18,15 +18,13 @@ use std::{
 };
 
 use futures::Stream;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net as tcp,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::Channel;
 
 use super::time::sleep;
 
 #[cfg(not(sim))]
+use tokio::net as tcp;
 #[cfg(sim)]
 use turmoil::net as tcp;
 
