@@ -20,7 +20,7 @@ mkdir "$work/unpacked"
 tar -xzmf "$work"/packed/package/dos-cluster-*.crate -C "$work/unpacked" --strip-components=1
 # A repository of its own: this checkout may have no history, or only the last commits.
 mkdir "$repository"
-tar --exclude=./.git --exclude=./target -c . | tar -x -C "$repository"
+tar --exclude=./.git --exclude=./target --exclude=./runs -c . | tar -x -C "$repository"
 git -C "$repository" init --quiet
 git -C "$repository" add --all
 git -C "$repository" -c user.name=test -c user.email=test@localhost commit --quiet --message 'As it is'
