@@ -24,6 +24,7 @@ use dos_jepsen::{
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     process::Command,
+    sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
@@ -33,6 +34,7 @@ use crate::{hosts::leftovers, shell::sh, verdict::Verdict};
 pub(super) const NAME: &str = "m1";
 /// A `run` that has not started its program by then is killed all the same.
 const START_WITHIN: Duration = Duration::from_secs(15);
+const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 /// A rewind that takes longer is left to the servers.
 const REWIND_WITHIN: Duration = Duration::from_secs(8);
 /// The kernel may split a write at the end of a page, which would make two changes of it.
@@ -129,9 +131,13 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         .context("cannot start `dos-cluster run`")?;
     let mut lines = BufReader::new(process.stdout.take().context("a program's output")?).lines();
     let (mut end, mut has_started) = (Instant::now() + START_WITHIN, false);
-    let mut told = None;
+    let (mut told, answered) = (None, Rc::new(Notify::new()));
     loop {
         let Ok(line) = timeout_at(end, lines.next_line()).await else {
+            if told.is_some() {
+                // A gate that opens early is early by milliseconds, so the kill follows an answer, if one comes.
+                timeout(ANSWER_WITHIN, answered.notified()).await.ok();
+            }
             process.start_kill()?;
             end += START_WITHIN;
             continue;
@@ -141,7 +147,9 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         if let Ok(event) = serde_json::from_str(&line) {
             if let FileEvent::Restored { .. } = event {
                 (end, has_started) = (Instant::now() + dice.millis(300, 4_000), true);
-                told = ports.map(|[public, _]| tokio::task::spawn_local(last_answer(public)));
+                told = ports.map(|[public, _]| {
+                    tokio::task::spawn_local(last_answer(public, answered.clone()))
+                });
             }
             load.run.push_files(event);
         }
@@ -167,11 +175,12 @@ fn free_ports() -> std::io::Result<[SocketAddr; 2]> {
 }
 
 /// The number of the last change of which a client of the published port was told.
-async fn last_answer(public: SocketAddr) -> Option<u64> {
+async fn last_answer(public: SocketAddr, answered: Rc<Notify>) -> Option<u64> {
     let mut stream = BufReader::new(tokio::net::TcpStream::connect(public).await.ok()?);
     let mut last = None;
     while let Ok(number) = stream.read_u64().await {
         last = Some(number);
+        answered.notify_waiters();
     }
     last
 }
