@@ -304,8 +304,10 @@ mod tests {
     #[test]
     fn every_node_of_deploy_has_a_command_line_and_settings_that_are_right() {
         let deployed = deployed();
-        assert_eq!(deployed.len(), 5, "{deployed:?}");
-        for words in deployed {
+        // The unit, the three nodes of Compose, and the image.
+        let hosts = ["0.0.0.0", "0.0.0.0", "0.0.0.0", "0.0.0.0", "[::]"];
+        assert_eq!(deployed.len(), hosts.len(), "{deployed:?}");
+        for (words, host) in deployed.into_iter().zip(hosts) {
             assert_eq!(words[0], "serve");
             let mut serve = Only::try_parse_from(&words)
                 .unwrap_or_else(|error| panic!("{words:?}: {error}"))
@@ -324,7 +326,7 @@ mod tests {
                 serve.flags.0,
             ];
             let config = NodeConfig::from_layers(layers).unwrap();
-            assert!(["0.0.0.0:7420", "[::]:7420"].contains(&config.client_listen.as_str()));
+            assert_eq!(config.client_listen, format!("{host}:7420"));
             assert_eq!(config.data_dir.to_str(), Some("/var/lib/dos-cluster"));
         }
     }
