@@ -30,10 +30,9 @@ const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A standby of an earlier release cannot read what a fold has replaced, so it gets this long to pass the fold.
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 
-/// A fold that has taken this long rests [`RESTS`] times as long as it works, while it would slow commits down.
+/// While programs commit, a fold rests as long as it works. Once it has taken this long, it rests [`LONG_RESTS`] times as long.
 const SHORT: Duration = Duration::from_millis(500);
-const RESTS: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(1);
+const LONG_RESTS: u32 = 7;
 
 /// Why a fold ends before it is finished.
 #[derive(Debug)]
@@ -129,9 +128,11 @@ impl Fold {
                 }
                 Err(why) => return Err(End::Failed(why.to_string())),
             }
-            if began.elapsed() > SHORT && self.may_rest() {
-                time::sleep((step_began.elapsed() * RESTS).min(REST_MAX)).await;
-            }
+            let is_long = began.elapsed() > SHORT && !self.is_awaited();
+            let rests = if is_long { LONG_RESTS } else { 1 };
+            self.keeper
+                .yield_to_commits(&self.view, step_began, rests)
+                .await;
         };
         if self.pending.rewind.is_none() {
             if own_from <= self.view.own_from() || own_from.0 < self.end + PADDING_BYTES_MIN {
@@ -144,12 +145,9 @@ impl Fold {
         self.finish(own_from).await
     }
 
-    /// Whether commits are being made, and neither a person nor a disk waits for this fold.
-    fn may_rest(&self) -> bool {
-        self.pending.rewind.is_none()
-            && self.keeper.context.admission.expects_small_appends()
-            && !self.keeper.is_overgrown(&self.view)
-            && self.keeper.space().is_none_or(|space| space.lacks(0) == 0)
+    /// Whether a person or a disk waits for this fold.
+    fn is_awaited(&self) -> bool {
+        self.pending.rewind.is_some() || self.keeper.space().is_some_and(|it| it.lacks(0) > 0)
     }
 
     /// The length and the checksum of what the cluster has of the new beginning, as far as this member knows.

@@ -145,11 +145,13 @@ impl Followed {
         keeper.view().stored().await?;
         let (to, until) = (journal.tail, Instant::now() + TURN);
         while tally.at() < to && Instant::now() < until {
+            let began = Instant::now();
             let stepped;
             (tally, stepped) = keeper
                 .read(journal, tally, move |it, read| it.step(to, read))
                 .await;
             stepped?;
+            keeper.yield_to_commits(journal, began, 1).await;
             self.read_at = Instant::now();
         }
         self.peak_bytes = self.peak_bytes.max(tally.take_peak_bytes());

@@ -8,12 +8,13 @@ use crate::{
     domain::{Journal, OffsetRange, journal::Part},
     env::{
         task,
-        time::{self, Instant},
+        time::{self, Duration, Instant},
     },
     storage::StorageError,
 };
 
 const READ_BYTES: usize = 1 << 20;
+const REST_MAX: Duration = Duration::from_secs(1);
 
 /// Why work on a journal cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +39,7 @@ impl Keeper {
     ) -> (W, Result<T, Stop>) {
         let installs = self.view().installs();
 
-        let (store, journal, began) = (self.view().store().clone(), view.clone(), Instant::now());
+        let (store, journal) = (self.view().store().clone(), view.clone());
         let (work, result) = task::blocking(move || {
             let mut read = |range: OffsetRange| -> Result<Vec<Bytes>, Stop> {
                 let Part::Stored(holder, part) = journal.part(range) else {
@@ -59,14 +60,18 @@ impl Keeper {
             self.view().store().found_damaged(*journal);
             self.context.metrics.damaged();
         }
-        if self.context.admission.expects_small_appends() && !self.is_overgrown(view) {
-            time::sleep(began.elapsed()).await;
-        }
         (work, result)
     }
 
+    /// Rests `times` as long as a step has taken since it `began`, if programs are committing and the journal can wait.
+    pub(super) async fn yield_to_commits(&self, view: &Journal, began: Instant, times: u32) {
+        if self.context.admission.expects_small_appends() && !self.is_overgrown(view) {
+            time::sleep((began.elapsed() * times).min(REST_MAX)).await;
+        }
+    }
+
     /// Whether a journal is so long that work on it must not yield any more.
-    pub(super) fn is_overgrown(&self, view: &Journal) -> bool {
+    fn is_overgrown(&self, view: &Journal) -> bool {
         let state = self.view().read();
         let found = state.journal_by_id(view.id).zip(state.history(view.id));
         found.is_some_and(|(journal, history)| history.is_ahead_of_folds(journal))
