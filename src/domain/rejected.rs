@@ -29,6 +29,8 @@ pub mod what {
     pub const ENDPOINT_WATCHES: &str = "watches of endpoints at this server";
     /// The revoked certificates. Not in `ALL`, whose length is frozen.
     pub(crate) const REVOKED: &str = "revoked certificates";
+    /// The watches of workers at one node. Not in `ALL` either.
+    pub(crate) const WORKER_WATCHES: &str = "watches of workers at this server";
     /// Something that a newer version names and this one does not know.
     pub const OTHER: &str = "items";
     /// All of them.

@@ -18,7 +18,7 @@ pub(crate) struct WorkerChanges(Arc<Mutex<BTreeMap<WorkerId, watch::Sender<()>>>
 pub(crate) struct Subscription {
     all: WorkerChanges,
     worker: WorkerId,
-    changes: Option<watch::Receiver<()>>,
+    changes: watch::Receiver<()>,
 }
 
 impl WorkerChanges {
@@ -26,7 +26,7 @@ impl WorkerChanges {
         Subscription {
             all: self.clone(),
             worker,
-            changes: Some(self.0.lock().entry(worker).or_default().subscribe()),
+            changes: self.0.lock().entry(worker).or_default().subscribe(),
         }
     }
 
@@ -58,20 +58,18 @@ impl WorkerChanges {
 impl Subscription {
     /// Returns once the worker has changed since this last returned.
     pub(crate) async fn changed(&mut self) {
-        if let Some(changes) = &mut self.changes {
-            // The sender stays as long as it has a receiver.
-            changes.changed().await.ok();
-        }
+        // The sender stays as long as it has a receiver.
+        self.changes.changed().await.ok();
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
         let mut watched = self.all.0.lock();
-        self.changes = None;
+
         if watched
             .get(&self.worker)
-            .is_some_and(watch::Sender::is_closed)
+            .is_some_and(|it| it.receiver_count() == 1)
         {
             watched.remove(&self.worker);
         }

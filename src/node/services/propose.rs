@@ -3,6 +3,7 @@
 use tonic::{Request, Response, Status};
 
 use super::deadline;
+use crate::env::time::Instant;
 use crate::{
     codec::{CodecError, wire::outcome_to_pb},
     domain::Command,
@@ -39,7 +40,17 @@ pub(super) async fn decide<R, C: TryFrom<R, Error = CodecError>, A>(
     answer: fn(Outcome) -> Option<A>,
 ) -> Result<Response<A>, Status> {
     let until = deadline(request.metadata(), context.config.request_timeout);
-    let mut command = command(request.into_inner().try_into().map_err(NodeError::from)?);
+    let command = command(request.into_inner().try_into().map_err(NodeError::from)?);
+    decide_until(context, command, until, answer).await
+}
+
+/// The same for a request that is checked already.
+pub(super) async fn decide_until<A>(
+    context: &NodeContext,
+    mut command: Command,
+    until: Instant,
+    answer: fn(Outcome) -> Option<A>,
+) -> Result<Response<A>, Status> {
     if let Some(date) = command.date_mut() {
         *date = time::unix_millis();
     }

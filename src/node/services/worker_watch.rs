@@ -53,7 +53,7 @@ impl pb::worker_watches_server::WorkerWatches for WorkerWatches {
         let (view, _) = reads::view(&self.context, &call, None).await?;
         let place = self.places.clone().try_acquire_owned().map_err(|_| {
             NodeError::from(Rejected::TooMany {
-                what: what::OTHER,
+                what: what::WORKER_WATCHES,
                 count_max: WATCHES_MAX as u64,
             })
         })?;

@@ -9,7 +9,7 @@ use super::{
     deadline,
     endpoints::{self, Watchers},
     lists::{List, Parts, Scope},
-    propose::{decide, propose},
+    propose::{decide, decide_until, propose},
     reads::{self, ServedFrom},
 };
 use crate::{
@@ -116,20 +116,15 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::ChangeLease>,
     ) -> Result<Response<pb::ChangeLeaseResponse>, Status> {
-        let change = ChangeLease::try_from(request.get_ref().clone()).map_err(NodeError::from)?;
+        let until = deadline(request.metadata(), self.context.config.request_timeout);
+        let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
         let version = active.router.group().view().read().version();
         let mut answer = if change.is_routine() && version >= ClusterVersion::HISTORY {
-            let until = deadline(request.metadata(), self.context.config.request_timeout);
             Response::new(active.renewals.change(change, until).await?)
         } else {
-            decide(
-                &self.context,
-                request,
-                Command::ChangeLease,
-                Outcome::into_lease,
-            )
-            .await?
+            let command = Command::ChangeLease(change);
+            decide_until(&self.context, command, until, Outcome::into_lease).await?
         };
         // So a holder hears of a switchover without asking.
         let state = active.router.group().view().read();
