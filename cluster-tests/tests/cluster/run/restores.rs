@@ -1,8 +1,10 @@
-//! `restore` of a worker of `run`: into directories that stay, and into those of `run` itself.
+//! Restores of a worker of `run`: by `run`, and by `restore` into directories that stay and into those of `run` itself.
 
-use dos_cluster_tests::phase;
+use std::fs;
 
-use super::site::two_hosts;
+use dos_cluster_tests::{eventually, phase, wait::check};
+
+use super::site::{self, Host, WITHIN, noise, two_hosts};
 
 const RESTORE: &str = "$BIN restore --job shop --worker db --to";
 
@@ -84,5 +86,68 @@ async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
         .await;
     let way_out = format!("$RUN -- true; {RESTORE} /srv/shop --force >&2; ls -A /srv/shop");
     assert_eq!(a.sh(&way_out).await, "f\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn run_goes_on_with_its_restore_after_a_kill_and_after_an_outage() {
+    const RANGE_MIB: u64 = 4;
+    if !site::is_possible() {
+        return;
+    }
+    let mut cluster = site::cluster_on_network().await;
+    let (a, b) = (
+        Host::on_network(&cluster, 1).await,
+        Host::on_network(&cluster, 2).await,
+    );
+    let sum = "$RUN -- cksum /srv/shop/f";
+    a.sh(&format!("$RUN -- sh -c '{}'", noise("f", 96, 1)))
+        .await;
+    let expected = a.sh(sum).await;
+    b.receive_at("80mbit");
+    let home = cluster.dir().join("host2/shop/.dos");
+    // The notes have a first line, and then one for each range.
+    let noted = || {
+        let entries = fs::read_dir(&home).into_iter().flatten().flatten();
+        let notes = entries.filter_map(|it| fs::read_to_string(it.path().join("fetched")).ok());
+        let ranges = notes.map(|it| it.lines().skip(1).filter(|it| !it.is_empty()).count());
+        ranges.sum::<usize>() as u64
+    };
+    let has_noted = async |ranges| {
+        eventually("ranges are noted", WITHIN, async || {
+            check(noted() >= ranges, String::new)
+        })
+        .await;
+    };
+
+    phase("`run` is killed");
+    let killed = b.start("$RUN --standby -- true");
+    has_noted(2).await;
+    drop(killed);
+    let first = noted();
+
+    phase("the cluster is lost");
+    let mut stranded = b.start("$RUN --timeout 2s --take-over -- true");
+    has_noted(first + 2).await;
+    cluster.kill9_all();
+    assert!(!stranded.exits().await.success());
+    let second = noted();
+    assert!((first + 2..96 / RANGE_MIB).contains(&second), "{second}");
+
+    cluster.start_all();
+    cluster.ready().await;
+    b.receive_at("10gbit");
+    let before = b.received_bytes().await;
+    assert_eq!(b.sh(sum).await, expected);
+    let (fetched, lacked) = (
+        (b.received_bytes().await - before) >> 20,
+        96 - second * RANGE_MIB,
+    );
+    // The packets have headers.
+    assert!(
+        (lacked..=lacked + lacked / 16 + 1).contains(&fetched),
+        "{fetched} MiB for {lacked}"
+    );
+    assert_eq!(noted(), 0);
     cluster.finish().await;
 }

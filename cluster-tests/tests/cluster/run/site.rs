@@ -139,6 +139,22 @@ impl Host {
         ));
     }
 
+    /// Slows the cable down towards the host, to a rate such as `80mbit`.
+    pub(super) fn receive_at(&self, rate: &str) {
+        let name = &self.name;
+        network(
+            "tc",
+            &format!("qdisc replace dev {name} root tbf rate {rate} burst 256kb latency 300ms"),
+        );
+    }
+
+    pub(super) async fn received_bytes(&self) -> u64 {
+        let bytes = self
+            .sh("ip -s -j link show eth0 | jq .[0].stats64.rx.bytes")
+            .await;
+        bytes.trim().parse().unwrap()
+    }
+
     fn command(&self, script: &str) -> Command {
         let mut command = cli::command_of("nsenter".as_ref());
         command.args([
@@ -232,14 +248,15 @@ impl Host {
 }
 
 fn ip(words: &str) {
-    assert!(
-        Command::new("ip")
-            .args(words.split(' '))
-            .status()
-            .unwrap()
-            .success(),
-        "ip {words}"
-    );
+    network("ip", words);
+}
+
+fn network(program: &str, words: &str) {
+    let status = Command::new(program)
+        .args(words.split(' '))
+        .status()
+        .unwrap();
+    assert!(status.success(), "{program} {words}");
 }
 
 /// A process that is killed when this is dropped.
