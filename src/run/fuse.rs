@@ -513,15 +513,12 @@ fn create(
     owner: Owner,
     target: &[u8],
 ) -> io::Result<Stat> {
-    let (directory, now) = (volume.inode(number(parent))?, now());
+    let directory = volume.inode(number(parent))?;
     let mut inode = Inode {
-        mode,
         user: owner.uid,
         group: owner.gid,
         device,
-        accessed: now,
-        modified: now,
-        changed: now,
+        ..Inode::new(mode, now())
     };
     if directory.mode & SET_GROUP_ID != 0 {
         inode.group = directory.group;

@@ -160,17 +160,8 @@ impl Run<'_> {
         let (journal, epoch) = Box::pin(self.idle_copy().promote(&|_| {})).await?;
         held.bind_to(epoch);
         let mut volume = Volume::load(&self.dir.join(VOLUME_DIR), Arc::new(journal))?;
-        let root = Inode {
-            mode: 0o040_700,
-            user: 0,
-            group: 0,
-            device: 0,
-            accessed: now(),
-            modified: now(),
-            changed: now(),
-        };
         let created = volume
-            .set_inode(ROOT, root)
+            .set_inode(ROOT, Inode::new(0o040_700, now()))
             .and_then(|()| volume.finish_creation(""));
         created.map_err(|e| ClientError::local("write to", &self.dir, e))?;
         let journal = volume.journal();

@@ -190,8 +190,20 @@ impl Beginning {
         directory: &Path,
         journal: &JournalName,
     ) -> Result<(), ClientError> {
-        let (path, new) = (directory.join(file), directory.join(NEW_FOLDED_FILE));
-        small_file::replace(&path, &new, &self.made.encode(journal, self.at)?)
+        Self::write_encoded(file, directory, &self.made.encode(journal, self.at)?)
+    }
+
+    /// The same with what [`MadeFiles::encode`] has made.
+    pub(in crate::client) fn write_encoded(
+        file: &str,
+        directory: &Path,
+        encoded: &[u8],
+    ) -> Result<(), ClientError> {
+        small_file::replace(
+            &directory.join(file),
+            &directory.join(NEW_FOLDED_FILE),
+            encoded,
+        )
     }
 
     /// Writes it into a new directory, which is synced later, with all that is in it.

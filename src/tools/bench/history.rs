@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     cluster::{Cluster, Meter, Used},
     line::{Head, Printed, float, millis, round},
-    load::{Load, Outcome},
+    load::Outcome,
     native,
     payload::Pool,
     usage::Usage,
@@ -255,10 +255,7 @@ impl<'a> Overwriter<'a> {
 
     /// Writes so many bytes with a writer of W1 beside it, which is measured; calls `at` at both ends.
     async fn beside(&mut self, bytes: u64, at: impl FnMut()) -> Result<Outcome, Failure> {
-        let (pool, shape) = (self.pool, Name::W1.shape());
-        let client = self.cluster.client()?;
-        let writers = native::open(&[client], &native::fresh_worker()?, shape).await?;
-        let load = Load::start(writers, shape, pool, None);
+        let load = native::load(self.cluster, self.pool, Name::W1).await?;
         let (outcome, written) = load.run_during(self.write(bytes), at).await;
         written?;
         Ok(outcome)

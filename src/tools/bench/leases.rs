@@ -13,7 +13,7 @@ use super::{
     cluster::{Cluster, Meter},
     latency::Latencies,
     line::{Line, float},
-    load::{Load, Times},
+    load::Times,
     mounted::{Scratch, caught_up, exit, figure_line, spawn, started},
     native::{self, fresh_worker},
     payload::Pool,
@@ -53,7 +53,10 @@ pub(super) async fn run(
     show(cluster, "a standby's lag, p99 us", lag, ("goal", 10_000.0))?;
 
     let w1_p50_us = async |cluster: &Cluster| {
-        let outcome = load(cluster, pool, Name::W1).await?.run(times, || {}).await;
+        let outcome = native::load(cluster, pool, Name::W1)
+            .await?
+            .run(times, || {})
+            .await;
         Ok::<_, Failure>(float(outcome.latencies.at(0.5)))
     };
     let alone = w1_p50_us(cluster).await?;
@@ -92,7 +95,7 @@ pub(super) async fn run(
         ("W1 alone", alone),
     )?;
 
-    let bulk = load(cluster, pool, Name::W4).await?;
+    let bulk = native::load(cluster, pool, Name::W4).await?;
     time::sleep(times.warm_up).await;
     cluster.kill(cluster.leader(&client).await?).await?;
     time::sleep(AFTER_KILL).await;
@@ -115,11 +118,6 @@ fn allow_files(workers: usize, connections: usize) -> Result<(), Failure> {
             .try_next("a higher `ulimit -Hn`, or fewer --writers or --connections"));
     }
     Ok(())
-}
-
-async fn load(cluster: &Cluster, pool: &Pool, name: Name) -> Result<Load, Failure> {
-    let writers = native::open(&[cluster.client()?], &fresh_worker()?, name.shape()).await?;
-    Ok(Load::start(writers, name.shape(), pool, None))
 }
 
 /// The times from the return of an `fsync` until a standby's copy has the bytes, while commits follow each other without a pause.

@@ -2,7 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{load::Writer, workload::Shape};
+use super::{
+    cluster::Cluster,
+    load::{Load, Writer},
+    payload::Pool,
+    workload::{Name, Shape},
+};
 use crate::{
     client::{AppendOptions, AppendStream, AppendWatch, Client, ClientError},
     console::Failure,
@@ -82,4 +87,10 @@ pub(super) async fn open(
         writers.push(Native { stream, watch });
     }
     Ok(writers)
+}
+
+/// Starts a workload as a new worker, with a client of its own.
+pub(super) async fn load(cluster: &Cluster, pool: &Pool, name: Name) -> Result<Load, Failure> {
+    let writers = open(&[cluster.client()?], &fresh_worker()?, name.shape()).await?;
+    Ok(Load::start(writers, name.shape(), pool, None))
 }

@@ -55,6 +55,19 @@ pub(crate) struct Inode {
 }
 
 impl Inode {
+    /// One of root's, made at this time.
+    pub(crate) fn new(mode: u32, at: Timespec) -> Self {
+        Self {
+            mode,
+            user: 0,
+            group: 0,
+            device: 0,
+            accessed: at,
+            modified: at,
+            changed: at,
+        }
+    }
+
     pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
     }

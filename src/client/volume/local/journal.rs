@@ -11,13 +11,12 @@ use std::{
 use crate::{
     client::{
         Client, ClientError, MirrorHandle,
-        identity::{FOLDED_FILE, NEW_FOLDED_FILE},
+        identity::FOLDED_FILE,
         journaled_dir::{
             FoldOptions, JournaledDir, JournaledDirOptions, Mode,
             open::{COMPARED_BYTES, open},
         },
-        local_journal::{Local, SEGMENT_BYTES},
-        small_file,
+        local_journal::{Beginning, Local, SEGMENT_BYTES},
         volume::format::journal_name,
     },
     codec::ops::{Op, OpRecord},
@@ -77,11 +76,7 @@ pub(super) fn trim(
             local.journal.file(),
         )
     };
-    small_file::replace(
-        &directory.join(FOLDED_FILE),
-        &directory.join(NEW_FOLDED_FILE),
-        &beginning,
-    )?;
+    Beginning::write_encoded(FOLDED_FILE, directory, &beginning)?;
     {
         let mut marks = marks.lock();
         marks.begin = at;
