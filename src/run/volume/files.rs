@@ -15,7 +15,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::quota::Quota;
+use super::{quota::Quota, rewrite::LastWrite};
 use crate::{
     client::volume::{VolumeJournal, format::Slot},
     codec::ops::Op,
@@ -66,7 +66,7 @@ impl Journal for VolumeJournal {
 pub(super) struct Files<J> {
     pub(super) journal: Arc<J>,
     directory: File,
-    open: HashMap<String, Arc<File>>,
+    open: HashMap<String, (Arc<File>, LastWrite)>,
     quota: Option<Quota>,
 }
 
@@ -83,7 +83,7 @@ impl<J: Journal> Files<J> {
 
     /// Opens a file. Creating it needs no record, because a missing file means the same as an empty one.
     pub(super) fn file(&mut self, path: &str) -> io::Result<Arc<File>> {
-        if let Some(file) = self.open.get(path) {
+        if let Some((file, _)) = self.open.get(path) {
             return Ok(file.clone());
         }
         self.size(path)?;
@@ -92,11 +92,17 @@ impl<J: Journal> Files<J> {
         }
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let file = rustix::fs::openat(&self.directory, path, flags, Mode::RUSR | Mode::WUSR)?;
-        Ok(self
-            .open
-            .entry(path.to_owned())
-            .or_insert(Arc::new(file.into()))
-            .clone())
+        let file = Arc::new(File::from(file));
+        self.open
+            .insert(path.to_owned(), (file.clone(), LastWrite::default()));
+        Ok(file)
+    }
+
+    /// Replaces what is known of an open file's content.
+    fn replace_last_write(&mut self, path: &str, new: LastWrite) -> LastWrite {
+        let open = self.open.get_mut(path);
+        open.map(|(_, last)| std::mem::replace(last, new))
+            .unwrap_or_default()
     }
 
     /// A file's bytes, and its blocks of 512. Fails if it has lost its end.
@@ -185,12 +191,19 @@ impl<J: Journal> Files<J> {
 
     pub(super) fn write(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<usize> {
         let file = self.file(path)?;
+        let last = self.replace_last_write(path, LastWrite::default());
+        let changed = last.changed(offset, data);
+        let (at, part) = (offset + changed.start as u64, &data[changed.clone()]);
         let op = Op::WriteV {
-            offset,
+            offset: at,
             path: path.to_owned().into(),
-            data: Bytes::copy_from_slice(data),
+            data: Bytes::copy_from_slice(part),
         };
-        let written = self.journal.record(op, &|| file.write_at(data, offset))?;
+        let written = match self.journal.record(op, &|| file.write_at(part, at))? {
+            bytes if bytes < part.len() => changed.start + bytes,
+            _ => data.len(),
+        };
+        self.replace_last_write(path, LastWrite::new(offset, &data[..written]));
         self.account(path)?;
         if let Some(from) = uncached_from(offset, written as u64) {
             let bytes = NonZeroU64::new(BEHIND_BYTES);
@@ -218,6 +231,7 @@ impl<J: Journal> Files<J> {
     pub(super) fn set_len(&mut self, path: &str, length: u64) -> io::Result<()> {
         let file = self.file(path)?;
         let (_, blocks) = self.size(path)?;
+        self.replace_last_write(path, LastWrite::default());
         let op = Op::SetLength {
             path: path.to_owned().into(),
             length,

@@ -7,6 +7,7 @@
 mod files;
 mod names;
 mod quota;
+mod rewrite;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,8 @@ pub(super) use files::Journal;
 
 /// The longest file of ext4: every host must be able to restore it.
 const FILE_BYTES_MAX: u64 = (1 << 44) - 4096;
+/// So many zeros at the end of a file are journaled as its new length.
+const ZEROS_BYTES_MIN: usize = 4096;
 
 pub(super) fn now() -> Timespec {
     clock_gettime(ClockId::Realtime)
@@ -267,6 +270,14 @@ impl<J: Journal> Volume<J> {
         check_end(at, data.len() as u64)?;
         self.files.check_disk(2 * data.len() as u64)?;
         let path = data_path(number);
+        // Databases extend their files with zeros. If the disk cannot reserve the space, the ordinary write decides what fits.
+        if data.len() >= ZEROS_BYTES_MIN
+            && data.iter().all(|byte| *byte == 0)
+            && at >= self.files.size(&path)?.0
+            && self.allocate(number, at, data.len() as u64, false).is_ok()
+        {
+            return Ok(data.len());
+        }
         let data = self.files.fitting(&path, at, data)?;
         let written = self.files.write(&path, at, data)?;
         self.touch(number, true);

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, ffi::OsStr, fs, os::unix::fs::MetadataExt, path::PathBuf};
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -59,15 +60,7 @@ fn exported(volume: &Path) -> Picture {
 }
 
 fn inode(mode: u32) -> Inode {
-    Inode {
-        mode,
-        user: 0,
-        group: 0,
-        device: 0,
-        accessed: now(),
-        modified: now(),
-        changed: now(),
-    }
+    Inode::new(mode, now())
 }
 
 fn entry<'a>(volume: &mut Volume<Recorded>, path: &'a str) -> io::Result<(usize, &'a OsStr)> {
@@ -124,18 +117,104 @@ fn change(
     done.map(Result::unwrap)
 }
 
+/// An empty volume on a disk that takes so many more writes.
+fn created(directory: &Path, room: usize) -> (Volume<Recorded>, Arc<Recorded>) {
+    let journal = Arc::new(Recorded {
+        room: Mutex::new(2 + room),
+        ..Recorded::default()
+    });
+    let mut volume = Volume::load(directory, journal.clone()).unwrap();
+    volume.set_inode(ROOT, inode(0o40_755)).unwrap();
+    volume.finish_creation("").unwrap();
+    (volume, journal)
+}
+
+#[test]
+fn the_journal_gets_neither_zeros_that_extend_a_file_nor_what_a_page_had_before() {
+    let live = tempfile::tempdir().unwrap();
+    let (mut volume, journal) = created(live.path(), 9);
+    let number = volume
+        .create(ROOT, "log".as_ref(), inode(0o100_644), &[])
+        .unwrap();
+    let path = Bytes::from(data_path(number));
+    let mut recorded = |at, data: &[u8]| {
+        assert_eq!(volume.write(number, at, data).unwrap(), data.len());
+        journal.ops.lock().pop().unwrap()
+    };
+    let write = |offset, data: &[u8]| Op::WriteV {
+        offset,
+        path: path.clone(),
+        data: Bytes::copy_from_slice(data),
+    };
+    let mut page = [0; 8192];
+    assert_eq!(
+        recorded(8192, &page),
+        Op::SetLength {
+            path: path.clone(),
+            length: 16384
+        }
+    );
+    page[..3].copy_from_slice(b"one");
+    assert_eq!(recorded(8192, &page), write(8192, &page));
+    page[3..6].copy_from_slice(b"two");
+    assert_eq!(recorded(8192, &page), write(8195, b"two"));
+    assert_eq!(
+        recorded(8196, &[0; 8192]),
+        write(8196, &[0; 8192]),
+        "zeros over data"
+    );
+    assert_eq!(recorded(20_000, &page), write(20_000, &page));
+    assert!(volume.stat(number).unwrap().blocks >= 2 * 8192 / 512);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// Two letters and few offsets make most writes resemble the one before.
+    #[test]
+    fn similar_writes_leave_the_file_and_the_journal_as_they_would_a_plain_file(
+        steps in prop::collection::vec((0..10_u8, 0..4_usize, "[ab]{1,5}"), 200),
+    ) {
+        let [live, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (mut volume, journal) = created(live.path(), 2);
+        let create = |volume: &mut Volume<_>| volume.create(ROOT, "f".as_ref(), inode(0o100_644), &[]).unwrap();
+        let (mut number, mut model) = (create(&mut volume), Vec::new());
+        let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
+        for (kind, at, data) in steps {
+            *journal.room.lock() = if kind == 0 { 0 } else { 9 };
+            match kind {
+                0 => prop_assert!(volume.write(number, at as u64, data.as_bytes()).is_err()),
+                1 => {
+                    volume.set_len(number, at as u64).unwrap();
+                    model.resize(at, 0);
+                }
+                2 => {
+                    volume.unlink(ROOT, "f".as_ref()).unwrap();
+                    (number, model) = (create(&mut volume), Vec::new());
+                }
+                _ => {
+                    prop_assert_eq!(volume.write(number, at as u64, data.as_bytes()).unwrap(), data.len());
+                    model.resize(model.len().max(at + data.len()), 0);
+                    model[at..at + data.len()].copy_from_slice(data.as_bytes());
+                }
+            }
+            for op in journal.ops.lock().drain(..) {
+                replayer.apply(0, &OpRecord { tag: 0, op }).unwrap();
+            }
+            for directory in [&live, &copy] {
+                let content = fs::read(directory.path().join(data_path(number))).unwrap_or_default();
+                prop_assert_eq!(&content, &model);
+            }
+        }
+    }
+
 
     #[test]
     fn every_prefix_of_the_journal_is_a_state_that_the_directory_had(
         steps in prop::collection::vec((0..10_u8, 0..4_usize, 0..4_usize, 0..8_usize, prop::bool::weighted(0.1)), 80),
     ) {
         let [live, copy, model] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let journal = Arc::new(Recorded { room: Mutex::new(2), ..Recorded::default() });
-        let mut volume = Volume::load(live.path(), journal.clone()).unwrap();
-        volume.set_inode(ROOT, inode(0o40_755)).unwrap();
-        volume.finish_creation("").unwrap();
+        let (mut volume, journal) = created(live.path(), 0);
         let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
         for (kind, one, other, room, restarts) in steps {
             *journal.room.lock() = room;
