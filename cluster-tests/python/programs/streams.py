@@ -1,4 +1,4 @@
-"""What a published port must carry: `streams.py serve`, or `streams.py CASE HOST`."""
+"""What a published port must carry: `streams.py serve [slowly]`, or `CASE HOST`."""
 
 import hashlib
 import signal
@@ -7,6 +7,7 @@ import socketserver
 import ssl
 import sys
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -32,6 +33,16 @@ class Handler(socketserver.BaseRequestHandler):
             client = context.wrap_socket(client, server_side=True)
         while verb in b"et" and (part := client.recv(1 << 16)):
             client.sendall(part)
+
+
+class Server(socketserver.ThreadingTCPServer):
+    allow_reuse_address = True
+    request_queue_size = 1024
+
+    def service_actions(self) -> None:
+        # As in a busy program, new connections then wait in the kernel's queue.
+        if "slowly" in sys.argv:
+            time.sleep(0.05)
 
 
 def connect(verb: bytes, port: int = 80) -> socket.socket:
@@ -98,10 +109,8 @@ def hammers() -> None:
 
 
 if sys.argv[1] == "serve":
-    socketserver.ThreadingTCPServer.allow_reuse_address = True
-    socketserver.ThreadingTCPServer.request_queue_size = 1024
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 3000), Handler) as listener:
-        # It stops in order: it answers those that have connected.
+    with Server(("127.0.0.1", 3000), Handler) as listener:
+        # It stops in order: it answers those that it has accepted.
         def stop(*_: object) -> None:
             threading.Thread(target=listener.shutdown).start()
 

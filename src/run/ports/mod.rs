@@ -3,6 +3,7 @@
 //! ```text
 //! publish      the value of `--publish`
 //! connection   waits for a destination, and copies the bytes
+//! listeners    finds the sockets of this host that listen
 //! follow       keeps a waiting host's route pointed at the holder
 //! ```
 //!
@@ -11,6 +12,7 @@
 
 mod connection;
 mod follow;
+mod listeners;
 mod publish;
 
 use std::{
@@ -24,12 +26,13 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{Run, gate::Gate, lease::uptime, status::Status};
 use crate::env::{
-    fs, limits,
+    limits,
     net::TcpListener,
     sync::Mutex,
     task::{self, JoinSet},
     time,
 };
+use listeners::{is_at, is_own};
 pub(crate) use publish::Publish;
 
 /// Most connections, if the limit of open files allows as many. Further ones stay in the kernel's queue.
@@ -41,6 +44,9 @@ const WAITING_MAX: usize = 4096;
 /// How long the last answers of a program that has exited may take to reach their clients.
 const LINGER: Duration = Duration::from_secs(5);
 
+/// How long a program that is to stop gets to accept the connections that were made to it.
+const ACCEPTS_WITHIN: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_millis(5);
 /// How long a `run` that exits waits for a standby to take over the connections that are waiting.
 const NEXT_HOLDER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -177,6 +183,18 @@ impl Ports {
         self.shared.route.send_replace(Route::Nowhere);
     }
 
+    /// The same, and waits until the program has accepted the earlier ones: closing its listener would reset those.
+    pub(super) async fn drain(&self) {
+        self.hold_back();
+        let (ports, began) = (&self.shared.ports, time::Instant::now());
+        let is_awaited = |it: &listeners::Listener| {
+            it.queued > 0 && ports.iter().any(|port| is_at(port.local, it.bound))
+        };
+        while began.elapsed() < ACCEPTS_WITHIN && listeners::all().iter().any(is_awaited) {
+            time::sleep(POLL_EVERY).await;
+        }
+    }
+
     /// Before `run` exits: accepts no more connections, and gives the present ones a moment. Those that wait go to the next holder.
     pub(super) async fn close(&self, run: &Run<'_>) {
         self.accepting.lock().abort_all();
@@ -185,7 +203,7 @@ impl Ports {
         while status.connections.get() > 0 && began.elapsed() < LINGER
             || status.waiting.get() > 0 && began.elapsed() < NEXT_HOLDER_WITHIN
         {
-            time::sleep(Duration::from_millis(5)).await;
+            time::sleep(POLL_EVERY).await;
         }
     }
 
@@ -197,17 +215,8 @@ impl Ports {
             .first()
             .filter(|it| is_own(it.local.ip()))?
             .local;
-        let is_listed = |table: &&str| {
-            let table = fs::read(table).unwrap_or_default();
-            String::from_utf8_lossy(&table)
-                .lines()
-                .filter_map(listener_in)
-                .any(|bound| is_at(local, bound))
-        };
-        (!["/proc/self/net/tcp", "/proc/self/net/tcp6"]
-            .iter()
-            .any(is_listed))
-        .then_some(local)
+        let listens = listeners::all().iter().any(|it| is_at(local, it.bound));
+        (!listens).then_some(local)
     }
 
     /// The addresses at which other hosts reach these ports. `servers` are addresses of the cluster. Blocks on their names.
@@ -247,42 +256,4 @@ fn source_towards(servers: &[String], public: SocketAddr) -> io::Result<IpAddr> 
             "no address of {public} reaches the cluster; name this host with --advertise"
         ))
     })
-}
-
-/// The address in a line of `/proc/net/tcp` or `tcp6`, if that socket listens.
-fn listener_in(line: &str) -> Option<SocketAddr> {
-    let mut fields = line.split_whitespace();
-    let (ip, port) = fields
-        .nth(1)
-        .filter(|_| fields.nth(1) == Some("0A"))?
-        .split_once(':')?;
-    let word = |at| {
-        u32::from_str_radix(ip.get(at..at + 8)?, 16)
-            .ok()
-            .map(u32::to_ne_bytes)
-    };
-    let bytes = (0..ip.len())
-        .step_by(8)
-        .map(word)
-        .collect::<Option<Vec<_>>>()?
-        .concat();
-    let ip = <[u8; 4]>::try_from(&*bytes)
-        .map(IpAddr::from)
-        .or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from));
-    Some(SocketAddr::new(
-        ip.ok()?.to_canonical(),
-        u16::from_str_radix(port, 16).ok()?,
-    ))
-}
-
-fn is_own(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
-}
-
-/// Whether a connection to `address` arrives at a listener of this host on `bound`.
-fn is_at(address: SocketAddr, bound: SocketAddr) -> bool {
-    let takes_family = bound.is_ipv6() || address.is_ipv4();
-    address.port() == bound.port()
-        && (address.ip() == bound.ip()
-            || bound.ip().is_unspecified() && takes_family && is_own(address.ip()))
 }

@@ -181,6 +181,7 @@ impl Supervisor<'_> {
                 }
                 to = held.await_switchover(), if run.standby => {
                     run.note(format!("stopping the program for a switchover to {to}"));
+                    run.ports.drain().await;
                     (Exit::SwitchedOver, run.stop.1)
                 }
             }

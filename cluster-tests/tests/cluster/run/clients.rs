@@ -125,7 +125,8 @@ async fn a_switchover_loses_no_new_connection_and_needs_a_live_standby() {
     let Some((cluster, [a, b, client])) = three_hosts().await else {
         return;
     };
-    let (switchover, program) = ("$BIN worker switchover shop/db", format!("{STREAMS} serve"));
+    let switchover = "$BIN worker switchover shop/db";
+    let program = format!("{STREAMS} serve slowly");
     let mut first = start(&a, "--standby", &program).await;
     client.fails(switchover, 4, &["has no standby"]).await;
     let second = start(&b, "--standby", &program).await;
