@@ -93,19 +93,25 @@ impl History {
         gone.last().map_or(Offset::ZERO, |(_, next)| next)
     }
 
-    /// Whether the part since the last fold is longer than it should be even while it is folded.
+    /// Whether the part since the last fold is longer than it should be even while it is folded. Only the files of `run` are measured;
+    /// for other workers the last fold tells their size.
     pub(crate) fn is_ahead_of_folds(&self, journal: &Journal) -> bool {
         self.exceeds(journal, 3, 4 * FOLD_BYTES_MIN)
     }
 
-    /// Whether it is far longer.
+    /// Whether the size of the files is known.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.size.at > 0
+    }
+
+    /// Whether the part since the last fold is far longer than the measured files.
     pub(crate) fn has_outgrown_folds(&self, journal: &Journal) -> bool {
-        self.exceeds(journal, 4, KEEP_BYTES_MIN)
+        self.is_measured() && self.exceeds(journal, 4, KEEP_BYTES_MIN)
     }
 
     fn exceeds(&self, journal: &Journal, times_files: u64, more_bytes: u64) -> bool {
         let base_bytes = journal.fold.map_or(0, |fold| fold.base_end.0);
         let files = self.size.peak_bytes.max(base_bytes);
-        self.size.at > 0 && journal.stored_bytes() > times_files * files + more_bytes
+        journal.stored_bytes() > times_files * files + more_bytes
     }
 }

@@ -131,3 +131,15 @@ fn old_history_is_bounded_by_a_gib_or_by_twice_the_files_and_a_removal_drops_non
     assert_eq!(kept_from(&[(5000, 5000), (5000, 10), (0, 10)], None), 0);
     assert_eq!(kept_from(&[(5000, 10), (0, 10)], Some(1)), 0);
 }
+
+#[test]
+fn a_journal_whose_files_are_not_measured_gets_ahead_of_its_folds_too() {
+    let name = ("w1.journal".parse().unwrap(), JournalKind::Ops);
+    let mut journal = Journal::empty(JournalId(1), WorkerId(1), name, FencingToken::default());
+    let history = History::default();
+    for (mib, is_ahead) in [(256, false), (257, true), (5000, true)] {
+        journal.tail = Offset(mib * MIB);
+        assert_eq!(history.is_ahead_of_folds(&journal), is_ahead, "{mib} MiB");
+        assert!(!history.has_outgrown_folds(&journal), "{mib} MiB");
+    }
+}

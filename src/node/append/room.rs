@@ -42,7 +42,7 @@ pub(in crate::node) fn is_needed_to_fold(state: &State, name: &JournalRef) -> bo
 /// Whether the journal of a worker of `run` has become too long while it is folded.
 pub(in crate::node) fn outruns_its_fold(state: &State, name: &JournalRef) -> bool {
     state.journal(name).is_ok_and(|journal| {
-        let history = state.history(journal.id);
+        let history = state.history(journal.id).filter(|it| it.is_measured());
         history.is_some_and(|it| it.pending.is_some() && it.is_ahead_of_folds(journal))
     })
 }

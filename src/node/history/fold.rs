@@ -128,8 +128,10 @@ impl Fold {
                 }
                 Err(why) => return Err(End::Failed(why.to_string())),
             }
-            let is_long = began.elapsed() > SHORT && !self.is_awaited();
-            let rests = if is_long { LONG_RESTS } else { 1 };
+            let rests = || match began.elapsed() > SHORT && !self.is_awaited() {
+                true => LONG_RESTS,
+                false => 1,
+            };
             self.keeper
                 .yield_to_commits(&self.view, step_began, rests)
                 .await;

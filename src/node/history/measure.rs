@@ -151,7 +151,7 @@ impl Followed {
                 .read(journal, tally, move |it, read| it.step(to, read))
                 .await;
             stepped?;
-            keeper.yield_to_commits(journal, began, 1).await;
+            keeper.yield_to_commits(journal, began, || 1).await;
             self.read_at = Instant::now();
         }
         self.peak_bytes = self.peak_bytes.max(tally.take_peak_bytes());

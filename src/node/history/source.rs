@@ -64,9 +64,14 @@ impl Keeper {
     }
 
     /// Rests `times` as long as a step has taken since it `began`, if programs are committing and the journal can wait.
-    pub(super) async fn yield_to_commits(&self, view: &Journal, began: Instant, times: u32) {
+    pub(super) async fn yield_to_commits(
+        &self,
+        view: &Journal,
+        began: Instant,
+        times: impl FnOnce() -> u32,
+    ) {
         if self.context.admission.expects_small_appends() && !self.is_overgrown(view) {
-            time::sleep((began.elapsed() * times).min(REST_MAX)).await;
+            time::sleep((began.elapsed() * times()).min(REST_MAX)).await;
         }
     }
 
