@@ -93,9 +93,9 @@ impl Requests {
             0
         };
         if OFlags::from_bits_retain(flags.cast_unsigned()) & OFlags::RWMODE == OFlags::RDWR {
-            volume.open_mappable(number);
             handle |= MAPPABLE;
         }
+        volume.open(number, handle & MAPPABLE != 0);
         FileHandle(handle)
     }
 }
@@ -316,12 +316,10 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let release = |volume: &mut Volume| {
-            volume.close_mappable(number(inode));
+            volume.close(number(inode), handle.0 & MAPPABLE != 0);
             Ok(())
         };
-        if handle.0 & MAPPABLE != 0 {
-            self.live.with(release).ok();
-        }
+        self.live.with(release).ok();
         reply.ok();
     }
 

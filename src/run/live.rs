@@ -210,7 +210,7 @@ impl LiveVolume {
                 _ = is_stopped.wait_for(|is_stopped| *is_stopped) => false,
                 () = given_up => false,
             });
-waits.observe(began.elapsed().as_secs_f64());
+            waits.observe(began.elapsed().as_secs_f64());
         });
     }
 

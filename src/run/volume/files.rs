@@ -141,6 +141,13 @@ impl<J: Journal> Files<J> {
         Ok(())
     }
 
+    /// Stops counting a file, unless it is changed again.
+    pub(super) fn discount(&mut self, path: &str) {
+        if let Some(quota) = &mut self.quota {
+            quota.note(path, 0);
+        }
+    }
+
     /// The space that the program has.
     pub(super) fn space(&self) -> io::Result<StatVfs> {
         let mut disk = rustix::fs::fstatvfs(&self.directory)?;

@@ -51,6 +51,7 @@ struct References {
     subdirectories: u32,
     /// The kernel's count. The number is not reused before it is 0.
     lookups: u64,
+    handles: u32,
     /// The open handles through which pages may have been changed that the kernel has not written yet.
     mappable: u32,
     /// From the first to the last offset that the kernel has read since it knows the inode.
@@ -203,15 +204,18 @@ impl<J: Journal> Volume<J> {
         }
     }
 
-    pub(super) fn open_mappable(&mut self, number: usize) {
+    pub(super) fn open(&mut self, number: usize, is_mappable: bool) {
         if let Some(references) = self.references.get_mut(number) {
-            references.mappable += 1;
+            references.handles += 1;
+            references.mappable += u32::from(is_mappable);
         }
     }
 
-    pub(super) fn close_mappable(&mut self, number: usize) {
+    pub(super) fn close(&mut self, number: usize, is_mappable: bool) {
         if let Some(references) = self.references.get_mut(number) {
-            references.mappable = references.mappable.saturating_sub(1);
+            references.handles = references.handles.saturating_sub(1);
+            references.mappable = references.mappable.saturating_sub(is_mappable.into());
+            self.discount_if_removed(number);
         }
     }
 
@@ -274,9 +278,11 @@ impl<J: Journal> Volume<J> {
         if data.len() >= ZEROS_BYTES_MIN
             && data.iter().all(|byte| *byte == 0)
             && at >= self.files.size(&path)?.0
-            && self.allocate(number, at, data.len() as u64, false).is_ok()
         {
-            return Ok(data.len());
+            match self.allocate(number, at, data.len() as u64, false) {
+                Err(error) if cannot_reserve(&error) => {}
+                allocated => return allocated.map(|()| data.len()),
+            }
         }
         let data = self.files.fitting(&path, at, data)?;
         let written = self.files.write(&path, at, data)?;
@@ -351,8 +357,17 @@ impl<J: Journal> Volume<J> {
         Ok(number)
     }
 
+    /// Gives the program the space of a file that is removed and closed. The kernel may forget that file only after later requests.
+    fn discount_if_removed(&mut self, number: usize) {
+        let references = &self.references[number];
+        if references.names == 0 && references.handles == 0 {
+            self.files.discount(&data_path(number));
+        }
+    }
+
     /// Removes an inode if nothing refers to it any more.
     fn collect(&mut self, number: usize) {
+        self.discount_if_removed(number);
         if let References {
             names: 0,
             lookups: 0,
@@ -385,6 +400,21 @@ fn free_slot<S: Slot>(table: &mut Vec<Option<S>>, free: &mut Vec<usize>) -> io::
         table.push(None);
     }
     Ok(*free.last().ok_or(Errno::NOSPC)?)
+}
+
+/// Whether a disk that refuses to reserve space in this way may still take a write, or a part of it.
+fn cannot_reserve(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(
+            Errno::NOSPC
+                | Errno::DQUOT
+                | Errno::FBIG
+                | Errno::OPNOTSUPP
+                | Errno::NOSYS
+                | Errno::INVAL
+        )
+    )
 }
 
 fn check_end(at: u64, bytes: u64) -> io::Result<u64> {

@@ -167,6 +167,32 @@ fn the_journal_gets_neither_zeros_that_extend_a_file_nor_what_a_page_had_before(
     assert!(volume.stat(number).unwrap().blocks >= 2 * 8192 / 512);
 }
 
+#[test]
+fn a_removed_file_counts_against_the_limit_until_it_is_closed_and_not_until_it_is_forgotten() {
+    for is_open in [false, true] {
+        let live = tempfile::tempdir().unwrap();
+        let (mut volume, _) = created(live.path(), 99);
+        volume.limit(Arc::new(AtomicU64::new(64 << 10))).unwrap();
+        let create =
+            |volume: &mut Volume<_>| volume.create(ROOT, "f".as_ref(), inode(0o100_644), &[]);
+        let number = create(&mut volume).unwrap();
+        volume.hold(number).unwrap();
+        assert!(volume.write(number, 0, &vec![1; 64 << 10]).unwrap() < 64 << 10);
+        if is_open {
+            volume.open(number, false);
+        }
+        volume.unlink(ROOT, "f".as_ref()).unwrap();
+        if is_open {
+            assert_eq!(
+                create(&mut volume).unwrap_err().kind(),
+                io::ErrorKind::StorageFull
+            );
+            volume.close(number, false);
+        }
+        assert_ne!(create(&mut volume).unwrap(), number);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -207,7 +233,6 @@ proptest! {
             }
         }
     }
-
 
     #[test]
     fn every_prefix_of_the_journal_is_a_state_that_the_directory_had(
