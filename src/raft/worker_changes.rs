@@ -18,7 +18,7 @@ pub(crate) struct WorkerChanges(Arc<Mutex<BTreeMap<WorkerId, watch::Sender<()>>>
 pub(crate) struct Subscription {
     all: WorkerChanges,
     worker: WorkerId,
-    changes: watch::Receiver<()>,
+    changes: Option<watch::Receiver<()>>,
 }
 
 impl WorkerChanges {
@@ -26,7 +26,7 @@ impl WorkerChanges {
         Subscription {
             all: self.clone(),
             worker,
-            changes: self.0.lock().entry(worker).or_default().subscribe(),
+            changes: Some(self.0.lock().entry(worker).or_default().subscribe()),
         }
     }
 
@@ -58,18 +58,21 @@ impl WorkerChanges {
 impl Subscription {
     /// Returns once the worker has changed since this last returned.
     pub(crate) async fn changed(&mut self) {
-        // The sender stays as long as it has a receiver.
-        self.changes.changed().await.ok();
+        if let Some(changes) = &mut self.changes {
+            // The sender stays as long as it has a receiver.
+            changes.changed().await.ok();
+        }
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
         let mut watched = self.all.0.lock();
-
+        // The receiver goes under the lock. Otherwise two watches that end together would each leave the entry to the other.
+        self.changes = None;
         if watched
             .get(&self.worker)
-            .is_some_and(|it| it.receiver_count() == 1)
+            .is_some_and(watch::Sender::is_closed)
         {
             watched.remove(&self.worker);
         }

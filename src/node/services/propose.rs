@@ -3,11 +3,10 @@
 use tonic::{Request, Response, Status};
 
 use super::deadline;
-use crate::env::time::Instant;
 use crate::{
     codec::{CodecError, wire::outcome_to_pb},
     domain::Command,
-    env::time,
+    env::time::{self, Instant},
     node::{
         context::{ActiveNode, NodeContext},
         status::NodeError,
