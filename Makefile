@@ -253,13 +253,15 @@ jepsen-short: build
 		$(MAKE) jepsen-program && $(DOS_JEPSEN) run --time 210s; \
 	else echo 'skipped: only root can give each node a network and a disk of its own, to break them' >&2; fi
 
-# Builds that break a promise on purpose, one after the other: each must be found.
+# Builds that break a promise on purpose, one after the other: each must be found. A missing sync shows only when all nodes lose
+# power at once, which is too rare among all faults.
 jepsen-planted: jepsen-program
 	cargo build --locked --features planted-bugs $(TEST_FEATURES)
 	cp $(CARGO_TARGET_DIR)/debug/dos-cluster $(CARGO_TARGET_DIR)/debug/dos-cluster-planted
 	$(MAKE) build
 	@set -e; for bug in $(PLANTED_BUGS); do \
-		$(DOS_JEPSEN) run --time 5m --planted-bug $$bug --program $(CARGO_TARGET_DIR)/debug/dos-cluster-planted; \
+		case $$bug in ack-before-sync) faults=power-loss-all ;; *) faults=all ;; esac; \
+		$(DOS_JEPSEN) run --time 5m --faults $$faults --planted-bug $$bug --program $(CARGO_TARGET_DIR)/debug/dos-cluster-planted; \
 	done
 
 jepsen-program: build
