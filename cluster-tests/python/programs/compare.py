@@ -23,6 +23,7 @@ SERVERS = ",".join(f"127.0.0.1:{7400 + 10 * nth}" for nth in range(3))
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
 PORT, GATED_PORT = 15432, 5432
+IS_FOLDING = f"$PROGRAM --endpoints {SERVERS} worker show j/w -o json | grep '\"fold\"'"
 
 Figures = Iterator[tuple[str, float]]
 
@@ -31,9 +32,14 @@ def shell(line: str) -> str:
     return subprocess.check_output(line, shell=True, text=True, cwd="/")
 
 
+def succeeds(line: str) -> bool:
+    done = subprocess.run(line, shell=True, capture_output=True, check=False)
+    return done.returncode == 0
+
+
 def await_success(line: str) -> None:
     deadline = time.monotonic() + 60
-    while subprocess.run(line, shell=True, capture_output=True, check=False).returncode:
+    while not succeeds(line):
         if time.monotonic() > deadline:
             raise TimeoutError(line)
         time.sleep(0.05)
@@ -78,6 +84,18 @@ def mount_gluster(stack: ExitStack, top: Path) -> None:
     stack.callback(shell, f"umount {top}/files")
 
 
+def begin_fold(files: Path) -> None:
+    """Lengthens the history, but hardly the files, until the servers begin a new fold."""
+    await_success(f"! {IS_FOLDING}")
+    write = f"dd if=/dev/urandom of={files}/ballast bs=1M count=16 conv=notrunc,fsync"
+    await_success(f"{write} && {IS_FOLDING}")
+
+
+def pgbench(port: int, clients: int) -> float:
+    said = shell(f"{POSTGRES}/pgbench -n -p {port} -c {clients} -T 6 -M prepared")
+    return float(re.findall(r"tps = (\S+)", said)[0])
+
+
 def postgres(files: Path, place: str) -> Figures:
     def serve(name: str, port: int, settings: str) -> None:
         line = f"{POSTGRES}/postgres -D {files}/{name} -p {port} -k '' {settings}"
@@ -102,13 +120,13 @@ def postgres(files: Path, place: str) -> Figures:
         port = GATED_PORT if place == "gated" else PORT
         shell(f"{POSTGRES}/psql -p {port} -c checkpoint")
         for clients in (8, 1):
-            said = shell(
-                f"{POSTGRES}/pgbench -n -p {port} -c {clients} -T 6 -M prepared"
-            )
-            yield (
-                f"pgbench -c {clients}, tps",
-                float(re.findall(r"tps = (\S+)", said)[0]),
-            )
+            yield f"pgbench -c {clients}, tps", pgbench(port, clients)
+        if place in ("run", "gated"):
+            for clients in (8, 1):
+                begin_fold(files)
+                yield f"pgbench -c {clients}, in a fold", pgbench(port, clients)
+                if not succeeds(IS_FOLDING):
+                    print("that fold ended before pgbench did", flush=True)
 
 
 def sqlite(files: Path, _: str) -> Figures:
@@ -181,6 +199,7 @@ def main() -> None:
         parser.error("it changes mounts and addresses: start it with `make compare`")
     shell("ip link set lo up; ip address add 192.0.2.1/32 dev lo")
     os.environ.update(PGHOST="127.0.0.1", PGPORT=str(PORT), PGUSER="postgres")
+    os.environ["PROGRAM"] = options.program
     found = defaultdict(list)
     for _ in range(options.rounds):
         for workload in options.workloads:
@@ -188,12 +207,12 @@ def main() -> None:
                 if workload != "postgres" and place in ("gated", "standbys"):
                     continue
                 for what, figure in measure(workload, place, options.program):
-                    print(f"{what:24}{place:30}{figure:8.0f}", flush=True)
+                    print(f"{what:28}{place:30}{figure:8.0f}", flush=True)
                     found[what, place].append(figure)
     print("\nmedian, least, most")
     for (what, place), figures in sorted(found.items()):
         spread = (statistics.median(figures), min(figures), max(figures))
-        print(f"{what:24}{place:30}" + "".join(f"{it:8.0f}" for it in spread))
+        print(f"{what:28}{place:30}" + "".join(f"{it:8.0f}" for it in spread))
 
 
 main()
