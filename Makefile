@@ -92,9 +92,10 @@ test: packages
 	@.ci/parts fmt clippy unit stories compat
 
 # The CSI driver, the tools and the simulation are compiled meanwhile, in the time that the tests on real processes spend waiting.
+# The real faults come after that, because their verdict has deadlines.
 test-long: packages
 	@nice -n 19 $(MAKE) --keep-going csi cargo-tools sim-program >/dev/null 2>&1 & \
-		.ci/parts features doc cluster monitoring-check python-test kubernetes-test jepsen-short tools api-check upgrade-test install-test sim fuzz-replay
+		.ci/parts features doc cluster monitoring-check python-test kubernetes-test tools api-check upgrade-test install-test sim fuzz-replay jepsen-short
 
 # What is built once for a machine.
 tools: build $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API) cargo-tools

@@ -43,9 +43,15 @@ pub(super) async fn run(clients: Rc<Clients>, load: Load) -> Result<()> {
     let mut file = Vec::new();
     while !load.drains() {
         let (mut gateway, address) = start_gateway(&clients, &load.job).await?;
+        let healed = timeout(dice.millis(3_000, 15_000), load.reaches(Phase::Healed));
+        // A kill is a fault, so there is none after the last repair, while the time to the next acknowledgement counts.
+        let lifetime = async {
+            if healed.await.is_ok() {
+                load.reaches(Phase::Drain).await;
+            }
+        };
         tokio::select! {
-            () = sleep(dice.millis(3_000, 15_000)) => {}
-            () = load.reaches(Phase::Drain) => {}
+            () = lifetime => {}
             () = work(&load, &address, &mut file, &mut dice) => {}
         }
         gateway.kill().await.context("cannot kill the gateway")?;
