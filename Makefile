@@ -262,7 +262,7 @@ jepsen-planted: jepsen-program
 	$(MAKE) build
 	@set -e; for bug in $(PLANTED_BUGS); do \
 		case $$bug in ack-before-sync) faults=power-loss-all ;; *) faults=all ;; esac; \
-		$(DOS_JEPSEN) run --time 5m --faults $$faults --planted-bug $$bug --program $(CARGO_TARGET_DIR)/debug/dos-cluster-planted; \
+		$(DOS_JEPSEN) run --time 10m --faults $$faults --planted-bug $$bug --program $(CARGO_TARGET_DIR)/debug/dos-cluster-planted; \
 	done
 
 jepsen-program: build
