@@ -200,7 +200,7 @@ kubernetes-soak: export DOS_TEST_ROUNDS = 10
 kubernetes-test kubernetes-soak: build csi programs $(DOS_TEST_SERVERS) $(DOS_TEST_NODES)/installed
 	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(KUBERNETES_PROGRAM) $(CSI_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
 
-# Real programs under `run`, on a plain disk, on GlusterFS, and with PostgreSQL's own replication. As root; half an hour.
+# Real programs under `run`, on a plain disk, on GlusterFS, and with PostgreSQL's own replication. As root; 35 minutes.
 compare: release
 	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server
 	unshare --net --mount --pid --fork --kill-child --mount-proc \
