@@ -8,6 +8,7 @@
 //! | `quarantine.rs` | journals of which bytes are damaged |
 //! | `read.rs` | bytes of the store to chunks and records, checked |
 //! | `rocks/` | [`RocksStore`]: RocksDB without its write-ahead log; in the simulation, tables in memory instead |
+//! | `rocks_in_memory.rs` | the simulation's form of `rocks/`, for its unit tests |
 //! | `mem.rs` | `MemStore`: in memory, with explicit flush points and images of one file, for the unit tests of others |
 //! | `contract/` | the tests that all of them pass |
 //!
@@ -23,6 +24,9 @@ mod mem;
 mod quarantine;
 mod read;
 mod rocks;
+#[cfg(test)]
+#[cfg(feature = "rocksdb")]
+mod rocks_in_memory;
 mod writer;
 
 use std::fmt::Debug;

@@ -1,8 +1,16 @@
-use super::super::contract::{self, Driver};
+use std::path::Path;
+use std::sync::Arc;
+
 use rocksdb::properties;
 
+use super::super::StateStore;
+use super::super::contract::{self, Driver};
+use super::database::{Database, chunk_keys};
 use super::layout::POINTER_NAME;
 use super::*;
+use crate::domain::{JournalId, Offset, OffsetRange};
+use crate::env::fs;
+use crate::storage::{StorageError, crashsafe};
 
 fn open(dir: &Path) -> Result<Box<dyn StateStore>, StorageError> {
     let small = RocksOptions {

@@ -1,0 +1,29 @@
+//! The files of `rocks/` over the simulation's engine, so that its tests need no second build of the crate without RocksDB.
+
+#![expect(
+    clippy::duplicate_mod,
+    dead_code,
+    unreachable_pub,
+    reason = "a second instance of these modules, which only their tests use"
+)]
+
+#[path = "rocks/cursor.rs"]
+mod cursor;
+#[path = "rocks/database.rs"]
+mod database;
+#[path = "rocks/engine_memory.rs"]
+mod engine;
+#[path = "rocks/garbage.rs"]
+mod garbage;
+#[path = "rocks/layout.rs"]
+mod layout;
+#[path = "rocks/repair.rs"]
+mod repair;
+#[path = "rocks/segments.rs"]
+mod segments;
+#[path = "rocks/store.rs"]
+mod store;
+#[path = "rocks/usage.rs"]
+mod usage;
+
+use self::store::{RocksOptions, RocksStore};
