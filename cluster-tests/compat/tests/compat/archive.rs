@@ -1,66 +1,38 @@
-//! Makes an archive for [`data`](super::data) of what this release stores. Run it when there is a new format:
-//! `cargo test -p dos-cluster-compat -- --ignored make_an_archive`, and name the file in a test that opens it.
+//! Makes an archive for [`data`](super::data) of what a release stores. Run `make archive-COMMIT`, and name the file in a test.
 
 use std::{collections::BTreeMap, path::Path, process::Command};
 
-use dos_cluster::{
-    client::{FoldOptions, JournaledDir, JournaledDirOptions},
-    domain::{CheckpointId, JournalRef, WorkerRef},
-};
+use dos_cluster::domain::JournalRef;
 use dos_cluster_tests::{TestCluster, raw};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::data::{digest, node};
+use crate::data::{digest, node, sh};
 
-const PAGE_BYTES: usize = 4096;
-
-fn id(number: u64) -> CheckpointId {
-    CheckpointId {
-        rollback_epoch: 0,
-        number,
-    }
-}
+/// Gives a worker of `run` several kinds of files and a folded history, with a rewind in it if the release has those. `files` gets
+/// a plain copy of the result.
+const RUN: &str = r#"
+    run() { $BIN run --job shop --worker w1 --dir host "$@"; }
+    run --fold-from 200KiB -- sh -ec 'cd host; mkdir sub; echo tea > sub/orders; ln sub/orders hard; ln -s sub/orders soft
+        until [ $($BIN journal stat shop/w1/dos-run.store -o json | jq .cuts) -gt 0 ]; do seq 9000 > pages; sync pages; done'
+    if $BIN help worker rewind; then
+        sleep 1; before=$(date -u +%FT%TZ); sleep 1
+        run -- rm host/pages
+        $BIN worker rewind shop/w1 --at $before --yes | sed -n 's/^TO UNDO IT.* --at //p' > undo
+    fi
+    run -- sh -ec 'echo coffee >> host/hard; cp -a host files'
+"#;
 
 async fn told(cluster: &TestCluster, words: &[&str]) -> Value {
     let words = [words, &["-o", "json"]].concat();
     cluster.cli(&words).await.done().json()
 }
 
-/// Overwrites a file until its history was folded; answers what it is at the end.
-async fn write_until_folded(cluster: &TestCluster, directory: &Path) -> Vec<u8> {
-    let (client, worker): (_, WorkerRef) = (cluster.client(), "shop/w1".parse().unwrap());
-    let options = JournaledDirOptions::default();
-    let dir = JournaledDir::open(&client, &worker, directory, options);
-    let dir = dir.await.unwrap();
-    let mut soon = FoldOptions::default();
-    soon.bytes_min = 256 << 10;
-    dir.fold_when(soon);
-    let mut pages = vec![0; 8 * PAGE_BYTES];
-    let mut number = 0;
-    loop {
-        for page in 0..pages.len() / PAGE_BYTES {
-            number += 1;
-            let content = u8::try_from(number % 251).unwrap();
-            let (from, to) = (page * PAGE_BYTES, (page + 1) * PAGE_BYTES);
-            pages[from..to].fill(content);
-            dir.write_at("pages", from as u64, &pages[from..to])
-                .unwrap();
-        }
-        dir.checkpoint(id(number)).await.unwrap();
-        let stat = told(cluster, &["journal", "stat", "shop/w1/w1.journal"]).await;
-        if stat["cuts"].as_u64().is_some_and(|cuts| cuts > 0) {
-            break;
-        }
-    }
-    dir.close().await.unwrap();
-    pages
-}
-
-/// The SHA-256 of each journal, as each node reads it.
+/// The SHA-256 of each journal, as each node reads it. A rewound journal is left out, because it has 512 MiB of padding.
 async fn hashes(cluster: &TestCluster, journals: &Value) -> BTreeMap<String, String> {
     let mut hashes = BTreeMap::new();
-    for row in journals["journals"].as_array().unwrap() {
+    let rows = journals["journals"].as_array().unwrap().iter();
+    for row in rows.filter(|row| row["tail"].as_u64().unwrap() < 512 << 20) {
         let name: JournalRef = row["journal"].as_str().unwrap().parse().unwrap();
         for node in &cluster.nodes {
             let bytes = raw::read(node.address(), &name, raw::linearizable()).await;
@@ -78,7 +50,7 @@ async fn make_an_archive() {
     let stored = dir.path().to_owned();
     let nodes = (1..=3).map(|number| node(&stored, number)).collect();
     let cluster = TestCluster::formed(dir, nodes).await;
-    let pages = write_until_folded(&cluster, &stored.join("w1")).await;
+    sh(&cluster, RUN).await;
     for (worker, bytes) in [("w2", "small"), ("w3", "retired"), ("w4", "another job's")] {
         let job = if worker == "w4" { "other" } else { "shop" };
         let file = stored.join("file");
@@ -110,6 +82,12 @@ async fn make_an_archive() {
     )
     .await;
 
+    sh(
+        &cluster,
+        "$BIN checkpoint commit --epoch 1 shop/w2 1; $BIN backup create backup",
+    )
+    .await;
+
     let journals = told(&cluster, &["journal", "list"]).await;
     let hashes = hashes(&cluster, &journals).await;
     let expected = json!({
@@ -124,18 +102,22 @@ async fn make_an_archive() {
             },
         },
         "hashes": hashes,
-        "pages": digest(&pages).await,
     });
     std::fs::write(stored.join("expected.json"), expected.to_string()).unwrap();
     cluster
         .finish_and(|| {
             let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/new.tar.xz");
             let mut tar = Command::new("tar");
-            tar.args(["--exclude=RESERVE", "-cJf"])
-                .arg(archive)
-                .arg("-C")
-                .arg(&stored);
-            let packed = tar.args(["expected.json", "n1", "n2", "n3"]).status();
+            tar.args([
+                "--exclude=RESERVE",
+                "--exclude=./file",
+                "--exclude=./n?.log",
+                "-cJf",
+            ])
+            .arg(archive)
+            .arg("-C")
+            .arg(&stored);
+            let packed = tar.arg(".").status();
             assert!(packed.unwrap().success());
         })
         .await;

@@ -1,4 +1,4 @@
-//! What 55a07e0 has stored opens whole, and stays so when a later release has written in its own way.
+//! What each release has stored opens whole, and stays so when a later release has written in its own way.
 
 use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
 
@@ -57,6 +57,17 @@ pub(crate) async fn open(archive: &str) -> TestCluster {
     );
     let nodes = (1..=3).map(|number| node(dir.path(), number)).collect();
     TestCluster::stored(dir, nodes).await
+}
+
+/// Runs a script in the cluster's directory, with `$BIN` for the program; returns what it prints.
+pub(crate) async fn sh(cluster: &TestCluster, script: &str) -> String {
+    let mut command = cli::command_of("sh".as_ref());
+    command
+        .args(["-ec", script])
+        .current_dir(cluster.dir())
+        .env("BIN", cli::binary())
+        .env("DOS_CLUSTER_ENDPOINTS", cluster.endpoints());
+    cli::run(command, &[]).await.done().stdout
 }
 
 /// Whether `found` has everything of `expected`: it may have more keys, and more rows. The error names what is missing.
@@ -235,9 +246,9 @@ async fn what_55a07e0_has_stored_opens_whole_and_stays_so() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn what_version_5_of_the_cluster_has_stored_opens_whole_and_stays_so() {
-    let mut cluster = open("version-5.tar.xz").await;
+/// Checks an archive before and after a crash of its nodes; returns the cluster, and what the archive says of itself.
+async fn open_whole(archive: &str) -> (TestCluster, Value) {
+    let mut cluster = open(archive).await;
     let expected = std::fs::read(cluster.dir().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
     assert_whole(&cluster, &expected).await;
@@ -247,6 +258,12 @@ async fn what_version_5_of_the_cluster_has_stored_opens_whole_and_stays_so() {
     cluster.start_all();
     cluster.ready().await;
     assert_whole(&cluster, &expected).await;
+    (cluster, expected)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_bd01f1e_has_stored_opens_whole_and_stays_so() {
+    let (cluster, expected) = open_whole("version-5.tar.xz").await;
 
     phase("the worker whose history was folded has its files");
     let to = cluster.dir().join("restored");
@@ -255,5 +272,38 @@ async fn what_version_5_of_the_cluster_has_stored_opens_whole_and_stays_so() {
     let _ = cluster.cli(&restore).await.done();
     let pages = std::fs::read(cluster.dir().join("restored/pages")).unwrap();
     assert_eq!(digest(&pages).await, expected["pages"]);
+    cluster.finish().await;
+}
+
+/// Checks that the servers, the backup and the host's copy each have the files of the worker of `run`.
+async fn assert_volume(cluster: &TestCluster) {
+    for command in [
+        "restore --job shop --worker w1",
+        "backup restore backup --job shop --worker w1",
+        "export --dir host",
+    ] {
+        phase(command);
+        let script = format!(
+            "$BIN {command} --to out >&2; diff -r --no-dereference files out; [ out/hard -ef out/soft ]; cat out/soft; rm -r out"
+        );
+        assert_eq!(sh(cluster, &script).await, "tea\ncoffee\n");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_5b6b70a_has_stored_opens_whole_and_stays_so() {
+    let (cluster, _) = open_whole("version-7.tar.xz").await;
+    assert_volume(&cluster).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_bb3fed0_has_stored_opens_whole_and_stays_so() {
+    let (cluster, _) = open_whole("version-8.tar.xz").await;
+    assert_volume(&cluster).await;
+
+    phase("its history still has the state before the rewind");
+    let script = "$BIN restore --job shop --worker w1 --copy --at $(cat undo) --to out >&2; [ ! -e out/pages ]; cat out/soft";
+    assert_eq!(sh(&cluster, script).await, "tea\n");
     cluster.finish().await;
 }
