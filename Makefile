@@ -1,4 +1,4 @@
-# `make demo`, `make test`, `make test-long` and `make bench`. They install what they need from Debian's packages if it is missing
+# `make demo`, `make test` and the targets of cluster-tests/README.md. They install what they need from Debian's packages if it is missing
 # (as root; else they print the line to run), and build into one folder outside the checkout.
 
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/dos-cluster/target
@@ -12,11 +12,11 @@ FUZZ_TARGET_DIR = $(CARGO_TARGET_DIR)-fuzz
 FUZZ_TARGETS = legacy ops event_log scan
 FUZZ_SECONDS ?= 60
 TOOLS = $(HOME)/.cache/dos-cluster/tools
-# Unoptimised, whatever its manifest says: a tool runs for a minute at most, and is compiled for minutes.
-INSTALL_TOOL = env -u CARGO_TARGET_DIR CARGO_INCREMENTAL=0 cargo install --locked --debug --root $@ \
-	--config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0'
+INSTALL_TOOL = .ci/cargo-tool $@
+NEXTEST_VERSION := $(shell sed -n 's/^nextest-version = "\(.*\)"/\1/p' .config/nextest.toml)
+export DOS_TEST_NEXTEST = $(TOOLS)/cargo-nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
 CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.1
-RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --fuzz-dir cluster-tests/fuzz
+RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --features fuzzer --fuzz-dir cluster-tests/fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 PROMETHEUS = $(TOOLS)/prometheus/usr/bin
 JS_TOOLS = $(TOOLS)/js/node_modules/.bin
@@ -24,21 +24,29 @@ JS_TOOLS = $(TOOLS)/js/node_modules/.bin
 export DOS_TEST_SERVERS = $(TOOLS)/servers/bin
 # What a node of Kubernetes runs, and the layers of its images.
 export DOS_TEST_NODES = $(TOOLS)/nodes
-CSI_TARGET_DIR = $(CARGO_TARGET_DIR)-csi
-IN_CSI = cd deploy/kubernetes/csi && CARGO_TARGET_DIR=$(CSI_TARGET_DIR)
 PYTHON = $(TOOLS)/python
 PJDFSTEST = $(TOOLS)/pjdfstest-0.2.2
 FSX = $(TOOLS)/fsx-0.3.2
-# For the tests of `run`.
-RUN_PACKAGES = sqlite3=sqlite3 python3=python3 ip=iproute2 jq=jq pgrep=procps mkfs.ext4=e2fsprogs
+export DOS_TEST_PYTHON = $(PYTHON)/bin/python
+export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
+export DOS_TEST_FSX = $(FSX)/bin/fsx
+export PATH := $(PROMETHEUS):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
-RELEASES = 55a07e0 bd01f1e 5b6b70a
+RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0
+LAST_RELEASE = $(lastword $(RELEASES))
 RELEASED = $(HOME)/.cache/dos-cluster/released
 RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
-RELEASED_API := $(RELEASED)-$(lastword $(RELEASES))/api-$(word 2,$(shell rustc --version 2>/dev/null)).json
-# Tests are always run for the whole workspace: another selection has other features, and is compiled anew.
-TEST = cargo test --locked --workspace
+RELEASED_API := $(RELEASED)-$(LAST_RELEASE)/api-$(word 2,$(shell rustc --version 2>/dev/null)).json
+RUNNER = python3 -B "$(CURDIR)/.ci/runner"
+NEXTEST = $(RUNNER) tests --locked
+# The time limit of a test that is a program of its own. Those of nextest are in .config/nextest.toml.
+LIMITED = timeout --verbose --foreground --kill-after=1m 15m
+# Another selection of packages has other features, and is compiled anew. The CSI driver is built apart, as in the image: the Kubernetes
+# client would turn on the logging of rustls in the program under test.
+WORKSPACE = --workspace --exclude dos-csi
+TEST = $(NEXTEST) $(WORKSPACE)
+SOAK = NEXTEST_PROFILE=soak $(TEST) --test cluster --no-capture
 # What that selection adds to the dependencies. Other builds name it too, to use what is compiled.
 export TEST_FEATURES = --features tokio/test-util,serde/alloc
 export PROPTEST_RNG_SEED ?= 1
@@ -51,8 +59,8 @@ DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
-.PHONY: demo demo-legacy bench build release deb test test-long tools cargo-tools fmt clippy unit one stories compat features doc cluster soak programs python-test \
-	monitoring-check csi kubernetes-test kubernetes-soak compare backup-soak disk-bench api-check upgrade-test install-test sim-program sim jepsen jepsen-short jepsen-planted jepsen-program corpora fuzz-replay fuzz corpus fix deny packages
+# Every target with a plain name is a command, not a file.
+.PHONY: $(shell sed -n 's/^\([a-z][a-z -]*\):.*/\1/p' Makefile)
 
 demo: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
@@ -70,7 +78,7 @@ bench: release
 
 # `--examples`, of which there are none, selects the features that the tests have: they use what is compiled here.
 build: packages
-	$(call cargo_build,--workspace --examples)
+	$(call cargo_build,$(WORKSPACE) --examples)
 
 release: ROCKSDB_OPT = -O2
 release: packages
@@ -88,108 +96,125 @@ deb: release $(CARGO_DEB)
 	@.ci/packages dpkg-shlibdeps=dpkg-dev
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
-test: packages
-	@.ci/parts fmt clippy unit stories compat
+lint: python
+	@$(RUNNER) parts fmt lint-shell lint-c lint-python lint-js clippy doc
 
-# The CSI driver, the tools and the simulation are compiled meanwhile, in the time that the tests on real processes spend waiting.
-# The real faults come after that, because their verdict has deadlines.
-test-long: packages
-	@nice -n 19 $(MAKE) --keep-going csi cargo-tools sim-program >/dev/null 2>&1 & \
-		.ci/parts features doc cluster monitoring-check python-test kubernetes-test tools api-check upgrade-test install-test sim fuzz-replay jepsen-short
+test: story-programs
+	@$(RUNNER) parts test-build unit stories compat
 
-# What is built once for a machine.
-tools: build $(PYTHON)/installed $(RELEASED_PROGRAMS) $(RELEASED_API) cargo-tools
-	rm -rf $(CARGO_TARGET_DIR)-released
+# The cheap checks come first.
+test-long: python
+	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster kubernetes-test jepsen-short
 
-# Waits for the same target in the background.
-cargo-tools:
-	@mkdir -p $(TOOLS) && flock $(TOOLS) $(MAKE) $(CARGO_DEB) $(SEMVER_CHECKS)
+test-release: python
+	@$(RUNNER) parts features $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test
 
 fmt:
+	@COMPONENTS=rustfmt .ci/packages
 	cargo fmt --all --check
 	cd cluster-tests/sim && cargo fmt --check
-	cd cluster-tests/fuzz && cargo fmt --check
-	cd deploy/kubernetes/csi && cargo fmt --check
 
-clippy: packages
-	cargo clippy --locked --workspace --all-targets -- -D warnings
+# The driver's line also checks the library as a worker links it, without the server.
+clippy:
+	@COMPONENTS=clippy .ci/packages
+	cargo clippy --locked $(WORKSPACE) --all-targets --features dos-cluster-fuzz/fuzzer -- -D warnings
+	cargo clippy --locked --package dos-csi --all-targets -- -D warnings
+	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
 
-unit: build
-	$(TEST) --quiet --lib --bins --test cost
+doc: packages
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps $(WORKSPACE) $(TEST_FEATURES)
 
-# make one T=NAME runs the tests with that name, or of that module. Only the kind of test that has the name is compiled: unit tests
-# need no program, and tests on real processes need no second build of the library.
-ONE_OF = $(if $(T),$(shell grep -rlE '(fn|mod) $(lastword $(subst ::, ,$(T)))' cluster-tests/tests cluster-tests/compat/tests | \
-	sed -E 's|.*/tests/([^/]*)/.*|\1|;q'))
-one: $(if $(ONE_OF),build,packages)
-	@[ -n '$(T)' ] || { echo 'name a test or a module, as in: make one T=run::slips' >&2; exit 2; }
-	@.ci/rocksdb $(ROCKSDB_OPT) >/dev/null
-	@$(ONE_TEST) --list | grep -q ': test$$' || { echo 'there is no test $(T)' >&2; exit 2; }
-	$(ONE_TEST)
-ONE_TEST = $(TEST) $(if $(ONE_OF),--test $(ONE_OF),--lib) -- '$(T)'
+lint-shell:
+	@.ci/packages shellcheck=shellcheck
+	shellcheck --severity=warning $$(grep -rlE '^#!/bin/(ba)?sh' .ci cluster-tests deploy --exclude='*.rs' --exclude-dir=target)
+
+lint-c: packages
+	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src jepsen-style -name '*.c')
+
+PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/python
+MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
+lint-python: $(PYTHON)/installed
+	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
+	$(PYTHON)/bin/ruff check --no-cache $(PYTHON_SOURCES)
+	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
+	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
+	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
+		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \
+		MYPYPATH=$$stubs $(MYPY) --follow-imports=silent cluster-tests/python/worker.py
+
+lint-js: $(JS_TOOLS)
+	$(JS_TOOLS)/oxlint --deny-warnings --warn suspicious src/node/http/page/page.js
+	$(JS_TOOLS)/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --target es2022 src/node/http/page/page.js
+
+# One call of cargo compiles the library and its unit tests side by side: each alone keeps only one core busy.
+test-build: runner rocksdb
+	cargo build --locked $(WORKSPACE) --bins --tests
+
+unit: runner rocksdb
+	@$(TEST) --lib --bins --test cost
 
 # A story on real processes for each feature.
-stories: build
-	@.ci/packages $(RUN_PACKAGES)
-	@listed=$$($(TEST) --test cluster -- --list) && for story in $(STORIES); do \
-		echo "$$listed" | grep -qx "$$story: test" || { echo "cluster-tests/stories.txt: there is no test $$story" >&2; exit 1; }; \
-	done
+stories: build runner story-programs
 	@$(TEST) --test cluster -- --exact $(STORIES)
 
 # The data, flags and interfaces of the releases.
-compat: build
-	$(TEST) --test compat
+compat: build runner
+	@$(TEST) --test compat
+
+# The tests with deadlines, one at a time.
+timed: build runner story-programs
+	@$(TEST) --test cluster -E 'test(/^timed::/)'
+
+# All other tests on real processes.
+cluster: build runner programs
+	@$(TEST) --test cluster -E 'not (test(/^timed::/) $(foreach story,$(STORIES),| test(=$(story))))'
+
+# make one T=NAME runs the tests that have NAME in their path, and compiles only their kinds.
+one: runner
+	@[ -n '$(T)' ] || { echo 'name a test or a module, as in: make one T=run::slips' >&2; exit 2; }
+	@$(RUNNER) parts $$(printf 'one-%s ' $$($(RUNNER) kinds '$(T)'))
+one-library: rocksdb
+	@$(NEXTEST) --package dos-cluster --lib '$(T)'
+one-harness: rocksdb
+	@$(TEST) --exclude dos-cluster --lib --bins --test cost --features tokio/test-util '$(T)'
+one-cluster one-compat: build story-programs
+	@$(TEST) --test $(@:one-%=%) '$(T)'
+one-csi:
+	@$(NEXTEST) --package dos-csi '$(T)'
+one-sim:
+	@$(IN_SIM) $(NEXTEST) '$(T)'
+
+runner-test: runner
+	$(LIMITED) python3 -B .ci/runner/test_runner.py
 
 # No warning with any set of features. First what a worker links, without the server and RocksDB, in a program of the first release.
-features: build
+features:
+	@COMPONENTS=clippy .ci/packages
 	cargo clippy --locked -p dos-cluster-compat --lib -- -D warnings
 	set -e; for features in server rocksdb cli,planted-bugs; do \
 		cargo clippy --locked --lib --no-default-features --features $$features $(TEST_FEATURES) -- -D warnings; \
 	done
-	cargo test --locked --quiet --lib --no-default-features --features server $(TEST_FEATURES) storage::state # as the simulation has it
 
-doc: packages
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --workspace $(TEST_FEATURES)
-
-api-check: build $(SEMVER_CHECKS) $(RELEASED_API)
+api-check: packages $(SEMVER_CHECKS) $(RELEASED_API)
 	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
-
-# All other tests on real processes.
-cluster one soak: export PATH := $(PROMETHEUS):$(TOOLS)/bin:$(PATH):/usr/sbin
-cluster one: export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
-cluster one: export DOS_TEST_FSX = $(FSX)/bin/fsx
-cluster one soak: export DOS_TEST_PYTHON = $(PYTHON)/bin/python
-cluster: build $(DOS_TEST_SERVERS) programs $(PJDFSTEST) $(FSX) $(PROMETHEUS)
-	@NO_RECOMMENDS=1 .ci/packages chromium=chromium
-	@.ci/packages jq=jq /usr/bin/time=time curl=curl ip=iproute2 openssl=openssl
-	@$(TEST) --no-fail-fast --test cluster --test timed -- --exact $(STORIES:%=--skip %)
 
 # SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. Then the
 # recipes for SQLite, Redis and PostgreSQL lose theirs under load. As root.
-soak: build programs
-	DOS_TEST_ROUNDS=$(ROUNDS) $(TEST) --test cluster -- run::rounds loses_no_answer --nocapture
+soak: build runner programs
+	DOS_TEST_ROUNDS=$(ROUNDS) $(SOAK) run::rounds loses_no_answer
 
-programs: $(PYTHON)/installed
-	@.ci/packages $(RUN_PACKAGES) fusermount3=fuse3
-	@NO_RECOMMENDS=1 .ci/packages curl=curl git=git haproxy=haproxy redis-cli=redis-tools
-	@# That is the server too, without the service that its own package would start.
-	@mkdir -p $(TOOLS)/bin && ln -sf /usr/bin/redis-check-rdb $(TOOLS)/bin/redis-server
-	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || .ci/packages initdb=postgresql
-
-# The alert rules, and the script of the status page.
-monitoring-check: $(PROMETHEUS) $(JS_TOOLS)
-	$(PROMETHEUS)/promtool test rules cluster-tests/monitoring/alerts-test.yml
-	$(JS_TOOLS)/oxlint --deny-warnings --warn suspicious src/node/http/page/page.js
-	$(JS_TOOLS)/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --target es2022 src/node/http/page/page.js
+monitoring-check: $(PROMETHEUS)
+	$(LIMITED) $(PROMETHEUS)/promtool test rules cluster-tests/monitoring/alerts-test.yml
 
 # The contract as other languages get it: compiled by protoc itself, and spoken by the worker in Python that the pages show.
 python-test: build $(PYTHON)/installed
-	cluster-tests/python/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster
+	timeout --verbose --kill-after=1m 5m cluster-tests/python/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster
 
-csi: packages
-	$(IN_CSI) cargo build --locked
-	$(IN_CSI) cargo clippy --locked --all-targets -- -D warnings
-	$(IN_CSI) cargo test --locked --quiet
+csi: csi-program runner
+	@$(NEXTEST) --package dos-csi
+
+csi-program: packages
+	cargo build --locked --package dos-csi --bins --tests
 
 # On three real nodes, as root: the manual's installation, and one round of each fault under SQLite and PostgreSQL.
 KUBERNETES_PROGRAM = $(CARGO_TARGET_DIR)/debug/dos-cluster
@@ -197,8 +222,8 @@ kubernetes-test: KUBERNETES_STORIES = failover
 # The same with ten rounds, and all other stories.
 kubernetes-soak: KUBERNETES_STORIES = volumes outages servers ipv6 containers many failover
 kubernetes-soak: export DOS_TEST_ROUNDS = 10
-kubernetes-test kubernetes-soak: build csi programs $(DOS_TEST_SERVERS) $(DOS_TEST_NODES)/installed
-	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(KUBERNETES_PROGRAM) $(CSI_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
+kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/installed
+	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(KUBERNETES_PROGRAM) $(CARGO_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
 
 # Real programs under `run`, on a plain disk, on GlusterFS, and with PostgreSQL's own replication. As root; 35 minutes.
 compare: release
@@ -207,42 +232,43 @@ compare: release
 		python3 cluster-tests/python/programs/compare.py $(CARGO_TARGET_DIR)/release/dos-cluster $(COMPARE)
 
 # What backups of 4 GiB upload, and their memory. Needs 14 GB of temporary space.
-backup-soak: build $(DOS_TEST_SERVERS)
+backup-soak: build runner $(DOS_TEST_SERVERS)
 	@.ci/packages curl=curl /usr/bin/time=time
-	DOS_TEST_BACKUP_MIB=4096 $(TEST) --test cluster -- --nocapture backup::s3::the_next_backup
+	DOS_TEST_BACKUP_MIB=4096 $(SOAK) backup::s3::the_next_backup
 
 # The formula for a server's disk, at its peak: MiB of files, MiB of old history, and folds after the first of it is dropped. As root.
 # Needs 65 GB of temporary space.
 DISK_BENCH = 32,1024,10 2048,4608,0 10240,1024,0
-disk-bench: build programs
+disk-bench: build runner programs
 	$(MAKE) release
 	@set -e; for case in $(DISK_BENCH); do IFS=,; set -- $$case; \
 		DOS_CLUSTER_BIN=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_KEEP_MIB=$$2 DOS_TEST_FOLDS=$$3 \
-			$(TEST) --quiet --test cluster -- --nocapture run::space::a_servers_disk; \
+			$(SOAK) run::space::a_servers_disk; \
 	done
 
-# Nodes of each release and of this build in one cluster.
-upgrade-test: build $(RELEASED_PROGRAMS)
-	@set -e; for program in $(RELEASED_PROGRAMS); do \
-		if [ -x $$program ]; then RELEASED_PROGRAM=$$program $(TEST) --test compat upgrade -- --ignored; \
-		else echo 'skipped: upgrade-test, for this checkout has no history' >&2; fi; \
-	done
+# Nodes of a release and of this build in one cluster.
+upgrade-test: upgrade-from-$(LAST_RELEASE)
+upgrade-from-55a07e0 upgrade-from-bd01f1e: WITHOUT_RUN = -E 'not test(hosts_of_run)'
+$(RELEASES:%=upgrade-from-%): upgrade-from-%: $(RELEASED)-%/dos-cluster build runner story-programs
+	@if [ -x $< ]; then RELEASED_PROGRAM=$< $(TEST) --test compat --run-ignored only $(WITHOUT_RUN) upgrade::; \
+	else echo 'skipped: $@: needs history: this checkout lacks that commit' >&2; fi
+
+# make archive-COMMIT has a release store what cluster-tests/compat/data/new.tar.xz then holds.
+$(RELEASES:%=archive-%): archive-%: $(RELEASED)-%/dos-cluster runner story-programs
+	@DOS_CLUSTER_BIN=$< $(TEST) --test compat --run-ignored only make_an_archive
 
 # As strangers install it: by cargo, from a package and from a repository, and by apt on a clean Debian.
 install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 	cluster-tests/install/cargo.sh
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
-sim-program: packages
-	$(IN_SIM) cargo build --locked
-	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
-	$(IN_SIM) cargo test --locked
-
-sim: sim-program
-	$(DOS_SIM) --seeds 0..100 --seconds 20
-	$(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
-	$(DOS_SIM) --seed 1 --links
-	$(DOS_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation
+sim: runner
+	$(IN_SIM) cargo build --locked --bins --tests
+	@$(IN_SIM) $(NEXTEST)
+	$(LIMITED) $(DOS_SIM) --seeds 0..100 --seconds 20
+	$(LIMITED) $(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
+	$(LIMITED) $(DOS_SIM) --seed 1 --links
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation
 
 # Ten minutes of real faults on real processes, as root: each node has a network and a disk of its own.
 jepsen: jepsen-program
@@ -251,8 +277,8 @@ jepsen: jepsen-program
 # Every kind of fault a few times.
 jepsen-short: build
 	@if unshare --net --mount true 2>/dev/null; then \
-		$(MAKE) jepsen-program && $(DOS_JEPSEN) run --time 210s; \
-	else echo 'skipped: only root can give each node a network and a disk of its own, to break them' >&2; fi
+		$(MAKE) jepsen-program && $(LIMITED) $(DOS_JEPSEN) run --time 210s; \
+	else echo 'skipped: $@: needs root: each node gets a network and a disk of its own' >&2; fi
 
 # Builds that break a promise on purpose, one after the other: each must be found. A missing sync shows only when all nodes lose
 # power at once, which is too rare among all faults.
@@ -267,20 +293,12 @@ jepsen-planted: jepsen-program
 
 jepsen-program: build
 	@.ci/packages nft=nftables iptables=iptables ip=iproute2 mkfs.ext4=e2fsprogs
-	cargo build --locked --workspace --examples --bin dos-jepsen
+	cargo build --locked $(WORKSPACE) --examples --bin dos-jepsen
 
 corpora:
 	@set -e; for target in $(FUZZ_TARGETS); do \
 		mkdir -p $(FUZZ_TARGET_DIR)/corpus/$$target; \
 		tar -xzf cluster-tests/fuzz/corpus/$$target.tar.gz -C $(FUZZ_TARGET_DIR)/corpus/$$target; \
-	done
-
-# Each input that fuzzing has kept, once.
-fuzz-replay: packages corpora
-	cd cluster-tests/fuzz && cargo clippy --locked --lib -- -D warnings && cargo build --locked
-	@set -e; for target in $(FUZZ_TARGETS); do \
-		said=$$($(CARGO_TARGET_DIR)/debug/$$target $(FUZZ_TARGET_DIR)/corpus/$$target/* 2>&1) || { echo "$$said" | tail -n 30; exit 1; }; \
-		echo "$$target: $$(echo "$$said" | grep -c ^Executed) inputs replayed"; \
 	done
 
 # Coverage counters without a sanitizer, which stable Rust has not. Begins with the corpus of the checkout; what is found is added
@@ -300,6 +318,36 @@ corpus: packages $(CARGO_FUZZ)
 			gzip -9n > cluster-tests/fuzz/corpus/$$target.tar.gz; \
 		rm -r $$minimised; \
 	done
+
+# What `make test-long` installs once for a machine. One tool is compiled while the others are downloaded.
+tools: build
+	@$(MAKE) --silent $(SEMVER_CHECKS) & tool=$$!; \
+		$(MAKE) --silent programs $(DOS_TEST_NODES)/installed $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(RELEASED_API); others=$$?; \
+		wait $$tool && exit $$others
+	rm -rf $(CARGO_TARGET_DIR)-released
+
+python:
+	@.ci/packages python3=python3
+
+runner: python $(DOS_TEST_NEXTEST)
+
+rocksdb: packages
+	@.ci/rocksdb $(ROCKSDB_OPT) >/dev/null
+
+# What the stories run. An ordinary user is not asked for the programs of the stories that need root.
+story-programs:
+	@.ci/packages python3=python3 sqlite3=sqlite3 jq=jq fusermount3=fuse3
+	@[ $$(id -u) != 0 ] || .ci/packages ip=iproute2 pgrep=procps mkfs.ext4=e2fsprogs curl=curl
+
+# What the other tests on real processes run.
+programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS)
+	@NO_RECOMMENDS=1 .ci/packages chromium=chromium curl=curl git=git haproxy=haproxy redis-cli=redis-tools /usr/bin/time=time openssl=openssl
+	@# That is the server too, without the service that its own package would start.
+	@mkdir -p $(TOOLS)/bin && ln -sf /usr/bin/redis-check-rdb $(TOOLS)/bin/redis-server
+	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || .ci/packages initdb=postgresql
+
+$(DOS_TEST_NEXTEST):
+	@.ci/nextest $(NEXTEST_VERSION) $(@D:/bin=)
 
 # Only unpacked: installed, Debian's package would start a service. From Debian 13 on, promtool is a package of its own.
 $(PROMETHEUS):
@@ -348,13 +396,12 @@ $(PYTHON)/installed: cluster-tests/python/requirements.txt
 	$(PYTHON)/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	touch $@
 
-fix: build
-	DOS_TEST_REWRITE=1 $(TEST) --quiet --lib the_sample_configuration
+fix: $(PYTHON)/installed
+	DOS_TEST_REWRITE=1 $(MAKE) one T=the_sample_configuration
 	cargo fmt --all
 	cd cluster-tests/sim && cargo fmt
-	cd cluster-tests/fuzz && cargo fmt
-	cd deploy/kubernetes/csi && cargo fmt
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(PYTHON)/bin/ruff format --no-cache $(PYTHON_SOURCES)
+	cargo clippy $(WORKSPACE) --all-targets --fix --allow-dirty --allow-staged
 
 deny:
 	cargo deny --config .deny.toml check bans licenses sources

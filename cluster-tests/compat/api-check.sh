@@ -3,7 +3,7 @@
 # allow a kind of change only for a whole crate.
 set -eu
 here=$(realpath "$(dirname "$0")")
-[ -f "$2" ] || { echo 'skipped: api-check, for this checkout has no history' >&2; exit; }
+[ -f "$2" ] || { echo 'skipped: api-check: needs history: this checkout lacks the last release' >&2; exit; }
 current=$CARGO_TARGET_DIR/doc/dos_cluster.json
 rm -rf "$CARGO_TARGET_DIR/doc" # or cargo takes the pages of `make doc` for the result
 RUSTDOC=$here/rustdoc-json cargo doc --locked --no-deps --lib $TEST_FEATURES

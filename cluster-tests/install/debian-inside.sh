@@ -150,10 +150,10 @@ if [ -e /results/fusermount3 ] && { [ -c /dev/fuse ] || mknod -m 666 /dev/fuse c
 	check 'it has them' until_true journal_has ' 3 starts'
 	systemctl stop dos-cluster-run
 else
-	echo 'skipped: the unit for `run`, for there is no FUSE'
+	echo 'skipped: the unit for `run`: needs fuse: there is no /dev/fuse'
 fi
 
-[ -d /servers ] || { echo 'skipped: the backup timer, for there is no S3 server' && exit; }
+[ -d /servers ] || { echo 'skipped: the backup timer: needs micromamba: there is no S3 server' && exit; }
 step 'the timer for backups is installed as its service says, and that backs up a secured node'
 sed -n 's/^#   //p' deploy/dos-cluster-backup.service >/tmp/by-hand
 check 'the lines do' sh -ex /tmp/by-hand

@@ -4,10 +4,9 @@
 set -eu
 given=$(realpath "$1")
 cd "$(dirname "$0")/../.."
-if ! command -v apt-get >/dev/null || ! unshare --mount --pid --fork true 2>/dev/null; then
-	echo 'skipped: whether apt installs the package in a clean Debian is tried by root, on a Debian that lets it boot another' >&2
-	exit
-fi
+skip() { echo "skipped: the Debian package: needs $1" >&2 && exit; }
+command -v apt-get >/dev/null || skip 'apt: it makes a clean Debian'
+unshare --mount --pid --fork true 2>/dev/null || skip 'root: it boots a clean Debian'
 .ci/packages dpkg-shlibdeps=dpkg-dev lintian=lintian systemd-nspawn=systemd-container fusermount3=fuse3
 
 results=$(mktemp -d)

@@ -10,7 +10,8 @@ has() { buildah inspect --type image "$1" >/dev/null 2>&1; }
 
 # from_directory DIR NAME [CONFIG...]
 from_directory() {
-	local container=$(buildah from scratch)
+	local container
+	container=$(buildah from scratch)
 	buildah add --quiet "$container" "$1" /
 	buildah config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "${@:3}" "$container"
 	buildah commit --quiet --rm "$container" "$2" >/dev/null
@@ -35,7 +36,8 @@ if ! has localhost/programs; then
 	cp "$busybox" "$root/bin"
 	for name in $("$busybox" --list | grep -vx busybox); do ln -s busybox "$root/bin/$name"; done
 	files=(/usr/bin/sqlite3 "$postgres"/bin/{postgres,initdb} "$postgres"/lib/{plpgsql,dict_snowball,amcheck}.so)
-	cp -rL --parents "${files[@]}" $(ldd "${files[@]}" | grep -o '/[^ :]* ' | sort -u) /usr/share/{postgresql,zoneinfo/UTC} "$root"
+	mapfile -t libraries < <(ldd "${files[@]}" | grep -o '/[^ :]* ' | tr -d ' ' | sort -u)
+	cp -rL --parents "${files[@]}" "${libraries[@]}" /usr/share/{postgresql,zoneinfo/UTC} "$root"
 	ln -s "$postgres"/bin/{postgres,initdb} "$root/bin"
 	echo 'app:x:1000:1000::/tmp:/bin/sh' >"$root/etc/passwd"
 	from_directory "$root" localhost/programs --cmd 'sleep 1000d'

@@ -1,5 +1,5 @@
 #!/bin/bash
-# test.sh BIN DOS_CLUSTER DOS_CSI STORY...: lints the stories with the tools in BIN, and runs each on a new Kubernetes cluster. Its
+# test.sh BIN DOS_CLUSTER DOS_CSI STORY...: runs each story, with the python in BIN, on a new Kubernetes cluster. Its
 # namespaces have no way out, and take all processes and mounts with them. The logs of a story that fails are kept.
 set -eu
 programs=("$(realpath "$2")" "$(realpath "$3")")
@@ -8,13 +8,10 @@ PATH="$tools$(printf ":$DOS_TEST_NODES/debian/%s" bin usr/bin usr/sbin):$PATH:/u
 shift 3
 cd "$(dirname "$0")"
 here=$PWD
-ruff format --no-cache --check .
-ruff check --no-cache .
-mypy --strict --no-incremental --cache-dir=/dev/null .
-if [ ! -x "$DOS_TEST_NODES/conda/bin/kubelet" ] || [ ! -w /sys/fs/cgroup/memory ] || ! unshare --net --mount true 2>/dev/null; then
-	echo 'skipped: the tests on Kubernetes, which need root, cgroups of version 1, and micromamba to install their servers' >&2
-	exit
-fi
+skip() { echo "skipped: the stories on Kubernetes: needs $1" >&2 && exit; }
+unshare --net --mount true 2>/dev/null || skip 'root: each node has its own namespaces'
+[ -w /sys/fs/cgroup/memory ] || skip 'cgroups-v1: the nodes are set up for no others'
+[ -x "$DOS_TEST_NODES/conda/bin/kubelet" ] || skip 'micromamba: there is no kubelet'
 NO_RECOMMENDS=1 ../../.ci/packages buildah=buildah ip=iproute2 iptables=iptables openssl=openssl
 [[ " $* " != *" containers "* ]] || NO_RECOMMENDS=1 ../../.ci/packages podman=podman podman-compose=podman-compose \
 	/usr/lib/podman/netavark=netavark /usr/lib/podman/aardvark-dns=aardvark-dns
@@ -38,6 +35,7 @@ for story in "$@"; do
 	mkdir "$work/$story" && cd "$work/$story" && ln -s ../images "$here/../../deploy" .
 	env -i PATH="$PATH" HOME="$PWD" DOS_TEST_SERVERS="$DOS_TEST_SERVERS" DOS_TEST_NODES="$DOS_TEST_NODES" \
 		DOS_TEST_ROUNDS="${DOS_TEST_ROUNDS:-1}" DOS_TEST_CGROUPS="${cgroups[*]}" \
+		timeout --verbose --foreground --signal=KILL $((15 * ${DOS_TEST_ROUNDS:-1}))m \
 		unshare --net --pid --kill-child --mount-proc python -B "$here/story.py" "$story" || {
 		logs=$(mktemp -d)
 		find . -name '*.log' -not -path './*/lib/*' -type f -exec cp --parents -t "$logs" {} +
@@ -45,5 +43,5 @@ for story in "$@"; do
 		exit 1
 	}
 	remove_cgroups
-	rm -rf "$work/$story"
+	rm -rf "${work:?}/$story"
 done

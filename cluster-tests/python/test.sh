@@ -6,10 +6,6 @@ program=$(realpath "$2")
 cd "$(dirname "$0")"
 page=../../src/docs/workers.md
 
-ruff format --no-cache --check .
-ruff check --no-cache .
-mypy --no-incremental --cache-dir=/dev/null --disallow-untyped-defs programs
-
 work=$(mktemp -d)
 node=
 trap '[ -z "$node" ] || { kill "$node" && wait "$node"; } 2>/dev/null || true; rm -rf "$work"' EXIT
@@ -32,7 +28,6 @@ says() { # WANTED COMMAND...
 grep '^python ' "$page" | sed "s/127.0.0.1:7420/$DOS_CLUSTER_ENDPOINTS/" >"$work/commands"
 cd "$work"
 says 'hello from Python' sh -ex commands
-mypy --no-incremental --cache-dir=/dev/null --follow-imports=silent worker.py
 says 'hello from Python
 hello from Python' python worker.py "$DOS_CLUSTER_ENDPOINTS"
 says 'every worker of job python has checkpoint 0:36' "$program" checkpoint await python 36

@@ -1,8 +1,8 @@
 //! A cluster of real processes.
 
 use std::{
+    net::UdpSocket,
     path::{Path, PathBuf},
-    sync::OnceLock,
     time::Duration,
 };
 
@@ -11,7 +11,6 @@ use dos_cluster::{
     pb,
 };
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     certs::Certs,
@@ -19,13 +18,12 @@ use crate::{
     link::Link,
     logs,
     node::TestNode,
+    ports,
     wait::{check, eventually},
 };
 
 /// How long a cluster may take to elect, to recover or to agree, however busy the machine.
 pub const SETTLE_WITHIN: Duration = Duration::from_secs(30);
-/// Clusters that run at once: more of them would only slow each other down.
-const CLUSTERS_MAX: u32 = 2;
 /// Lines of a node's log that are shown when a test fails.
 const SHOWN_LINES: usize = 40;
 
@@ -86,13 +84,6 @@ impl ClusterOptions {
     }
 }
 
-/// Waits until one cluster more may run, or none but this.
-async fn permit(permits: u32) -> SemaphorePermit<'static> {
-    static RUNNING: OnceLock<Semaphore> = OnceLock::new();
-    let running = RUNNING.get_or_init(|| Semaphore::new(CLUSTERS_MAX as usize));
-    running.acquire_many(permits).await.unwrap()
-}
-
 /// Nodes in a temporary directory. End it with [`TestCluster::finish`].
 #[derive(Debug)]
 pub struct TestCluster {
@@ -104,7 +95,8 @@ pub struct TestCluster {
     allowed: Vec<String>,
     dir: TempDir,
     finished: bool,
-    _permit: Option<SemaphorePermit<'static>>,
+    /// The locks are declared after the nodes, so that they outlive them.
+    stored_ports: Vec<UdpSocket>,
 }
 
 impl TestCluster {
@@ -122,70 +114,9 @@ impl TestCluster {
 
     /// Nodes that wait for `init`.
     pub async fn waiting(options: ClusterOptions) -> Self {
-        Self::within(1, options).await
-    }
-
-    /// A cluster, formed and ready, while no other of this process runs; for tests that hold it to a time.
-    pub async fn alone(options: ClusterOptions) -> Self {
-        let cluster = Self::within(CLUSTERS_MAX, options).await;
-        cluster.init().await;
-        cluster
-    }
-
-    /// A cluster that these nodes have on their disks already, below `dir`; started, and ready. No other runs meanwhile: it may be
-    /// stored with the same addresses.
-    pub async fn stored(dir: TempDir, nodes: Vec<TestNode>) -> Self {
-        let mut cluster = Self::alone_with(dir, nodes).await;
-        cluster.start_all();
-        cluster.ready().await;
-        cluster
-    }
-
-    async fn alone_with(dir: TempDir, nodes: Vec<TestNode>) -> Self {
-        Self {
-            options: ClusterOptions::new(nodes.len()),
-            nodes,
-            allowed: Vec::new(),
-            identity: None,
-            dir,
-            finished: false,
-            _permit: Some(permit(CLUSTERS_MAX).await),
-        }
-    }
-
-    /// The same for nodes that have nothing on their disks yet: they are made a cluster.
-    pub async fn formed(dir: TempDir, nodes: Vec<TestNode>) -> Self {
-        let mut cluster = Self::alone_with(dir, nodes).await;
-        cluster.start_all();
-        for place in 0..cluster.nodes.len() {
-            cluster.answers(place).await;
-        }
-        cluster.init().await;
-        cluster
-    }
-
-    async fn within(permits: u32, options: ClusterOptions) -> Self {
-        Self::make(options, Some(permit(permits).await)).await
-    }
-
-    /// Another cluster beside this one, of its own nodes, formed and ready; for tests that need two.
-    pub async fn beside(&self, options: ClusterOptions) -> Self {
-        let cluster = Self::make(options, None).await;
-        cluster.init().await;
-        cluster
-    }
-
-    async fn make(options: ClusterOptions, permit: Option<SemaphorePermit<'static>>) -> Self {
         let dir = TempDir::with_prefix("dos-cluster-test-").unwrap();
-        let mut cluster = Self {
-            nodes: Vec::new(),
-            options,
-            allowed: Vec::new(),
-            identity: None,
-            dir,
-            finished: false,
-            _permit: permit,
-        };
+        let mut cluster = Self::new(dir, Vec::new());
+        cluster.options = options;
         if cluster.options.is_secured {
             cluster.identity = Some(cluster.certs().create());
         }
@@ -196,6 +127,39 @@ impl TestCluster {
             cluster.answers(i).await;
         }
         cluster
+    }
+
+    /// A cluster that these nodes have on their disks already, below `dir`; started, and ready. It waits for other tests whose nodes
+    /// are stored with the same addresses.
+    pub async fn stored(dir: TempDir, nodes: Vec<TestNode>) -> Self {
+        let mut cluster = Self::new(dir, nodes);
+        cluster.stored_ports = ports::lock_stored().await;
+        cluster.start_all();
+        cluster.ready().await;
+        cluster
+    }
+
+    /// A cluster of these nodes, which have nothing on their disks yet; formed and ready.
+    pub async fn formed(dir: TempDir, nodes: Vec<TestNode>) -> Self {
+        let mut cluster = Self::new(dir, nodes);
+        cluster.start_all();
+        for place in 0..cluster.nodes.len() {
+            cluster.answers(place).await;
+        }
+        cluster.init().await;
+        cluster
+    }
+
+    fn new(dir: TempDir, nodes: Vec<TestNode>) -> Self {
+        Self {
+            options: ClusterOptions::new(nodes.len()),
+            nodes,
+            allowed: Vec::new(),
+            identity: None,
+            dir,
+            finished: false,
+            stored_ports: Vec::new(),
+        }
     }
 
     /// Forms the cluster from all nodes through the command line, and waits until it is ready.

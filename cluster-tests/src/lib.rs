@@ -12,6 +12,7 @@
 //! certs         a CA, and certificates from it
 //! s3            a real S3 server, behind a proxy that can fail
 //! mounts        volumes and small disks for one command
+//! needs         what a test needs of the machine, and how it is skipped without that
 //! preload       slow syncs and a wrong clock for one node
 //! processes     what a command has started, and that it is gone
 //! logs          what the nodes wrote; a panic or an unlisted WARN or ERROR fails the test
@@ -35,6 +36,7 @@ pub mod link;
 pub mod load;
 pub mod logs;
 pub mod mounts;
+pub mod needs;
 pub mod node;
 pub mod ports;
 pub mod preload;
@@ -46,12 +48,6 @@ pub mod wait;
 pub use cli::{CliOutput, cli, cli_with_stdin};
 pub use cluster::{ClusterOptions, TestCluster};
 pub use load::{Load, LoadOptions, assert_pattern, pattern};
+pub use needs::{Need, skip};
 pub use node::TestNode;
 pub use wait::{eventually, phase};
-
-/// Reports that this test, or a part of it, cannot run here. Not by `println!`, which is shown for failed tests only.
-pub fn skip(why: &str) {
-    let thread = std::thread::current();
-    let line = format!("skipped: {}: {why}\n", thread.name().unwrap_or_default());
-    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
-}

@@ -19,7 +19,11 @@ pub fn are_allowed() -> bool {
         .output();
     let is_allowed = tried.as_ref().is_ok_and(|tried| tried.status.success());
     if !is_allowed {
-        crate::skip(&format!("nothing can be mounted here: {tried:?}"));
+        let said = tried.map_or_else(
+            |error| error.to_string(),
+            |tried| String::from_utf8_lossy(&tried.stderr).into_owned(),
+        );
+        crate::skip(crate::Need::Root, &format!("cannot mount: {said}"));
     }
     is_allowed
 }

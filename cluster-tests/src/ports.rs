@@ -1,62 +1,81 @@
-//! Ports that stay a node's own over restarts.
+//! Ports that stay a node's own over restarts, although other tests run in other processes.
+//!
+//! A TCP port is locked by binding the UDP port of the same number, as `dos-cluster dev` does. Unlike a lock file, that works between
+//! users, and leaves nothing behind.
 
 use std::{
-    collections::BTreeSet,
-    net::TcpListener,
+    collections::VecDeque,
+    hash::{BuildHasher, RandomState},
+    net::{TcpListener, UdpSocket},
+    ops::Range,
     sync::{Mutex, PoisonError},
+    time::Duration,
 };
 
+use crate::eventually;
+
 /// Below the range that the system takes ports of outgoing connections from: while a node is down nobody gets its port.
-const RANGE: std::ops::Range<u16> = 12_000..32_000;
+const RANGE: Range<u16> = 12_000..32_000;
 
 /// Of the nodes whose data directories are kept in `compat/data`: their addresses are in what they have stored.
-const STORED: std::ops::Range<u16> = 25_001..25_034;
+const STORED: Range<u16> = 25_001..25_034;
 
-static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+/// `cargo test` runs all tests in one process, which would run out of files if it kept every lock.
+const LOCKS_MAX: usize = 512;
 
-/// A loopback address that nobody listens on, given to nobody else in this process.
-///
-/// # Panics
-/// When a thousand tries find none.
-#[must_use]
-pub fn free_address() -> String {
-    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-    for attempt in 0..1000_u64 {
-        // Test processes that run at once begin at different places.
-        let seed = u64::from(std::process::id()) * 7919 + taken.len() as u64 * 13 + attempt;
-        let span = u64::from(RANGE.end - RANGE.start);
-        let port = RANGE.start + u16::try_from(crate::load::scramble(seed) % span).unwrap();
-        if !STORED.contains(&port)
-            && TcpListener::bind(("127.0.0.1", port)).is_ok()
-            && taken.insert(port)
-        {
-            return format!("127.0.0.1:{port}");
-        }
-    }
-    panic!("no free port in {RANGE:?}");
+/// The locks of this process, the newest first.
+static LOCKS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+
+fn lock(port: u16) -> Option<UdpSocket> {
+    UdpSocket::bind(("127.0.0.1", port)).ok()
 }
 
-/// The first of `count` ports in a row that nobody listens on, given to nobody else in this process.
+/// Waits until nobody else uses the ports of the stored nodes, and returns their locks.
+pub(crate) async fn lock_stored() -> Vec<UdpSocket> {
+    let what = "the ports of the stored nodes are free";
+    eventually(what, Duration::from_secs(300), async || {
+        STORED
+            .map(|port| lock(port).ok_or_else(|| format!("{port} is locked")))
+            .collect()
+    })
+    .await
+}
+
+/// A loopback address that nobody listens on, and that no other test gets.
+#[must_use]
+pub fn free_address() -> String {
+    format!("127.0.0.1:{}", free_run(1))
+}
+
+/// The first of `count` ports in a row that nobody listens on, and that no other test gets.
 ///
 /// # Panics
 /// When a thousand tries find none.
 #[must_use]
 pub fn free_run(count: u16) -> u16 {
-    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-    for attempt in 0..1000_u64 {
-        let seed = u64::from(std::process::id()) * 7919 + 5_000_011 + attempt;
-        let span = u64::from(RANGE.end - RANGE.start - count);
-        let first = RANGE.start + u16::try_from(crate::load::scramble(seed) % span).unwrap();
-        let run = first..first + count;
-        let is_free =
-            |port| !STORED.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if run
-            .clone()
-            .all(|port| !taken.contains(&port) && is_free(port))
-        {
-            taken.extend(run);
+    let is_free = |port| !STORED.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let span = u64::from(RANGE.end - RANGE.start - count);
+    for attempt in 0..1000 {
+        let first =
+            RANGE.start + u16::try_from(RandomState::new().hash_one(attempt) % span).unwrap();
+        let run = (first..first + count).map(|port| lock(port).filter(|_| is_free(port)));
+        if let Some(run) = run.collect::<Option<Vec<_>>>() {
+            let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+            run.into_iter().for_each(|lock| locks.push_front(lock));
+            locks.truncate(LOCKS_MAX);
             return first;
         }
     }
     panic!("no {count} free ports in a row in {RANGE:?}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_stay_locked_while_nothing_listens() {
+        let first = free_run(4);
+        assert!((first..first + 4).all(|port| lock(port).is_none()));
+    }
 }

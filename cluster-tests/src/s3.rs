@@ -67,10 +67,7 @@ impl fmt::Debug for S3 {
 impl S3 {
     /// Starts one with the bucket of [`URL`]; says so and returns `None` if it is not installed.
     pub async fn start() -> Option<Self> {
-        let servers =
-            std::path::PathBuf::from(std::env::var_os("DOS_TEST_SERVERS").unwrap_or_default());
-        if !servers.join("weed").exists() {
-            crate::skip("no S3 server: `make cluster` installs one with micromamba");
+        if !crate::needs::has_server("weed") {
             return None;
         }
         let (dir, port) = (TempDir::with_prefix("dos-s3-").unwrap(), ports::free_run(8));

@@ -19,3 +19,32 @@ pub mod legacy;
 pub mod memory;
 pub mod ops;
 pub mod scan;
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, process::Command};
+
+    fn replay(target: &str, check: fn(&[u8])) {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = format!("{}/corpus/{target}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let mut tar = Command::new("tar");
+        tar.args(["-xzf", &archive, "-C"]).arg(dir.path());
+        assert!(tar.status().unwrap().success(), "cannot unpack {archive}");
+        let inputs: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();
+        assert!(!inputs.is_empty(), "{archive} is empty");
+        for input in inputs {
+            let input = input.unwrap();
+            println!("{target}: {}", input.file_name().display());
+            check(&fs::read(input.path()).unwrap());
+        }
+    }
+
+    /// This is one test for all targets, because `memory` counts the allocations of the whole process.
+    #[test]
+    fn every_input_of_the_corpus_passes() {
+        replay("legacy", super::legacy::check);
+        replay("ops", super::ops::check);
+        replay("event_log", super::event_log::check);
+        replay("scan", super::scan::check);
+    }
+}

@@ -1,13 +1,12 @@
-//! What stands still makes nobody grow, and keeps nobody waiting for longer than it said.
+//! What stands still makes nobody grow.
 
 use std::time::Duration;
 
 use dos_cluster::pb::{self, journals_client::JournalsClient, read_response};
 use dos_cluster_tests::{
-    ClusterOptions, Load, LoadOptions, TestCluster, TestNode, assert_pattern, cli_with_stdin,
-    eventually, phase, raw, wait::check,
+    ClusterOptions, Load, LoadOptions, TestCluster, TestNode, assert_pattern, eventually, phase,
+    raw, wait::check,
 };
-use tokio::task::JoinSet;
 
 const MIB: u64 = 1 << 20;
 /// Loaded while a follower, and then a reader, stand still.
@@ -16,11 +15,9 @@ const LOADED: u64 = 220 * MIB;
 const GROWTH_MAX: u64 = 96 * MIB;
 /// Loaded before, so that its caches are full.
 const WARM: u64 = 120 * MIB;
-/// A call of two seconds.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(2_900);
 
 /// What a node that was stopped is asked meanwhile, and what is given up, meets it all at once when it goes on.
-const RESETS: &str = "remotely-reset pending-accept streams reached limit";
+pub(crate) const RESETS: &str = "remotely-reset pending-accept streams reached limit";
 
 /// Waits until `bytes` more are durable; answers the most memory that the leader had meanwhile.
 async fn peak(cluster: &TestCluster, leader: usize, load: &Load, bytes: u64) -> u64 {
@@ -140,66 +137,5 @@ async fn many_fast_writers_fit_into_a_small_container() {
     for load in loads {
         load.stop().await;
     }
-    cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn with_a_majority_that_stands_still_every_call_answers_in_time() {
-    let mut cluster = TestCluster::start(3).await;
-    cluster.allow(RESETS);
-    let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
-    load.advance(MIB).await;
-    // Its takeover may be carried out later: it must not be the load's worker.
-    let idle = ["journal", "append", "job/idle/log"];
-    let _ = cli_with_stdin(&cluster.endpoints(), &idle, b"x")
-        .await
-        .done();
-    let leader = cluster.leader().await;
-    let up = cluster.nodes[leader].address().to_owned();
-
-    phase("two of three stand still: their sockets still take what is sent");
-    for place in (0..3).filter(|place| *place != leader) {
-        cluster.nodes[place].pause();
-    }
-    let mut calls = JoinSet::new();
-    for endpoints in [up.clone(), cluster.endpoints()] {
-        for arguments in [
-            "journal append job/other/log",
-            "journal stat job/w/log",
-            "journal read job/w/log",
-            "worker takeover job/idle",
-            "checkpoint line --job job",
-        ] {
-            let endpoints = endpoints.clone();
-            calls.spawn(async move {
-                let words: Vec<_> = arguments.split(' ').collect();
-                let words = [&words[..], &["--timeout", "2s", "-o", "json"]].concat();
-                (arguments, cli_with_stdin(&endpoints, &words, b"x").await)
-            });
-        }
-    }
-    for (arguments, output) in calls.join_all().await {
-        assert!(output.took < ANSWERED_WITHIN, "{arguments}: {output:?}");
-        assert!([5, 8].contains(&output.code), "{arguments}: {output:?}");
-        let said: serde_json::Value = serde_json::from_str(&output.stderr)
-            .unwrap_or_else(|error| panic!("{arguments}: {error}: {output:?}"));
-        let said = &said["error"];
-        assert_eq!(said["exit_code"], output.code, "{output:?}");
-        if arguments.starts_with("worker") {
-            assert_eq!(said["effect"], "unknown", "{output:?}");
-        }
-    }
-    let output = cli_with_stdin(&up, &["status", "--timeout", "2s"], &[]).await;
-    assert!(output.took < ANSWERED_WITHIN, "{output:?}");
-    let _ = output.exits_with(5, &["no quorum"]);
-
-    phase("awake again, what waited goes on");
-    for place in (0..3).filter(|place| *place != leader) {
-        cluster.nodes[place].resume();
-    }
-    load.advance(MIB).await;
-    load.stop().await;
-    cluster.ready().await;
-    cluster.converged().await;
     cluster.finish().await;
 }

@@ -7,7 +7,7 @@ use dos_cluster::{
     pb::{self, raft_client::RaftClient},
 };
 use dos_cluster_tests::{
-    ClusterOptions, Load, LoadOptions, TestCluster, cluster::SETTLE_WITHIN, eventually, phase, wait,
+    Load, LoadOptions, TestCluster, cluster::SETTLE_WITHIN, eventually, phase, wait,
 };
 
 use crate::{stop_and_verify, verify_everywhere};
@@ -123,7 +123,7 @@ async fn a_vote_that_is_not_meant_for_this_node_or_not_from_a_member_is_refused_
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_two_clusters_whose_addresses_were_swapped_refuse_each_other() {
     let mut red = TestCluster::start(3).await;
-    let mut blue = red.beside(ClusterOptions::new(3)).await;
+    let mut blue = TestCluster::start(3).await;
     let red_load = Load::start(
         &red.client(),
         "job/red/log",

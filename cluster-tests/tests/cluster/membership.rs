@@ -11,8 +11,6 @@ use dos_cluster_tests::{
 use crate::{stop_and_verify, verify_at, verify_everywhere};
 
 const MIB: u64 = 1 << 20;
-/// Two election timeouts: what a writer waits for at most when leadership is handed over.
-const GAP_MAX: Duration = Duration::from_secs(1);
 
 /// About 15 MB/s: the log is purged soon.
 fn heavy() -> LoadOptions {
@@ -226,49 +224,6 @@ async fn a_leader_that_is_removed_hands_over_and_does_not_come_back() {
     let status = cluster.status(leader).await.unwrap();
     assert!(status.problem.contains("was removed"), "{status:?}");
     cluster.nodes[leader].kill9();
-    stop_and_verify(&cluster, load).await;
-    cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sigterm_hands_leadership_over_and_a_writer_sees_no_error() {
-    let mut cluster = TestCluster::start(3).await;
-    let client = cluster.client();
-    let load = Load::start(&client, "job/w/log", LoadOptions::default()).await;
-    phase("leadership goes where it is told to");
-    load.advance(MIB).await;
-    let to = cluster.follower().await;
-    let name = format!("n{}", to + 1);
-    let _ = load.longest_gap(); // from here on
-    let output = cluster.cli(&["leader", "transfer", &name]).await.done();
-    assert!(output.stdout.contains(&name), "{output:?}");
-    assert_eq!(cluster.leader().await, to);
-    load.advance(MIB).await;
-    let gap = load.longest_gap();
-    assert!(
-        gap < GAP_MAX,
-        "the writer waited {gap:?}: that was an election"
-    );
-
-    for round in 1..=2 {
-        phase(&format!("round {round}: SIGTERM to the leader"));
-        load.advance(MIB).await;
-        let leader = cluster.leader().await;
-        let _ = load.longest_gap(); // from here on
-        let before = cluster.nodes[leader].log_end();
-        cluster.nodes[leader].terminate().await;
-        load.advance(MIB).await;
-        let gap = load.longest_gap();
-        assert!(
-            gap < GAP_MAX,
-            "the writer waited {gap:?}: that was an election"
-        );
-        cluster.nodes[leader]
-            .logs_since(before, &["handed over leadership"], SETTLE_WITHIN)
-            .await;
-        cluster.nodes[leader].start();
-        cluster.ready().await;
-    }
     stop_and_verify(&cluster, load).await;
     cluster.finish().await;
 }

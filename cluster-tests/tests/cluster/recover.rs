@@ -4,8 +4,8 @@ use std::{os::unix::fs::FileExt, path::Path};
 
 use dos_cluster::node::recover::Position;
 use dos_cluster_tests::{
-    CliOutput, ClusterOptions, Load, LoadOptions, TestCluster, cli, cli_with_stdin,
-    cluster::SETTLE_WITHIN, eventually, phase, raw, wait,
+    CliOutput, Load, LoadOptions, TestCluster, cli, cli_with_stdin, cluster::SETTLE_WITHIN,
+    eventually, phase, raw, wait,
 };
 
 use crate::{
@@ -293,7 +293,7 @@ async fn what_is_no_survivors_directory_is_refused_and_left_as_it_is() {
 
     phase("two clusters cannot be compared");
     let mut one = TestCluster::start(1).await;
-    let mut two = one.beside(ClusterOptions::new(1)).await;
+    let mut two = TestCluster::start(1).await;
     let other_id = two.status(0).await.unwrap().cluster_id;
     one.nodes[0].terminate().await;
     two.nodes[0].terminate().await;

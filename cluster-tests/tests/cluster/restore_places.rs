@@ -11,7 +11,7 @@ use dos_cluster::{
     client::{Floor, FoldOptions, JournaledDir, JournaledDirOptions},
     domain::{CheckpointId, WorkerRef},
 };
-use dos_cluster_tests::{TestCluster, mounts::with_mounts, phase};
+use dos_cluster_tests::{Need, TestCluster, mounts::with_mounts, phase, skip};
 
 use crate::restore::{append, epoch, write};
 
@@ -217,7 +217,7 @@ async fn a_service_restores_into_its_own_directory_and_root_leaves_it_to_the_ser
     let (own, link) = (place.path().join("own"), place.path().join("link"));
     with_mode(&own, 0o750);
     if chown(&own, Some(SERVICE), Some(SERVICE)).is_err() {
-        dos_cluster_tests::skip("only root can give a directory to a service");
+        skip(Need::Root, "only root can give a directory to a service");
         return;
     }
     symlink("own", &link).unwrap();

@@ -44,7 +44,12 @@ pub(crate) struct Worker {
 pub(crate) fn spawn(endpoints: &str, name: &str, dir: &Path) -> Worker {
     let acks = dir.with_extension("acks");
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "worker::the_worker_process", "--nocapture"]);
+    command.args([
+        "--ignored",
+        "--exact",
+        "worker::the_worker_process",
+        "--nocapture",
+    ]);
     command
         .env(ENDPOINTS, endpoints)
         .env(NAME, name)
@@ -114,15 +119,12 @@ pub(crate) fn assert_files(dir: &Path, at_least: u64) -> u64 {
     length
 }
 
-/// The process of other tests' workers: without their environment there is nothing to do.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "other tests start it as the process of their workers"]
 async fn the_worker_process() {
     use std::io::Write;
-    let Some(endpoints) = std::env::var_os(ENDPOINTS) else {
-        return;
-    };
     let variable = |name| std::env::var(name).unwrap();
-    let options = ClientOptions::new(endpoints.to_str().unwrap().split(','));
+    let options = ClientOptions::new(variable(ENDPOINTS).split(','));
     let client = Client::new(ClientOptions {
         timeout: Duration::from_secs(60),
         ..options

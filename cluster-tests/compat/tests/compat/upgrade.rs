@@ -1,4 +1,4 @@
-//! Nodes, commands and workers of a release beside those of this build. `make upgrade-test` runs this with each release's program.
+//! Nodes, commands and workers of a release beside those of this build. `make upgrade-from-COMMIT` runs this with that release's program.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,7 +11,7 @@ use dos_cluster::{
 };
 use dos_cluster_tests::{
     CliOutput, ClusterOptions, Load, LoadOptions, TestCluster, assert_pattern, cli,
-    cluster::SETTLE_WITHIN, mounts, phase, raw,
+    cluster::SETTLE_WITHIN, eventually, mounts, needs, phase, raw, wait::check,
 };
 
 /// What the leader logs when new commands may be written.
@@ -19,6 +19,23 @@ const RAISED: &str = "all members know this version of the cluster";
 
 fn released() -> PathBuf {
     std::env::var_os("RELEASED_PROGRAM").unwrap().into()
+}
+
+/// Whether the release knows this version of the cluster, which is `HISTORY` or a later one.
+fn release_knows(version: ClusterVersion) -> bool {
+    let said = cli::command_of(&released())
+        .arg("--version")
+        .output()
+        .unwrap();
+    match String::from_utf8(said.stdout)
+        .unwrap()
+        .split_whitespace()
+        .nth(1)
+    {
+        Some("0.1.0") => false,
+        Some("0.2.0") => version <= ClusterVersion::HISTORY,
+        other => panic!("add the cluster version of release {other:?} here"),
+    }
 }
 
 /// Stops a node in order and starts another build on its directory.
@@ -29,9 +46,29 @@ async fn replace(cluster: &mut TestCluster, place: usize, program: &PathBuf) {
     cluster.ready().await;
 }
 
+async fn assert_release_refuses(cluster: &mut TestCluster, place: usize) {
+    phase("an old program does not start on this data any more");
+    cluster.nodes[place].terminate().await;
+    cluster.nodes[place].program = released();
+    let refused = cluster.nodes[place].fails_to_start().await;
+    assert!(
+        [
+            "format 2",
+            &format!("format version {}", ClusterVersion::NEWEST)
+        ]
+        .iter()
+        .any(|words| refused.stderr.contains(words)),
+        "{refused:?}"
+    );
+    cluster.nodes[place].program = cli::binary().into();
+    cluster.nodes[place].start();
+    cluster.ready().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
-async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
+async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within_its_cluster_version()
+ {
     let old = released();
     let options = ClusterOptions {
         program: Some(old.clone()),
@@ -41,6 +78,11 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
     let new = cli::binary().to_owned();
     // The release may have raised it to its own version.
     let newest = format!("version={}", ClusterVersion::NEWEST);
+    let is_same_version = release_knows(ClusterVersion::NEWEST);
+    let is_raised = |cluster: &TestCluster| {
+        let mut nodes = cluster.nodes.iter();
+        nodes.any(|node| node.line_since(0, &[RAISED, &newest]).is_some())
+    };
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
 
     phase("a new node leads two old ones");
@@ -62,38 +104,23 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_does_not_go_back() {
 
     phase("the others follow");
     for place in (0..3).filter(|place| *place != first) {
-        assert!(
-            cluster
-                .nodes
-                .iter()
-                .all(|node| node.line_since(0, &[RAISED, &newest]).is_none())
-        );
+        assert!(is_same_version || !is_raised(&cluster));
         replace(&mut cluster, place, &new).await;
         load.advance(1 << 20).await;
     }
-    let leader = cluster.leader().await;
-    cluster.nodes[leader]
-        .logs(&[RAISED, &newest], SETTLE_WITHIN)
-        .await;
+    eventually(RAISED, SETTLE_WITHIN, async || {
+        check(is_raised(&cluster), String::new)
+    })
+    .await;
     load.advance(8 << 20).await;
 
-    phase("an old program does not start on this data any more");
     let back = cluster.follower().await;
-    cluster.nodes[back].terminate().await;
-    cluster.nodes[back].program.clone_from(&old);
-    let refused = cluster.nodes[back].fails_to_start().await;
-    assert!(
-        [
-            "format 2",
-            &format!("format version {}", ClusterVersion::NEWEST)
-        ]
-        .iter()
-        .any(|words| refused.stderr.contains(words)),
-        "{refused:?}"
-    );
-    cluster.nodes[back].program.clone_from(&new);
-    cluster.nodes[back].start();
-    cluster.ready().await;
+    if is_same_version {
+        phase("the old program still works on this data");
+        replace(&mut cluster, back, &old).await;
+    } else {
+        assert_release_refuses(&mut cluster, back).await;
+    }
 
     let (journal, seed) = (load.journal().clone(), load.seed());
     let total = load.stop().await;
@@ -206,11 +233,7 @@ async fn sh(cluster: &TestCluster, script: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
 async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
-    let has_run = cli::command_of(&released()).args(["help", "run"]).output();
-    if !has_run.unwrap().status.success()
-        || !Path::new("/dev/fuse").exists()
-        || !mounts::are_allowed()
-    {
+    if !mounts::are_allowed() || !needs::has_fuse() {
         return;
     }
     let options = ClusterOptions {
@@ -218,7 +241,7 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
         ..ClusterOptions::new(1)
     };
     let mut cluster = TestCluster::start_with(options).await;
-    // The host asks for a fold every 200 KiB. Nothing but the servers' own reasons makes them fold.
+    // The host asks for a fold every 200 KiB.
     let until_folded = |mib| {
         format!(
             r#"folds() {{ $NEW journal stat shop/db/dos-run.store -o json | jq .cuts; }}; before=$(folds)
@@ -254,9 +277,10 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
         .unwrap()
         .stat
         .unwrap();
-    assert!(
-        stat.folded.unwrap().own_from > 50 << 20,
-        "the host's own folds are declined"
+    assert_eq!(
+        stat.folded.unwrap().own_from < 50 << 20,
+        release_knows(ClusterVersion::HISTORY),
+        "the servers fold at a host's request, but decline a host's own folds"
     );
 
     phase("both programs read it all");

@@ -12,6 +12,7 @@ use dos_cluster::{
     client::Client,
     domain::{CheckpointId, WorkerRef},
 };
+use dos_cluster_tests::{Need, skip};
 
 const WITHIN: Duration = Duration::from_secs(90);
 
@@ -20,9 +21,10 @@ pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap();
     let is_there = std::env::split_paths(&path).any(|dir| dir.join(program).exists());
     if !is_there {
-        dos_cluster_tests::skip(&format!(
-            "there is no {program}; `make cluster` installs it"
-        ));
+        skip(
+            Need::Make,
+            &format!("there is no {program}; `make programs` installs it"),
+        );
     }
     is_there
 }

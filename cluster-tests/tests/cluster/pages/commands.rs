@@ -11,8 +11,8 @@ use std::{
 };
 
 use dos_cluster_tests::{
-    CliOutput, TestCluster, cli, cluster::SETTLE_WITHIN, eventually, legacy::LegacyClient, phase,
-    ports, wait::check,
+    CliOutput, TestCluster, cli, cluster::SETTLE_WITHIN, eventually, legacy::LegacyClient, needs,
+    phase, ports, wait::check,
 };
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process};
 
@@ -29,7 +29,6 @@ const NOT_RUN: &[(&str, &str)] = &[
         "it builds what is tested here; `demo.rs` and `demo_legacy.rs` run the same program",
     ),
     ("make test", "it runs this test"),
-    ("make jepsen", "`make test-long` runs a short one"),
     (
         "make bench",
         "it takes minutes; `bench.rs` runs each workload for a moment",
@@ -158,9 +157,10 @@ impl Reader {
             text = text.replace(&format!("0.0.0.0:{written}"), &own);
         }
         for place in 0..NODES * PORTS_PER_NODE {
-            let port = (self.base + place).to_string();
             text = text.replace(&(FIRST_PORT + place).to_string(), &format!("<{place}>"));
-            text = text.replace(&format!("<{place}>"), &port);
+        }
+        for place in 0..NODES * PORTS_PER_NODE {
+            text = text.replace(&format!("<{place}>"), &(self.base + place).to_string());
         }
         text
     }
@@ -390,12 +390,12 @@ fn every_page_with_commands_is_followed_and_what_is_not_run_is_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_steps_of_the_readme_work_as_they_are_written() {
+    if !needs::has_fuse() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let mut reader = Reader::new(dir.path());
     reader.follow("README.md").await;
-    let written = "hello, durable world\n";
-    let restored = std::fs::read_to_string(dir.path().join("tour-w1/notes")).unwrap();
-    assert_eq!(restored, written);
     let mut terminal = reader.terminals.pop().unwrap();
     terminal.shows("has ended (signal: 9").await;
 
@@ -413,8 +413,8 @@ async fn the_first_steps_of_the_readme_work_as_they_are_written() {
     terminal.shows("\"endpoints\"").await;
     let nodes = pids(&tour);
     assert_eq!(nodes.len(), 3);
-    let read = reader.run("dos-cluster journal read tour/w1/notes").await;
-    assert_eq!(read.done().stdout, written);
+    let read = reader.run("dos-cluster restore --job tour --worker db --to plain >&2; sqlite3 plain/db 'SELECT * FROM orders'").await;
+    assert_eq!(read.done().stdout, "tea\n");
 
     phase("it serves legacy workers where it says");
     let addresses = reader.addresses(3);
@@ -483,10 +483,6 @@ async fn what_the_pages_say_of_workers_works_as_it_is_written() {
     reader.follow("src/docs/recovery_line.md").await;
     reader.follow("src/docs/mirrors_and_endpoints.md").await;
 
-    if crate::run::site::is_possible() {
-        reader.follow("src/docs/run.md").await;
-    }
-
     phase("a worker of Wallaroo, whose host is gone");
     let ops = [
         legacy_restore::started(),
@@ -511,5 +507,17 @@ async fn what_the_pages_say_of_workers_works_as_it_is_written() {
     for terminal in reader.terminals.drain(..) {
         terminal.interrupt().await;
     }
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_manual_says_of_run_works_as_it_is_written() {
+    if !needs::has_fuse() {
+        return;
+    }
+    let cluster = TestCluster::start(3).await;
+    let mut reader = Reader::new(cluster.dir());
+    reader.endpoints = cluster.endpoints();
+    reader.follow("src/docs/run.md").await;
     cluster.finish().await;
 }

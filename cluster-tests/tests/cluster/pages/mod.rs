@@ -1,4 +1,4 @@
-//! The pages for people: `README.md`, `src/README.md` and `src/docs/`. Their links lead somewhere, and their commands work as they
+//! The pages for people: the READMEs and `src/docs/`. Their links lead somewhere, and their commands work as they
 //! are written.
 
 mod commands;
@@ -41,7 +41,7 @@ impl Page {
         let docs = docs.map(|entry| Path::new("src/docs").join(entry.unwrap().file_name()));
         let docs = docs.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
         let mut paths: Vec<_> = docs.collect();
-        paths.extend(["README.md", "src/README.md"].map(PathBuf::from));
+        paths.extend(["README.md", "src/README.md", "cluster-tests/README.md"].map(PathBuf::from));
         paths.sort();
         paths.into_iter().map(Self::read).collect()
     }

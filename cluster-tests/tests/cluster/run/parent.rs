@@ -1,7 +1,5 @@
 //! The program behaves as it does without `run`: signals, the terminal, its processes, its mappings; and `run` logs what fails.
 
-use std::time::{Duration, Instant};
-
 use dos_cluster_tests::phase;
 use rustix::process::Signal;
 
@@ -112,28 +110,6 @@ async fn every_signal_arrives_and_a_terminal_stops_and_continues_the_job() {
         ))
         .await;
     }
-    cluster.finish().await;
-}
-
-#[tokio::test]
-async fn a_shell_in_the_mount_does_not_delay_the_standby() {
-    let Some((cluster, a, b)) = two_hosts().await else {
-        return;
-    };
-    let mut holder = a.hold("--lease 1m", "", "").await;
-    let mut standby = b.stand_by("").await;
-    let mut shell = a.start("sh -c 'cd /srv/shop; echo inside; cat'");
-    shell.says("inside").await;
-    let began = Instant::now();
-    holder.go_on();
-    standby.says("holding").await;
-    holder.exits_with(0, "").await;
-    // Waiting for the mount to be free takes 5 s.
-    assert!(
-        began.elapsed() < Duration::from_millis(4_500),
-        "{:?}",
-        began.elapsed()
-    );
     cluster.finish().await;
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dos_cluster_tests::{TestCluster, eventually, phase, wait::check};
+use dos_cluster_tests::{TestCluster, eventually, needs, phase, wait::check};
 use rustix::process::Signal;
 
 use super::{
@@ -182,9 +182,9 @@ impl Kitchen {
 }
 
 /// The programs begin with different faults, so that one round of each has all of them.
-async fn loses_nothing(section: &str, first_fault: usize) {
+async fn loses_nothing(section: &str, first_fault: usize, edit: fn(&str) -> String) {
     let rounds = usize::try_from(site::setting("DOS_TEST_ROUNDS", 1)).unwrap();
-    if let Some(kitchen) = Kitchen::open(section, str::to_owned).await {
+    if let Some(kitchen) = Kitchen::open(section, edit).await {
         assert_eq!(
             kitchen
                 .rounds(&section.to_lowercase(), (first_fault..).take(rounds))
@@ -196,17 +196,27 @@ async fn loses_nothing(section: &str, first_fault: usize) {
 
 #[tokio::test]
 async fn sqlite_loses_no_answer() {
-    loses_nothing("SQLite", 2).await;
+    loses_nothing("SQLite", 2, str::to_owned).await;
 }
 
 #[tokio::test]
 async fn redis_loses_no_answer() {
-    loses_nothing("Redis", 1).await;
+    loses_nothing("Redis", 1, str::to_owned).await;
 }
 
 #[tokio::test]
 async fn postgresql_loses_no_answer() {
-    loses_nothing("PostgreSQL", 0).await;
+    loses_nothing("PostgreSQL", 0, str::to_owned).await;
+}
+
+#[tokio::test]
+async fn postgresql_without_fsync_loses_no_answer_behind_the_gate() {
+    loses_nothing("PostgreSQL", 0, |block| {
+        block
+            .replace(",gate=off", "")
+            .replace("-c listen_addresses", "-c fsync=off -c listen_addresses")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -220,7 +230,7 @@ async fn without_the_gate_answers_are_lost() {
 
 #[tokio::test]
 async fn etcd_keeps_its_keys() {
-    if site::tool("DOS_TEST_SERVERS").is_some_and(|dir| std::path::Path::new(&dir).exists())
+    if needs::has_server("etcd")
         && let Some(kitchen) = Kitchen::open("etcd", str::to_owned).await
     {
         let etcdctl = "etcdctl --endpoints $HOST:2379 --dial-timeout 30s --command-timeout 30s";

@@ -11,30 +11,37 @@ use std::{
 
 use dos_cluster::{client::Floor, pb};
 use dos_cluster_tests::{
-    CliOutput, TestCluster, TestNode, cli, eventually, mounts, skip, wait::check,
+    CliOutput, Need, TestCluster, TestNode, cli, eventually, mounts, needs, skip, wait::check,
 };
 use rustix::{
     process::{Pid, Signal, kill_process},
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
 
-pub(super) const WITHIN: Duration = Duration::from_secs(120);
+pub(crate) const WITHIN: Duration = Duration::from_secs(120);
 /// Mounts the disk of [`Host::add_disk`].
-pub(super) const MOUNT_DISK: &str =
+pub(crate) const MOUNT_DISK: &str =
     "mount -o loop /srv/image /srv/shop; mount --bind /srv/shop /srv/below";
 /// Exists in the test's namespaces only.
-pub(super) const SUBNET: &str = "10.84.0";
+pub(crate) const SUBNET: &str = "10.84.0";
 
 /// Whether this user may mount FUSE in namespaces; says so if not.
 pub(crate) fn is_possible() -> bool {
-    let device = File::open("/dev/fuse").inspect_err(|error| skip(&format!("/dev/fuse: {error}")));
-    device.is_ok() && mounts::are_allowed()
+    mounts::are_allowed() && needs::has_fuse()
 }
 
-/// The path of a tool that the Makefile installs; says so if it is not given.
-pub(super) fn tool(variable: &str) -> Option<String> {
-    let missing = |_: &_| skip(&format!("{variable} is not set: use `make cluster`"));
-    std::env::var(variable).inspect_err(missing).ok()
+/// The path of a tool that the Makefile installs; skips the test if it is missing.
+pub(crate) fn tool(variable: &str) -> Option<String> {
+    let path = std::env::var(variable)
+        .ok()
+        .filter(|path| Path::new(path).exists());
+    if path.is_none() {
+        skip(
+            Need::Make,
+            &format!("{variable} names no program; `make programs` installs it"),
+        );
+    }
+    path
 }
 
 /// New namespaces, which end with this.
@@ -60,8 +67,8 @@ impl Drop for Namespaces {
     }
 }
 
-/// Moves the test's thread into a new network, and starts a cluster there. No other test runs meanwhile.
-pub(super) async fn cluster_on_network() -> TestCluster {
+/// Moves the test's thread into a new network, and starts a cluster there.
+pub(crate) async fn cluster_on_network() -> TestCluster {
     let switch = format!(
         "ip link set lo up; ip link add switch up address 02:00:00:00:00:01 type bridge; ip addr add {SUBNET}.254/24 dev switch"
     );
@@ -84,7 +91,7 @@ pub(super) async fn cluster_on_network() -> TestCluster {
 
 /// A machine named `hostN`. In its scripts `$RUN` is the line up to the program's `--`, `$BIN` the program under test, and `$PROGRAMS`
 /// the folder of the programs in Python. They start in the cluster's directory, which all hosts share.
-pub(super) struct Host {
+pub(crate) struct Host {
     namespaces: Namespaces,
     name: String,
     shared: PathBuf,
@@ -93,12 +100,12 @@ pub(super) struct Host {
 
 impl Host {
     /// One that reaches the cluster over loopback.
-    pub(super) fn new(cluster: &TestCluster, number: usize) -> Self {
+    pub(crate) fn new(cluster: &TestCluster, number: usize) -> Self {
         Self::with("-mui", cluster, number)
     }
 
     /// One with a cable to the switch of [`cluster_on_network`].
-    pub(super) async fn on_network(cluster: &TestCluster, number: usize) -> Self {
+    pub(crate) async fn on_network(cluster: &TestCluster, number: usize) -> Self {
         let host = Self::with("-muin", cluster, number);
         let (name, pid) = (&host.name, host.namespaces.0.id());
         ip(&format!(
@@ -127,7 +134,7 @@ impl Host {
     }
 
     /// Without its cable, the host's packets are lost silently.
-    pub(super) fn plug(&self, is_plugged: bool) {
+    pub(crate) fn plug(&self, is_plugged: bool) {
         ip(&format!(
             "link set {} {}",
             self.name,
@@ -140,7 +147,7 @@ impl Host {
     }
 
     /// Slows the cable down towards the host, to a rate such as `80mbit`.
-    pub(super) fn receive_at(&self, rate: &str) {
+    pub(crate) fn receive_at(&self, rate: &str) {
         let name = &self.name;
         network(
             "tc",
@@ -148,7 +155,7 @@ impl Host {
         );
     }
 
-    pub(super) async fn received_bytes(&self) -> u64 {
+    pub(crate) async fn received_bytes(&self) -> u64 {
         let bytes = self
             .sh("ip -s -j link show eth0 | jq .[0].stats64.rx.bytes")
             .await;
@@ -190,29 +197,29 @@ impl Host {
     }
 
     /// Runs a script that must succeed; returns what it prints.
-    pub(super) async fn sh(&self, script: &str) -> String {
+    pub(crate) async fn sh(&self, script: &str) -> String {
         self.output(script).await.done().stdout
     }
 
     /// For destructors.
-    pub(super) fn sh_blocking(&self, script: &str) {
+    pub(crate) fn sh_blocking(&self, script: &str) {
         assert!(
             self.command(script).status().unwrap().success() || std::thread::panicking(),
             "{script}"
         );
     }
 
-    pub(super) async fn fails(&self, script: &str, code: i32, words: &[&str]) {
+    pub(crate) async fn fails(&self, script: &str, code: i32, words: &[&str]) {
         let _ = self.output(script).await.exits_with(code, words);
     }
 
     /// Gives the host an ext4 of so many MiB at `/srv/shop`. `/srv/below` shows it without the mount of `run`.
-    pub(super) async fn add_disk(&self, mib: u64) {
+    pub(crate) async fn add_disk(&self, mib: u64) {
         self.sh(&format!("cd /srv; truncate -s {mib}M image; mkfs.ext4 -q -b 4096 -E lazy_itable_init=0,lazy_journal_init=0 image; mkdir shop below\n{MOUNT_DISK}")).await;
     }
 
     /// Starts `run --standby` with a program that prints its files, and waits until it has caught up.
-    pub(super) async fn stand_by(&self, flags: &str) -> Running {
+    pub(crate) async fn stand_by(&self, flags: &str) -> Running {
         let mut running = self.start(&format!(
             "$RUN --standby {flags} -- sh -c 'cd /srv/shop; grep -r . . | sort; echo holding; cat'"
         ));
@@ -221,7 +228,7 @@ impl Host {
     }
 
     /// Starts one command in the background.
-    pub(super) fn start(&self, line: &str) -> Running {
+    pub(crate) fn start(&self, line: &str) -> Running {
         let (file, log) = tempfile::NamedTempFile::new_in(&self.shared)
             .unwrap()
             .keep()
@@ -238,7 +245,7 @@ impl Host {
     }
 
     /// Starts `run` with a shell that runs `before`, waits for [`Running::go_on`], and runs `after`, in the mount.
-    pub(super) async fn hold(&self, flags: &str, before: &str, after: &str) -> Running {
+    pub(crate) async fn hold(&self, flags: &str, before: &str, after: &str) -> Running {
         let mut running = self.start(&format!(
             "$RUN {flags} -- sh -ec 'cd /srv/shop\n{before}\necho holding; cat\n{after}'"
         ));
@@ -260,26 +267,26 @@ fn network(program: &str, words: &str) {
 }
 
 /// A process that is killed when this is dropped.
-pub(super) struct Running {
+pub(crate) struct Running {
     child: Child,
     log: PathBuf,
 }
 
 impl Running {
-    pub(super) fn said(&self) -> String {
+    pub(crate) fn said(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    pub(super) fn assert_alive(&mut self) {
+    pub(crate) fn assert_alive(&mut self) {
         assert_eq!(self.child.try_wait().unwrap(), None);
     }
 
-    pub(super) async fn says(&mut self, words: &str) {
+    pub(crate) async fn says(&mut self, words: &str) {
         self.says_again(words, 1).await;
     }
 
     /// Waits until it has said something so often.
-    pub(super) async fn says_again(&mut self, words: &str, times: usize) {
+    pub(crate) async fn says_again(&mut self, words: &str, times: usize) {
         eventually(words, WITHIN, async || {
             check(self.said().matches(words).count() >= times, String::new)
                 .inspect_err(|_| self.assert_alive())
@@ -287,34 +294,34 @@ impl Running {
         .await;
     }
 
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// The most memory that it has had.
-    pub(super) fn peak_kib(&self) -> u64 {
+    pub(crate) fn peak_kib(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         peak.unwrap().trim_end_matches("kB").trim().parse().unwrap()
     }
 
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     /// Closes its input.
-    pub(super) fn go_on(&mut self) {
+    pub(crate) fn go_on(&mut self) {
         self.child.stdin = None;
     }
 
-    pub(super) async fn exits(&mut self) -> ExitStatus {
+    pub(crate) async fn exits(&mut self) -> ExitStatus {
         eventually("it exits", WITHIN, async || {
             self.child.try_wait().unwrap().ok_or_else(String::new)
         })
         .await
     }
 
-    pub(super) async fn exits_with(mut self, code: i32, words: &str) {
+    pub(crate) async fn exits_with(mut self, code: i32, words: &str) {
         assert_eq!(self.exits().await.code(), Some(code));
         assert!(self.said().contains(words), "{words:?} is missing");
     }
@@ -336,7 +343,7 @@ impl Drop for Running {
 }
 
 /// A cluster of one node, and two hosts; `None` where that is not possible.
-pub(super) async fn two_hosts() -> Option<(TestCluster, Host, Host)> {
+pub(crate) async fn two_hosts() -> Option<(TestCluster, Host, Host)> {
     if !is_possible() {
         return None;
     }
@@ -346,13 +353,13 @@ pub(super) async fn two_hosts() -> Option<(TestCluster, Host, Host)> {
 }
 
 /// What `worker show` says of the hosts' worker.
-pub(super) async fn shown(cluster: &TestCluster) -> serde_json::Value {
+pub(crate) async fn shown(cluster: &TestCluster) -> serde_json::Value {
     let shown = cluster.cli(&["worker", "show", "shop/db", "-o", "json"]);
     shown.await.done().json()
 }
 
 /// Waits until `worker show` says something.
-pub(super) async fn shows(
+pub(crate) async fn shows(
     cluster: &TestCluster,
     what: &str,
     holds: impl Fn(&serde_json::Value) -> bool,
@@ -365,7 +372,7 @@ pub(super) async fn shows(
 }
 
 /// Waits until `status` has a finding, or has it no more.
-pub(super) async fn finds(cluster: &TestCluster, name: &str, is_found: bool) {
+pub(crate) async fn finds(cluster: &TestCluster, name: &str, is_found: bool) {
     eventually(name, WITHIN, async || {
         let status = cluster.cli(&["status", "-o", "json"]).await.done().stdout;
         check(status.contains(&format!("\"{name}\"")) == is_found, || {
@@ -376,18 +383,18 @@ pub(super) async fn finds(cluster: &TestCluster, name: &str, is_found: bool) {
 }
 
 /// The store of the hosts' worker, as the cluster has it.
-pub(super) async fn store(cluster: &TestCluster) -> pb::JournalStat {
+pub(crate) async fn store(cluster: &TestCluster) -> pb::JournalStat {
     let (client, journal) = (cluster.client(), crate::journal("shop/db/dos-run.store"));
     let stat = client.stat(&journal, Floor::Linearizable).await;
     stat.unwrap().stat.unwrap()
 }
 
-pub(super) async fn folds(cluster: &TestCluster) -> u64 {
+pub(crate) async fn folds(cluster: &TestCluster) -> u64 {
     store(cluster).await.folded.map_or(0, |folded| folded.count)
 }
 
 /// Waits until there were more folds than `before`, and none is under way.
-pub(super) async fn is_folded(cluster: &TestCluster, before: u64) {
+pub(crate) async fn is_folded(cluster: &TestCluster, before: u64) {
     eventually("the history is folded", WITHIN, async || {
         let stat = store(cluster).await;
         let is_folded = stat.folded.is_some_and(|folded| folded.count > before);
@@ -397,7 +404,7 @@ pub(super) async fn is_folded(cluster: &TestCluster, before: u64) {
 }
 
 /// Waits for the next whole second, and returns it as `--at` takes it. It means the files that are durable now.
-pub(super) async fn next_second() -> String {
+pub(crate) async fn next_second() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let next = Duration::from_secs(now.as_secs() + 1);
     tokio::time::sleep(next - now + Duration::from_millis(5)).await;
@@ -405,13 +412,13 @@ pub(super) async fn next_second() -> String {
 }
 
 /// A script that overwrites a file with so many MiB of noise, so many times.
-pub(super) fn noise(file: &str, mib: u64, times: u64) -> String {
+pub(crate) fn noise(file: &str, mib: u64, times: u64) -> String {
     format!(
         "for _ in $(seq {times}); do dd if=/dev/urandom of=/srv/shop/{file} bs=1M count={mib} iflag=fullblock conv=fsync,notrunc status=none; done"
     )
 }
 
 /// A number that the environment may give.
-pub(super) fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }

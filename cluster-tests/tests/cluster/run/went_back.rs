@@ -1,6 +1,6 @@
 //! After the cluster was restored from a backup, the newest copy wins, and no newer one is overwritten.
 
-use dos_cluster_tests::{ClusterOptions, TestCluster, phase};
+use dos_cluster_tests::{TestCluster, phase};
 use rustix::process::Signal;
 
 use super::site::{self, Host, two_hosts};
@@ -177,7 +177,7 @@ async fn a_newer_copy_is_kept_and_replaces_only_what_the_operator_was_told_of() 
     assert_eq!(b.sh(READ).await, "saved\nother\nweeks\n");
 
     phase("another cluster");
-    let other = cluster.beside(ClusterOptions::new(1)).await;
+    let other = TestCluster::start(1).await;
     let wrong = format!("$RUN --endpoints {} -- true", other.endpoints());
     a.fails(&wrong, 4, &["was used with cluster"]).await;
     other.finish().await;

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use dos_cluster_tests::{
+    Need,
     certs::Certs,
     cli::{self, binary},
     cluster::SETTLE_WITHIN,
@@ -121,7 +122,7 @@ async fn beyond_loopback_names_are_checked_and_pages_need_a_viewer() {
         .status
         .success()
     {
-        return skip("a network namespace needs root");
+        return skip(Need::Root, "cannot make a network namespace");
     }
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs(dir.path().to_owned());

@@ -10,8 +10,8 @@ use std::{
 };
 
 use dos_cluster_tests::{
-    ClusterOptions, TestCluster, TestNode, cli, cli_with_stdin, cluster::SETTLE_WITHIN, eventually,
-    phase, wait::check,
+    ClusterOptions, Need, TestCluster, TestNode, cli, cli_with_stdin, cluster::SETTLE_WITHIN,
+    eventually, phase, skip, wait::check,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
@@ -100,7 +100,8 @@ fn ignores_sighup() -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn sighup_leaves_a_node_and_a_gateway_at_work() {
     if ignores_sighup() {
-        dos_cluster_tests::skip(
+        skip(
+            Need::Make,
             "these tests run under nohup, and so do their programs, which respect that",
         );
         return;
@@ -144,9 +145,10 @@ async fn a_command_that_is_a_containers_first_process_ends_at_ctrl_c() {
         .arg("true")
         .output();
     if !tried.as_ref().is_ok_and(|tried| tried.status.success()) {
-        dos_cluster_tests::skip(&format!(
-            "there can be no process namespace here: {tried:?}"
-        ));
+        skip(
+            Need::Root,
+            &format!("there can be no process namespace here: {tried:?}"),
+        );
         return;
     }
     // Takes connections and answers nothing.

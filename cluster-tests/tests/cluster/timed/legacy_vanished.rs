@@ -6,9 +6,9 @@ use std::{
 };
 
 use dos_cluster_tests::{
-    TestCluster, eventually,
+    Need, TestCluster, eventually,
     legacy::{GatewayProcess, LegacyClient},
-    phase,
+    phase, skip,
 };
 
 /// The original's clients notice a vanished server after this long, too.
@@ -89,7 +89,7 @@ impl Drop for OtherHost {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lock_of_a_host_that_vanished_is_free_within_ten_seconds() {
     let Some(host) = OtherHost::new() else {
-        dos_cluster_tests::skip("no network namespaces for this user");
+        skip(Need::Root, "no network namespaces for this user");
         return;
     };
     let cluster = TestCluster::start(3).await;

@@ -1,10 +1,10 @@
-//! Append streams of old workers: what they are told, and who holds the lock. What a killed leader costs them is a timed test.
+//! Append streams of old workers: what they are told, and who holds the lock.
 
 use std::time::{Duration, Instant};
 
 use dos_cluster_tests::{
     TestCluster, eventually,
-    legacy::{LegacyClient, LegacyStream},
+    legacy::{GatewayProcess, LegacyClient, LegacyStream},
     phase,
 };
 
@@ -81,5 +81,38 @@ async fn a_lock_is_freed_by_fin_and_rst_at_once_and_statuses_come_soon() {
     while stream.status(COMMIT_WITHIN).await.is_some() {}
     let stream = open(n1, NAME, 0).await.unwrap();
     stream.finish(COMMIT_WITHIN).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lock_of_a_gateway_that_is_gone_is_free_within_ten_seconds() {
+    let cluster = TestCluster::start(3).await;
+    let gateway = GatewayProcess::start(&cluster.endpoints()).await;
+    let client = LegacyClient::in_dir(&gateway.address, "w").await;
+    let mut stream = client.append("f.journal", 0).await.unwrap();
+    stream.send(b"0123456789").await;
+    stream.synced(COMMIT_WITHIN).await;
+
+    phase("it is silent, as if its host had vanished");
+    gateway.pause();
+    let began = Instant::now();
+    let node = cluster.nodes[0].legacy_address();
+    let other = eventually("its lock is free", Duration::from_secs(12), async || {
+        let client = LegacyClient::in_dir(node, "w").await;
+        client.append("f.journal", 10).await
+    })
+    .await;
+    println!("free after {:?}", began.elapsed());
+    let took = began.elapsed();
+    assert!(took < Duration::from_secs(11), "{took:?}"); // ten, on a machine that has nothing else to do
+
+    phase("it comes back, and its worker's stream is at its end");
+    gateway.resume();
+    stream.send(b"late").await;
+    while stream.status(COMMIT_WITHIN).await.is_some() {}
+    other.finish(COMMIT_WITHIN).await;
+    let mut looker = LegacyClient::in_dir(node, "w").await;
+    let got = looker.get("f.journal", 0, 0).await.unwrap();
+    assert_eq!(got, b"0123456789");
     cluster.finish().await;
 }

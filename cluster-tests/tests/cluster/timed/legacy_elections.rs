@@ -6,7 +6,7 @@ use std::{
 };
 
 use dos_cluster_tests::{
-    ClusterOptions, TestCluster, assert_pattern,
+    TestCluster, assert_pattern,
     legacy::{GatewayProcess, LegacyClient, LegacyStream},
     pattern, phase,
 };
@@ -21,7 +21,7 @@ async fn open(address: &str) -> LegacyStream {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_through_a_gateway_outlives_the_leader_and_every_byte_lands_once() {
-    let mut cluster = TestCluster::alone(ClusterOptions::new(3)).await;
+    let mut cluster = TestCluster::start(3).await;
     let gateway = GatewayProcess::start(&cluster.endpoints()).await;
     let leader = cluster.leader().await;
     let survivors: Vec<usize> = (0..3).filter(|place| *place != leader).collect();
@@ -94,7 +94,7 @@ async fn ask_until(end: Instant, place: usize, address: &str, synced: &AtomicU64
 
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_and_appends_are_answered_in_time_while_the_leader_is_killed() {
-    let mut cluster = TestCluster::alone(ClusterOptions::new(3)).await;
+    let mut cluster = TestCluster::start(3).await;
     let leader = cluster.leader().await;
     let survivors: Vec<usize> = (0..3).filter(|place| *place != leader).collect();
     let [one, other] = [0, 1].map(|index| survivors[index]);
@@ -140,7 +140,7 @@ enum Fault {
 
 /// A second worker asks for the same file through another gateway, all through the election; how long its slowest answer took.
 async fn lock_outlives_the_leader(fault: Fault) -> Duration {
-    let mut cluster = TestCluster::alone(ClusterOptions::new(3)).await;
+    let mut cluster = TestCluster::start(3).await;
     // What a node that was stopped is asked meanwhile, and what is given up, meets it all at once when it goes on.
     cluster.allow("remotely-reset pending-accept streams reached limit");
     let first = GatewayProcess::start(&cluster.endpoints()).await;
@@ -221,7 +221,7 @@ async fn the_lock_stays_the_live_workers_while_the_leader_hangs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_is_killed_is_replaced_before_its_silence_would_tell() {
-    let mut cluster = TestCluster::alone(ClusterOptions::new(3)).await;
+    let mut cluster = TestCluster::start(3).await;
     let mut slowest = Duration::ZERO;
     for _ in 0..3 {
         let leader = cluster.leader().await;
