@@ -62,31 +62,11 @@ async fn make_an_archive() {
         )
         .await;
     }
-    told(&cluster, &["worker", "rm", "shop/w3", "--yes"]).await;
-    told(
-        &cluster,
-        &[
-            "job",
-            "set",
-            "shop",
-            "--keep-checkpoints",
-            "3",
-            "--keep-for",
-            "forever",
-        ],
-    )
-    .await;
-    told(
-        &cluster,
-        &["endpoint", "set", "shop/w2", "control=10.0.0.7:3131"],
-    )
-    .await;
-
-    sh(
-        &cluster,
-        "$BIN checkpoint commit --epoch 1 shop/w2 1; $BIN backup create backup",
-    )
-    .await;
+    let changes = "$BIN worker rm shop/w3 --yes
+        $BIN job set shop --keep-checkpoints 3 --keep-for forever
+        $BIN endpoint set shop/w2 control=10.0.0.7:3131
+        $BIN checkpoint commit --epoch 1 shop/w2 1; $BIN backup create backup";
+    sh(&cluster, changes).await;
 
     let journals = told(&cluster, &["journal", "list"]).await;
     let hashes = hashes(&cluster, &journals).await;
