@@ -100,6 +100,7 @@ pub(crate) fn guard(
             stop_timeout,
             note,
             terminated: HashSet::new(),
+            handlers: HashSet::new(),
             is_asked_to_stop: false,
             has_stopped_run: false,
             exited: None,
@@ -166,6 +167,8 @@ struct Family<'a> {
     note: &'a dyn Fn(&str),
     /// Those that got SIGTERM from the guard.
     terminated: HashSet<Pid>,
+    /// Those that were seen to handle a request to stop. They may not show that while they act on it.
+    handlers: HashSet<Pid>,
     is_asked_to_stop: bool,
     has_stopped_run: bool,
     /// The exit code of the main process, and the uptime at which the others are killed.
@@ -178,7 +181,7 @@ impl Family<'_> {
         let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
         self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
         let pids = if is_for_all || self.exited.is_some() {
-            processes::recipients(signal)
+            processes::recipients(signal, &mut self.handlers)
         } else {
             vec![self.main]
         };
@@ -225,7 +228,7 @@ impl Family<'_> {
 
     /// Sends SIGTERM to those that no other process will stop, once.
     fn terminate(&mut self) {
-        for pid in processes::recipients(Signal::TERM) {
+        for pid in processes::recipients(Signal::TERM, &mut self.handlers) {
             if self.terminated.insert(pid) {
                 send(pid, Signal::TERM);
             }

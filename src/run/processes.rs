@@ -1,6 +1,9 @@
 //! Finds, names and kills the descendants of this process.
 
-use std::{collections::HashMap, path::Path};
+use std::{
+    collections::{HashMap, HashSet},
+    path::Path,
+};
 
 use rustix::process::{self, Pid, Signal, WaitOptions};
 
@@ -74,9 +77,13 @@ fn handles(pid: Pid, signal: Signal) -> bool {
     !is_shell && (is_caught || awaits())
 }
 
-/// The descendants that must get a request to stop: all but those below a process that handles it.
-pub(super) fn recipients(signal: Signal) -> Vec<Pid> {
-    walk(&[], |pid| !handles(pid, signal))
+/// The descendants that must get a request to stop: all but those below a process that handles it. Adds such processes to the
+/// known `handlers`.
+pub(super) fn recipients(signal: Signal, handlers: &mut HashSet<Pid>) -> Vec<Pid> {
+    walk(&[], |pid| {
+        handlers.extend(handles(pid, signal).then_some(pid));
+        !handlers.contains(&pid)
+    })
 }
 
 /// All descendants of this process, parents first, but for `spared` and theirs.
@@ -84,7 +91,7 @@ pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
     walk(spared, |_| true)
 }
 
-fn walk(spared: &[Pid], enters: impl Fn(Pid) -> bool) -> Vec<Pid> {
+fn walk(spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pid> {
     let mut children = HashMap::<_, Vec<_>>::new();
     for name in fs::list_dir(Path::new("/proc")).unwrap_or_default() {
         let pid = name

@@ -31,6 +31,23 @@ def server() -> None:
     Path("/srv/shop/state").write_text("saved")
 
 
+def leader() -> None:
+    """Lets a second SIGTERM kill it, and stops its child after its script has exited."""
+    child = subprocess.Popen(["sleep", "1000"])
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGCONT])
+    print("serving", flush=True)
+    while signal.SIGTERM not in signal.sigpending():
+        time.sleep(0.01)
+    signal.sigwait([signal.SIGTERM])
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    Path("/srv/stopping").touch()
+    # The guard sends this after any SIGTERM to what the script has left.
+    while signal.SIGCONT not in signal.sigpending():
+        time.sleep(0.01)
+    child.send_signal(signal.SIGRTMIN)
+    print("child", child.wait())
+
+
 def report() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, CAUGHT)
     print("ready", flush=True)

@@ -89,6 +89,11 @@ async fn all_processes_get_time_to_finish_and_those_that_are_killed_are_named() 
     run.says("serving").await;
     run.signal(Signal::TERM);
     run.exits_with(143, "child -34").await;
+    // So does one that no longer handles it when its script exits.
+    let mut run = a.start("$RUN -- sh -c 'trap : TERM; python3 $PROGRAMS/child.py leader & until [ -e /srv/stopping ]; do sleep 0.05; done; exit 0'");
+    run.says("serving").await;
+    run.signal(Signal::TERM);
+    run.exits_with(0, "child -34").await;
     let daemon = "$RUN --stop-timeout 1s -- sh -c 'trap \"\" TERM; setsid -f sleep 1000; until pgrep -P $PPID -x sleep; do :; done'";
     a.fails(
         daemon,
