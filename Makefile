@@ -176,7 +176,7 @@ one: runner
 one-library: rocksdb
 	@$(NEXTEST) --package dos-cluster --lib '$(T)'
 one-harness: rocksdb
-	@$(TEST) --exclude dos-cluster --lib --bins --test cost --features tokio/test-util '$(T)'
+	@$(TEST) --lib --bins --test cost -E 'not package(=dos-cluster)' '$(T)'
 one-cluster one-compat: build story-programs
 	@$(TEST) --test $(@:one-%=%) '$(T)'
 one-csi:
