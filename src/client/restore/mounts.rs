@@ -21,7 +21,7 @@ pub(crate) fn source_of(worker: &WorkerRef) -> String {
 }
 
 /// The mount points at or below a directory, given without links. None where the system does not list them.
-pub(super) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
+pub(in crate::client) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
     let listed = fs::read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
     let lines = listed.split(|byte| *byte == b'\n');
     let points = lines.filter_map(|line| Some(unescaped(line.split(|byte| *byte == b' ').nth(4)?)));

@@ -378,11 +378,12 @@ async fn force_does_not_replace_another_workers_directory_or_the_one_it_runs_in(
         };
         let error = client.restore(wanted, &quiet).await.unwrap_err();
         // The checkout may be in a home directory with a mount in it, which is refused first.
-        let said = error.to_string();
-        assert!(
-            said.contains(words) || to != of_another && said.contains("is mounted inside"),
-            "{said}"
-        );
+        let mounted = crate::client::restore::mounts::at_or_below(&to);
+        let words = match mounted.iter().any(|point| *point != to) {
+            true => "something is mounted inside it",
+            false => words,
+        };
+        assert!(error.to_string().contains(words), "{error}");
         assert_eq!(error.effect(), Effect::None);
     }
     assert_eq!(cluster.epoch(&worker()), Epoch(1));
