@@ -25,8 +25,9 @@ def run(arguments: Sequence[str], results: Results) -> None:
 
         command = [os.environ["DOS_TEST_NEXTEST"], "nextest", "run", "--color=never", f"--config-file={CONFIG}"]
         has_succeeded, lines = results.follow("nextest", [*command, *arguments], lambda line: corrected(line, skips()))
-        cases = ElementTree.parse(report).findall(".//testcase") if report.exists() else []
-        tests = [result_of(it, skips()) for it in cases if it.find("skipped") is None]
+        skipped = skips()
+    cases = ElementTree.parse(report).findall(".//testcase") if report.exists() else []
+    tests = [result_of(it, skipped) for it in cases if it.find("skipped") is None]
     if not has_succeeded and not any(it.verdict == "FAILED" for it in tests):
         tests.append(Result("test", "cargo nextest run", "FAILED", reason=cause(lines)))
     elif "--exact" in arguments:

@@ -141,8 +141,7 @@ enum Fault {
 /// A second worker asks for the same file through another gateway, all through the election; how long its slowest answer took.
 async fn lock_outlives_the_leader(fault: Fault) -> Duration {
     let mut cluster = TestCluster::start(3).await;
-    // What a node that was stopped is asked meanwhile, and what is given up, meets it all at once when it goes on.
-    cluster.allow("remotely-reset pending-accept streams reached limit");
+    cluster.allow(crate::bounded::RESETS);
     let first = GatewayProcess::start(&cluster.endpoints()).await;
     let second = GatewayProcess::start(&cluster.endpoints()).await;
     let leader = cluster.leader().await;
