@@ -67,17 +67,17 @@ def signals(*line: str) -> None:
 
 def editor() -> None:
     """Saves a file before it stops, which needs the mount."""
-
-    def suspend(*_: object) -> None:
-        time.sleep(0.2)
-        Path("/srv/shop/swap").write_text("saved")
-        os.write(1, b"saved\n")
-        os.kill(os.getpid(), signal.SIGSTOP)
-        os.write(1, b"resumed\n")
-
-    signal.signal(signal.SIGTSTP, suspend)
-    signal.signal(signal.SIGWINCH, lambda *_: os.write(1, b"resized\n"))
+    # Python would not run the handler of a signal that comes just before a blocking read.
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGWINCH, signal.SIGTSTP])
     print("editing", flush=True)
+    signal.sigwait([signal.SIGWINCH])
+    print("resized", flush=True)
+    signal.sigwait([signal.SIGTSTP])
+    time.sleep(0.2)
+    Path("/srv/shop/swap").write_text("saved")
+    print("saved", flush=True)
+    os.kill(os.getpid(), signal.SIGSTOP)
+    print("resumed", flush=True)
     print("got", input().upper())
 
 
