@@ -19,6 +19,7 @@ CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.1
 RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --features fuzzer --fuzz-dir cluster-tests/fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 PROMETHEUS = $(TOOLS)/prometheus/usr/bin
+NGINX = $(TOOLS)/nginx/usr/sbin
 JS_TOOLS = $(TOOLS)/js/node_modules/.bin
 # An S3 server, etcd, and the control plane of Kubernetes.
 export DOS_TEST_SERVERS = $(TOOLS)/servers/bin
@@ -30,7 +31,7 @@ FSX = $(TOOLS)/fsx-0.3.2
 export DOS_TEST_PYTHON = $(PYTHON)/bin/python
 export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 export DOS_TEST_FSX = $(FSX)/bin/fsx
-export PATH := $(PROMETHEUS):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
+export PATH := $(PROMETHEUS):$(NGINX):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0
@@ -199,7 +200,7 @@ api-check: packages $(SEMVER_CHECKS) $(RELEASED_API)
 	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. Then the
-# recipes for SQLite, Redis and PostgreSQL lose theirs under load. As root.
+# recipes lose theirs under load. As root.
 soak: build runner programs
 	DOS_TEST_ROUNDS=$(ROUNDS) $(SOAK) run::rounds loses_no_answer
 
@@ -340,8 +341,9 @@ story-programs:
 	@[ $$(id -u) != 0 ] || .ci/packages ip=iproute2 pgrep=procps mkfs.ext4=e2fsprogs curl=curl
 
 # What the other tests on real processes run.
-programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS)
-	@NO_RECOMMENDS=1 .ci/packages chromium=chromium curl=curl git=git haproxy=haproxy redis-cli=redis-tools /usr/bin/time=time openssl=openssl
+programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS) $(NGINX)
+	@NO_RECOMMENDS=1 .ci/packages chromium=chromium curl=curl git=git haproxy=haproxy redis-cli=redis-tools /usr/bin/time=time openssl=openssl \
+		crun=crun mkfs.xfs=xfsprogs mosquitto=mosquitto podman=podman
 	@# That is the server too, without the service that its own package would start.
 	@mkdir -p $(TOOLS)/bin && ln -sf /usr/bin/redis-check-rdb $(TOOLS)/bin/redis-server
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || .ci/packages initdb=postgresql
@@ -354,6 +356,11 @@ $(PROMETHEUS):
 	[ $$(id -u) != 0 ] || apt-get update -qq
 	mkdir -p $(TOOLS)/prometheus && cd $(TOOLS)/prometheus && apt-get download -qq prometheus $$(apt-cache pkgnames promtool) && \
 		for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done
+
+# Only unpacked, for the same reason.
+$(NGINX):
+	[ $$(id -u) != 0 ] || apt-get update -qq
+	mkdir -p $(TOOLS)/nginx && cd $(TOOLS)/nginx && apt-get download -qq nginx && dpkg -x nginx_*.deb . && rm nginx_*.deb
 
 $(JS_TOOLS):
 	@NO_RECOMMENDS=1 .ci/packages npm=npm

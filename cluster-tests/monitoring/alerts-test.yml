@@ -163,8 +163,8 @@ tests:
         exp_alerts:
           - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
             exp_annotations:
-              summary: "A program of shop fails its check again and again"
-              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-fails-its-check
+              summary: "A program of shop exits or fails its check again and again"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-keeps-failing
   - interval: 1m
     input_series:
       - { series: 'dos_job_lost_standbys{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }

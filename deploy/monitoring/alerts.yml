@@ -113,8 +113,8 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "A program of {{ $labels.job_name }} fails its check again and again"
-          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-fails-its-check
+          summary: "A program of {{ $labels.job_name }} exits or fails its check again and again"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-keeps-failing
       - alert: DosStandbyLost
         expr: min by (job, job_name) (dos_job_lost_standbys) > 0
         for: 5m

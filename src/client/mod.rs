@@ -66,6 +66,8 @@ pub use backup::{BackupFileReader, BackupPart, BackupSource};
 pub use calls::*;
 pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
+#[cfg(feature = "cli")]
+pub(crate) use files::{sync_each, sync_tree_on};
 pub use identity::{IDENTITY_FILE, WorkerIdentity};
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
 

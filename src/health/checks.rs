@@ -25,7 +25,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("certificate_expiry", Warning, "A certificate needs renewal", certificate_expiry),
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
-    ("program_failing", Warning, "A program under run fails its check", program_failing),
+    ("program_failing", Warning, "A program under run keeps failing", program_failing),
     ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
     ("history_dropped", Warning, "Old history was dropped to make room", history_dropped),
@@ -357,9 +357,11 @@ fn concerned(stat: &pb::WorkerProblemStat) -> (String, String) {
 fn program_failing(report: &Report, found: &mut Finding) {
     for stat in &report.failing_programs {
         let (_, all) = concerned(stat);
-        found.fact(format!("the program of {all} was ended {}", stat.why));
+        found.fact(format!("the program of {all} has failed {}", stat.why));
     }
-    found.advise("read the program's output on that host, and run its --check there by hand");
+    found.advise(
+        "read the program's output on that host; if it has a --check, run that there by hand",
+    );
 }
 
 fn standby_lost(report: &Report, found: &mut Finding) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::{
-    Run,
+    Host, Run,
     chance::{self, Chance, Facts, Holder, WentBack, wait_for},
     disk::Disk,
     lease::{Claim, Held, RENEW_EVERY, uptime},
@@ -24,7 +24,7 @@ const HURRY_MS: u64 = 15_000;
 
 /// A process that wants the lease.
 pub(super) struct Candidate<'a> {
-    run: &'a Run<'a>,
+    host: &'a Host,
     pub(super) claim: Claim,
     /// `None` while another process has the directory.
     disk: Option<Disk>,
@@ -51,10 +51,15 @@ pub(super) struct Candidate<'a> {
 
 impl<'a> Candidate<'a> {
     /// `held_in` is the cluster in which this process has held the lease before, if it has.
-    pub(super) fn new(run: &'a Run<'a>, disk: Option<Disk>, held_in: Option<String>) -> Self {
+    pub(super) fn new(
+        run: &Run,
+        host: &'a Host,
+        disk: Option<Disk>,
+        held_in: Option<String>,
+    ) -> Self {
         Self {
-            run,
-            claim: Claim::new(run),
+            host,
+            claim: Claim::new(run, host),
             disk,
             standing: watch::Sender::default(),
             volume: watch::Sender::default(),
@@ -81,18 +86,18 @@ impl<'a> Candidate<'a> {
 
     /// Watches the lease until it may be acquired. Cancelling this loses nothing.
     pub(super) async fn await_chance(&mut self) -> Result<(), ClientError> {
-        let run = self.run;
-        let mut watch = WorkerWatch::new(&run.client, &run.worker);
+        let host = self.host;
+        let mut watch = WorkerWatch::new(&host.client, &host.worker);
         let mut heard = watch.next().await?;
         self.volume.send_replace(None);
         loop {
-            let facts = self.gather(run.refuse_foreign(heard.worker.clone())?);
+            let facts = self.gather(host.refuse_foreign(heard.worker.clone())?);
             let wait = match chance::decide(&facts) {
                 Chance::Now => return Ok(()),
                 Chance::Held => {
-                    return Err(run.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
+                    return Err(host.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
                 }
-                Chance::Removed => return Err(run.refuse("it was removed")),
+                Chance::Removed => return Err(host.refuse("it was removed")),
                 wait => wait,
             };
             self.tell(wait);
@@ -110,7 +115,7 @@ impl<'a> Candidate<'a> {
     }
 
     fn gather(&mut self, stat: Option<pb::WorkerStat>) -> Facts {
-        let (now, cluster) = (uptime(), self.run.client.cluster_id());
+        let (now, cluster) = (uptime(), self.host.client.cluster_id());
         if self.began.take_if(|(_, id)| *id != cluster).is_some() {
             (self.has_seen_former, self.seen) = (true, Default::default());
         }
@@ -163,7 +168,8 @@ impl<'a> Candidate<'a> {
             && switchover
                 .is_some_and(|it| !is_for_this(&it) && it.stage() == pb::SwitchoverStage::Stopping);
         Facts {
-            backs_off: now < self.not_before && !switchover.is_some_and(|it| is_for_this(&it)),
+            backs_off: self.stands_by && *self.host.status.is_blocked.borrow()
+                || now < self.not_before && !switchover.is_some_and(|it| is_for_this(&it)),
             promised_for: is_promised.then(|| now.saturating_sub(*since)),
             stands_by: self.stands_by,
             seizes: self.seizes,
@@ -188,11 +194,11 @@ impl<'a> Candidate<'a> {
             return;
         }
         match (wait, &self.seen.0.copies) {
-            (Chance::AfterOthers(wait), _) => self.run.note(format!(
+            (Chance::AfterOthers(wait), _) => self.host.note(format!(
                 "the cluster went back; waiting {} s for the last holder, whose copy may be newer",
                 wait.as_secs()
             )),
-            (Chance::AfterOffer, Some(copies)) => self.run.note(format!(
+            (Chance::AfterOffer, Some(copies)) => self.host.note(format!(
                 "the cluster went back; waiting for {}, whose copy is newer",
                 copies.offered_by
             )),
@@ -210,7 +216,7 @@ impl<'a> Candidate<'a> {
         else {
             return;
         };
-        let worker = &self.run.worker;
+        let worker = &self.host.worker;
         let step = match (self.seizes, self.stands_by) {
             (true, _) => {
                 format!("taking worker {worker} over from {host}, once its lease has run out")
@@ -222,7 +228,7 @@ impl<'a> Candidate<'a> {
         };
         let warning =
             " (it has no --standby: if it is cut off, its program goes on, but cannot sync)";
-        self.run.note(step + if *guarded { "" } else { warning });
+        self.host.note(step + if *guarded { "" } else { warning });
     }
 
     /// Asks for the lease as it was last read, once this host's disk has worked.
@@ -247,35 +253,10 @@ impl<'a> Candidate<'a> {
         let holds = claim.send(action, None).await?.holds;
         let free_from = seized_ms.map_or(Duration::ZERO, |ms| uptime() + wait_for(ms));
         Ok(holds.then(|| {
-            let mut held = Held::keep(self.run, claim, self.disk.clone(), (sent, free_from));
+            let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
             held.was_released = lease.holder.is_none();
+            held.follows_failure = lease.copies.as_ref().is_some_and(|it| it.failure.is_some());
             held
         }))
-    }
-}
-
-impl Run<'_> {
-    /// The worker, if it is known; refuses one of another program.
-    pub(super) async fn stat(&self) -> Result<Option<pb::WorkerStat>, ClientError> {
-        self.refuse_foreign(self.client.stat_worker(&self.worker).await?)
-    }
-
-    fn refuse_foreign(
-        &self,
-        stat: Option<pb::WorkerStat>,
-    ) -> Result<Option<pb::WorkerStat>, ClientError> {
-        match stat {
-            Some(stat) if stat.lease.is_none() && stat.journals > 0 => Err(self.refuse(
-                "it was not made by `run`; choose another name, and to keep its files restore them and use --import",
-            )),
-            stat => Ok(stat),
-        }
-    }
-
-    pub(super) fn held_by(&self, holder: &pb::Runner) -> ClientError {
-        self.refuse(format!(
-            "{} holds it; stop that, or use --take-over, or --standby on another host",
-            holder.host
-        ))
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Facts {
     pub(super) offer: Option<CopyPosition>,
     /// This host's copy, if it is newer than the cluster.
     pub(super) own: Option<CopyPosition>,
-    /// Whether this host's own program has failed a moment ago.
+    /// Whether this host's own program has failed a moment ago, or could not be started.
     pub(super) backs_off: bool,
     /// How long the lease has been free, if its holder has stopped for a switchover to another host.
     pub(super) promised_for: Option<Duration>,

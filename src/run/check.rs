@@ -1,13 +1,11 @@
-//! `--check`: finds out when the program serves, and when it has failed.
+//! `--check`: repeats the command, and decides when the program has failed.
 
-use std::{
-    cell::Cell, collections::VecDeque, convert::Infallible, io, process::Stdio, time::Duration,
-};
+use std::{cell::Cell, collections::VecDeque, convert::Infallible, time::Duration};
 
 use rustix::process::Pid;
-use tokio::{io::AsyncReadExt, process::Command};
+use tokio::sync::watch;
 
-use super::{Run, gate::Gate, processes::kill_descendants};
+use super::{gate::Gate, processes::kill_descendants, shell};
 use crate::{
     domain::Offset,
     env::time::{self, Instant},
@@ -23,9 +21,9 @@ const STABLE_AFTER: u32 = 10;
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// A backlog that moves is a wait too, once a change has been in it for so many samples.
 const BACKLOG_SAMPLES: usize = 10;
-/// How long a program may take to listen before that is pointed out.
-const LISTENS_WITHIN: Duration = Duration::from_secs(10);
-const SAID_BYTES_MAX: u64 = 160;
+
+/// The stage that the checks have shown, or why none has passed yet.
+pub(super) type Checked = Result<ProgramStage, String>;
 
 /// The options that begin with `--check`.
 #[derive(Debug, Clone)]
@@ -37,45 +35,42 @@ pub(crate) struct Check {
     pub(crate) start_within: Duration,
 }
 
-impl Run<'_> {
-    /// Reports the stages of a program that was just started. Returns when it has failed, with the reason. Processes that are not
-    /// `spared` belong to a check.
-    pub(super) async fn watch_program(&self, gate: &Gate, spared: &[Pid]) -> String {
-        let Some(check) = &self.check else {
-            let (began, mut is_told) = (Instant::now(), false);
-            while let Some(port) = self.ports.silent_port() {
-                if began.elapsed() >= LISTENS_WITHIN && !std::mem::replace(&mut is_told, true) {
-                    self.note(format!(
-                        "the program does not listen at {port} yet, so its clients wait"
-                    ));
-                }
-                time::sleep(pause_while_starting(began)).await;
-            }
-            self.status.reach(ProgramStage::Stable);
-            return std::future::pending().await;
-        };
+impl Check {
+    /// Checks a program that was just started. Returns when it has failed, with the reason. Processes that are not `spared` belong to
+    /// a check.
+    pub(super) async fn watch(
+        &self,
+        gate: &Gate,
+        spared: &[Pid],
+        checked: &watch::Sender<Checked>,
+    ) -> String {
         let waits = Cell::default();
         tokio::select! {
-            why = self.repeat(check, &waits, spared) => why,
+            why = self.repeat(&waits, spared, checked) => why,
             never = sample_waits(gate, &waits) => match never {},
         }
     }
 
-    async fn repeat(&self, check: &Check, waits: &Cell<Waits>, spared: &[Pid]) -> String {
+    async fn repeat(
+        &self,
+        waits: &Cell<Waits>,
+        spared: &[Pid],
+        checked: &watch::Sender<Checked>,
+    ) -> String {
         let (started, mut verdict) = (Instant::now(), Verdict::default());
         let mut last = started;
         loop {
             let (began, before) = (Instant::now(), waits.get());
-            let result = check.once().await;
+            let result = shell::run(&self.command, self.timeout).await;
             // What a check leaves behind becomes a child of `run`. The next round reaps those that are not dead yet.
             kill_descendants(spared);
             let is_excused = waits.get().excuse(before, began.elapsed());
             let took = std::mem::replace(&mut last, Instant::now()).elapsed();
             match result {
-                Ok(()) => self.status.reach(verdict.passed()),
+                Ok(()) => drop(checked.send_replace(Ok(verdict.passed()))),
                 Err(why) => {
                     // An excused failure does not count: every other host would wait for the cluster, too.
-                    if !is_excused && let Some(verdict) = verdict.failed(check, took) {
+                    if !is_excused && let Some(verdict) = verdict.failed(self, took) {
                         return format!("{verdict} ({why})");
                     }
                     if verdict.has_served {
@@ -85,20 +80,22 @@ impl Run<'_> {
                             ""
                         };
                         tracing::warn!("the check has failed{when}: {why}");
+                    } else {
+                        checked.send_modify(|it| *it = Err(why));
                     }
                 }
             }
             time::sleep(if verdict.has_served {
-                check.every
+                self.every
             } else {
-                pause_while_starting(started).min(check.every)
+                pause_while_starting(started).min(self.every)
             })
             .await;
         }
     }
 }
 
-fn pause_while_starting(began: Instant) -> Duration {
+pub(super) fn pause_while_starting(began: Instant) -> Duration {
     (began.elapsed() / 5).clamp(STARTING_EVERY.0, STARTING_EVERY.1)
 }
 
@@ -168,52 +165,6 @@ impl Verdict {
         (self.passes, self.failures) = (0, self.failures + 1);
         (self.failures >= check.failures)
             .then(|| format!("its check has failed {} times", self.failures))
-    }
-}
-
-impl Check {
-    /// Runs the command; the error has the beginning of what it wrote to stderr.
-    async fn once(&self) -> Result<(), String> {
-        let mut said = Vec::new();
-        let ended = time::timeout(self.timeout, self.run(&mut said)).await;
-        let how = match ended {
-            Ok(Ok(status)) if status.success() => return Ok(()),
-            Ok(Ok(status)) => status.to_string(),
-            Ok(Err(error)) => format!("cannot start it: {error}"),
-            Err(_) => format!(
-                "no result within {}",
-                humantime::format_duration(self.timeout)
-            ),
-        };
-        Err(match String::from_utf8_lossy(&said).trim() {
-            "" => how,
-            said => format!("{how}: {said:?}"),
-        })
-    }
-
-    async fn run(&self, said: &mut Vec<u8>) -> io::Result<std::process::ExitStatus> {
-        let mut command = Command::new("/bin/sh");
-        command
-            .args(["-c", &self.command])
-            .env_remove("NOTIFY_SOCKET")
-            .process_group(0);
-        let mut child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()?;
-
-        let mut stderr = child.stderr.take().expect("it is piped");
-        let listen = async {
-            (&mut stderr).take(SAID_BYTES_MAX).read_to_end(said).await?;
-            tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            failed = listen => failed,
-            status = child.wait() => status,
-        }
     }
 }
 

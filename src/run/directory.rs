@@ -4,6 +4,7 @@
 //! DIR/.dos                locked by one process
 //! DIR/.dos/store          the volume
 //! DIR/.dos/store.damaged  a volume that was replaced, but might have had more than the cluster
+//! DIR/.dos/kill-pending   not empty until `--kill-command` has ended the last program
 //! DIR/.dos/importing      the id of an import that is not finished
 //! DIR/.dos/imported       the originals of imported files
 //! ```
@@ -18,7 +19,7 @@ use std::{
 use super::mount;
 use crate::{
     client::{
-        ClientError,
+        ClientError, sync_tree_on,
         volume::{
             LocalVolume,
             format::{self, Content, RUN_DIR, VOLUME_DIR},
@@ -180,9 +181,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
                 .ok();
         }
     })?;
-    if !disk.sync().map_err(failed)? {
-        rustix::fs::sync();
-    }
+    sync_tree_on(&disk, to).map_err(|(path, e)| ClientError::local("sync", path, e))?;
     Ok((files, is_intact))
 }
 

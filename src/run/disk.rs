@@ -2,6 +2,7 @@
 //! use its copy.
 
 use std::{
+    fmt::Display,
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -13,9 +14,9 @@ use std::{
 use rustix::fs::{major, minor};
 use tokio::sync::watch;
 
-use super::{directory::Directory, lease::uptime};
+use super::{directory::Directory, lease::uptime, volume::now};
 use crate::{
-    client::{ClientError, volume::LocalVolume},
+    client::{ClientError, sync_each, volume::LocalVolume},
     env::{
         fs::{self, File, FileSystem},
         sync::Mutex,
@@ -43,14 +44,31 @@ struct Shared {
     timeout: Duration,
     /// A file without a name; `None` if the disk was too full for one.
     probed: Option<File>,
-    /// Locked from a sync until its failure is noted, because each failure is reported only once.
-    file_system: Mutex<FileSystem>,
+    /// Locked from a sync until its failure is noted, because each failure is reported only once. With the beginning of the last sync.
+    file_system: Mutex<(FileSystem, Moment)>,
     /// The statistics of the block device in sysfs.
     statistics: PathBuf,
     waiting: Mutex<Option<Waiting>>,
     /// Whether what an earlier process has left was synced, or found damaged.
     is_settled: watch::Sender<bool>,
     failure: watch::Sender<Option<ClientError>>,
+}
+
+/// A moment by the clock that dates files, in seconds, and by the uptime.
+#[derive(Debug, Clone, Copy)]
+struct Moment(i64, Duration);
+
+impl Moment {
+    fn now() -> Self {
+        Self(now().tv_sec, uptime())
+    }
+
+    /// The earliest time of a file that has changed since, also if the clock was put back meanwhile.
+    fn earliest_change(self) -> i64 {
+        const ROUNDING_S: i64 = 3;
+        let passed = uptime().saturating_sub(self.1).as_secs().cast_signed();
+        self.0.min(now().tv_sec - passed) - ROUNDING_S
+    }
 }
 
 /// A probe that has not returned yet.
@@ -89,7 +107,7 @@ impl Disk {
             volume,
             timeout,
             probed,
-            file_system: Mutex::new(FileSystem::of(&own)?),
+            file_system: Mutex::new((FileSystem::of(&own)?, Moment::now())),
             statistics: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)).into(),
             waiting: Mutex::default(),
             failure: watch::Sender::default(),
@@ -140,6 +158,11 @@ impl Disk {
         let shared = self.0.clone();
         task::blocking(move || shared.sync(Shared::fail)).await;
         self.check()
+    }
+
+    /// Has a copy that is in use restored at the next start, because another sync of it has failed.
+    pub(super) fn distrust(&self, cause: &dyn Display) {
+        self.0.distrust(cause);
     }
 
     /// Fails if the directory was moved, so that it could not be mounted. Only for a host that has not mounted it.
@@ -200,21 +223,33 @@ impl Shared {
         self.is_settled.send_replace(true);
     }
 
-    fn sync(&self, failed: fn(&Self, &io::Error)) {
-        let file_system = self.file_system.lock();
-        if let Err(error) = file_system.sync() {
-            failed(self, &error);
+    fn sync(&self, failed: fn(&Self, &dyn Display)) {
+        let (file_system, last) = &mut *self.file_system.lock();
+        let since = std::mem::replace(last, Moment::now()).earliest_change();
+        let is_settled = *self.is_settled.borrow();
+        match file_system.sync() {
+            Ok(true) => {}
+            // Only each file knows of its failed writes here, and the kernel may have forgotten those of an earlier process.
+            Ok(false) if !is_settled => {
+                self.distrust(&"its file system cannot prove that earlier writes have succeeded")
+            }
+            Ok(false) => {
+                if let Err((_, error)) = sync_each(&self.volume, |file| file.ctime() >= since) {
+                    failed(self, &error);
+                }
+            }
+            Err(error) => failed(self, &error),
         }
     }
 
-    fn distrust(&self, cause: &io::Error) {
+    fn distrust(&self, cause: &dyn Display) {
         // A file system that refuses this must be mounted anew, which has the same effect.
         if let Err(error) = LocalVolume::distrust(&self.volume) {
             tracing::debug!(%cause, %error, "the local copy cannot be marked as damaged");
         }
     }
 
-    fn fail(&self, error: &io::Error) {
+    fn fail(&self, error: &dyn Display) {
         self.distrust(error);
         self.failure.send_replace(Some(ClientError::unusable(
             self.path.clone(),

@@ -98,6 +98,57 @@ impl Requests {
         volume.open(number, handle & MAPPABLE != 0);
         FileHandle(handle)
     }
+
+    /// Removes a name, or moves it to a second one. If that is a commit, it waits and fails like an `fsync`.
+    fn change_names(
+        &self,
+        thread: u32,
+        names: &[(INodeNo, &OsStr)],
+        work: impl FnOnce(&mut Volume) -> io::Result<()>,
+        reply: ReplyEmpty,
+    ) {
+        let changed = self.live.change(|volume| {
+            let inodes: Vec<_> = names
+                .iter()
+                .flat_map(|(parent, name)| volume.lookup(number(*parent), name))
+                .collect();
+            let is_commit = inodes
+                .iter()
+                .any(|inode| volume.is_commit(*inode, thread, names.len() > 1));
+            work(volume)?;
+            Ok(is_commit.then(|| {
+                inodes
+                    .iter()
+                    .for_each(|inode| volume.announce_removal(*inode));
+                volume.journal().send()
+            }))
+        });
+        let end = match changed {
+            Ok((Some(end), _)) => end,
+            Ok((None, room)) => return self.live.when_durable(room, thread, |_| reply.ok()),
+            Err(error) => return reply.error(error.into()),
+        };
+        let names: Vec<_> = names
+            .iter()
+            .map(|(parent, name)| (*parent, name.to_os_string()))
+            .collect();
+        let live = self.live.clone();
+        self.live.when_durable(end, thread, move |is_durable| {
+            if is_durable {
+                return reply.ok();
+            }
+            // After an error the kernel takes the change for not made.
+            live.runtime.clone().spawn_blocking(move || {
+                reply.error(Errno::EIO);
+                for (parent, name) in names {
+                    live.intake
+                        .kernel
+                        .get()
+                        .inspect(|kernel| kernel.forget_name(parent, &name));
+                }
+            });
+        });
+    }
 }
 
 impl Filesystem for Requests {
@@ -266,13 +317,26 @@ impl Filesystem for Requests {
     ) {
         let link = |volume: &mut Volume| {
             volume.link(number(inode), number(parent), name)?;
-            volume.hold(number(inode))
+            let is_commit = volume.is_commit(number(inode), request.pid(), false);
+            Ok((
+                volume.hold(number(inode))?,
+                is_commit.then(|| volume.journal().send()),
+            ))
         };
-        change!(self, request, reply, link, stat => entry(reply, &stat));
+        // After an error, the file keeps its space until the next start even if it is removed: the kernel has not counted this lookup.
+        answer!(reply, self.live.change(link), ((stat, commit), room) => {
+            let answer = move |is_durable| if is_durable || commit.is_none() { entry(reply, &stat) } else { reply.error(Errno::EIO) };
+            self.live.when_durable(commit.unwrap_or(room), request.pid(), answer);
+        });
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        change!(self, request, reply, |volume| volume.unlink(number(parent), name), () => reply.ok());
+        self.change_names(
+            request.pid(),
+            &[(parent, name)],
+            |volume| volume.unlink(number(parent), name),
+            reply,
+        );
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -294,7 +358,12 @@ impl Filesystem for Requests {
             return reply.error(Errno::EINVAL);
         }
         let (from, to) = ((number(parent), name), (number(new_parent), new_name));
-        change!(self, request, reply, |volume| volume.rename(from, to, flags.is_empty()), () => reply.ok());
+        self.change_names(
+            request.pid(),
+            &[(parent, name), (new_parent, new_name)],
+            |volume| volume.rename(from, to, flags.is_empty()),
+            reply,
+        );
     }
 
     fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -368,20 +437,29 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let is_mapped = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let writing = self
+            .live
+            .intake
+            .take_write((!is_mapped).then_some(number(inode)));
         let written = self.live.change(|volume| {
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
-            if bytes < data.len() && flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            if bytes < data.len() && is_mapped {
                 return Err(rustix::io::Errno::NOSPC.into());
             }
             if let Some(commit) = self.rhythm.lock().wrote(number(inode)) {
                 send(volume, inode, commit.only_data);
+            }
+            if handle.0 & SYNCED != 0 {
+                volume.commits.note_sync(number(inode), request.pid());
             }
             Ok((
                 u32::try_from(bytes).unwrap_or(0),
                 (handle.0 & SYNCED != 0).then(|| volume.journal().send()),
             ))
         });
+        drop(writing);
         answer!(reply, written, ((bytes, synced), room) => {
             let answer = move |is_durable| if is_durable { reply.written(bytes) } else { reply.error(Errno::EIO) };
             self.live.when_durable(synced.unwrap_or(room), request.pid(), answer);
@@ -401,7 +479,9 @@ impl Filesystem for Requests {
                 return Err(io::Error::other(failure));
             }
             self.rhythm.lock().synced(number(inode), only_data);
-            Ok(send(volume, inode, only_data))
+            let end = send(volume, inode, only_data);
+            volume.commits.note_sync(number(inode), request.pid());
+            Ok(end)
         });
         if planted::has(Bug::FsyncReturnsEarly) {
             return reply.ok();

@@ -1,7 +1,7 @@
 //! Holds the program's answers back until everything that it has written before is durable.
 //!
 //! This is sound because the mount is write-through: a `write` is in the journal before it returns. So the journal's end, taken after
-//! an answer was read from the program, covers all that the answer can depend on.
+//! an answer was read from the program and the [writes in progress](super::intake) have arrived, covers all that the answer can depend on.
 
 use std::{
     io,
@@ -11,8 +11,12 @@ use std::{
 
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::intake::Intake;
 use crate::{
-    client::{MirrorHandle, volume::VolumeJournal},
+    client::{
+        ClientError, MirrorHandle,
+        volume::{Affiliation, VolumeJournal},
+    },
     domain::Offset,
     env::time,
     planted::{self, Bug},
@@ -24,6 +28,8 @@ pub(super) struct Gate {
     /// A connection that lingers must not keep the journal from being closed.
     journal: Weak<VolumeJournal>,
     mirror: MirrorHandle,
+    affiliation: Arc<Affiliation>,
+    intake: Arc<Intake>,
     sync_timeout: Option<Duration>,
     waits: Histogram,
 }
@@ -31,12 +37,15 @@ pub(super) struct Gate {
 impl Gate {
     pub(super) fn new(
         journal: &Arc<VolumeJournal>,
+        intake: Arc<Intake>,
         sync_timeout: Option<Duration>,
         waits: Histogram,
     ) -> Self {
         Self {
             journal: Arc::downgrade(journal),
             mirror: journal.mirror().clone(),
+            affiliation: journal.affiliation().clone(),
+            intake,
             sync_timeout,
             waits,
         }
@@ -55,29 +64,35 @@ impl Gate {
 
     /// Returns once all changes so far are durable, and at once if they are. Fails if they never will be, or at `--sync-timeout`.
     pub(super) async fn pass(&self) -> io::Result<()> {
+        let passed = async {
+            self.intake.settled().await;
+            self.wait_durable().await.map_err(io::Error::other)?;
+            self.affiliation.update().await;
+            Ok(())
+        };
+        match self.sync_timeout {
+            Some(timeout) => time::timeout(timeout, passed).await?,
+            None => passed.await,
+        }
+    }
+
+    async fn wait_durable(&self) -> Result<(), ClientError> {
         let end = self.end();
         if self.durable() >= end || planted::has(Bug::GateOpensEarly) {
             return Ok(());
         }
         let began = time::Instant::now();
-        let durable = async {
-            // While one append is on its way, the next gathers the changes of all answers. They are sent after 2 ms in any case.
-            let sent = self.mirror.announced();
-            if sent < end {
-                self.mirror.wait_durable(sent).await?;
-                if self.mirror.announced() < end
-                    && let Some(journal) = self.journal.upgrade()
-                {
-                    journal.send();
-                }
+        // While one append is on its way, the next gathers the changes of all answers. They are sent after 2 ms in any case.
+        let sent = self.mirror.announced();
+        if sent < end {
+            self.mirror.wait_durable(sent).await?;
+            if self.mirror.announced() < end
+                && let Some(journal) = self.journal.upgrade()
+            {
+                journal.send();
             }
-            self.mirror.wait_durable(end).await
-        };
-        match self.sync_timeout {
-            Some(timeout) => time::timeout(timeout, durable).await?,
-            None => durable.await,
         }
-        .map_err(io::Error::other)?;
+        self.mirror.wait_durable(end).await?;
         self.waits.observe(began.elapsed().as_secs_f64());
         Ok(())
     }

@@ -1,12 +1,12 @@
 //! The guard: a process between `run` and the program. It passes signals on, and gives what the program leaves running time to exit.
-//! It kills the program with all its descendants when the lease runs out or the
-//! pipe from `run` closes, so also when `run` is stopped or killed.
+//! It kills the program with all its descendants when the lease runs out or the pipe from `run` closes, so also when `run` is stopped
+//! or killed. However the program ends, the guard then runs [`--kill-command`](super::kill).
 //!
 //! It is a subreaper, so no descendant escapes. It has a name and a session of its own, so what is sent to `run` by name or by
 //! group does not reach it. The program stays in the group of `run`, and with it at the terminal.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     ffi::OsString,
     io::{self, Read},
     os::unix::{net::UnixStream, process::CommandExt},
@@ -23,11 +23,15 @@ use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::consts::{SIGCHLD, SIGSTOP};
 
 use super::{
+    kill::PendingKill,
     lease::uptime,
     processes::{self, descendants, kill_descendants},
     signals::{exit_code, passed_on},
 };
-use crate::env::fs::{self, File};
+use crate::{
+    domain::WorkerRef,
+    env::fs::{self, File},
+};
 
 /// The signal by which the guard ends itself when the lease has run out: every exit code may be the program's.
 pub(super) const EXPIRED: Signal = Signal::ALARM;
@@ -75,17 +79,32 @@ pub(super) fn command(flags: &[String], program: &[OsString]) -> Command {
     command
 }
 
+/// The argument by which `ps`, and other hosts on this machine, see whose guard it is.
+pub(super) fn worker_flag(worker: &WorkerRef) -> String {
+    format!("--worker={worker}")
+}
+
 /// Runs the program, and returns its exit code once all its processes are gone. `pipe` is an inherited descriptor.
 pub(crate) fn guard(
     pipe: u32,
     program: &[OsString],
     stop_timeout: Duration,
+    kill: Option<PendingKill>,
     note: &dyn Fn(&str),
 ) -> io::Result<u8> {
     rustix::thread::set_name(c"dos-guard")?;
     process::set_child_subreaper(Some(process::getpid()))?;
     let pipe = fs::open(Path::new(&format!("/proc/self/fd/{pipe}")))?;
-    let mut code = None;
+    // The runtime is made before the program can use up any resource.
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+    };
+    let kill = kill
+        .map(|kill| runtime().map(|runtime| (kill, runtime)))
+        .transpose()?;
+    let (run, mut code) = (process::getppid(), None);
     if let Message::Deadline(deadline) = Message::read(&pipe)?
         && uptime() < deadline
     {
@@ -94,18 +113,24 @@ pub(crate) fn guard(
         }
         let child = command(&[format!("--parent={}", std::process::id())], program).spawn()?;
         let mut family = Family {
-            run: process::getppid(),
+            run,
             main: Pid::from_child(&child),
             has_terminal: fs::open(Path::new("/dev/tty")).is_ok(),
             stop_timeout,
             note,
             terminated: HashSet::new(),
-            handlers: HashSet::new(),
+            handlers: HashMap::new(),
             is_asked_to_stop: false,
             has_stopped_run: false,
             exited: None,
         };
         let watched = watch(&pipe, &mut family, deadline);
+        if let Some((kill, runtime)) = kill {
+            kill_descendants(&[]);
+            // `run` repeats a command that has failed, if it can.
+            let has_run = || process::getppid() == run && !run.is_some_and(processes::is_stopped);
+            runtime.block_on(kill.complete(|| has_run() || kill.is_removed(), note));
+        }
         while !kill_descendants(&[]).is_empty() {
             std::thread::park_timeout(Duration::from_millis(5));
         }
@@ -167,8 +192,8 @@ struct Family<'a> {
     note: &'a dyn Fn(&str),
     /// Those that got SIGTERM from the guard.
     terminated: HashSet<Pid>,
-    /// Those that were seen to handle a request to stop. They may not show that while they act on it.
-    handlers: HashSet<Pid>,
+    /// For each signal, those that were seen to handle it. They may not show that while they act on it.
+    handlers: HashMap<i32, HashSet<Pid>>,
     is_asked_to_stop: bool,
     has_stopped_run: bool,
     /// The exit code of the main process, and the uptime at which the others are killed.
@@ -176,12 +201,16 @@ struct Family<'a> {
 }
 
 impl Family<'_> {
+    fn recipients(&mut self, signal: Signal) -> Vec<Pid> {
+        processes::recipients(signal, self.handlers.entry(signal.as_raw()).or_default())
+    }
+
     /// A shell script does not pass a request to stop on to its server, so that gets it too. A server stops its own processes.
     fn pass_on(&mut self, signal: Signal) {
         let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
         self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
         let pids = if is_for_all || self.exited.is_some() {
-            processes::recipients(signal, &mut self.handlers)
+            self.recipients(signal)
         } else {
             vec![self.main]
         };
@@ -228,7 +257,7 @@ impl Family<'_> {
 
     /// Sends SIGTERM to those that no other process will stop, once.
     fn terminate(&mut self) {
-        for pid in processes::recipients(Signal::TERM, &mut self.handlers) {
+        for pid in self.recipients(Signal::TERM) {
             if self.terminated.insert(pid) {
                 send(pid, Signal::TERM);
             }

@@ -2,7 +2,7 @@
 //! `run`. They have neither mounts nor programs, and share one watch of the disk.
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -17,12 +17,13 @@ use tokio::{
 };
 
 use super::{
-    Ports, Run, Status,
+    Host, Run, Status,
     candidate::Candidate,
     directory::Directory,
     disk::Disk,
     lease::{Held, uptime},
     live::Volume,
+    standby::Standby,
     volume::now,
 };
 use crate::{
@@ -51,7 +52,7 @@ pub(crate) struct Idlers {
 }
 
 impl Idlers {
-    /// Keeps the workers until this is cancelled, or one of them fails. Each host gets the next pair of `clients`, as [`Run`] has it. Blocks on the disk.
+    /// Keeps the workers until this is cancelled, or one of them fails. Each host gets the next pair of `clients`, as [`Host`] has it. Blocks on the disk.
     pub(crate) async fn keep(
         &self,
         workers: Vec<WorkerRef>,
@@ -70,17 +71,23 @@ impl Idlers {
                     dir.join(format!("{nth}-{which}")),
                     &clients[(2 * nth + which) % clients.len()],
                 );
-                idle_host(&worker, &dir, clients.clone(), renewals)
+                IdleHost::new(&worker, dir, clients.clone(), renewals)
             };
             let turn = starting.acquire().await;
             let (holder, standby) = (host(0)?, host(1)?);
             let (held, _volume) = Box::pin(holder.hold_empty(&disk)).await?;
             let (mut candidate, mut copy) = (
-                Candidate::new(&standby, Some(disk.clone()), None),
-                standby.idle_copy(),
+                Candidate::new(&standby.run, &standby.host, Some(disk.clone()), None),
+                standby.copy(),
             );
+            let waiting = Standby {
+                run: &standby.run,
+                host: &standby.host,
+                disk: &disk,
+                creation: None,
+            };
             let watched = async {
-                while !standby.status.is_ready() {
+                while !standby.host.status.is_ready() {
                     time::sleep(Duration::from_millis(5)).await;
                 }
                 drop(turn);
@@ -88,7 +95,7 @@ impl Idlers {
                 expiry(&held).await;
             };
             tokio::select! {
-                promoted = Box::pin(standby.stand_by(&mut candidate, &mut copy, &disk)) => drop(promoted?),
+                promoted = Box::pin(waiting.stand_by(&mut candidate, &mut copy)) => drop(promoted?),
                 () = watched => {}
             }
             self.expired.fetch_add(1, Relaxed);
@@ -111,59 +118,56 @@ async fn expiry(held: &Held) {
 }
 
 /// A host with the defaults of `run --standby`.
-fn idle_host(
-    worker: &WorkerRef,
-    dir: &Path,
-    (client, for_renewals): (Client, Client),
-    renewals: &Handle,
-) -> Result<Run<'static>, ClientError> {
-    fs::create_dir_all(dir).map_err(|e| ClientError::local("create", dir, e))?;
-    let status = Arc::<Status>::default();
-    Ok(Run {
-        client,
-        renewals: (for_renewals, renewals.clone()),
-        report: &|_| {},
-        worker: worker.clone(),
-        whoami: super::whoami(None),
-        dir: dir.to_owned(),
-        command: Vec::new(),
-        addresses: None,
-        import: false,
-        take_over: false,
-        standby: true,
-        lease: None,
-        sync_timeout: None,
-        sync_writes: Vec::new(),
-        max_size: None,
-        disk_timeout: Duration::MAX,
-        verify_every: Duration::from_hours(24),
-        ports: Ports::open(Vec::new(), None, Duration::ZERO, status.clone()),
-        check: None,
-        status,
-        stop: Default::default(),
-        guard_flags: Vec::new(),
-        fold: None,
-    })
+struct IdleHost {
+    run: Run,
+    host: Host,
 }
 
-impl Run<'_> {
-    fn idle_copy(&self) -> VolumeCopy {
-        let options = RestoreOptions::new(self.worker.clone(), self.dir.join(VOLUME_DIR), "bench");
-        VolumeCopy::new(self.client.clone(), options, self.whoami.clone())
+impl IdleHost {
+    fn new(
+        worker: &WorkerRef,
+        dir: PathBuf,
+        (client, for_renewals): (Client, Client),
+        renewals: &Handle,
+    ) -> Result<Self, ClientError> {
+        fs::create_dir_all(&dir).map_err(|e| ClientError::local("create", &dir, e))?;
+        let run = Run {
+            dir,
+            standby: true,
+            verify_every: Duration::from_hours(24),
+            ..Run::default()
+        };
+        let host = Host {
+            client,
+            renewals: (for_renewals, renewals.clone()),
+            worker: worker.clone(),
+            whoami: super::whoami(None),
+            status: Arc::new(Status::new(drop)),
+        };
+        Ok(Self { run, host })
+    }
+
+    fn copy(&self) -> VolumeCopy {
+        let options = RestoreOptions::new(
+            self.host.worker.clone(),
+            self.run.dir.join(VOLUME_DIR),
+            "bench",
+        );
+        VolumeCopy::new(self.host.client.clone(), options, self.host.whoami.clone())
     }
 
     /// Gets the lease of a new worker, and creates its volume.
     async fn hold_empty(&self, disk: &Disk) -> Result<(Held, Volume), ClientError> {
-        let held = Candidate::new(self, Some(disk.clone()), None)
+        let held = Candidate::new(&self.run, &self.host, Some(disk.clone()), None)
             .acquire()
             .await?;
-        let (journal, epoch) = Box::pin(self.idle_copy().promote(&|_| {})).await?;
+        let (journal, epoch) = Box::pin(self.copy().promote(&|_| {})).await?;
         held.bind_to(epoch);
-        let mut volume = Volume::load(&self.dir.join(VOLUME_DIR), Arc::new(journal))?;
+        let mut volume = Volume::load(&self.run.dir.join(VOLUME_DIR), Arc::new(journal))?;
         let created = volume
             .set_inode(ROOT, Inode::new(0o040_700, now()))
             .and_then(|()| volume.finish_creation(""));
-        created.map_err(|e| ClientError::local("write to", &self.dir, e))?;
+        created.map_err(|e| ClientError::local("write to", &self.run.dir, e))?;
         let journal = volume.journal();
         journal.mirror().wait_durable(journal.send()).await?;
         Ok((held, volume))

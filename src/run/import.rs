@@ -18,16 +18,17 @@ use rustix::fs::Timespec;
 use tokio::runtime::Handle;
 
 use super::{
-    Run,
+    Host, Run,
     access::Dropped,
     directory::Directory,
     live::{BACKLOG_BYTES_MAX, Volume},
     seal::Seal,
+    volume::now,
 };
 use crate::{
     client::{
         ClientError,
-        volume::format::{Inode, ROOT, RUN_DIR, read_data},
+        volume::format::{Inode, ROOT, RUN_DIR, origin_of, read_data},
     },
     domain::Offset,
     env::{fs, rng, task, time},
@@ -37,16 +38,21 @@ const IMPORTING: &str = "importing";
 const IMPORTED: &str = "imported";
 const FAILURE_SENT_WITHIN: time::Duration = time::Duration::from_secs(10);
 
-impl Run<'_> {
+/// What becomes of the plain files in a host's directory.
+#[derive(Clone, Copy)]
+pub(super) struct Creation<'a> {
+    pub(super) run: &'a Run,
+    pub(super) host: &'a Host,
+    pub(super) directory: &'a Directory,
+}
+
+impl Creation<'_> {
     /// Refuses plain files, or notes that they are to be imported.
-    pub(super) fn check_plain_files(
-        &self,
-        directory: &Directory,
-        has_data: bool,
-    ) -> Result<(), ClientError> {
+    pub(super) fn check_plain_files(&self, has_data: bool) -> Result<(), ClientError> {
+        let directory = self.directory;
         let Some(name) = directory.plain_files()?.into_iter().next() else {
-            if self.import && self.standby && !has_data && !directory.volume().exists() {
-                return Err(self.refuse(
+            if self.run.import && self.run.standby && !has_data && !directory.volume().exists() {
+                return Err(self.host.refuse(
                     "there is nothing to import here; start the host that has the files first",
                 ));
             }
@@ -55,17 +61,17 @@ impl Run<'_> {
         if (has_data || directory.volume().exists()) && !directory.own().join(IMPORTING).exists() {
             return Err(self.on_both_sides(&name));
         }
-        if !self.import {
-            let (dir, name) = (self.dir.display(), name.display());
-            return Err(self.refuse(format!("{dir} has files, such as {name}; take them in with --import, or choose an empty directory")));
+        if !self.run.import {
+            let (dir, name) = (self.run.dir.display(), name.display());
+            return Err(self.host.refuse(format!("{dir} has files, such as {name}; take them in with --import, or choose an empty directory")));
         }
         begin_import(directory)
     }
 
     fn on_both_sides(&self, name: &OsStr) -> ClientError {
-        self.refuse(format!(
+        self.host.refuse(format!(
             "it has data already, and {} has other files, such as {}; move those away, or import them as another worker",
-            self.dir.display(), name.display()
+            self.run.dir.display(), name.display()
         ))
     }
 
@@ -88,8 +94,7 @@ impl Run<'_> {
             let copy = copy.filter(|copy| copy.inode.modified == inode_of(&found).modified);
             let Some(copy) = copy.filter(|copy| !found.is_file() || copy.bytes == found.len())
             else {
-                let (path, own) = (path.display(), top.join(RUN_DIR));
-                return Err(self.refuse(format!("{path} differs from what was imported; move back what is in {0}/{IMPORTED}, remove {0}, and import the files as another worker", own.display())));
+                return Err(self.differs(&path));
             };
             if found.is_dir() {
                 self.verify(
@@ -101,7 +106,7 @@ impl Run<'_> {
             } else if found.is_symlink()
                 && fs::canonicalize(&path).is_ok_and(|to| !to.starts_with(top))
             {
-                self.note(format!(
+                self.host.note(format!(
                     "{} leads out of the directory: the cluster keeps only the link",
                     path.display()
                 ));
@@ -110,82 +115,151 @@ impl Run<'_> {
         Ok(())
     }
 
+    fn differs(&self, original: &Path) -> ClientError {
+        let (path, own) = (original.display(), self.directory.path.join(RUN_DIR));
+        self.host.refuse(format!(
+            "{path} differs from what was imported; move back what is in {0}/{IMPORTED}, remove {0}, and import the files as another worker. \
+             To go on with the cluster's files instead, move that file away",
+            own.display()
+        ))
+    }
+
+    /// The id of this host's unfinished import.
+    fn id(&self) -> Option<String> {
+        let id = fs::read(self.directory.own().join(IMPORTING)).ok()?;
+        Some(String::from_utf8_lossy(&id).into_owned())
+    }
+
+    /// For a standby whose copy follows: does now what could fail at its promotion. Returns false while the volume is being created.
+    pub(super) async fn catch_up(&self) -> Result<bool, ClientError> {
+        match origin_of(&self.directory.volume())? {
+            Some(origin) => self.resume(&origin).await.map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Finishes this host's import, if it has one, for a volume that is complete and durable. Other hosts may have changed that volume
+    /// since, so only the times of the originals tell whether they are still what was copied.
+    async fn resume(&self, origin: &str) -> Result<(), ClientError> {
+        let Some(id) = self.id() else { return Ok(()) };
+        let (names, note) = (
+            self.directory.plain_files()?,
+            self.directory.own().join(IMPORTING),
+        );
+        if let Some(name) = names.first().filter(|_| origin != id) {
+            self.finish(&[])?;
+            return Err(self.on_both_sides(name));
+        }
+        let paths = names
+            .iter()
+            .map(|name| self.directory.path.join(name))
+            .collect();
+        let changed =
+            task::blocking(move || find_changed(paths, inode_of(&fs::metadata(note)?).modified));
+        match changed
+            .await
+            .map_err(|e| ClientError::local("import", &self.run.dir, e))?
+        {
+            Some(path) => Err(self.differs(&path)),
+            None => self.finish(&names),
+        }
+    }
+
+    /// Moves the originals away, and ends the import.
+    fn finish(&self, names: &[OsString]) -> Result<(), ClientError> {
+        if !names.is_empty() {
+            move_away(self.directory, names).map_err(|e| {
+                ClientError::local("move the imported files out of", &self.run.dir, e)
+            })?;
+            let kept = self.run.dir.join(RUN_DIR).join(IMPORTED);
+            self.host.note(format!(
+                "imported; the originals are in {}, which the mount hides",
+                kept.display()
+            ));
+        }
+        let note = self.directory.own().join(IMPORTING);
+        fs::unless_missing(fs::remove_file(&note))
+            .map_err(|e| ClientError::local("remove", note, e))
+    }
+
     /// Finishes the creation of a volume, unless that is done.
     pub(super) async fn complete(
         &self,
-        directory: &Directory,
         seal: &mut Seal,
         mut volume: Volume,
     ) -> Result<Volume, ClientError> {
-        let (mut names, own) = (directory.plain_files()?, directory.own());
-        let id = fs::read(own.join(IMPORTING))
-            .ok()
-            .map(|id| String::from_utf8_lossy(&id).into_owned());
-        match (names.first(), &id) {
-            // They have appeared while this host stood by, which must not keep it from taking over.
-            (Some(name), None) => {
-                let stray = self.dir.join(name);
-                self.note(format!(
-                    "the mount hides files that are not the worker's, such as {}",
-                    stray.display()
-                ));
-                names.clear();
-            }
-            (Some(name), Some(id)) if volume.origin().is_some_and(|origin| origin != id) => {
-                fs::remove_file(own.join(IMPORTING)).ok();
-                return Err(self.on_both_sides(name));
-            }
-            _ => {}
+        let (mut names, id) = (self.directory.plain_files()?, self.id());
+        // They have appeared while this host stood by, which must not keep it from taking over.
+        if let Some(name) = names.first().filter(|_| id.is_none()) {
+            let stray = self.run.dir.join(name);
+            self.host.note(format!(
+                "the mount hides files that are not the worker's, such as {}",
+                stray.display()
+            ));
+            names.clear();
         }
         // The seal would change the mode that is copied, and keep the originals in place.
         if volume.origin().is_none() || !names.is_empty() {
             seal.lift();
         }
-        if volume.origin().is_none() {
-            if names.is_empty() && volume.list(ROOT, 0).next().is_some() {
-                return Err(self.refuse("its import was interrupted; repeat it with --import on the host that has the files"));
-            }
-            let journal = volume.journal().clone();
-            let import = Import {
-                volume,
-                linked: HashMap::new(),
-                dropped: Dropped::default(),
-                runtime: Handle::current(),
-            };
-            let (top, names, origin) = (
-                directory.path.clone(),
-                names.clone(),
-                id.clone().unwrap_or_default(),
-            );
-            let imported = task::blocking(move || import.run(&top, names, &origin)).await;
-            if imported.is_err() {
-                // By what was copied, other hosts know that this worker is not an empty one.
-                let sent = journal.mirror().wait_durable(journal.send());
-                time::timeout(FAILURE_SENT_WITHIN, sent).await.ok();
-            }
-            let dropped;
-            (volume, dropped) = imported?;
-            dropped.notes().for_each(|note| self.note(note));
+        if let Some(origin) = volume.origin() {
+            self.resume(origin).await?;
+            return Ok(volume);
         }
-        if !names.is_empty() {
-            let journal = volume.journal();
-            journal.mirror().wait_durable(journal.send()).await?;
-            let top = &directory.path;
-            self.verify(&mut volume, (top, top), &names, ROOT)?;
-            move_away(directory, &names)
-                .map_err(|e| ClientError::local("move the imported files out of", &self.dir, e))?;
-            let kept = self.dir.join(RUN_DIR).join(IMPORTED);
-            self.note(format!(
-                "imported; the originals are in {}, which the mount hides",
-                kept.display()
-            ));
+        if names.is_empty() && volume.list(ROOT, 0).next().is_some() {
+            return Err(self.host.refuse("its import was interrupted; repeat it with --import on the host that has the files"));
         }
         if id.is_some() {
-            fs::remove_file(own.join(IMPORTING))
-                .map_err(|e| ClientError::local("remove", own.join(IMPORTING), e))?;
+            // The note's time says when the last attempt began to copy.
+            let note = self.directory.own().join(IMPORTING);
+            let now = rustix::fs::Timestamps {
+                last_access: now(),
+                last_modification: now(),
+            };
+            fs::open(&note)
+                .and_then(|file| Ok(rustix::fs::futimens(file, &now)?))
+                .map_err(|e| ClientError::local("write", note, e))?;
         }
-        Ok(volume)
+        let journal = volume.journal().clone();
+        let import = Import {
+            volume,
+            linked: HashMap::new(),
+            dropped: Dropped::default(),
+            runtime: Handle::current(),
+        };
+        let (top, copied) = (self.directory.path.clone(), names.clone());
+        let imported =
+            task::blocking(move || import.run(&top, copied, &id.unwrap_or_default())).await;
+        let end = journal.send();
+        if imported.is_err() {
+            // By what was copied, other hosts know that this worker is not an empty one.
+            time::timeout(FAILURE_SENT_WITHIN, journal.mirror().wait_durable(end))
+                .await
+                .ok();
+        }
+        let dropped;
+        (volume, dropped) = imported?;
+        dropped.notes().for_each(|note| self.host.note(note));
+        if !names.is_empty() {
+            journal.mirror().wait_durable(end).await?;
+            let top = &self.directory.path;
+            self.verify(&mut volume, (top, top), &names, ROOT)?;
+        }
+        self.finish(&names).map(|()| volume)
     }
+}
+
+/// A file at or below these paths that was written after a time.
+fn find_changed(mut paths: Vec<PathBuf>, since: Timespec) -> io::Result<Option<PathBuf>> {
+    while let Some(path) = paths.pop() {
+        let found = inode_of(&fs::symlink_metadata(&path)?);
+        if found.is_dir() {
+            paths.extend(fs::list_dir(&path)?.iter().map(|name| path.join(name)));
+        } else if found.modified.min(found.changed) > since {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
 }
 
 fn begin_import(directory: &Directory) -> Result<(), ClientError> {

@@ -9,7 +9,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
-use super::{Run, disk::Disk};
+use super::{Host, Ports, Run, disk::Disk};
 use crate::{
     client::{Client, ClientError},
     domain::{ChangeLease, Epoch, WorkerRef, lease::Runner},
@@ -39,13 +39,6 @@ pub(super) fn uptime() -> Duration {
     clock_gettime(ClockId::Boottime)
         .try_into()
         .unwrap_or_default()
-}
-
-/// This process, for people. The name of its host is the system's, unless one is given.
-pub(crate) fn whoami(host: Option<&str>) -> String {
-    let system = rustix::system::uname();
-    let host = host.map_or_else(|| system.nodename().to_string_lossy(), Into::into);
-    format!("{host} (pid {})", std::process::id())
 }
 
 /// How long renewals take. An outage delays many at once, so only two slow ones in a row count, the second sent after the first's answer.
@@ -79,21 +72,28 @@ pub(super) struct Claim {
     pub(super) client: Client,
     pub(super) worker: WorkerRef,
     pub(super) runner: Runner,
+    /// As `--lease`.
+    pub(super) lease: Option<Duration>,
+    /// How long `--kill-command` may take. Other hosts are told of a lease that is longer by this.
+    pub(super) grace: Duration,
 }
 
 impl Claim {
-    pub(super) fn new(run: &Run<'_>) -> Self {
+    pub(super) fn new(run: &Run, host: &Host) -> Self {
+        let grace = run.kill.as_ref().map_or(Duration::ZERO, |it| it.timeout);
         let runner = Runner {
             id: rng::u64(),
-            host: run.whoami.clone(),
-            lease_ms: time::millis(Pace::default().lease(run.lease)),
+            host: host.whoami.clone(),
+            lease_ms: time::millis(Pace::default().lease(run.lease) + grace),
             guarded: run.standby,
             ..Runner::default()
         };
         Self {
-            client: run.client.clone(),
-            worker: run.worker.clone(),
+            client: host.client.clone(),
+            worker: host.worker.clone(),
             runner,
+            lease: run.lease,
+            grace,
         }
     }
 
@@ -117,6 +117,15 @@ impl Claim {
         self.client
             .report_copy(&self.worker, &self.runner.host, report)
             .await
+    }
+
+    fn program(&self, stage: ProgramStage, addresses: Vec<String>) -> Report {
+        Report::Program(pb::ProgramState {
+            runner: self.runner.id,
+            sequence: uptime().as_micros().try_into().unwrap_or(u64::MAX),
+            addresses,
+            stage: stage.into(),
+        })
     }
 
     /// Makes it no finding any more that the worker has no standby.
@@ -154,35 +163,36 @@ pub(super) struct Held {
     switchover: watch::Receiver<Option<pb::Switchover>>,
     /// Whether the previous holder has handed over in order.
     pub(super) was_released: bool,
+    /// Whether the cluster knew of a failed program when this was acquired.
+    pub(super) follows_failure: bool,
     renewing: JoinSet<()>,
 }
 
 impl Held {
     /// Keeps a lease whose acquisition was `sent` at that uptime.
     pub(super) fn keep(
-        run: &Run<'_>,
+        host: &Host,
         claim: Claim,
         disk: Option<Disk>,
         (sent, free_from): (Duration, Duration),
     ) -> Self {
         let disk = Arc::new(disk.map(OnceLock::from).unwrap_or_default());
-        let (renewed, deadline) = watch::channel(sent + Pace::default().lease(run.lease));
+        let (renewed, deadline) = watch::channel(sent + Pace::default().lease(claim.lease));
         let (paced, pace) = watch::channel(Pace::default());
         let (heard, switchover) = watch::channel(None);
         let (epoch, mut renewing) = (Arc::<OnceLock<_>>::default(), JoinSet::new());
-        let (client, runtime) = run.renewals.clone();
+        let (client, runtime) = host.renewals.clone();
         let renewals = renew(
             Claim {
                 client,
                 ..claim.clone()
             },
-            run.lease,
             free_from,
             (epoch.clone(), disk.clone()),
             (renewed, paced, heard),
         );
         renewing.spawn_on(renewals, &runtime);
-        if !run.standby {
+        if !claim.runner.guarded {
             let claim = claim.clone();
             renewing.spawn(async move {
                 if let Err(error) = claim.expect_no_standby().await {
@@ -199,6 +209,7 @@ impl Held {
             pace,
             switchover,
             was_released: false,
+            follows_failure: false,
             renewing,
         }
     }
@@ -213,16 +224,21 @@ impl Held {
         self.epoch.get_or_init(|| epoch);
     }
 
-    /// Waits until the program may start; false if the lease is lost.
-    pub(super) async fn await_start(&self, run: &Run<'_>) -> bool {
+    /// Waits until the previous holder's program is gone.
+    pub(super) async fn await_predecessor(&self) {
         time::sleep(self.free_from.saturating_sub(uptime())).await;
+    }
+
+    /// Waits until the program may start; false if the lease is lost.
+    pub(super) async fn await_start(&self, host: &Host) -> bool {
+        self.await_predecessor().await;
         let is_fresh = async || {
             let mut deadline = self.deadline.clone();
             let fresh = deadline.wait_for(|deadline| *deadline > uptime() + 2 * RENEW_EVERY);
             fresh.await.is_ok()
         };
         if time::timeout(LEASE_MIN, is_fresh()).await.is_err() {
-            run.note(format!("waiting for the lease's renewal{}", self.advice()));
+            host.note(format!("waiting for the lease's renewal{}", self.advice()));
         }
         is_fresh().await && !self.is_lost()
     }
@@ -239,23 +255,20 @@ impl Held {
     }
 
     /// Keeps the cluster informed of the program's stage and of its published addresses, until the lease is given up.
-    pub(super) fn report_program(&mut self, run: &Run<'_>) {
+    pub(super) fn report_program(&mut self, host: &Host, ports: &Ports) {
         let (claim, stage, addresses) = (
             self.claim.clone(),
-            run.status.stage.subscribe(),
-            run.ports.addresses(),
+            host.status.stage.subscribe(),
+            ports.addresses(),
         );
         self.renewing.spawn(async move {
             let servers = claim.client.addresses();
             let addresses = task::blocking(move || addresses(servers)).await;
-            let addresses = addresses.inspect_err(|error| {
-                tracing::error!("standbys cannot forward to this host: {error}")
-            });
-            report_program(claim, stage, addresses.unwrap_or_default()).await;
+            report_program(claim, stage, addresses).await;
         });
     }
 
-    /// Tells the cluster why the program was ended. Only a finding depends on it.
+    /// Tells the cluster why the program has failed.
     pub(super) async fn report_failure(&self, why: String) {
         let epoch = self.epoch.get().copied().unwrap_or_default().0;
         let report = Report::Failed(pb::ProgramFailure {
@@ -263,11 +276,24 @@ impl Held {
             why,
             ..Default::default()
         });
+        self.report_end(report).await;
+    }
+
+    /// Has the cluster forget earlier failures, because the program has done its work.
+    pub(super) async fn report_success(&self) {
+        if self.follows_failure {
+            self.report_end(self.claim.program(ProgramStage::Stable, Vec::new()))
+                .await;
+        }
+    }
+
+    /// Only a finding depends on this report.
+    async fn report_end(&self, report: Report) {
         if !matches!(
             time::timeout(RELEASE_WITHIN, self.claim.report(report)).await,
             Ok(Ok(()))
         ) {
-            tracing::warn!("the cluster was not told that the program has failed");
+            tracing::warn!("the cluster was not told how the program has ended");
         }
     }
 
@@ -307,13 +333,19 @@ impl Held {
     }
 
     /// Keeps the lease for another start of the program, under another epoch. Returns `None` if another host has it by now.
-    pub(super) async fn resume(self, run: &Run<'_>) -> Option<Self> {
+    pub(super) async fn resume(self, host: &Host) -> Option<Self> {
         let (mut claim, sent) = (self.claim, uptime());
         drop(self.renewing);
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
         let holds = time::timeout(RENEW_WITHIN, claim.send(Action::Renew(true), None)).await;
-        matches!(holds, Ok(Ok(answer)) if answer.holds)
-            .then(|| Self::keep(run, claim, self.disk.get().cloned(), (sent, self.free_from)))
+        matches!(holds, Ok(Ok(answer)) if answer.holds).then(|| {
+            Self::keep(
+                host,
+                claim,
+                self.disk.get().cloned(),
+                (sent, self.free_from),
+            )
+        })
     }
 
     /// Lets the next holder start at once. Only when the program is gone.
@@ -332,13 +364,8 @@ async fn report_program(
 ) {
     let mut has_warned = false;
     loop {
-        let program = pb::ProgramState {
-            runner: claim.runner.id,
-            sequence: uptime().as_micros().try_into().unwrap_or(u64::MAX),
-            addresses: addresses.clone(),
-            stage: (*stage.borrow_and_update()).into(),
-        };
-        match claim.report(Report::Program(program)).await {
+        let program = claim.program(*stage.borrow_and_update(), addresses.clone());
+        match claim.report(program).await {
             Ok(()) if stage.changed().await.is_ok() => {}
             Ok(()) => return,
             Err(error) => {
@@ -354,7 +381,6 @@ async fn report_program(
 /// Sends renewals without waiting for earlier ones, until one is refused. The first lasts at least `until` that uptime.
 async fn renew(
     mut claim: Claim,
-    lease: Option<Duration>,
     mut until: Duration,
     (epoch, disk): (Arc<OnceLock<Epoch>>, Arc<OnceLock<Disk>>),
     (deadline, pace, switchover): (
@@ -365,7 +391,7 @@ async fn renew(
 ) {
     let (mut ticks, mut unanswered) = (time::interval(RENEW_EVERY), FuturesUnordered::new());
     ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
-    let within = lease.unwrap_or_default().max(RENEW_WITHIN);
+    let within = claim.lease.unwrap_or_default().max(RENEW_WITHIN);
     loop {
         tokio::select! {
             _ = ticks.tick() => {
@@ -374,8 +400,9 @@ async fn renew(
                 }
                 // IMPORTANT: a renewal counts from before it was sent, and covers all earlier ones.
                 let (sent, epoch) = (uptime(), epoch.get().copied());
-                until = until.max(sent + pace.borrow().lease(lease));
-                (claim.runner.lease_ms, claim.runner.until_ms) = (time::millis(until.saturating_sub(sent)), time::millis(until));
+                until = until.max(sent + pace.borrow().lease(claim.lease));
+                let told = until + claim.grace;
+                (claim.runner.lease_ms, claim.runner.until_ms) = (time::millis(told.saturating_sub(sent)), time::millis(told));
                 let claim = claim.clone();
                 unanswered.push(async move { (sent, until, time::timeout(within, claim.send(Action::Renew(true), epoch)).await) });
             }

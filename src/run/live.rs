@@ -16,11 +16,14 @@ use prometheus_client::metrics::histogram::Histogram;
 use rustix::io::Errno;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::volume;
+use super::{intake::Intake, processes, volume};
 use crate::{
-    client::{ClientError, MirrorHandle, volume::VolumeJournal},
+    client::{
+        ClientError, MirrorHandle,
+        volume::{Affiliation, VolumeJournal},
+    },
     domain::Offset,
-    env::{fs, sync::Mutex, time},
+    env::{sync::Mutex, time},
 };
 
 pub(super) type Volume = volume::Volume<VolumeJournal>;
@@ -58,7 +61,9 @@ pub(super) struct LiveVolume {
     open: Mutex<Option<Open>>,
     is_stopped: watch::Sender<bool>,
     mirror: MirrorHandle,
-    runtime: Handle,
+    pub(super) affiliation: Arc<Affiliation>,
+    pub(super) intake: Arc<Intake>,
+    pub(super) runtime: Handle,
     sync_timeout: Option<Duration>,
     waits: Histogram,
     causes: Arc<Causes>,
@@ -97,6 +102,8 @@ impl LiveVolume {
             open: Mutex::new(None),
             is_stopped: watch::channel(false).0,
             mirror: journal.mirror().clone(),
+            affiliation: journal.affiliation().clone(),
+            intake: Arc::default(),
             runtime: Handle::current(),
             causes: Arc::default(),
             waits,
@@ -140,6 +147,7 @@ impl LiveVolume {
     }
 
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Volume) -> io::Result<T>) -> io::Result<T> {
+        self.intake.take();
         let done = work(&mut self.open.lock().as_mut().ok_or(Errno::IO)?.volume);
         done.inspect_err(|error| self.log(error))
     }
@@ -156,6 +164,7 @@ impl LiveVolume {
         &self,
         work: impl FnOnce(&mut Volume) -> io::Result<T>,
     ) -> io::Result<(T, Offset)> {
+        self.intake.take();
         let mut open = self.open.lock();
         let open = open.as_mut().ok_or(Errno::IO)?;
         let end = open.volume.journal().end();
@@ -181,7 +190,7 @@ impl LiveVolume {
         caller: u32,
         answer: impl FnOnce(bool) + Send + 'static,
     ) {
-        if self.mirror.durable() >= end {
+        if self.mirror.durable() >= end && self.affiliation.is_up_to_date() {
             return answer(true);
         }
         let (mirror, mut is_stopped) = (self.mirror.clone(), self.is_stopped.subscribe());
@@ -203,10 +212,18 @@ impl LiveVolume {
             self.waits.clone(),
             time::Instant::now(),
         );
+        let affiliation = self.affiliation.clone();
+        let durable = async move {
+            let durable = mirror.wait_durable(end).await;
+            if durable.is_ok() {
+                affiliation.update().await;
+            }
+            durable
+        };
         self.runtime.spawn(async move {
             answer(tokio::select! {
                 biased;
-                durable = mirror.wait_durable(end) => durable.inspect_err(|error| causes.log(error)).is_ok(),
+                durable = durable => durable.inspect_err(|error| causes.log(error)).is_ok(),
                 _ = is_stopped.wait_for(|is_stopped| *is_stopped) => false,
                 () = given_up => false,
             });
@@ -243,10 +260,7 @@ fn send_unsynced(journal: &VolumeJournal, changes: &Receiver<()>) {
 /// as on a disk.
 fn is_killed(thread: u32) -> bool {
     const SIGKILL: u64 = 1 << 8;
-    let status = fs::read(format!("/proc/{thread}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let pending = status.lines().find_map(|line| line.strip_prefix("SigPnd:"));
-    pending
-        .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+    processes::status_of(thread, "SigPnd:")
+        .and_then(|mask| u64::from_str_radix(&mask, 16).ok())
         .is_some_and(|mask| mask & SIGKILL != 0)
 }

@@ -1,14 +1,19 @@
 //! Mounts a file system, explains why that fails, and clears the dead mounts of earlier runs.
 
 use std::{
+    ffi::OsStr,
     io,
+    os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
 };
 
-use fuser::{BackgroundSession, Config, Filesystem, MountOption, SessionACL};
+use fuser::{
+    BackgroundSession, Config, Filesystem, INodeNo, MountOption, Notifier, Session, SessionACL,
+};
 use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
     fs::{AtFlags, CWD, StatxFlags},
     io::Errno,
     mount::UnmountFlags,
@@ -61,6 +66,29 @@ impl Drop for Mounted {
     }
 }
 
+/// The kernel's side of a mount.
+#[derive(Debug)]
+pub(super) struct Kernel {
+    device: OwnedFd,
+    notifier: Notifier,
+}
+
+impl Kernel {
+    /// Whether it has requests that no thread has taken yet.
+    pub(super) fn has_requests(&self) -> bool {
+        let mut polled = [PollFd::new(&self.device, PollFlags::IN)];
+        poll(&mut polled, Some(&Timespec::default())).is_err()
+            || polled[0].revents().contains(PollFlags::IN)
+    }
+
+    /// Makes it look a name up anew. Blocks while a request has locked the directory.
+    pub(super) fn forget_name(&self, parent: INodeNo, name: &OsStr) {
+        if let Err(error) = self.notifier.inval_entry(parent, name) {
+            tracing::debug!(%error, "the kernel keeps a name in its cache");
+        }
+    }
+}
+
 /// Sends no request to a mount.
 fn device_at(path: &Path) -> Option<(u32, u32)> {
     let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty()).ok()?;
@@ -86,7 +114,7 @@ pub(super) fn mount(
     requests: impl Filesystem,
     worker: &WorkerRef,
     path: &Path,
-) -> Result<Mounted, ClientError> {
+) -> Result<(Mounted, Kernel), ClientError> {
     let failed = |why| ClientError::unusable(path, why, CURES);
     fs::metadata(DEVICE).map_err(|error| failed(format!("{DEVICE}: {error}")))?;
     let mut config = Config::default();
@@ -101,17 +129,25 @@ pub(super) fn mount(
     }
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     config.n_threads = Some((processors / 2).clamp(1, THREADS_MAX));
-    let session = fuser::spawn_mount(requests, path, &config).map_err(|error| {
+    let started = Session::new(requests, path, &config).and_then(|session| {
+        let kernel = Kernel {
+            device: session.as_fd().try_clone_to_owned()?,
+            notifier: session.notifier(),
+        };
+        Ok((session.spawn()?, kernel))
+    });
+    let (session, kernel) = started.map_err(|error| {
         failed(format!(
             "it cannot be mounted: {}",
             error.to_string().trim()
         ))
     })?;
-    Ok(Mounted {
+    let mounted = Mounted {
         session: Some(session),
         path: path.to_owned(),
         device: device_at(path),
-    })
+    };
+    Ok((mounted, kernel))
 }
 
 /// Mounts nothing, and unmounts it: a standby must not find out at its promotion that it cannot.

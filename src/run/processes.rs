@@ -1,8 +1,9 @@
-//! Finds, names and kills the descendants of this process.
+//! What `/proc` says of processes. Finds, names and kills the descendants of this one.
 
 use std::{
     collections::{HashMap, HashSet},
-    path::Path,
+    io,
+    path::{Path, PathBuf},
 };
 
 use rustix::process::{self, Pid, Signal, WaitOptions};
@@ -30,6 +31,52 @@ fn stat(pid: Pid) -> Option<Stat> {
         state: rest.chars().next()?,
         parent: Pid::from_raw(rest.split(' ').nth(1)?.parse().ok()?),
     })
+}
+
+/// All processes that this one can see.
+pub(super) fn all() -> impl Iterator<Item = Pid> {
+    let names = fs::list_dir(Path::new("/proc")).unwrap_or_default();
+    names
+        .into_iter()
+        .filter_map(|name| Pid::from_raw(name.to_str()?.parse().ok()?))
+}
+
+pub(super) fn name(pid: Pid) -> Option<String> {
+    stat(pid).map(|it| it.name)
+}
+
+/// What a process has open, and its working directory. Fails if this user may not know.
+pub(super) fn open_files(pid: Pid) -> io::Result<Vec<PathBuf>> {
+    let proc = Path::new("/proc").join(pid.as_raw_pid().to_string());
+    let mut files = vec![fs::read_link(&proc.join("cwd"))?];
+    let descriptors = proc.join("fd");
+    let names = fs::list_dir(&descriptors)?;
+    files.extend(
+        names
+            .iter()
+            .filter_map(|name| fs::read_link(&descriptors.join(name)).ok()),
+    );
+    Ok(files)
+}
+
+/// Whether a process descends from a guard with this argument.
+pub(super) fn is_guarded_with(pid: Pid, argument: &str) -> bool {
+    std::iter::successors(Some(pid), |pid| stat(*pid)?.parent).any(|pid| {
+        let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).unwrap_or_default();
+        line.starts_with(b"dos-guard\0")
+            && line
+                .split(|byte| *byte == 0)
+                .any(|it| it == argument.as_bytes())
+    })
+}
+
+/// A field of a thread's status, such as `Tgid:`.
+pub(super) fn status_of(thread: u32, field: &str) -> Option<String> {
+    let status = fs::read(format!("/proc/{thread}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    status
+        .lines()
+        .find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
 }
 
 pub(super) fn is_stopped(pid: Pid) -> bool {
@@ -93,16 +140,11 @@ pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
 
 fn walk(spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pid> {
     let mut children = HashMap::<_, Vec<_>>::new();
-    for name in fs::list_dir(Path::new("/proc")).unwrap_or_default() {
-        let pid = name
-            .to_str()
-            .and_then(|name| Pid::from_raw(name.parse().ok()?));
-        if let Some(pid) = pid.filter(|pid| !spared.contains(pid)) {
-            children
-                .entry(stat(pid).and_then(|it| it.parent))
-                .or_default()
-                .push(pid);
-        }
+    for pid in all().filter(|pid| !spared.contains(pid)) {
+        children
+            .entry(stat(pid).and_then(|it| it.parent))
+            .or_default()
+            .push(pid);
     }
     let (mut found, mut next) = (vec![process::getpid()], 0);
     while let Some(&parent) = found.get(next) {

@@ -15,7 +15,7 @@ use rustix::{
 use tokio::process::{Child, Command};
 
 use super::{
-    Run,
+    Host, PendingKill, Run,
     directory::is_inside,
     guard::{self, EXPIRED, Message},
     lease::Held,
@@ -30,7 +30,9 @@ pub(super) struct Program {
     pipe: Arc<PipeWriter>,
     /// Processes that are not the program's: a shell that became `run` may have left children.
     others: Vec<Pid>,
-    _deadlines: JoinSet<()>,
+    deadlines: JoinSet<()>,
+    /// How long the guard may take for `--kill-command`.
+    kill_timeout: Option<Duration>,
 }
 
 impl Program {
@@ -62,7 +64,13 @@ impl Program {
     }
 
     /// Starts the program; in `directory`, if the working directory must be entered anew.
-    pub(super) fn start(run: &Run<'_>, held: &Held, directory: Option<&Path>) -> io::Result<Self> {
+    pub(super) fn start(
+        run: &Run,
+        host: &Host,
+        held: &Held,
+        kill: Option<PendingKill>,
+        directory: Option<&Path>,
+    ) -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
         let (inherited, pipe) = io::pipe()?;
         fcntl_setfd(&inherited, FdFlags::empty())?;
@@ -76,15 +84,25 @@ impl Program {
                     send(&pipe, Message::Deadline(*deadline.borrow()));
                 }
             };
-            deadlines.spawn_on(passing, &run.renewals.1);
+            deadlines.spawn_on(passing, &host.renewals.1);
         } else {
             send(&pipe, Message::Deadline(Duration::MAX));
         }
-        let flags = [
+        let mut flags = [
             &run.guard_flags[..],
-            &[format!("--pipe={}", inherited.as_raw_fd())],
+            &[
+                format!("--pipe={}", inherited.as_raw_fd()),
+                guard::worker_flag(&host.worker),
+            ],
         ]
         .concat();
+        if let Some(kill) = &kill {
+            fcntl_setfd(&kill.file, FdFlags::empty())?;
+            flags.push(format!(
+                "--kill-pending=/proc/self/fd/{}",
+                kill.file.as_raw_fd()
+            ));
+        }
         let mut command = Command::from(guard::command(&flags, &run.command));
         command.env_remove("NOTIFY_SOCKET");
         if let Some(directory) = directory {
@@ -94,17 +112,18 @@ impl Program {
             others: processes::descendants(&[]),
             guard: command.spawn()?,
             pipe,
-            _deadlines: deadlines,
+            deadlines,
+            kill_timeout: run.kill.as_ref().map(|it| it.timeout),
         })
     }
 
     /// The children of `run` that no check has started.
     pub(super) fn processes(&self) -> Vec<Pid> {
-        let guard = self
-            .guard
-            .id()
-            .and_then(|id| Pid::from_raw(id.cast_signed()));
-        self.others.iter().copied().chain(guard).collect()
+        self.others.iter().copied().chain(self.guard()).collect()
+    }
+
+    fn guard(&self) -> Option<Pid> {
+        Pid::from_raw(self.guard.id()?.cast_signed())
     }
 
     /// Whether [`Program::wait`] has returned.
@@ -128,6 +147,14 @@ impl Program {
 
     /// Kills what is left of the program, without relying on the guard, and waits until it is gone.
     pub(super) async fn end(mut self) {
+        // The guard may be running `--kill-command` already, which must not be cut short.
+        if let Some(timeout) = self.kill_timeout {
+            self.deadlines.abort_all();
+            send(&self.pipe, Message::Deadline(Duration::ZERO));
+            if !self.guard().is_some_and(processes::is_stopped) {
+                time::timeout(timeout, self.wait()).await.ok();
+            }
+        }
         // The guard goes last, in case this process is killed meanwhile.
         for pid in processes::descendants(&self.others).into_iter().rev() {
             process::kill_process(pid, process::Signal::KILL).ok();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Run;
+use super::Host;
 use crate::{
     client::{AppendPhase, MirrorHandle},
     domain::Offset,
@@ -13,7 +13,7 @@ use crate::{
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) struct Stall<'a> {
-    run: &'a Run<'a>,
+    host: &'a Host,
     pub(super) mirror: &'a MirrorHandle,
     /// What is durable, and since when more is waiting.
     progress: (Offset, Instant),
@@ -21,9 +21,9 @@ pub(super) struct Stall<'a> {
 }
 
 impl<'a> Stall<'a> {
-    pub(super) fn new(run: &'a Run<'a>, mirror: &'a MirrorHandle) -> Self {
+    pub(super) fn new(host: &'a Host, mirror: &'a MirrorHandle) -> Self {
         Self {
-            run,
+            host,
             mirror,
             progress: (mirror.durable(), Instant::now()),
             is_reported: false,
@@ -35,7 +35,7 @@ impl<'a> Stall<'a> {
         if status.lag_bytes() == 0 || status.progress.durable > self.progress.0 {
             self.progress = (status.progress.durable, Instant::now());
             if std::mem::take(&mut self.is_reported) {
-                self.run.note("the cluster takes changes again".into());
+                self.host.note("the cluster takes changes again".into());
             }
         } else if self.progress.1.elapsed() >= STALLED_AFTER
             && !std::mem::replace(&mut self.is_reported, true)
@@ -44,7 +44,7 @@ impl<'a> Stall<'a> {
                 AppendPhase::Reconnecting { reason, .. } => reason,
                 _ => "see `dos-cluster status`".into(),
             };
-            self.run
+            self.host
                 .note(format!("changes are waiting for the cluster: {why}"));
         }
     }

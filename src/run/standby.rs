@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::{
-    Event, Run,
+    Event, Host, Run,
     candidate::Candidate,
     disk::Disk,
+    import::Creation,
     is_transient,
     lease::{Claim, Held},
     status::Role,
@@ -26,7 +27,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// What a waiting host's copy is worth.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Standing {
-    /// Whether it follows the cluster, and no check has found damage.
+    /// Whether it can be promoted: it follows the cluster, no check has found damage, and nothing would keep the program from starting.
     caught_up: bool,
     /// As [`VolumeCopy::former`].
     pub(super) former: Option<(CopyPosition, bool)>,
@@ -50,16 +51,24 @@ fn publish(standing: &watch::Sender<Standing>, copy: &VolumeCopy, caught_up: boo
     before.caught_up
 }
 
-impl Run<'_> {
+/// A host that waits for the lease.
+pub(super) struct Standby<'a> {
+    pub(super) run: &'a Run,
+    pub(super) host: &'a Host,
+    pub(super) disk: &'a Disk,
+    /// `None`: there are no files to import.
+    pub(super) creation: Option<Creation<'a>>,
+}
+
+impl Standby<'_> {
     /// Gets the lease, and offers the copy meanwhile if it is newer than the cluster.
     pub(super) async fn wait_alone(
         &self,
         candidate: &mut Candidate<'_>,
         copy: &VolumeCopy,
-        disk: &Disk,
     ) -> Result<Held, ClientError> {
         publish(&candidate.standing, copy, false);
-        let _reporting = self.start_reports(candidate, disk);
+        let _reporting = self.start_reports(candidate);
         candidate.acquire().await
     }
 
@@ -68,18 +77,14 @@ impl Run<'_> {
         &self,
         candidate: &mut Candidate<'_>,
         copy: &mut VolumeCopy,
-        disk: &Disk,
     ) -> Result<Held, ClientError> {
         candidate.stands_by = true;
-        let (standing, _reporting) = (
-            candidate.standing.clone(),
-            self.start_reports(candidate, disk),
-        );
-        (self.report)(Event::Ready("standing by"));
+        let (standing, _reporting) = (candidate.standing.clone(), self.start_reports(candidate));
+        self.host.status.tell(Event::Ready("standing by"));
         loop {
             let round = async {
                 copy.reconsider();
-                self.refresh(copy).await?;
+                self.host.refresh(copy).await?;
                 copy.examine().await?;
                 let caught_up = standing.borrow().caught_up;
                 publish(&standing, copy, caught_up);
@@ -87,7 +92,7 @@ impl Run<'_> {
                 tokio::select! {
                     biased;
                     chance = candidate.await_chance() => chance?,
-                    followed = self.follow(copy, &standing, volume, disk) => return followed.map(|()| None),
+                    followed = self.follow(copy, &standing, volume) => return followed.map(|()| None),
                 }
                 candidate.try_acquire().await
             };
@@ -96,7 +101,7 @@ impl Run<'_> {
                 Ok(None) => {}
                 Err(error) if is_transient(&error) => {
                     if publish(&standing, copy, false) {
-                        self.note(format!("waiting for the cluster: {error}"));
+                        self.host.note(format!("waiting for the cluster: {error}"));
                     }
                     time::sleep(AFTER_ERROR).await;
                 }
@@ -111,18 +116,28 @@ impl Run<'_> {
         copy: &mut VolumeCopy,
         standing: &watch::Sender<Standing>,
         mut volume: watch::Receiver<Option<pb::StatResponse>>,
-        disk: &Disk,
     ) -> Result<(), ClientError> {
+        let mut creation = self.creation.as_ref();
         // The candidate has the sender.
         while volume.changed().await.is_ok() {
-            disk.check_place()?;
+            self.disk.check_place()?;
             let (began, heard) = (time::Instant::now(), volume.borrow_and_update().clone());
-            let follows = copy.follow(heard.as_ref(), self.verify_every).await?;
-            if follows {
-                self.status.set(Role::Standby(Some(began)));
+            let follows = copy.follow(heard.as_ref(), self.run.verify_every).await?;
+            if follows
+                && let Some(unfinished) = creation
+                && unfinished.catch_up().await?
+            {
+                creation = None;
             }
-            if !publish(standing, copy, follows) && follows {
-                self.note(format!("the copy of worker {} has caught up", self.worker));
+            let caught_up = follows && creation.is_none() && !*self.host.status.is_blocked.borrow();
+            if caught_up {
+                self.host.status.set(Role::Standby(Some(began)));
+            }
+            if !publish(standing, copy, caught_up) && caught_up {
+                self.host.note(format!(
+                    "the copy of worker {} has caught up",
+                    self.host.worker
+                ));
             }
             if !follows {
                 time::sleep(RETRY_AFTER).await;
@@ -132,21 +147,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Restores the local copy if it is stale; fences nobody.
-    pub(super) async fn refresh(&self, copy: &mut VolumeCopy) -> Result<(), ClientError> {
-        if self.stat().await?.is_none_or(|stat| stat.bytes == 0) {
-            return Ok(());
-        }
-        let refreshed = copy
-            .refresh(&|progress| (self.report)(Event::Restoring(Some(progress))))
-            .await;
-        (self.report)(Event::Restoring(None));
-        refreshed
-    }
-
     /// Reports on the thread of the renewals, which a hanging disk does not hold up.
-    fn start_reports(&self, candidate: &Candidate<'_>, disk: &Disk) -> JoinSet<()> {
-        let ((client, runtime), mut reporting) = (self.renewals.clone(), JoinSet::new());
+    fn start_reports(&self, candidate: &Candidate<'_>) -> JoinSet<()> {
+        let ((client, runtime), mut reporting) = (self.host.renewals.clone(), JoinSet::new());
         let claim = Claim {
             client,
             ..candidate.claim.clone()
@@ -156,7 +159,7 @@ impl Run<'_> {
                 claim,
                 candidate.stands_by,
                 candidate.standing.subscribe(),
-                disk.clone(),
+                self.disk.clone(),
             ),
             &runtime,
         );

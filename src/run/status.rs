@@ -1,4 +1,4 @@
-//! What this `run` is doing, for `--http-listen` and for the reports to the cluster.
+//! What this `run` is doing, for the user, for `--http-listen` and for the reports to the cluster.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::{gate::Gate, lease::uptime};
 use crate::{
+    client::restore::RestoreProgress,
     domain::WorkerRef,
     env::{sync::Mutex, time::Instant},
     pb::ProgramStage,
@@ -23,8 +24,20 @@ use crate::{
 /// A standby whose copy was last complete longer ago than this is not ready.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
+/// What the user or the service manager is told.
 #[derive(Debug)]
+pub(crate) enum Event {
+    Note(String),
+    /// The program runs, or this process stands by.
+    Ready(&'static str),
+    /// `None`: the restore is over.
+    Restoring(Option<RestoreProgress>),
+}
+
 pub(crate) struct Status {
+    tell: Box<dyn Fn(Event) + Send + Sync>,
+    /// Whether a client would not reach the holder's program, or a standby could not start its own.
+    pub(super) is_blocked: watch::Sender<bool>,
     /// `Starting` also while there is no program, or it is being stopped.
     pub(super) stage: watch::Sender<ProgramStage>,
     role: Mutex<Role>,
@@ -45,9 +58,11 @@ pub(super) enum Role {
     Holder(Gate, watch::Receiver<Duration>),
 }
 
-impl Default for Status {
-    fn default() -> Self {
+impl Status {
+    pub(crate) fn new(tell: impl Fn(Event) + Send + Sync + 'static) -> Self {
         Self {
+            tell: Box::new(tell),
+            is_blocked: watch::Sender::default(),
             stage: watch::Sender::default(),
             role: Mutex::new(Role::Standby(None)),
             waits: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
@@ -57,9 +72,16 @@ impl Default for Status {
             given_up: Counter::default(),
         }
     }
-}
 
-impl Status {
+    pub(crate) fn tell(&self, event: Event) {
+        (self.tell)(event);
+    }
+
+    pub(super) fn set_blocked(&self, is_blocked: bool) {
+        self.is_blocked
+            .send_if_modified(|was| std::mem::replace(was, is_blocked) != is_blocked);
+    }
+
     pub(super) fn set(&self, role: Role) {
         *self.role.lock() = role;
     }
@@ -80,13 +102,16 @@ impl Status {
         let Role::Holder(_, deadline) = &*self.role.lock() else {
             return false;
         };
-        *self.stage.borrow() >= ProgramStage::Serving && *deadline.borrow() > uptime()
+        *self.stage.borrow() >= ProgramStage::Serving
+            && !*self.is_blocked.borrow()
+            && *deadline.borrow() > uptime()
     }
 
     /// Whether it is the primary, or a standby that could take over.
     pub(crate) fn is_ready(&self) -> bool {
         self.is_primary()
-            || matches!(*self.role.lock(), Role::Standby(Some(at)) if at.elapsed() < LAG_MAX)
+            || !*self.is_blocked.borrow()
+                && matches!(*self.role.lock(), Role::Standby(Some(at)) if at.elapsed() < LAG_MAX)
     }
 
     pub(crate) fn metrics(&self, worker: &WorkerRef) -> Registry {

@@ -176,7 +176,8 @@ def measure(workload: str, place: str, program: str) -> Figures:
         if place == "gluster":
             mount_gluster(stack, top)
         elif place == "gated":
-            mount_run(stack, top, program, f"--publish {GATED_PORT}={PORT}")
+            flags = f"--publish {GATED_PORT}={PORT},from=loopback"
+            mount_run(stack, top, program, flags)
         elif place not in ("plain", "standbys"):
             mount_run(stack, top, program if place == "run" else place, "")
         os.sync()

@@ -27,6 +27,8 @@ class Handler(socketserver.BaseRequestHandler):
         elif verb == b"w":  # Writes, without a sync.
             Path("/srv/shop/f").write_text("written")
             client.sendall(b"w")
+        elif verb == b"p":
+            client.sendall(self.client_address[0].encode())
         elif verb == b"t":
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain("tls.pem")
@@ -96,6 +98,14 @@ def moves() -> None:
     """A connection to a holder that is lost is reset, and a new one waits for its successor."""
     resets()
     assert echoes(connect(b"e"))
+
+
+def churns() -> None:
+    """Many short connections, each of which the client closes first."""
+    for _ in range(1500):
+        with connect(b"e") as server:
+            server.settimeout(20)
+            assert echoes(server)
 
 
 def hammers() -> None:

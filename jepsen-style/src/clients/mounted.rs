@@ -115,7 +115,7 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
     let ports = dice.percent(50).then(free_ports).transpose()?;
     let mut process = Command::new(&clients.program)
         .args(["run", "--endpoints", &clients.endpoints()])
-        .args(ports.map(|[public, local]| format!("--publish={public}={local}")))
+        .args(ports.map(|[public, local]| format!("--publish={public}={local},from=loopback")))
         .args(["--job", job, "--worker", NAME, "--dir", job])
         .args(["--lease", "2s", "--fold-from", "20000", "--"])
         .arg(std::env::current_exe()?)

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::bucket::{Bucket, Folder, Object};
 use crate::{
-    console::{Context, Failure, signals::until_signal},
+    console::{Context, Exit, Failure, signals::until_signal},
     env::{rng, time},
 };
 
@@ -25,7 +25,10 @@ pub(super) const PRUNE: &str = "prune";
 /// The lock of this process.
 pub(super) struct Lock<'a> {
     bucket: &'a Bucket,
-    name: String,
+    verb: &'a str,
+    id: Cell<u64>,
+    /// Its last name, if it had another.
+    replaced: Cell<Option<String>>,
     /// When the last renewal was sent. The wall clock, unlike the monotonic one, counts the time that a machine was suspended.
     renewed_unix_ms: Cell<u64>,
     /// Whether it may have expired since [`Lock::meets`].
@@ -37,12 +40,14 @@ impl<'a> Lock<'a> {
     pub(super) async fn around<T>(
         context: &Context,
         bucket: &'a Bucket,
-        verb: &str,
+        verb: &'a str,
         work: impl AsyncFnOnce(&Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let lock = Self {
             bucket,
-            name: format!("{verb}-{:016x}", rng::u64()),
+            verb,
+            id: Cell::new(rng::u64()),
+            replaced: Cell::default(),
             renewed_unix_ms: Cell::new(0),
             has_lapsed: Cell::new(true),
         };
@@ -51,8 +56,13 @@ impl<'a> Lock<'a> {
             never = lock.keep() => match never {},
         };
         if lock.renewed_unix_ms.get() > 0 {
-            let released =
-                time::timeout(RELEASE_WITHIN, bucket.withdraw(Folder::Locks, &lock.name)).await;
+            let release = async {
+                for name in [lock.name()].into_iter().chain(lock.replaced.take()) {
+                    bucket.withdraw(Folder::Locks, &name).await?;
+                }
+                Ok::<_, Failure>(())
+            };
+            let released = time::timeout(RELEASE_WITHIN, release).await;
             let why = released.map_or(Some("the store does not answer".into()), |it| {
                 it.err().map(|it| it.message)
             });
@@ -65,6 +75,10 @@ impl<'a> Lock<'a> {
         result
     }
 
+    fn name(&self) -> String {
+        name(self.verb, self.id.get())
+    }
+
     async fn keep(&self) -> Infallible {
         loop {
             time::sleep(RENEW_EVERY).await;
@@ -75,8 +89,21 @@ impl<'a> Lock<'a> {
 
     async fn renew(&self) -> Result<(), Failure> {
         let sent = time::unix_millis();
-        let put = self.bucket.put(Folder::Locks, &self.name, Bytes::new());
-        put.await?;
+        let put = async |id| {
+            self.bucket
+                .put(Folder::Locks, &name(self.verb, id), Bytes::new())
+                .await
+        };
+        match put(self.id.get()).await {
+            // A bucket with a retention policy lets no object be replaced.
+            Err(failure) if failure.exit == Exit::Refused && self.renewed_unix_ms.get() > 0 => {
+                let id = rng::u64();
+                put(id).await?;
+                let old = name(self.verb, self.id.replace(id));
+                self.replaced.set(Some(old));
+            }
+            written => written?,
+        }
         self.has_lapsed.set(!self.is_held());
         self.renewed_unix_ms.set(sent);
         Ok(())
@@ -91,10 +118,11 @@ impl<'a> Lock<'a> {
     pub(super) async fn meets(&self, verb: &str) -> Result<bool, Failure> {
         self.renew().await?;
         self.has_lapsed.set(false);
+        let name = self.name();
         let mut locks = self.bucket.list(Folder::Locks).await?;
-        let own = locks.iter().find(|lock| lock.name == self.name);
+        let own = locks.iter().find(|lock| lock.name == name);
         let now = own.map(|own| own.written_unix_s).ok_or_else(|| {
-            let url = self.bucket.url(Folder::Locks, &self.name);
+            let url = self.bucket.url(Folder::Locks, &self.name());
             Failure::error(format!(
                 "{url} was written but is not listed: backups need a store with consistent listings"
             ))
@@ -124,12 +152,16 @@ impl<'a> Lock<'a> {
                 result = &mut work => return result,
             }
         }
-        let url = self.bucket.url(Folder::Locks, &self.name);
+        let url = self.bucket.url(Folder::Locks, &self.name());
         Err(
             Failure::error(format!("the lock {url} was not renewed in time"))
                 .try_next("the same command again"),
         )
     }
+}
+
+fn name(verb: &str, id: u64) -> String {
+    format!("{verb}-{id:016x}")
 }
 
 fn is_of(name: &str, verb: &str) -> bool {

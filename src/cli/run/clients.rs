@@ -18,8 +18,9 @@ use crate::{
 pub(super) struct Clients {
     /// Forward TCP from this host's PUBLIC address to the program's LOCAL one, on whichever host it runs; may be repeated
     ///
-    /// Such as 0.0.0.0:80=127.0.0.1:3000, or 80=3000 for the same. An answer leaves only when all that the program has written before is
-    /// durable, unless ,gate=off follows.
+    /// Such as `[::]:80=3000` for IPv4 and IPv6, or 80=3000 for 0.0.0.0:80=127.0.0.1:3000. An answer leaves only when all that the program
+    /// has written before is durable, unless ,gate=off follows. With ,from=host the program is connected from an address that is not
+    /// loopback, so it does not take clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY protocol.
     #[arg(long, value_name = "PUBLIC=LOCAL")]
     pub(super) publish: Vec<Publish>,
     /// How long a new connection waits for the program before it is closed
@@ -101,9 +102,16 @@ impl Clients {
                 Failure::error(format!("cannot publish {public}: {error}"))
                     .try_next("another address, or the right to use this one")
             };
+            let has_ipv4_twin = self
+                .publish
+                .iter()
+                .any(|it| it.public.is_ipv4() && it.public.port() == public.port());
+            publish.warning().inspect(|text| tracing::warn!("{text}"));
             listeners.push((
                 *publish,
-                net::bind(&public.to_string()).await.map_err(cannot)?,
+                net::bind_families(public, !has_ipv4_twin)
+                    .await
+                    .map_err(cannot)?,
             ));
         }
         Ok(Ports::open(

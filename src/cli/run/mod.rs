@@ -20,7 +20,7 @@ use crate::{
     },
     domain::{JobName, WorkerName, WorkerRef},
     env::{limits, sync::Mutex},
-    run::{self, Event, Signals, guard, seal},
+    run::{self, Event, Host, KillCommand, PendingKill, Signals, Status, guard, seal},
 };
 
 /// Run a program on a directory that the cluster keeps
@@ -31,7 +31,8 @@ use crate::{
 Examples:
   dos-cluster run --job shop --worker db --dir /srv/shop -- python app.py
   dos-cluster run --job shop --worker db --dir /srv/shop --import -- python app.py
-  dos-cluster run --job shop --worker db --dir /srv/shop --standby --publish 80=3000 -- ./app
+  dos-cluster run --job shop --worker db --dir /srv/shop --standby \\
+    --publish 80=3000,from=host -- ./app
 
 Restores the files if this host lacks them, mounts them at DIR with FUSE, and starts the program. An fsync there returns once a
 majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
@@ -82,12 +83,14 @@ pub(super) struct Run {
     verify_every: Duration,
     #[command(flatten)]
     clients: clients::Clients,
-    /// Signal with which `run` stops the program, for a switchover or after failed checks
-    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal, default_value = "TERM")]
-    stop_signal: i32,
-    /// How long the program gets to stop for a switchover, and its other processes after its exit, before they are killed
+    /// Signal with which `run` stops the program, for a switchover or after failed checks; if given, also at SIGTERM [default: TERM]
+    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal)]
+    stop_signal: Option<i32>,
+    /// How long the program gets to stop after --stop-signal, and its other processes after its exit, before they are killed
     #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, default_value = "30s")]
     stop_timeout: Duration,
+    #[command(flatten)]
+    kill: Kill,
     /// Log filter: a level, or directives such as warn,dos_cluster=info
     #[arg(
         long,
@@ -104,6 +107,49 @@ pub(super) struct Run {
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     command: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+struct Kill {
+    /// Shell command that ends what the program has started elsewhere, such as 'docker rm -f shop'
+    ///
+    /// It runs whenever the program ends, and is repeated until it exits with 0, which it must also do if nothing is left to end.
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    kill_command: Option<String>,
+    /// How long --kill-command may take, up to 1h; a standby waits so much longer for a holder that is lost
+    #[arg(long, value_name = "DURATION", value_parser = at_most_an_hour, default_value = "5s", requires = "kill_command")]
+    kill_timeout: Duration,
+}
+
+impl Kill {
+    fn command(&self) -> Option<KillCommand> {
+        Some(KillCommand {
+            command: self.kill_command.clone()?,
+            timeout: self.kill_timeout,
+        })
+    }
+}
+
+fn at_most_an_hour(text: &str) -> Result<Duration, String> {
+    let time =
+        Some(arguments::positive_duration(text)?).filter(|time| *time <= Duration::from_hours(1));
+    time.ok_or_else(|| "it must be at most 1h".into())
+}
+
+/// Shows the user and the service manager what happens.
+fn reporter(context: &Context, worker: WorkerRef) -> impl Fn(Event) + use<> {
+    let (output, drawn) = (context.output.clone(), Mutex::new(None));
+    move |event| {
+        let mut drawn = drawn.lock();
+        match event {
+            Event::Note(text) => output.talk(&format!("note: {text}")),
+            Event::Ready(status) => service_manager::ready(status),
+            Event::Restoring(Some(progress)) => drawn
+                .get_or_insert_with(|| Drawn::new(&worker))
+                .draw(progress),
+            Event::Restoring(None) => *drawn = None,
+        }
+    }
 }
 
 fn lease(text: &str) -> Result<Duration, String> {
@@ -160,6 +206,13 @@ impl Run {
             flags.push(format!("--open-files={}", limits::open_files()));
             super::gateway::raise_open_files();
         }
+        if let Some(KillCommand { command, timeout }) = self.kill.command() {
+            flags.push(format!("--kill-command={command}"));
+            flags.push(format!(
+                "--kill-timeout={}",
+                humantime::format_duration(timeout)
+            ));
+        }
         flags.extend(context.output.is_json().then(|| "--output=json".into()));
         flags.push(format!(
             "--log-format={}",
@@ -191,18 +244,6 @@ impl Run {
             job: self.job,
             worker: self.worker,
         };
-        let drawn = Mutex::new(None);
-        let report = |event| {
-            let mut drawn = drawn.lock();
-            match event {
-                Event::Note(text) => context.output.talk(&format!("note: {text}")),
-                Event::Ready(status) => service_manager::ready(status),
-                Event::Restoring(Some(progress)) => drawn
-                    .get_or_insert_with(|| Drawn::new(&worker))
-                    .draw(progress),
-                Event::Restoring(None) => *drawn = None,
-            }
-        };
         let fold = self.fold_from.map(|bytes_min| FoldOptions {
             times: 1,
             bytes_min,
@@ -210,18 +251,21 @@ impl Run {
         let addresses = Some(self.addresses).filter(|given| !given.is_empty());
         let ended = runtime.block_on(async {
             signals::survive_file_size_limit()?;
-            let status = Arc::default();
+            let status = Arc::new(Status::new(reporter(context, worker.clone())));
             let _http = self.clients.serve_http(context, &worker, &status).await?;
-            let run = run::Run {
-                ports: self.clients.publish(&status).await?,
-                check: self.clients.check(),
-                status,
-                stop: (self.stop_signal, self.stop_timeout),
+            let ports = self.clients.publish(&status).await?;
+            let host = Host {
                 client: context.client()?,
                 renewals: (context.client()?, renewals.handle().clone()),
-                report: &report,
-                worker: worker.clone(),
+                worker,
                 whoami: run::whoami(self.host_name.as_deref()),
+                status,
+            };
+            let run = run::Run {
+                check: self.clients.check(),
+                stop_signal: self.stop_signal,
+                stop_timeout: self.stop_timeout,
+                kill: self.kill.command(),
                 dir: self.dir,
                 command: self.command,
                 addresses: addresses.map(arguments::addresses).transpose()?,
@@ -237,7 +281,9 @@ impl Run {
                 guard_flags,
                 fold,
             };
-            Ok(Box::pin(run.run(signals)).await?)
+            let ended = Box::pin(run::supervise(&run, &host, &ports, signals)).await;
+            host.status.tell(Event::Restoring(None));
+            Ok(ended?)
         });
         runtime.shutdown_background();
         renewals.shutdown_background();
@@ -261,9 +307,17 @@ pub(super) struct RunGuard {
     /// The soft limit of open files for the program
     #[arg(long)]
     open_files: Option<u64>,
+    /// The worker, for those who list processes
+    #[arg(long = "worker")]
+    _worker: Option<String>,
+    /// The file that says whether --kill-command is still to be run
+    #[arg(long)]
+    kill_pending: Option<PathBuf>,
     /// As for `run`
     #[arg(long, value_parser = arguments::positive_duration, default_value = "30s")]
     stop_timeout: Duration,
+    #[command(flatten)]
+    kill: Kill,
     #[command(flatten)]
     pub(super) format: LogFormatArgument,
     /// The program and its arguments
@@ -289,8 +343,16 @@ impl RunGuard {
                 setrlimit(Resource::Nofile, limit).context("cannot set the limit of open files")?;
             }
             let note = |text: &str| context.output.warn(&format!("note: {text}"));
-            return Ok(guard::guard(pipe, &self.command, self.stop_timeout, &note)
-                .context("cannot guard the program")?);
+            let kill = self
+                .kill
+                .command()
+                .zip(self.kill_pending)
+                .map(|(kill, path)| PendingKill::open(&kill, &path));
+            let kill = kill.transpose().context("cannot prepare --kill-command")?;
+            return Ok(
+                guard::guard(pipe, &self.command, self.stop_timeout, kill, &note)
+                    .context("cannot guard the program")?,
+            );
         }
         let error = guard::exec(self.parent.unwrap_or_default(), &self.command);
         context

@@ -33,7 +33,7 @@ Examples:
   dos-cluster worker switchover shop/db --to host2
 
 The holder stops the program in order, and becomes a standby. New connections to published ports wait meanwhile. The program serves when
-its --check has passed; without one, when it listens at its first published port, or else when it has started.
+its --check has passed and it listens at its first published port, as far as it has those.
 
 Exit code 4 if there is no standby that has caught up; nothing is stopped then.")]
 pub(super) struct Switchover {

@@ -317,16 +317,25 @@ pub(super) fn sync_tree(root: &Path) -> Result<(), (PathBuf, io::Error)> {
 }
 
 /// The same, with a file system that was opened before the files were written: then no write that failed since goes unnoticed.
-pub(super) fn sync_tree_on(disk: &FileSystem, root: &Path) -> Result<(), (PathBuf, io::Error)> {
+pub(crate) fn sync_tree_on(disk: &FileSystem, root: &Path) -> Result<(), (PathBuf, io::Error)> {
     let failed = |error| (root.to_path_buf(), error);
     if is_large(root).map_err(failed)? && disk.sync().map_err(failed)? {
         return Ok(());
     }
+    sync_each(root, |_| true)
+}
+
+/// Syncs the directories below `root` one by one, and the files that are `wanted`.
+pub(crate) fn sync_each(
+    root: &Path,
+    wanted: impl Fn(&fs::Metadata) -> bool,
+) -> Result<(), (PathBuf, io::Error)> {
     let mut left = vec![root.to_path_buf()];
     while let Some(directory) = left.pop() {
         for path in paths_in(&directory).map_err(|error| (directory.clone(), error))? {
             match if_there(fs::symlink_metadata(&path)) {
                 Ok(Some(found)) if found.is_dir() => left.push(path),
+                Ok(Some(found)) if !wanted(&found) => {}
                 Ok(_) => sync_path(&path).map_err(|error| (path, error))?,
                 Err(error) => return Err((path, error)),
             }

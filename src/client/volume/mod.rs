@@ -33,6 +33,6 @@ mod watch;
 #[cfg(feature = "cli")]
 pub(crate) use {
     copy::VolumeCopy,
-    local::{LocalVolume, VolumeJournal},
+    local::{Affiliation, LocalVolume, VolumeJournal},
     watch::WorkerWatch,
 };

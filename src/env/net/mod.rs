@@ -182,6 +182,25 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
     })
 }
 
+/// Like [`bind`], but `[::]` takes IPv4 too or not as the caller says, whatever `net.ipv6.bindv6only` is.
+#[cfg(feature = "cli")]
+pub(crate) async fn bind_families(
+    address: SocketAddr,
+    takes_ipv4: bool,
+) -> io::Result<TcpListener> {
+    let is_any = address.ip() == std::net::Ipv6Addr::UNSPECIFIED;
+    let Some(Ok(socket)) = is_any.then(tcp::TcpSocket::new_v6) else {
+        return bind(&address.to_string()).await;
+    };
+    socket2::SockRef::from(&socket).set_only_v6(!takes_ipv4)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(TcpListener {
+        inner: socket.listen(BACKLOG.cast_unsigned())?,
+        places: None,
+    })
+}
+
 /// Whether a name that others may know led to an address that only this machine reaches.
 fn is_hidden(address: &str, bound: SocketAddr) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

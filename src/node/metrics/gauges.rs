@@ -276,7 +276,7 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
     );
     let failing = scrape.labelled(
         "job_failing_programs",
-        "Workers of `run` whose program fails its check again and again",
+        "Workers of `run` whose program exits or fails its check again and again",
     );
     let line_age = scrape.labelled(
         "recovery_line_age_seconds",

@@ -8,7 +8,7 @@ use crate::{
     domain::WorkerRef,
     env::task::JoinSet,
     pb,
-    run::Run,
+    run::Host,
 };
 
 /// Follows the lease until it is stopped.
@@ -19,11 +19,11 @@ pub(in crate::run) struct Following {
 
 impl Ports {
     /// Watches the lease on the thread of the renewals, which neither a restore nor a hanging disk holds up.
-    pub(in crate::run) fn follow(&self, run: &Run<'_>) -> Following {
-        let ((client, runtime), mut task) = (run.renewals.clone(), JoinSet::new());
+    pub(in crate::run) fn follow(&self, host: &Host) -> Following {
+        let ((client, runtime), mut task) = (host.renewals.clone(), JoinSet::new());
         if !self.shared.ports.is_empty() {
             task.spawn_on(
-                follow(self.shared.clone(), client, run.worker.clone()),
+                follow(self.shared.clone(), client, host.worker.clone()),
                 &runtime,
             );
         }
@@ -72,9 +72,21 @@ async fn follow(shared: Arc<Shared>, client: Client, worker: WorkerRef) {
 /// A host that has handed over in order keeps its connections: it closes those to its program, and passes on those that were waiting.
 fn point(route: &mut Route, lease: &pb::Lease, leaving: Option<u64>) -> bool {
     let program = lease.program().filter(|it| !it.addresses.is_empty());
-    match (&*route, program) {
+    let serves = program.is_some_and(|it| it.stage() >= pb::ProgramStage::Serving);
+    match (&mut *route, program) {
         (Route::Nowhere, None) => return false,
-        (Route::Holder { runner, .. }, Some(program)) if *runner == program.runner => return false,
+        (
+            Route::Holder {
+                runner,
+                has_served,
+                is_stopping,
+                ..
+            },
+            Some(program),
+        ) if *runner == program.runner => {
+            *has_served |= serves;
+            return std::mem::replace(is_stopping, *has_served && !serves) != *is_stopping;
+        }
         (Route::Holder { runner, cut, .. }, _)
             if lease.holder.is_some() && leaving != Some(*runner) =>
         {
@@ -85,6 +97,8 @@ fn point(route: &mut Route, lease: &pb::Lease, leaving: Option<u64>) -> bool {
     *route = program.map_or(Route::Nowhere, |it| Route::Holder {
         runner: it.runner,
         addresses: it.addresses.clone(),
+        has_served: serves,
+        is_stopping: false,
         cut: Cut::default(),
     });
     true

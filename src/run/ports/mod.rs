@@ -1,45 +1,49 @@
 //! The published ports: plain TCP, which the holder forwards to its program and every other host to the holder.
 //!
 //! ```text
-//! publish      the value of `--publish`
-//! connection   waits for a destination, and copies the bytes
-//! listeners    finds the sockets of this host that listen
-//! follow       keeps a waiting host's route pointed at the holder
+//! publish      the value of `--publish`                        addresses   those of this host, and of the holder
+//! connection   waits for a destination, and copies the bytes   dial        makes the outgoing connection
+//! sockets      those of this host                              owner       whether the program is the one that listens
+//! follow       keeps a standby's route pointed at the holder   proxy       passes a client's address on
 //! ```
 //!
 //! No connection goes in a circle. A host stops forwarding before it reports its addresses, and afterwards goes only by what it reads
 //! later than that. So each hop leads to a later holder.
 
+mod addresses;
 mod connection;
+mod dial;
 mod follow;
-mod listeners;
+mod owner;
+mod proxy;
 mod publish;
+mod sockets;
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr, UdpSocket},
-    sync::Arc,
-    time::Duration,
+use std::{cell::LazyCell, sync::Arc, time::Duration};
+
+use tokio::sync::{Notify, Semaphore, watch};
+
+use super::{Host, gate::Gate, lease::uptime, status::Status};
+use crate::{
+    domain::WorkerRef,
+    env::{
+        limits,
+        net::TcpListener,
+        rng,
+        sync::Mutex,
+        task::{self, JoinSet},
+        time,
+    },
 };
-
-use tokio::sync::{Semaphore, watch};
-
-use super::{Run, gate::Gate, lease::uptime, status::Status};
-use crate::env::{
-    limits,
-    net::TcpListener,
-    sync::Mutex,
-    task::{self, JoinSet},
-    time,
-};
-use listeners::{is_at, is_own};
+use addresses::is_at;
+pub(super) use owner::Ownership;
 pub(crate) use publish::Publish;
 
 /// Most connections, if the limit of open files allows as many. Further ones stay in the kernel's queue.
 const CONNECTIONS_MAX: usize = 8192;
 /// Open files that are left to the rest of `run`.
 const FILES_RESERVED: usize = 512;
-/// Most connections that wait for a destination; further ones are closed.
+/// Most connections that wait at one port; further ones are closed.
 const WAITING_MAX: usize = 4096;
 /// How long the last answers of a program that has exited may take to reach their clients.
 const LINGER: Duration = Duration::from_secs(5);
@@ -97,6 +101,9 @@ enum Route {
     Holder {
         runner: u64,
         addresses: Vec<String>,
+        has_served: bool,
+        /// New connections then wait here: a holder that exits would have to cut them.
+        is_stopping: bool,
         cut: Cut,
     },
     Program {
@@ -106,17 +113,23 @@ enum Route {
 }
 
 /// What the connections of all ports share.
-#[derive(Debug)]
 struct Shared {
     ports: Vec<Publish>,
     route: watch::Sender<Route>,
     wait: Duration,
-    waiting: Semaphore,
+    /// Whether the program has passed a check, or has none.
+    is_checked: watch::Sender<bool>,
+    /// For each port: why a connection would not reach the program.
+    closed: Vec<Mutex<Option<String>>>,
+    /// Notified by a connection that has not reached it.
+    doubt: Notify,
+    judged: Mutex<owner::Judged>,
+    /// What standbys need for a port with `proxy=v2`, also as they are told it.
+    key: (String, proxy::Key),
     status: Arc<Status>,
 }
 
 /// Accepts connections until it is dropped.
-#[derive(Debug)]
 pub(crate) struct Ports {
     shared: Arc<Shared>,
     /// The host that others are told; `None`: the one from which the cluster is reached.
@@ -132,23 +145,39 @@ impl Ports {
         wait: Duration,
         status: Arc<Status>,
     ) -> Self {
+        let key = format!("{:032x}", rng::u128());
         let shared = Arc::new(Shared {
             ports: listeners.iter().map(|(publish, _)| *publish).collect(),
             route: watch::Sender::default(),
             wait,
-            waiting: Semaphore::new(WAITING_MAX),
+            is_checked: watch::Sender::default(),
+            closed: listeners.iter().map(|_| Mutex::default()).collect(),
+            doubt: Notify::new(),
+            judged: Mutex::default(),
+            key: (key.clone(), proxy::Key::new(&key)),
             status,
         });
         let places =
             (limits::open_files().saturating_sub(FILES_RESERVED) / 2).clamp(16, CONNECTIONS_MAX);
+        // The clients of a port that does not work must leave places for those of the others.
+        let waiting_max = WAITING_MAX.min(places / listeners.len().max(1));
         let (places, mut accepting) = (Arc::new(Semaphore::new(places)), JoinSet::new());
-        for (index, (_, listener)) in listeners.into_iter().enumerate() {
-            let (port, places) = (connection::Port::new(shared.clone(), index), places.clone());
+        for (index, (publish, listener)) in listeners.into_iter().enumerate() {
+            let (port, places) = (
+                connection::Port::new(shared.clone(), index, waiting_max),
+                places.clone(),
+            );
             accepting.spawn(async move {
+                let full = connection::Warning::default();
                 while let Ok(place) = places.clone().acquire_owned().await {
                     let (client, port) = (listener.accept().await, port.clone());
+                    if places.available_permits() == 0 {
+                        full.log(publish.public, "this host has as many connections as it can take, so new ones wait; see its hard limit of open files");
+                    }
                     task::spawn(async move {
-                        port.serve(client).await;
+                        if let Err(error) = port.serve(client).await {
+                            tracing::debug!(%error, "a connection has ended before it was forwarded");
+                        }
                         drop(place);
                     });
                 }
@@ -161,12 +190,16 @@ impl Ports {
         }
     }
 
-    /// Sends new connections to this host's program. The result closes them.
+    /// Sends new connections to this host's program, once [`Ports::prove`] has found that it serves. The result closes them.
     pub(super) fn lead_to_program(
         &self,
         gate: Gate,
         deadline: Option<watch::Receiver<Duration>>,
     ) -> Cut {
+        self.shared.is_checked.send_replace(false);
+        for closed in &self.shared.closed {
+            *closed.lock() = Some("the program is starting".into());
+        }
         let cut = Cut {
             deadline,
             ..Cut::default()
@@ -187,19 +220,18 @@ impl Ports {
     pub(super) async fn drain(&self) {
         self.hold_back();
         let (ports, began) = (&self.shared.ports, time::Instant::now());
-        let is_awaited = |it: &listeners::Listener| {
-            it.queued > 0 && ports.iter().any(|port| is_at(port.local, it.bound))
-        };
-        while began.elapsed() < ACCEPTS_WITHIN && listeners::all().iter().any(is_awaited) {
+        let is_awaited =
+            |it: &sockets::Socket| it.queued > 0 && ports.iter().any(|port| it.takes(port.local));
+        while began.elapsed() < ACCEPTS_WITHIN && sockets::listeners().iter().any(is_awaited) {
             time::sleep(POLL_EVERY).await;
         }
     }
 
     /// Before `run` exits: accepts no more connections, and gives the present ones a moment. Those that wait go to the next holder.
-    pub(super) async fn close(&self, run: &Run<'_>) {
+    pub(super) async fn close(&self, host: &Host) {
         self.accepting.lock().abort_all();
         let (_following, status, began) =
-            (self.follow(run), &self.shared.status, time::Instant::now());
+            (self.follow(host), &self.shared.status, time::Instant::now());
         while status.connections.get() > 0 && began.elapsed() < LINGER
             || status.waiting.get() > 0 && began.elapsed() < NEXT_HOLDER_WITHIN
         {
@@ -207,53 +239,76 @@ impl Ports {
         }
     }
 
-    /// The program's first port, unless it listens there. That is looked up without connecting: a probe might be its only client.
-    pub(super) fn silent_port(&self) -> Option<SocketAddr> {
-        let local = self
-            .shared
-            .ports
-            .first()
-            .filter(|it| is_own(it.local.ip()))?
-            .local;
-        let listens = listeners::all().iter().any(|it| is_at(local, it.bound));
-        (!listens).then_some(local)
+    pub(super) fn is_empty(&self) -> bool {
+        self.shared.ports.is_empty()
+    }
+
+    /// What would keep a program that is started now from serving. The program of the worker `ending` is not in the way.
+    pub(super) async fn find_obstacle(&self, ending: Option<&WorkerRef>) -> Option<String> {
+        let (shared, ending) = (self.shared.clone(), ending.cloned());
+        let find = move || {
+            let listeners = LazyCell::new(sockets::listeners);
+            shared
+                .ports
+                .iter()
+                .find_map(|port| owner::check_free(port, &listeners, ending.as_ref()).err())
+        };
+        task::blocking(find).await
+    }
+
+    /// Lets clients through to the ports at which the program listens, if it `is_checked`. Returns for each port why it does not.
+    pub(super) async fn prove(
+        &self,
+        ownership: &Ownership,
+        is_checked: bool,
+    ) -> Vec<Option<String>> {
+        let (shared, ownership) = (self.shared.clone(), ownership.clone());
+        let prove = move || {
+            let (listeners, mut judged) = (LazyCell::new(sockets::listeners), shared.judged.lock());
+            let ports = shared
+                .ports
+                .iter()
+                .zip(&shared.closed)
+                .map(|(port, closed)| {
+                    let is_doubted = closed.lock().is_some();
+                    judged
+                        .prove(port.local, &listeners, &ownership, is_doubted)
+                        .and(owner::source_for(port))
+                        .err()
+                });
+            ports.collect::<Vec<_>>()
+        };
+        let found = task::blocking(prove).await;
+        for (closed, why) in self.shared.closed.iter().zip(&found) {
+            closed.lock().clone_from(why);
+        }
+        self.shared
+            .is_checked
+            .send_if_modified(|was| std::mem::replace(was, is_checked) != is_checked);
+        found
+    }
+
+    /// Returns when a connection has not reached the program.
+    pub(super) async fn doubted(&self) {
+        self.shared.doubt.notified().await;
     }
 
     /// The addresses at which other hosts reach these ports. `servers` are addresses of the cluster. Blocks on their names.
-    pub(super) fn addresses(
-        &self,
-    ) -> impl FnOnce(Vec<String>) -> io::Result<Vec<String>> + Send + use<> {
-        let (ports, advertised) = (self.shared.ports.clone(), self.advertised.clone());
+    pub(super) fn addresses(&self) -> impl FnOnce(Vec<String>) -> Vec<String> + Send + use<> {
+        let (shared, advertised) = (self.shared.clone(), self.advertised.clone());
         move |servers| {
-            let address = |public: SocketAddr| match &advertised {
-                Some(host) => Ok(format!("{host}:{}", public.port())),
-                None if public.ip().is_unspecified() => Ok(SocketAddr::new(
-                    source_towards(&servers, public)?,
-                    public.port(),
-                )
-                .to_string()),
-                None => Ok(public.to_string()),
+            let sources = LazyCell::new(|| addresses::sources_towards(&servers));
+            let address = |port: &Publish| match addresses::advertise(
+                port.public,
+                advertised.as_deref(),
+                || sources.to_vec(),
+            ) {
+                address if port.has_proxy_header && !address.starts_with(':') => {
+                    format!("{}@{address}", shared.key.0)
+                }
+                address => address,
             };
-            ports.iter().map(|it| address(it.public)).collect()
+            shared.ports.iter().map(address).collect()
         }
     }
-}
-
-/// The address of this host from which one of the `servers` is reached, and at which `public` listens. Loopback is the last choice.
-fn source_towards(servers: &[String], public: SocketAddr) -> io::Result<IpAddr> {
-    // Connecting a datagram socket sends nothing.
-    let source = |server: &String| {
-        let socket = UdpSocket::bind((public.ip(), 0)).ok()?;
-        socket.connect(server).ok()?;
-        Some(socket.local_addr().ok()?.ip().to_canonical())
-    };
-    let found = servers
-        .iter()
-        .filter_map(source)
-        .min_by_key(IpAddr::is_loopback);
-    found.ok_or_else(|| {
-        io::Error::other(format!(
-            "no address of {public} reaches the cluster; name this host with --advertise"
-        ))
-    })
 }

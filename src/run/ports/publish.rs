@@ -5,15 +5,34 @@ use std::{
     str::FromStr,
 };
 
-/// `PUBLIC=LOCAL`, or `PUBLIC=LOCAL,gate=off`.
+/// `PUBLIC=LOCAL`, with options after commas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Publish {
     pub(crate) public: SocketAddr,
     pub(super) local: SocketAddr,
     pub(super) is_gated: bool,
+    pub(super) from: Option<Source>,
+    /// Whether each connection to the program begins with a header of the PROXY protocol.
+    pub(super) has_proxy_header: bool,
+}
+
+/// The address from which the program is connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Loopback,
+    Host,
 }
 
 impl Publish {
+    /// A warning if the program takes every client for a local one, and the user may not know.
+    pub(crate) fn warning(&self) -> Option<String> {
+        (self.local.ip().is_loopback() && self.from.is_none() && !self.has_proxy_header).then(|| format!(
+            "the program sees every client of {} at a loopback address, which many programs trust; \
+             add ,from=host or ,proxy=v2 to --publish, or ,from=loopback to keep it so",
+            self.public
+        ))
+    }
+
     /// Whether a connection to the program's port would arrive at the public port of `other`.
     pub(crate) fn leads_to(&self, other: &Self) -> bool {
         super::is_at(self.local, other.public)
@@ -24,12 +43,28 @@ impl FromStr for Publish {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (ports, is_gated) = match text.split_once(',') {
-            None => (text, true),
-            Some((ports, "gate=on")) => (ports, true),
-            Some((ports, "gate=off")) => (ports, false),
-            Some((_, option)) => return Err(format!("{option:?} is no option; there is gate=off")),
-        };
+        let mut parts = text.split(',');
+        let ports = parts.next().unwrap_or_default();
+        let (mut is_gated, mut from, mut has_proxy_header, mut given) =
+            (true, None, false, Vec::new());
+        for option in parts {
+            match option {
+                "gate=on" | "gate=off" => is_gated = option == "gate=on",
+                "from=host" => from = Some(Source::Host),
+                "from=loopback" => from = Some(Source::Loopback),
+                "proxy=v2" => has_proxy_header = true,
+                _ => {
+                    return Err(format!(
+                        "{option:?} is no option; there are gate=off, from=host, from=loopback and proxy=v2"
+                    ));
+                }
+            }
+            let name = option.split('=').next().unwrap_or_default();
+            if given.contains(&name) {
+                return Err(format!("{name} is given twice"));
+            }
+            given.push(name);
+        }
         let (public, local) = ports
             .split_once('=')
             .ok_or("expected PUBLIC=LOCAL, such as 0.0.0.0:80=127.0.0.1:3000 or 80=3000")?;
@@ -44,6 +79,8 @@ impl FromStr for Publish {
             public: address(public, Ipv4Addr::UNSPECIFIED)?,
             local,
             is_gated,
+            from,
+            has_proxy_header,
         })
     }
 }
@@ -71,6 +108,21 @@ mod tests {
         let parse = |text: &str| text.parse::<Publish>();
         assert_eq!(parse("80=3000"), parse("0.0.0.0:80=127.0.0.1:3000,gate=on"));
         assert!(!parse("[::]:80=localhost:3000,gate=off").unwrap().is_gated);
+        for (options, warns) in [
+            ("gate=off", true),
+            ("from=loopback", false),
+            ("gate=off,from=host", false),
+            ("proxy=v2", false),
+        ] {
+            assert_eq!(
+                parse(&format!("80=3000,{options}"))
+                    .unwrap()
+                    .warning()
+                    .is_some(),
+                warns,
+                "{options}"
+            );
+        }
         for bad in [
             "80",
             "80:3000",
@@ -80,6 +132,8 @@ mod tests {
             "80=70000",
             "80=3000,gate",
             "80=3000,",
+            "80=3000,proxy=v1",
+            "80=3000,from=host,from=loopback",
         ] {
             assert!(parse(bad).is_err(), "{bad}");
         }

@@ -9,9 +9,16 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::Pid;
+use signal_hook::consts::{SIGKILL, SIGQUIT, SIGTERM};
+use tokio::sync::Notify;
+
 use super::{CHECK_EVERY, Supervisor};
 use crate::{
-    client::{ClientError, Effect, Tried, volume::VolumeCopy},
+    client::{
+        ClientError, Effect, Tried,
+        volume::{VolumeCopy, format::Tree},
+    },
     domain::Offset,
     env::{
         sync::Mutex,
@@ -20,13 +27,17 @@ use crate::{
     },
     pb::ProgramStage,
     run::{
-        Event,
+        Event, PendingKill, Ports,
         fuse::Requests,
         gate::Gate,
+        health::{Health, Obstacle, SAY_AFTER},
+        import::Creation,
         lease::{Held, uptime},
         live::{LiveVolume, Volume},
         mount::{self, Mounted},
+        ports::Ownership,
         program::Program,
+        signals::exit_code,
         stall::Stall,
         status::Role,
     },
@@ -39,7 +50,7 @@ const FAILED_STOPS_WITHIN: Duration = Duration::from_secs(2);
 pub(super) enum Ended {
     /// A signal came while there was no program; with the exit code.
     Stopped(u8),
-    /// The program was ended because of its check, and all that it wrote is durable.
+    /// The program could not start, or was ended because of its check, and all that it wrote is durable.
     Unhealthy,
     /// The same for a switchover.
     SwitchedOver,
@@ -61,8 +72,11 @@ impl From<ClientError> for Ended {
 }
 
 /// How the program has ended, if nothing has gone wrong with its files or its lease.
+#[derive(Clone)]
 enum Exit {
     Code(u8),
+    /// `run` has got SIGTERM, and the program has not exited.
+    Terminated,
     Unhealthy(String),
     SwitchedOver,
 }
@@ -81,20 +95,27 @@ impl Supervisor<'_> {
         copy: VolumeCopy,
         held: &Held,
     ) -> Result<(u8, Volume), Ended> {
-        let run = self.run;
+        let (run, host) = (self.run, self.host);
         let volume = self.prepare(copy, held).await?;
+        let kill = run
+            .kill
+            .as_ref()
+            .map(|kill| PendingKill::begin(kill, &self.directory));
+        let kill = kill
+            .transpose()
+            .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
         let serving = self.mount(volume)?;
-        let program = Program::start(run, held, self.hidden.as_deref());
+        let program = Program::start(run, host, held, kill, self.hidden.as_deref());
         let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
         let deadline = run.standby.then(|| held.deadline.clone());
-        let connections = run.ports.lead_to_program(serving.gate.clone(), deadline);
-        run.status
+        let connections = self.ports.lead_to_program(serving.gate.clone(), deadline);
+        host.status
             .set(Role::Holder(serving.gate.clone(), held.deadline.clone()));
-        (run.report)(Event::Ready("running the program"));
-        let mut stall = Stall::new(run, serving.live.mirror());
+        host.status.tell(Event::Ready("running the program"));
+        let mut stall = Stall::new(host, serving.live.mirror());
         let exit = self.serve(&mut program, held, &serving, &mut stall).await;
-        self.stop_serving();
-        run.status.set(Role::Promoting);
+        let was_stable = self.stop_serving();
+        host.status.set(Role::Promoting);
         match exit.is_ok() && program.has_exited() {
             true => connections.soon(),
             false => connections.now(),
@@ -103,12 +124,31 @@ impl Supervisor<'_> {
         let live = serving.live.clone();
         let ((), volume) = futures::join!(program.end(), task::blocking(move || live.stop()));
 
-        let (exit, mut volume) = (exit?, volume.expect("a volume is stopped once"));
+        let mut volume = volume.expect("a volume is stopped once");
+        self.held_in = volume
+            .journal()
+            .affiliation()
+            .cluster()
+            .or(self.held_in.take());
+        let (exit, is_asked) = (exit?, self.is_stopping);
         self.is_stopping |= matches!(exit, Exit::Code(_));
         volume.tidy().ok();
         self.drain(volume.journal().send(), stall).await?;
+        volume.journal().affiliation().update().await;
         match exit {
-            Exit::Code(code) => Ok((code, volume)),
+            Exit::Code(code) if is_asked => Ok((code, volume)),
+            Exit::Code(code) => {
+                let is_service = run.standby || run.check.is_some() || !self.ports.is_empty();
+                match code != 0 || is_service && !was_stable {
+                    true => {
+                        held.report_failure(format!("it has exited with code {code}"))
+                            .await
+                    }
+                    false => held.report_success().await,
+                }
+                Ok((code, volume))
+            }
+            Exit::Terminated => Ok((exit_code(SIGKILL), volume)),
             _ if self.is_stopping => Ok((0, volume)),
             Exit::SwitchedOver => Err(Ended::SwitchedOver),
             Exit::Unhealthy(why) => {
@@ -120,17 +160,23 @@ impl Supervisor<'_> {
 
     /// Promotes the copy, and waits until the program may start.
     async fn prepare(&mut self, copy: VolumeCopy, held: &Held) -> Result<Volume, Ended> {
-        let (run, directory) = (self.run, &self.directory);
+        let (run, host) = (self.run, self.host);
+        let creation = Creation {
+            run,
+            host,
+            directory: &self.directory,
+        };
         let prepare = async {
             self.disk.settled().await;
-            let mut volume = run.promote(directory, copy, held).await?;
+            let mut volume = promote(creation, copy, held).await?;
             if let Some(bytes) = run.max_size.clone() {
                 volume
                     .limit(bytes)
                     .map_err(|e| ClientError::local("measure the files of", &run.dir, e))?;
             }
-            let volume = run.complete(directory, &mut self.seal, volume).await?;
-            held.await_start(run)
+            let volume = creation.complete(&mut self.seal, volume).await?;
+            await_ports(self.ports, held, run.standby).await?;
+            held.await_start(host)
                 .await
                 .then_some(volume)
                 .ok_or(Ended::Fenced)
@@ -143,10 +189,16 @@ impl Supervisor<'_> {
     }
 
     fn mount(&mut self, volume: Volume) -> Result<Serving, ClientError> {
-        let (run, waits) = (self.run, &self.run.status.waits);
-        let gate = Gate::new(volume.journal(), run.sync_timeout, waits.clone());
+        let (run, waits) = (self.run, &self.host.status.waits);
+        let journal = volume.journal().clone();
         let live = LiveVolume::start(volume, run.sync_timeout, waits.clone());
         let live = live.map_err(|e| ClientError::local("serve", &run.dir, e))?;
+        let gate = Gate::new(
+            &journal,
+            live.intake.clone(),
+            run.sync_timeout,
+            waits.clone(),
+        );
         let is_unmounted = Arc::<AtomicBool>::default();
         let requests = Requests {
             live: live.clone(),
@@ -154,8 +206,10 @@ impl Supervisor<'_> {
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
         };
-        let mount = || mount::mount(requests, &run.worker, &self.directory.path);
-        self.mounted = Some(self.seal.for_mounting(mount)?);
+        let mount = || mount::mount(requests, &self.host.worker, &self.directory.path);
+        let (mounted, kernel) = self.seal.for_mounting(mount)?;
+        self.mounted = Some(mounted);
+        live.intake.kernel.get_or_init(|| kernel);
         Ok(Serving {
             live,
             gate,
@@ -163,7 +217,7 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Runs the program until it exits. If its check fails or a switchover is due, asks it to.
+    /// Runs the program until it exits, or has had its time to.
     async fn serve(
         &mut self,
         program: &mut Program,
@@ -171,66 +225,86 @@ impl Supervisor<'_> {
         serving: &Serving,
         stall: &mut Stall<'_>,
     ) -> Result<Exit, Ended> {
-        let run = self.run;
-        let own = program.processes();
-        let mut reason_to_stop = pin!(async {
-            tokio::select! {
-                why = run.watch_program(&serving.gate, &own) => {
-                    run.note(format!("ending the program: {why}"));
-                    (Exit::Unhealthy(why), FAILED_STOPS_WITHIN.min(run.stop.1))
-                }
-                to = held.await_switchover(), if run.standby => {
-                    run.note(format!("stopping the program for a switchover to {to}"));
-                    run.ports.drain().await;
-                    (Exit::SwitchedOver, run.stop.1)
-                }
-            }
-        });
-        let mut stopping = None;
+        let (run, host) = (self.run, self.host);
+        let stop_signal = run.stop_signal.unwrap_or(SIGTERM);
+        let (own, terminated) = (program.processes(), Notify::new());
+        let ownership = Ownership {
+            mount: self.directory.path.clone(),
+            has_engine: run.kill.is_some(),
+        };
+        let health = Health {
+            run,
+            host,
+            ports: self.ports,
+            ownership,
+        };
+        let mut reason_to_stop = pin!(reason_to_stop(
+            &health,
+            held,
+            (&serving.gate, &own),
+            &terminated
+        ));
+        let mut affiliation = pin!(serving.live.affiliation.keep_up_to_date());
+        let (mut stopping, mut is_watched) = (None, true);
         loop {
             let mut exited = None;
             tokio::select! {
                 code = program.wait() => exited = Some(code.ok_or(Ended::Expired)),
                 signal = self.signals.next() => {
                     // Some programs go on after SIGQUIT, as a JVM does.
-                    if signal.asks_to_stop() && signal.number != signal_hook::consts::SIGQUIT {
-                        self.is_stopping = true;
-                        run.status.stop_serving();
+                    let stops = signal.asks_to_stop() && signal.number != SIGQUIT;
+                    let is_orderly = signal.number == SIGTERM && (run.standby || run.stop_signal.is_some());
+                    self.is_stopping |= stops;
+                    if is_orderly && is_watched {
+                        terminated.notify_one();
+                        continue;
+                    }
+                    if stops {
+                        is_watched = false;
+                        host.status.stop_serving();
                     }
                     if !signal.is_typed {
-                        program.signal(signal.number);
+                        program.signal(if is_orderly { stop_signal } else { signal.number });
                     }
                 }
-                (exit, within) = &mut reason_to_stop, if stopping.is_none() && !self.is_stopping => {
+                (exit, within) = &mut reason_to_stop, if is_watched => {
                     self.stop_serving();
-                    program.signal(run.stop.0);
-                    stopping = Some((exit, time::deadline(within)));
+                    program.signal(stop_signal);
+                    (stopping, is_watched) = (Some((exit, time::deadline(within))), false);
                 }
+                never = &mut affiliation => match never {},
                 () = time::sleep(CHECK_EVERY) => stall.check(),
             }
             // This comes before the exit code, which may only be the program's reaction to EIO.
             self.check_turn(held, serving)?;
-            if let Some(code) = exited {
-                let code = code?;
-                return Ok(stopping.map_or(Exit::Code(code), |(exit, _)| exit));
+            match (exited.transpose()?, &stopping) {
+                (None, _) => {}
+                // A service manager knows only the signal that it has sent.
+                (Some(code), Some((Exit::Terminated, _))) if code == exit_code(stop_signal) => {
+                    return Ok(Exit::Code(exit_code(SIGTERM)));
+                }
+                (Some(code), Some((Exit::Terminated, _)) | None) => return Ok(Exit::Code(code)),
+                (Some(_), Some((exit, _))) => return Ok(exit.clone()),
             }
             if run.standby && uptime() >= *held.deadline.borrow() {
                 return Err(Ended::Expired);
             }
             if let Some((exit, _)) = stopping.take_if(|(_, until)| Instant::now() >= *until) {
-                run.note("killing the program, which has not stopped".into());
+                host.note("killing the program, which has not stopped".into());
                 return Ok(exit);
             }
         }
     }
 
-    /// Makes new clients wait, or go elsewhere.
-    fn stop_serving(&mut self) {
-        if *self.run.status.stage.borrow() == ProgramStage::Stable {
+    /// Makes new clients wait, or go elsewhere. Returns whether the program was stable.
+    fn stop_serving(&mut self) -> bool {
+        let was_stable = *self.host.status.stage.borrow() == ProgramStage::Stable;
+        if was_stable {
             self.restarts.reset();
         }
-        self.run.status.stop_serving();
-        self.run.ports.hold_back();
+        self.host.status.stop_serving();
+        self.ports.hold_back();
+        was_stable
     }
 
     /// Fails if the program must not go on.
@@ -246,7 +320,7 @@ impl Supervisor<'_> {
             || !self.mounted.as_ref().is_some_and(Mounted::is_in_place)
         {
             return Err(self
-                .run
+                .host
                 .refuse("its directory was unmounted, so the program was ended")
                 .into());
         }
@@ -271,11 +345,90 @@ impl Supervisor<'_> {
         Err(ClientError::Timeout {
             what: format!(
                 "make the last changes of worker {} durable",
-                self.run.worker
+                self.host.worker
             ),
             after: began.elapsed(),
             tried: Tried(vec![(self.run.dir.display().to_string(), kept.into())]),
             effect: Effect::Unknown,
         })
     }
+}
+
+/// Makes the local copy the worker's volume. If its tables are damaged, restores it first.
+async fn promote(
+    Creation {
+        run,
+        host,
+        directory,
+    }: Creation<'_>,
+    mut copy: VolumeCopy,
+    held: &Held,
+) -> Result<Volume, ClientError> {
+    let mut is_restored = false;
+    loop {
+        let promoted =
+            Box::pin(copy.promote(&|progress| host.status.tell(Event::Restoring(Some(progress)))))
+                .await;
+        host.status.tell(Event::Restoring(None));
+        let (journal, epoch) = promoted?;
+        run.fold.inspect(|options| journal.fold_when(*options));
+        match Volume::load(&directory.volume(), Arc::new(journal)) {
+            Ok(volume) => {
+                held.bind_to(epoch);
+                tracing::info!(worker = %host.worker, %epoch, "took the worker over");
+                return Ok(volume);
+            }
+            Err(error) if std::mem::replace(&mut is_restored, true) => return Err(error),
+            Err(error) => copy.give_up(Tree::damage(&error))?,
+        }
+    }
+}
+
+/// Waits until the program's ports are free. A host that `may_give_way` soon leaves the program to another one.
+async fn await_ports(ports: &Ports, held: &Held, may_give_way: bool) -> Result<(), Ended> {
+    held.await_predecessor().await;
+    let (began, mut obstacle) = (Instant::now(), Obstacle::default());
+    while let Some(why) = ports.find_obstacle(None).await
+        && !held.is_lost()
+    {
+        if may_give_way && began.elapsed() >= SAY_AFTER {
+            held.report_failure(why).await;
+            return Err(Ended::Unhealthy);
+        }
+        obstacle.note(
+            Some(format!("the program is not started yet: {why}")),
+            Duration::ZERO,
+        );
+        time::sleep((began.elapsed() / 5).clamp(CHECK_EVERY, 10 * CHECK_EVERY)).await;
+    }
+    Ok(())
+}
+
+/// Returns when the program is to get the stop signal, with the time that it has to exit.
+async fn reason_to_stop(
+    health: &Health<'_>,
+    held: &Held,
+    (gate, own): (&Gate, &[Pid]),
+    terminated: &Notify,
+) -> (Exit, Duration) {
+    let Health {
+        run, host, ports, ..
+    } = health;
+    let planned = tokio::select! {
+        why = health.watch(gate, own) => {
+            host.note(format!("ending the program: {why}"));
+            return (Exit::Unhealthy(why), FAILED_STOPS_WITHIN.min(run.stop_timeout));
+        }
+        to = held.await_switchover(), if run.standby => {
+            host.note(format!("stopping the program for a switchover to {to}"));
+            (Exit::SwitchedOver, run.stop_timeout)
+        }
+        () = terminated.notified() => {
+            host.status.stop_serving();
+            (Exit::Terminated, run.stop_signal.map_or(Duration::MAX, |_| run.stop_timeout))
+        }
+    };
+    host.status.set_blocked(true);
+    ports.drain().await;
+    planned
 }

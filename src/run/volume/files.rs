@@ -4,6 +4,7 @@ use std::{
     collections::HashMap,
     io,
     num::NonZeroU64,
+    ops::Range,
     os::unix::fs::FileExt,
     path::Path,
     sync::{Arc, atomic::AtomicU64},
@@ -11,11 +12,14 @@ use std::{
 
 use bytes::Bytes;
 use rustix::{
-    fs::{Advice, AtFlags, Mode, OFlags, StatVfs},
+    fs::{Advice, AtFlags, FallocateFlags, Mode, OFlags, StatVfs},
     io::Errno,
 };
 
-use super::{quota::Quota, rewrite::LastWrite};
+use super::{
+    quota::{BLOCK_BYTES, Quota, data_bytes},
+    rewrite::LastWrite,
+};
 use crate::{
     client::volume::{VolumeJournal, format::Slot},
     codec::ops::Op,
@@ -130,15 +134,57 @@ impl<J: Journal> Files<J> {
         paths.into_iter().try_for_each(|path| self.account(&path))
     }
 
-    /// Counts a file anew after a change, if the size is bounded.
-    pub(super) fn account(&mut self, path: &str) -> io::Result<()> {
-        if self.quota.is_some() {
-            let (_, blocks) = self.size(path)?;
-            self.quota
-                .iter_mut()
-                .for_each(|it| it.note(path, blocks * 512));
-        }
+    /// Counts a file anew, if the size is bounded.
+    fn account(&mut self, path: &str) -> io::Result<()> {
+        let Some(quota) = &self.quota else {
+            return Ok(());
+        };
+        let bytes = match self.size(path)?.0 {
+            length if quota.is_sparse(length) => {
+                data_bytes(&*self.file(path)?, 0..length.next_multiple_of(BLOCK_BYTES))
+            }
+            length => length,
+        };
+        self.quota.iter_mut().for_each(|it| it.note(path, bytes));
         Ok(())
+    }
+
+    /// How much more the files count when a range of one is written, and how much of that exceeds their bound.
+    fn growth(&mut self, path: &str, range: Range<u64>) -> io::Result<(u64, u64)> {
+        let file = self.file(path)?;
+        let Some(quota) = &mut self.quota else {
+            return Ok((0, 0));
+        };
+        let growth = quota.growth(path, (&file, file.metadata()?.len()), range);
+        Ok((growth, growth.saturating_sub(quota.free())))
+    }
+
+    /// Makes a change that needs room for a range of a file.
+    fn with_room<T>(
+        &mut self,
+        path: &str,
+        range: Range<u64>,
+        change: impl FnOnce(&mut Self) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let (growth, 0) = self.growth(path, range)? else {
+            return Err(Errno::NOSPC.into());
+        };
+        let changed = change(self)?;
+        self.quota.iter_mut().for_each(|it| it.grow(path, growth));
+        Ok(changed)
+    }
+
+    /// Reserves space on this host's disk.
+    pub(super) fn reserve(&mut self, path: &str, range: Range<u64>) -> io::Result<()> {
+        let (file, at, bytes) = (self.file(path)?, range.start, range.end - range.start);
+        self.with_room(path, range, |_| {
+            Ok(rustix::fs::fallocate(
+                file,
+                FallocateFlags::KEEP_SIZE,
+                at,
+                bytes,
+            )?)
+        })
     }
 
     /// Stops counting a file, unless it is changed again.
@@ -179,24 +225,21 @@ impl<J: Journal> Files<J> {
         }
     }
 
-    /// The part of a write that keeps the files within their bound.
-    pub(super) fn fitting<'a>(
-        &mut self,
-        path: &str,
-        at: u64,
-        data: &'a [u8],
-    ) -> io::Result<&'a [u8]> {
-        let file = self.file(path)?;
-        let Some(quota) = &mut self.quota else {
-            return Ok(data);
-        };
-        match quota.fitting(path, &file, at..at + data.len() as u64) {
-            0 if !data.is_empty() => Err(Errno::NOSPC.into()),
-            bytes => Ok(&data[..usize::try_from(bytes).unwrap_or(data.len())]),
+    /// Writes the part of `data` that keeps the files within their bound.
+    pub(super) fn write_fitting(&mut self, path: &str, at: u64, data: &[u8]) -> io::Result<usize> {
+        let mut end = at + data.len() as u64;
+        if let (_, excess @ 1..) = self.growth(path, at..end)? {
+            end = end
+                .next_multiple_of(BLOCK_BYTES)
+                .checked_sub(excess)
+                .filter(|end| *end > at)
+                .ok_or(Errno::NOSPC)?;
         }
+        let part = &data[..usize::try_from(end - at).unwrap_or(data.len())];
+        self.with_room(path, at..end, |files| files.write(path, at, part))
     }
 
-    pub(super) fn write(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<usize> {
+    fn write(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<usize> {
         let file = self.file(path)?;
         let last = self.replace_last_write(path, LastWrite::default());
         let changed = last.changed(offset, data);
@@ -211,7 +254,6 @@ impl<J: Journal> Files<J> {
             _ => data.len(),
         };
         self.replace_last_write(path, LastWrite::new(offset, &data[..written]));
-        self.account(path)?;
         if let Some(from) = uncached_from(offset, written as u64) {
             let bytes = NonZeroU64::new(BEHIND_BYTES);
             rustix::fs::fadvise(file, from, bytes, Advice::DontNeed).ok();
@@ -222,7 +264,7 @@ impl<J: Journal> Files<J> {
     /// Writes bytes within one page, which the disk takes whole or not at all.
     pub(super) fn write_whole(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<()> {
         match self.write(path, offset, data)? == data.len() {
-            true => Ok(()),
+            true => self.account(path),
             false => Err(Errno::NOSPC.into()),
         }
     }
@@ -237,18 +279,34 @@ impl<J: Journal> Files<J> {
 
     pub(super) fn set_len(&mut self, path: &str, length: u64) -> io::Result<()> {
         let file = self.file(path)?;
-        let (_, blocks) = self.size(path)?;
+        let (before, blocks) = self.size(path)?;
         self.replace_last_write(path, LastWrite::default());
         let op = Op::SetLength {
             path: path.to_owned().into(),
             length,
         };
-        self.journal
-            .record(op, &|| file.set_len(length).map(|()| 0))?;
+        let record = |files: &mut Self| {
+            files
+                .journal
+                .record(op, &|| file.set_len(length).map(|()| 0))
+        };
+        if length > before {
+            let is_sparse = self.quota.as_ref().is_some_and(|it| it.is_sparse(length));
+            return self
+                .with_room(path, 0..if is_sparse { 0 } else { length }, record)
+                .map(drop);
+        }
+        record(self)?;
         if let freed @ 1.. = blocks.saturating_sub(self.size(path)?.1) {
             self.journal.freed(freed * 512);
         }
         self.account(path)
+    }
+
+    /// If its size cannot be read, the removal itself reports that.
+    pub(super) fn announce_removal(&self, path: &str) {
+        self.journal
+            .freed(self.size(path).map_or(0, |(_, blocks)| blocks * 512) + SLOTS_BYTES);
     }
 
     pub(super) fn remove(&mut self, path: &str) -> io::Result<()> {

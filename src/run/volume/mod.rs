@@ -4,6 +4,7 @@
 //! A change is committed by one write. What is left to do after it (freeing a replaced name, removing a nameless inode, writing times)
 //! may fail on a full disk, and is repeated by [`Volume::tidy`].
 
+mod commits;
 mod files;
 mod names;
 mod quota;
@@ -20,7 +21,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{FallocateFlags, SeekFrom, Timespec},
+    fs::{SeekFrom, Timespec},
     io::Errno,
     time::{ClockId, clock_gettime},
 };
@@ -28,7 +29,7 @@ use rustix::{
 use crate::{
     client::{
         ClientError,
-        volume::format::{FORMAT, FORMAT_FILE, Inode, ROOT, Slot, Tree, data_path},
+        volume::format::{FORMAT, FORMAT_FILE, Inode, Name, ROOT, Slot, Tree, data_path},
     },
     env::fs::File,
 };
@@ -75,6 +76,7 @@ pub(super) struct Stat {
 pub(super) struct Volume<J> {
     files: Files<J>,
     tree: Tree,
+    pub(super) commits: commits::Commits,
     /// By inode.
     references: Vec<References>,
     /// Directory and slot of each entry. A listing continues at a slot, whatever was added or removed meanwhile.
@@ -100,6 +102,7 @@ impl<J: Journal> Volume<J> {
                 .map_err(|e| ClientError::local("open", directory, e))?,
             references: vec![References::default(); tree.inodes.len()],
             tree,
+            commits: commits::Commits::default(),
             listing: BTreeSet::new(),
             free_inodes: Vec::new(),
             free_names: Vec::new(),
@@ -132,7 +135,7 @@ impl<J: Journal> Volume<J> {
     pub(super) fn limit(&mut self, bytes_max: Arc<AtomicU64>) -> io::Result<()> {
         let inodes = self.tree.inodes.iter().enumerate();
         let data = inodes.filter_map(|(number, inode)| inode.map(|_| data_path(number)));
-        let tables = [Inode::FILE, crate::client::volume::format::Name::FILE].map(str::to_owned);
+        let tables = [FORMAT_FILE, Inode::FILE, Name::FILE].map(str::to_owned);
         self.files.limit(bytes_max, data.chain(tables))
     }
 
@@ -284,8 +287,7 @@ impl<J: Journal> Volume<J> {
                 allocated => return allocated.map(|()| data.len()),
             }
         }
-        let data = self.files.fitting(&path, at, data)?;
-        let written = self.files.write(&path, at, data)?;
+        let written = self.files.write_fitting(&path, at, data)?;
         self.touch(number, true);
         Ok(written)
     }
@@ -308,9 +310,8 @@ impl<J: Journal> Volume<J> {
     ) -> io::Result<()> {
         let (end, stat) = (check_end(at, bytes)?, self.stat(number)?);
         self.files
-            .check_space(bytes.min(end.saturating_sub(stat.blocks * 512)))?;
-        rustix::fs::fallocate(self.content(number)?, FallocateFlags::KEEP_SIZE, at, bytes)?;
-        self.files.account(&data_path(number))?;
+            .check_disk(bytes.min(end.saturating_sub(stat.blocks * 512)))?;
+        self.files.reserve(&data_path(number), at..end)?;
         if !keep_size && end > stat.bytes {
             self.set_len(number, end)?;
         }
@@ -386,6 +387,7 @@ impl<J: Journal> Volume<J> {
             self.files.remove(&data_path(number))?;
             self.files.write_slot::<Inode>(number, None)?;
             self.tree.inodes[number] = None;
+            self.commits.forget(number);
             self.touched.remove(&number);
             self.free_inodes.extend(self.orphans.pop());
         }

@@ -125,6 +125,23 @@ impl<J: Journal> Volume<J> {
         Ok(())
     }
 
+    /// Whether a thread [commits](super::commits) something by changing the names of an inode. Moving a directory changes those of all
+    /// files in it.
+    pub(in crate::run) fn is_commit(&self, number: usize, thread: u32, is_moved: bool) -> bool {
+        match is_moved && self.tree.inode(number).is_some_and(Inode::is_dir) {
+            true => self.commits.has_synced_any(thread),
+            false => self.commits.has_synced(number, thread),
+        }
+    }
+
+    /// Tells the cluster now what a file without names will free. A full one would else wait for the removal of its content, which comes
+    /// only after the program has got its answer.
+    pub(in crate::run) fn announce_removal(&self, number: usize) {
+        if self.references[number].names == 0 {
+            self.files.announce_removal(&data_path(number));
+        }
+    }
+
     pub(super) fn free_replaced(&mut self) -> io::Result<()> {
         while let Some(&slot) = self.replaced.last() {
             self.files.write_slot::<Name>(slot, None)?;

@@ -1,8 +1,10 @@
-//! `--max-size`: counts the blocks that the files of a volume take on this host.
+//! `--max-size`: counts the size of a volume.
+//!
+//! A file counts with its length, in whole blocks. Unlike the blocks that it takes, that is the same on every host and file system, and
+//! no write within it needs room. Only a file that is longer than the whole limit, and so is meant to be sparse, counts with its data.
 
 use std::{
     collections::HashMap,
-    fs::File,
     ops::Range,
     sync::{
         Arc,
@@ -12,15 +14,15 @@ use std::{
 
 use rustix::fs::{SeekFrom, StatVfs};
 
-use crate::client::volume::format::inode_of;
+use crate::{client::volume::format::inode_of, env::fs::File};
 
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
 
 #[derive(Debug)]
 pub(super) struct Quota {
     bytes_max: Arc<AtomicU64>,
     used: u64,
-    /// What each file took when it was last changed, by its inode. A file system may add blocks of its own later.
+    /// What each file counts, by its inode.
     data: Vec<u64>,
     /// The same for the few other files, by their names.
     tables: HashMap<String, u64>,
@@ -36,8 +38,9 @@ impl Quota {
         }
     }
 
-    /// Notes what a file takes now.
+    /// Notes what a file counts now.
     pub(super) fn note(&mut self, path: &str, bytes: u64) {
+        let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         let before = std::mem::replace(self.taken(path), bytes);
         self.used = self.used + bytes - before;
     }
@@ -54,21 +57,29 @@ impl Quota {
         self.bytes_max.load(Relaxed).saturating_sub(self.used) / BLOCK_BYTES * BLOCK_BYTES
     }
 
-    /// How many bytes of a write fit. Overwriting takes no new blocks, so it works when nothing is free.
-    pub(super) fn fitting(&mut self, path: &str, file: &File, write: Range<u64>) -> u64 {
-        let bytes = write.end - write.start;
-        if bytes <= self.free() {
-            return bytes;
-        }
-        let length = file.metadata().map_or(0, |found| found.len());
+    pub(super) fn is_sparse(&self, length: u64) -> bool {
+        length > self.bytes_max.load(Relaxed)
+    }
+
+    /// How much more a file of this length counts when a range of it is written or reserved.
+    pub(super) fn growth(
+        &mut self,
+        path: &str,
+        (file, length): (&File, u64),
+        range: Range<u64>,
+    ) -> u64 {
+        let blocks =
+            range.start / BLOCK_BYTES * BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES);
         let taken = *self.taken(path);
-        // Reserved blocks count as holes, so a file that has all its blocks is not asked for them.
-        let has_blocks_to = match taken >= length {
-            true => taken,
-            false => rustix::fs::seek(file, SeekFrom::Hole(write.start)).unwrap_or(0),
-        };
-        let has_blocks_to = has_blocks_to.next_multiple_of(BLOCK_BYTES);
-        bytes.min(has_blocks_to.saturating_sub(write.start) + self.free())
+        match self.is_sparse(length.max(range.start)) && taken < length.max(range.start) {
+            true => blocks.end - blocks.start - data_bytes(file, blocks),
+            false => blocks.end.saturating_sub(taken),
+        }
+    }
+
+    pub(super) fn grow(&mut self, path: &str, bytes: u64) {
+        *self.taken(path) += bytes;
+        self.used += bytes;
     }
 
     /// The space of a disk, as far as this bound leaves it to the program.
@@ -81,4 +92,17 @@ impl Quota {
             ..disk
         }
     }
+}
+
+/// The bytes in a range of whole blocks that are not in holes.
+pub(super) fn data_bytes(file: &File, range: Range<u64>) -> u64 {
+    let (mut at, mut bytes) = (range.start, 0);
+    while let Ok(from) = rustix::fs::seek(file, SeekFrom::Data(at))
+        && from < range.end
+    {
+        let hole = rustix::fs::seek(file, SeekFrom::Hole(from)).unwrap_or(range.end);
+        at = hole.next_multiple_of(BLOCK_BYTES).min(range.end);
+        bytes += at - from / BLOCK_BYTES * BLOCK_BYTES;
+    }
+    bytes
 }

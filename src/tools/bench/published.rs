@@ -49,9 +49,8 @@ pub(super) async fn run(
         )?)
     };
     let (scratch, worker) = (Scratch::new(cluster.scratch())?, fresh_worker()?);
-    let server = Server::start().await?;
-    let mut holder = Host::start(cluster, &worker, &scratch.0.join("a"), server.address).await?;
-    started(&mut holder.run).await?;
+    let mut holder = Host::start(cluster, &worker, &scratch.0.join("a")).await?;
+    let server = holder.serve().await?;
 
     let (_haproxy, proxied) = haproxy(&scratch.0, server.address).await?;
     let (own, theirs) = (
@@ -87,8 +86,8 @@ pub(super) async fn run(
         ("FULL, no gate", rates[1]),
     )?;
 
-    let standby = Host::start(cluster, &worker, &scratch.0.join("b"), server.address).await?;
-    let [switchover, loss] = gaps_ms(cluster, &worker, holder, standby).await?;
+    let standby = Host::start(cluster, &worker, &scratch.0.join("b")).await?;
+    let [switchover, loss] = gaps_ms(cluster, &worker, (holder, server), standby).await?;
     show(
         "longest gap in a switchover, ms",
         switchover,
@@ -105,7 +104,7 @@ pub(super) async fn run(
 async fn gaps_ms(
     cluster: &Cluster,
     worker: &WorkerRef,
-    mut holder: Host,
+    (mut holder, server): (Host, Server),
     mut standby: Host,
 ) -> Result<[f64; 2], Failure> {
     caught_up(cluster, worker, &mut standby.run).await?;
@@ -130,13 +129,21 @@ async fn gaps_ms(
         );
         Ok(())
     };
-    let switchover = gap_ms(standby.gated, switchover).await?;
+    let mut servers = Vec::new();
+    let switchover = gap_ms(standby.gated, async {
+        servers.push(futures::try_join!(standby.serve(), switchover)?.0);
+        Ok(())
+    })
+    .await?;
+    drop(server);
     caught_up(cluster, worker, &mut holder.run).await?;
+    let gated = holder.gated;
     let loss = async {
         standby.run.kill().await?;
-        started(&mut holder.run).await
+        servers.push(holder.serve().await?);
+        Ok(())
     };
-    let loss = gap_ms(holder.gated, loss).await?;
+    let loss = gap_ms(gated, loss).await?;
     exit(&mut holder.run).await?;
     Ok([switchover, loss])
 }
@@ -146,32 +153,36 @@ struct Host {
     run: Child,
     gated: SocketAddr,
     open: SocketAddr,
+    server: SocketAddr,
     dir: Scratch,
 }
 
 impl Host {
-    async fn start(
-        cluster: &Cluster,
-        worker: &WorkerRef,
-        dir: &Path,
-        server: SocketAddr,
-    ) -> Result<Self> {
-        let (dir, gated, open) = (
+    async fn start(cluster: &Cluster, worker: &WorkerRef, dir: &Path) -> Result<Self> {
+        let (dir, gated, open, server) = (
             Scratch::new(dir.to_owned())?,
+            free_address().await?,
             free_address().await?,
             free_address().await?,
         );
         let flags = [
-            format!("--publish={gated}={server}"),
-            format!("--publish={open}={server},gate=off"),
+            format!("--publish={gated}={server},from=loopback"),
+            format!("--publish={open}={server},from=loopback,gate=off"),
         ];
         let run = spawn(cluster, worker, &dir, &[&flags[0], &flags[1]])?;
         Ok(Self {
             run,
             gated,
             open,
+            server,
             dir,
         })
+    }
+
+    /// Waits until this host is the holder, and starts its server.
+    async fn serve(&mut self) -> Result<Server> {
+        started(&mut self.run).await?;
+        Server::start(self.server, fs::open(&self.dir.0)?).await
     }
 }
 
@@ -203,16 +214,17 @@ struct Server {
     address: SocketAddr,
     sqlite: Arc<Mutex<Option<Sqlite>>>,
     _accepting: JoinSet<()>,
+    /// `run` forwards clients only to a process that works in its mount.
+    _mount: fs::File,
 }
 
 impl Server {
-    async fn start() -> Result<Self> {
+    async fn start(address: SocketAddr, mount: fs::File) -> Result<Self> {
         let (listener, sqlite) = (
-            net::bind("127.0.0.1:0").await?,
+            net::bind(&address.to_string()).await?,
             Arc::<Mutex<Option<Sqlite>>>::default(),
         );
-        let (address, shared, mut accepting) =
-            (listener.local_addr()?, sqlite.clone(), JoinSet::new());
+        let (shared, mut accepting) = (sqlite.clone(), JoinSet::new());
         accepting.spawn(async move {
             loop {
                 let (mut client, sqlite) = (listener.accept().await, shared.clone());
@@ -237,6 +249,7 @@ impl Server {
             address,
             sqlite,
             _accepting: accepting,
+            _mount: mount,
         })
     }
 }

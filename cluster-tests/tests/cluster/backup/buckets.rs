@@ -286,3 +286,22 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
     }
     site.cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_is_renewed_where_no_object_may_be_replaced() {
+    let Some(site) = site().await else { return };
+    let mut written = std::collections::HashSet::new();
+    site.s3.set_rule(move |line| {
+        match line.starts_with(REMOVE)
+            || line.starts_with("PUT ") && !written.insert(line.to_owned())
+        {
+            true => Fault::Error(403, "RetentionPolicyNotMet"),
+            false => Fault::None,
+        }
+    });
+    // It renews its lock before it writes the manifest.
+    site.done("create").await;
+    site.s3.heal();
+    site.done("verify").await;
+    site.cluster.finish().await;
+}

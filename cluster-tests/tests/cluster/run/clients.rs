@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use super::site::{self, Host, Running, SUBNET, WITHIN, finds};
 
 const STREAMS: &str = "python3 $PROGRAMS/streams.py";
-const SHOP: &str = "python3 $PROGRAMS/shop.py /srv/shop/db";
+pub(super) const SHOP: &str = "python3 $PROGRAMS/shop.py /srv/shop/db";
 
 /// A cluster on a network, with two hosts for the program and one for its clients.
 pub(super) async fn three_hosts() -> Option<(TestCluster, [Host; 3])> {
@@ -23,7 +23,7 @@ pub(super) async fn three_hosts() -> Option<(TestCluster, [Host; 3])> {
 }
 
 /// Waits until a path of `--http-listen` has a status.
-async fn answers(host: &Host, path: &str, status: &str) {
+pub(super) async fn answers(host: &Host, path: &str, status: &str) {
     let ask = format!("curl -so /dev/null -w %{{http_code}} 127.0.0.1:7423{path} || true");
     eventually(path, WITHIN, async || {
         let said = host.sh(&ask).await;
@@ -33,7 +33,7 @@ async fn answers(host: &Host, path: &str, status: &str) {
 }
 
 /// Starts a line on a host, and waits until that is the primary or a standby that is ready.
-async fn start(host: &Host, flags: &str, program: &str) -> Running {
+pub(super) async fn start(host: &Host, flags: &str, program: &str) -> Running {
     let running = host.start(&format!(
         "$RUN --http-listen 0.0.0.0:7423 --publish 80=3000 {flags} -- {program}"
     ));
@@ -112,7 +112,7 @@ async fn a_connection_waits_for_the_program_but_not_for_ever() {
     ));
     run.says("999\n").await;
     a.fails(&format!("curl -sS {public}"), 56, &["reset"]).await;
-    run.says("Connection refused").await;
+    run.says("unanswered: the program does not listen").await;
     let mut waiting = a.start(&format!("curl -v {public}"));
     waiting.says("GET /").await;
     run.go_on();
@@ -298,5 +298,31 @@ async fn haproxy_as_the_manual_configures_it_finds_the_holder() {
     drop(holder);
     haproxy.says("shop/host2 is UP").await;
     assert_eq!(client.sh("curl -fsS 127.0.0.1").await, "ok\ntea");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_standby_forwards_with_few_source_ports_and_beside_a_port_that_fails() {
+    let Some((cluster, [a, b, client])) = three_hosts().await else {
+        return;
+    };
+    for host in [&a, &b] {
+        host.sh("cd /proc/sys/net; echo 40000 40499 > ipv4/ip_local_port_range; echo 1 | tee ipv4/ip_nonlocal_bind ipv6/bindv6only").await;
+    }
+    let flags =
+        "--standby --lease 10s --publish [::]:81=3000,from=host --publish 82=3001,from=loopback";
+    let mut holder = start(&a, flags, &format!("{STREAMS} serve")).await;
+    let _standby = start(&b, flags, &format!("{STREAMS} serve")).await;
+    holder.says("does not listen at 127.0.0.1:3001").await;
+    assert_eq!(holder.said().matches("many programs trust").count(), 1);
+    for (port, seen) in [(80, "127.0.0.1".to_owned()), (81, format!("{SUBNET}.1"))] {
+        assert_eq!(
+            client
+                .sh(&format!("printf p | curl -s telnet://{SUBNET}.2:{port}"))
+                .await,
+            seen
+        );
+    }
+    client.sh(&format!("{STREAMS} churns {SUBNET}.2")).await;
     cluster.finish().await;
 }

@@ -20,10 +20,10 @@ fn flip(file: &str, at: i64) -> String {
 }
 
 /// Thaws a host's disk when the test ends, however that is: its processes could not be killed.
-struct Frozen<'a>(&'a Host);
+pub(super) struct Frozen<'a>(&'a Host);
 
 impl<'a> Frozen<'a> {
-    async fn new(host: &'a Host) -> Self {
+    pub(super) async fn new(host: &'a Host) -> Self {
         host.sh("fsfreeze -f /srv/below").await;
         Self(host)
     }

@@ -3,6 +3,7 @@
 mod clients;
 mod command;
 mod copies;
+mod durable;
 mod file_system;
 mod folds;
 mod moments;
@@ -11,6 +12,7 @@ mod recipes;
 mod restores;
 mod rewinds;
 mod rounds;
+mod serves;
 pub(crate) mod site;
 mod slips;
 mod slow;

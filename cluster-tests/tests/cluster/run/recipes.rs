@@ -9,12 +9,30 @@ use super::{
     clients::three_hosts,
     site::{self, Host, Running, SUBNET, WITHIN},
 };
+use crate::monitoring::is_installed;
 
 const PAGE: &str = include_str!("../../../../src/docs/recipes.md");
+
+const PODMAN: &str = "podman --url unix:///run/engine";
+
+/// Starts podman's service, with all its state in the host's own mounts. Its containers end with it, because they are in its PID namespace.
+async fn start_engine(host: &Host) -> Running {
+    host.sh(r#"for dir in /run /var/lib; do mount -t tmpfs none $dir; done; mount --make-shared /srv; mkdir /srv/root; cd /srv/root; ln -s usr/bin usr/lib usr/lib64 .
+        printf '[containers]\ndefault_ulimits = []\nlog_driver = "k8s-file"\n[engine]\nevents_logger = "file"\n' > /srv/containers.conf"#).await;
+    // crun refuses a host that shows both versions of cgroups, even if it is to use none.
+    host.sh("! mountpoint -q /sys/fs/cgroup/unified || umount /sys/fs/cgroup/unified")
+        .await;
+    let engine = host.start("env CONTAINERS_CONF=/srv/containers.conf unshare --pid --fork --kill-child --mount-proc --propagation slave \
+        podman --runtime crun --cgroup-manager cgroupfs --storage-driver vfs system service --time 0 unix:///run/engine");
+    host.sh("timeout 60 sh -c 'until [ -S /run/engine ]; do sleep 0.1; done'")
+        .await;
+    engine
+}
 
 /// A recipe on two hosts. The first is the holder at the beginning.
 struct Kitchen {
     runs: Vec<Running>,
+    _engines: Vec<Running>,
     hosts: [Host; 3],
     cluster: TestCluster,
     line: String,
@@ -23,7 +41,13 @@ struct Kitchen {
 impl Kitchen {
     /// Runs all blocks of a section but the last on the first host, and then the last on both.
     async fn open(section: &str, edit: fn(&str) -> String) -> Option<Self> {
-        let (cluster, hosts) = three_hosts().await?;
+        let has_program = match section {
+            "etcd" => needs::has_server("etcd"),
+            "A container" => is_installed("podman"),
+            "Mosquitto" | "nginx" | "Prometheus" => is_installed(&section.to_lowercase()),
+            _ => true,
+        };
+        let (cluster, hosts) = Box::pin(has_program.then(three_hosts)?).await?;
         let text = PAGE.split(&format!("\n## {section}\n")).nth(1).unwrap();
         let blocks = text
             .split("\n## ")
@@ -43,12 +67,34 @@ impl Kitchen {
                 echo 'requirepass secret' > /srv/etc/redis.conf
                 echo 'scrape_configs: [{job_name: own, scrape_interval: 100ms, static_configs: [{targets: [127.0.0.1:19090]}]}]' > /srv/etc/prometheus.yml").await;
         }
+        let mut engines = Vec::new();
+        for host in &hosts[..2] {
+            let configuration = text
+                .split("```conf\n")
+                .nth(1)
+                .unwrap_or_default()
+                .split("```")
+                .next()
+                .unwrap();
+            let file = format!(
+                "echo '{}' > /srv/etc/{}.conf",
+                configuration.replace("/etc/shop/", "/srv/etc/"),
+                section.to_lowercase()
+            );
+            match section {
+                "Mosquitto" => drop(host.sh(&format!("{file}; cd /srv/etc; mosquitto_passwd -c -b mosquitto.passwords shop secret; chown mosquitto mosquitto.passwords")).await),
+                "nginx" => drop(host.sh(&format!("{file}; mount -t tmpfs none /var/lib; mkdir /var/lib/nginx")).await),
+                "A container" => engines.push(start_engine(host).await),
+                _ => {}
+            }
+        }
         let line = blocks.pop().unwrap();
         for block in blocks {
             hosts[0].sh(&format!("cd /\n{block}")).await;
         }
         let mut kitchen = Self {
             runs: Vec::new(),
+            _engines: engines,
             hosts,
             cluster,
             line,
@@ -116,21 +162,50 @@ impl Kitchen {
     }
 
     async fn serves(&self, host: usize) {
-        let before = self.answers(host).len();
+        let (before, enough) = (
+            self.answers(host).len(),
+            if self.line.contains("git daemon") {
+                5
+            } else {
+                100
+            },
+        );
         eventually("clients get answers", WITHIN, async || {
-            check(self.answers(host).len() > before + 100, String::new)
+            check(self.answers(host).len() > before + enough, String::new)
         })
         .await;
     }
 
-    /// Under load, loses the holder together with the leader in each round. Returns how many acknowledged ids are missing after the
-    /// first round that loses any.
+    /// Returns how many acknowledged ids are missing.
+    async fn lose_after_an_answer(&self, customers: &str, holder: usize) -> u64 {
+        let (client, standby, pid) = (&self.hosts[2], 1 - holder, self.runs[holder].pid());
+        self.shows("standby", standby).await;
+        client
+            .sh(&format!(
+                "HOLDER={pid} {customers} last {SUBNET}.{}",
+                holder + 1
+            ))
+            .await;
+        self.shows("holder", standby).await;
+        let missing = client
+            .sh(&format!(
+                "WRITES=1 {customers} verify {SUBNET}.{}",
+                standby + 1
+            ))
+            .await;
+        missing.trim().parse().unwrap()
+    }
+
+    /// Under load, loses the holder together with the leader in each round, and at last right after an answer. Returns how many
+    /// acknowledged ids are missing after the first round that loses any.
     async fn rounds(mut self, kind: &str, faults: impl Iterator<Item = usize>) -> u64 {
-        let customers = format!("python3 $PROGRAMS/customers.py {kind}");
+        let customers =
+            format!("env PATH=$DOS_TEST_SERVERS:$PATH python3 $PROGRAMS/customers.py {kind}");
         let load = self.hosts[2].start(&format!("{customers} load {SUBNET}.1 {SUBNET}.2"));
-        let mut missing = 0;
+        let (mut missing, mut last) = (0, 0);
         for (round, fault) in faults.enumerate() {
             let (holder, standby) = (round % 2, 1 - round % 2);
+            last = standby;
             self.shows("standby", standby).await;
             self.serves(standby).await;
             let (leader, before) = (self.cluster.leader().await, self.answers(standby).len());
@@ -175,6 +250,9 @@ impl Kitchen {
             }
         }
         drop(load);
+        if missing == 0 {
+            missing = self.lose_after_an_answer(&customers, last).await;
+        }
         self.runs.clear();
         self.cluster.finish().await;
         missing
@@ -187,7 +265,10 @@ async fn loses_nothing(section: &str, first_fault: usize, edit: fn(&str) -> Stri
     if let Some(kitchen) = Kitchen::open(section, edit).await {
         assert_eq!(
             kitchen
-                .rounds(&section.to_lowercase(), (first_fault..).take(rounds))
+                .rounds(
+                    &section.to_lowercase().replace("a container", "sqlite"),
+                    (first_fault..).take(rounds)
+                )
                 .await,
             0
         );
@@ -222,23 +303,21 @@ async fn postgresql_without_fsync_loses_no_answer_behind_the_gate() {
 #[tokio::test]
 async fn without_the_gate_answers_are_lost() {
     if let Some(kitchen) =
-        Kitchen::open("Redis", |block| block.replace("=16379", "=16379,gate=off")).await
+        Kitchen::open("Redis", |block| ungated(block).replace("always", "no")).await
     {
         assert_ne!(kitchen.rounds("redis", [0; 20].into_iter()).await, 0);
     }
 }
 
 #[tokio::test]
-async fn etcd_keeps_its_keys() {
-    if needs::has_server("etcd")
-        && let Some(kitchen) = Kitchen::open("etcd", str::to_owned).await
-    {
+async fn etcd_passes_its_check_with_authentication() {
+    if let Some(kitchen) = Kitchen::open("etcd", str::to_owned).await {
         let etcdctl = "etcdctl --endpoints $HOST:2379 --dial-timeout 30s --command-timeout 30s";
         assert_eq!(
             kitchen
                 .survives(
-                    &format!("{etcdctl} put order tea"),
-                    &format!("{etcdctl} get order")
+                    &format!("{etcdctl} put order tea; {etcdctl} user add root:secret; {etcdctl} auth enable"),
+                    &format!("{etcdctl} --user root:secret get order")
                 )
                 .await,
             "order\ntea\n"
@@ -247,19 +326,20 @@ async fn etcd_keeps_its_keys() {
 }
 
 #[tokio::test]
-async fn git_keeps_a_push() {
+async fn git_takes_a_push_although_the_last_holder_has_left_a_lock() {
     if let Some(kitchen) = Kitchen::open("git", str::to_owned).await {
+        kitchen.hosts[0]
+            .sh("until touch /srv/git/shop.git/refs/heads/next.lock; do sleep 0.1; done")
+            .await;
         let push = "git init -q work; cd work; git -c user.name=a -c user.email=a@b commit -qm tea --allow-empty; git push -q git://$HOST/shop.git HEAD:refs/heads/main";
-        let clone = "git clone -qb main git://$HOST/shop.git again; git -C again fsck; git -C again log --format=%s";
+        let clone = "git clone -qb main git://$HOST/shop.git again; git -C again fsck; git -C again push -q origin main:next; git -C again log --format=%s";
         assert_eq!(kitchen.survives(push, clone).await, "tea\n");
     }
 }
 
 #[tokio::test]
 async fn prometheus_keeps_the_samples_that_it_has_shown() {
-    if crate::monitoring::is_installed("prometheus")
-        && let Some(kitchen) = Kitchen::open("Prometheus", str::to_owned).await
-    {
+    if let Some(kitchen) = Kitchen::open("Prometheus", str::to_owned).await {
         let samples = "curl -s \"$HOST:9090/api/v1/query?query=up%5B1h%5D\" | jq -c '.data.result[0].values[]'";
         let until_some = |file| {
             format!("until {samples} > {file} && test $(wc -l < {file}) -gt 3; do sleep 0.1; done")
@@ -267,4 +347,138 @@ async fn prometheus_keeps_the_samples_that_it_has_shown() {
         let missing = format!("{}; grep -vxFf after before || true", until_some("after"));
         assert_eq!(kitchen.survives(&until_some("before"), &missing).await, "");
     }
+}
+
+fn ungated(block: &str) -> String {
+    block.replace(",from=host", ",from=host,gate=off")
+}
+
+fn with_remote_write(block: &str) -> String {
+    block.replace(
+        "--config.file",
+        "--web.enable-remote-write-receiver --config.file",
+    )
+}
+
+/// The image is the host's own `/usr`.
+fn with_podman(block: &str) -> String {
+    let image = "--cgroups disabled -v /usr:/usr:ro -v /srv/etc:/app:ro --rootfs /srv/root /usr/bin/python3 /app/shop.py /srv/shop/db";
+    block.replace("docker", PODMAN).replace("shop-image", image)
+}
+
+#[tokio::test]
+async fn sqlite_loses_no_answer_without_the_gate() {
+    loses_nothing("SQLite", 0, |it| {
+        ungated(it).replace("--standby", "--standby --sync-writes '*-wal'")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn redis_with_threads_loses_no_answer_without_the_gate() {
+    loses_nothing("Redis", 0, |it| {
+        ungated(it).replace("--save", "--io-threads 2 --save")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn etcd_loses_no_answer() {
+    loses_nothing("etcd", 1, str::to_owned).await;
+}
+
+#[tokio::test]
+async fn etcd_loses_no_answer_without_the_gate() {
+    loses_nothing("etcd", 0, ungated).await;
+}
+
+#[tokio::test]
+async fn git_loses_no_answer() {
+    loses_nothing("git", 0, str::to_owned).await;
+}
+
+#[tokio::test]
+async fn git_loses_no_answer_without_the_gate() {
+    loses_nothing("git", 0, ungated).await;
+}
+
+#[tokio::test]
+async fn prometheus_loses_no_answer() {
+    loses_nothing("Prometheus", 2, with_remote_write).await;
+}
+
+#[tokio::test]
+async fn prometheus_loses_no_answer_without_the_gate() {
+    loses_nothing("Prometheus", 0, |it| {
+        ungated(&with_remote_write(it)).replace("--standby", "--standby --sync-writes 'wal/*'")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn mosquitto_loses_no_answer() {
+    loses_nothing("Mosquitto", 1, str::to_owned).await;
+}
+
+#[tokio::test]
+async fn mosquitto_loses_no_answer_without_the_gate() {
+    loses_nothing("Mosquitto", 0, ungated).await;
+}
+
+#[tokio::test]
+async fn nginx_loses_no_answer() {
+    loses_nothing("nginx", 2, str::to_owned).await;
+}
+
+#[tokio::test]
+async fn a_container_loses_no_answer() {
+    loses_nothing("A container", 1, with_podman).await;
+}
+
+#[tokio::test]
+async fn a_container_is_gone_before_the_standby_starts_its_own() {
+    let Some(mut kitchen) = Kitchen::open("A container", with_podman).await else {
+        return;
+    };
+    let [a, _, client] = &kitchen.hosts;
+    client.sh(&format!("curl -fsS {SUBNET}.1/up")).await;
+    a.plug(false);
+    kitchen.shows("holder", 1).await;
+    a.fails("curl -sS 127.0.0.1:3000/up", 7, &[]).await;
+    client.sh(&format!("curl -fsS {SUBNET}.2/up")).await;
+    kitchen.runs.clear();
+    kitchen.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn nginx_sees_each_clients_address_and_no_forged_one() {
+    let Some(mut kitchen) = Kitchen::open("nginx", str::to_owned).await else {
+        return;
+    };
+    for (number, host) in (1..).zip(&kitchen.hosts) {
+        host.sh(&format!("ip addr add fd00::{number}/64 dev eth0 nodad"))
+            .await;
+    }
+    let client = &kitchen.hosts[2];
+    for host in [1, 2] {
+        assert_eq!(
+            client
+                .sh(&format!("curl -fsS {SUBNET}.{host}/whoami"))
+                .await,
+            format!("{SUBNET}.3")
+        );
+        assert_eq!(
+            client.sh(&format!("curl -fsS [fd00::{host}]/whoami")).await,
+            "fd00::3"
+        );
+        client
+            .fails(
+                &format!("curl -fsS --haproxy-protocol {SUBNET}.{host}/whoami"),
+                22,
+                &["400"],
+            )
+            .await;
+    }
+    kitchen.runs.clear();
+    kitchen.cluster.finish().await;
 }

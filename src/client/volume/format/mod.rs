@@ -54,6 +54,26 @@ pub(crate) fn is_volume(journal: &JournalName) -> bool {
     journal.as_str() == JOURNAL
 }
 
+/// What has made a volume; `None` until it is complete.
+pub(crate) fn origin_of(volume: &Path) -> Result<Option<String>, ClientError> {
+    let next = "use the version of dos-cluster that wrote it";
+    let format = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?;
+    let origin = format.filter(|text| !text.is_empty()).map(|text| {
+        let origin = text.strip_prefix(FORMAT).map(str::to_owned);
+        origin.ok_or_else(|| {
+            ClientError::unusable(
+                volume,
+                format!(
+                    "its format is {:?}",
+                    text.lines().next().unwrap_or_default()
+                ),
+                next,
+            )
+        })
+    });
+    origin.transpose()
+}
+
 /// The volume in a directory that `run` was given, if it has one.
 pub(crate) fn volume_in(directory: &Path) -> Option<PathBuf> {
     let volume = directory.join(RUN_DIR).join(VOLUME_DIR);
@@ -95,22 +115,7 @@ pub(crate) struct Tree {
 impl Tree {
     /// Reads and checks the tables. A volume may come from anybody who may write the worker.
     pub(crate) fn load(volume: &Path) -> Result<Self, ClientError> {
-        let next = "use the version of dos-cluster that wrote it";
-        let format = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?;
-        let origin = format.filter(|text| !text.is_empty()).map(|text| {
-            let origin = text.strip_prefix(FORMAT).map(str::to_owned);
-            origin.ok_or_else(|| {
-                ClientError::unusable(
-                    volume,
-                    format!(
-                        "its format is {:?}",
-                        text.lines().next().unwrap_or_default()
-                    ),
-                    next,
-                )
-            })
-        });
-        Self::read(volume, origin.transpose()?)
+        Self::read(volume, origin_of(volume)?)
             .map_err(|e| ClientError::local("load the volume", volume, e))
     }
 

@@ -139,7 +139,10 @@ impl Examination<'_> {
         facts.lineage = self.lineage(identity)?;
         let is_intact = trust::is_intact(identity, directory);
         if is_intact {
-            trust::note(directory)?;
+            // One that is in use has that note, which a failed sync may be withdrawing at this moment.
+            if identity.in_use.is_none() {
+                trust::note(directory)?;
+            }
             facts.begins_anew = is_sending && self.found.is_ours
                 || consent::is_given(directory, &self.state())?
                 || is_sending && matches!(facts.lineage, Lineage::Restored | Lineage::RolledBack);

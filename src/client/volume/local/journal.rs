@@ -5,13 +5,17 @@ use std::{
     collections::VecDeque,
     io,
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
+use super::Affiliation;
 use crate::{
     client::{
         Client, ClientError, MirrorHandle,
-        identity::FOLDED_FILE,
+        identity::{FOLDED_FILE, Provenance},
         journaled_dir::{
             FoldOptions, JournaledDir, JournaledDirOptions, Mode,
             open::{COMPARED_BYTES, open},
@@ -97,6 +101,7 @@ pub(super) fn trim(
 #[derive(Debug)]
 pub(crate) struct VolumeJournal {
     dir: JournaledDir,
+    affiliation: Arc<Affiliation>,
     /// The offset after the last change that was applied. Reading it never waits for a change that hangs on the disk.
     end: AtomicU64,
     marks: Mutex<Marks>,
@@ -121,7 +126,16 @@ impl VolumeJournal {
         // Records of two epochs always differ, so the end of a journal tells whose it is.
         dir.local().next_tag = dir.epoch().0 << EPOCH_SHIFT | 1;
         let end = dir.local().journal.length().0.into();
+        let affiliation = Arc::new(Affiliation {
+            client: client.clone(),
+            journal: worker.journal(journal_name()),
+            epoch: dir.epoch(),
+            mirror: dir.handle.clone(),
+            directory: Mutex::new(Some(directory.to_owned())),
+            cluster: Mutex::new(Provenance::read(directory)?.cluster),
+        });
         Ok(Self {
+            affiliation,
             dir,
             end,
             marks: Mutex::default(),
@@ -132,6 +146,10 @@ impl VolumeJournal {
     /// As [`JournaledDir::fold_when`].
     pub(crate) fn fold_when(&self, options: FoldOptions) {
         self.dir.fold_when(options);
+    }
+
+    pub(crate) fn affiliation(&self) -> &Arc<Affiliation> {
+        &self.affiliation
     }
 
     pub(crate) fn mirror(&self) -> &MirrorHandle {
@@ -260,6 +278,7 @@ impl VolumeJournal {
 
     /// As [`JournaledDir::close`]. Only when all is durable: a closed volume that differs from the cluster is never replaced.
     pub(crate) async fn close(self) -> Result<(), ClientError> {
+        *self.affiliation.directory.lock() = None;
         self.dir.close().await
     }
 }

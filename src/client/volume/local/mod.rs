@@ -4,9 +4,10 @@
 //! examine   gathers the facts about a copy         verdict   decides what becomes of it
 //! trust     whether its unsynced pages are there   consent   the operator's leave to replace the cluster's files
 //! replica   follows the cluster                    verify    compares all its bytes with the cluster's
-//! journal   writes it
+//! journal   writes it                              affiliation   notes its cluster meanwhile
 //! ```
 
+mod affiliation;
 mod consent;
 mod examine;
 mod journal;
@@ -33,6 +34,7 @@ use crate::{
     env::fs,
     pb::CopyPosition,
 };
+pub(crate) use affiliation::Affiliation;
 pub(crate) use examine::Examined;
 pub(crate) use journal::VolumeJournal;
 use replica::Replica;
@@ -94,7 +96,10 @@ impl LocalVolume {
         }
         settle(directory, local, scan, Offset::ZERO, &identity)?;
         small_file::write_unsynced(&directory.join(PARKED_FILE), &[])?;
-        sync_tree(directory).map_err(|(path, e)| ClientError::local("sync", path, e))?;
+        if let Err((path, error)) = sync_tree(directory) {
+            trust::withdraw(directory)?;
+            return Err(ClientError::local("sync", path, error));
+        }
         identity.in_use = None;
         identity.write_with(directory, &Provenance::read(directory)?)
     }

@@ -1,0 +1,156 @@
+//! `--kill-command`: ends a program that is no descendant of the guard, such as a container of an engine.
+//!
+//! From before the program's start until the command has succeeded, a file in `DIR/.dos` is not empty. The guard, `run`, or the next
+//! `run` finishes that work, whichever is alive. Each start has a new file and each attempt locks it, so a late attempt never hits a
+//! later program.
+
+use std::{ffi::OsString, io, os::unix::fs::MetadataExt, path::Path, time::Duration};
+
+use super::{directory::Directory, shell};
+use crate::{
+    client::retry::Backoff,
+    env::{
+        fs::{self, File, Locked},
+        task, time,
+    },
+};
+
+const FILE: &str = "kill-pending";
+/// The shortest and the longest pause between two attempts.
+const REPEAT_AFTER: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
+const WARN_EVERY: Duration = Duration::from_secs(60);
+/// Programs that have a service start their containers.
+const ENGINE_CLIENTS: [&str; 7] = [
+    "ctr",
+    "docker",
+    "docker-compose",
+    "nerdctl",
+    "podman",
+    "podman-compose",
+    "podman-remote",
+];
+
+/// The options that begin with `--kill`.
+#[derive(Debug, Clone)]
+pub(crate) struct KillCommand {
+    pub(crate) command: String,
+    pub(crate) timeout: Duration,
+}
+
+/// The duty to run the command for one start of the program.
+#[derive(Debug)]
+pub(crate) struct PendingKill {
+    kill: KillCommand,
+    pub(super) file: File,
+}
+
+impl PendingKill {
+    /// Notes that the program is about to start.
+    pub(super) fn begin(kill: &KillCommand, directory: &Directory) -> io::Result<Self> {
+        let path = directory.own().join(FILE);
+        fs::unless_missing(fs::remove_file(&path))?;
+        let pending = Self::open(kill, &path)?;
+        // A length needs no space. It is synced because an engine keeps its containers through a reboot.
+        pending.file.set_len(1)?;
+        pending.file.sync_all()?;
+        Ok(pending)
+    }
+
+    /// That of the last start in this directory, if there was one.
+    pub(super) fn find(kill: &KillCommand, directory: &Directory) -> io::Result<Option<Self>> {
+        let path = directory.own().join(FILE);
+        fs::exists(&path)?
+            .then(|| Self::open(kill, &path))
+            .transpose()
+    }
+
+    pub(crate) fn open(kill: &KillCommand, path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            kill: kill.clone(),
+            file: fs::open_or_create(path)?,
+        })
+    }
+
+    /// Repeats the command until it has succeeded here or elsewhere, or until the caller `gives_up` after a failure.
+    pub(super) async fn complete(&self, gives_up: impl Fn() -> bool, warn: &dyn Fn(&str)) {
+        let (mut pauses, mut warn_at) = (
+            Backoff::new(REPEAT_AFTER.0, REPEAT_AFTER.1),
+            time::Instant::now(),
+        );
+        while let Err(why) = self.attempt().await
+            && !gives_up()
+        {
+            if time::Instant::now() >= warn_at {
+                warn(&format!(
+                    "--kill-command has failed ({why}), so the program may still run here; repeating it until it exits with 0"
+                ));
+                warn_at = time::deadline(WARN_EVERY);
+            }
+            time::sleep(pauses.pause()).await;
+        }
+    }
+
+    async fn attempt(&self) -> io::Result<()> {
+        let file = Locked(self.file.try_clone()?);
+        if !fs::lock_exclusive(&file.0)? {
+            return Err(io::Error::other("an earlier attempt has not ended"));
+        }
+        // A disk that has failed must not keep the command from being run.
+        if file.0.metadata().is_ok_and(|it| it.len() == 0) {
+            return Ok(());
+        }
+        shell::run(&self.kill.command, self.kill.timeout)
+            .await
+            .map_err(io::Error::other)?;
+        if let Err(error) = task::blocking(move || file.0.set_len(0)).await {
+            tracing::warn!(%error, "--kill-command has succeeded, but will be run again");
+        }
+        Ok(())
+    }
+
+    /// Whether the directory was removed. A `run` in a new one knows nothing of this duty.
+    pub(super) fn is_removed(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.nlink() == 0)
+    }
+}
+
+pub(super) fn is_engine_client(name: &str) -> bool {
+    ENGINE_CLIENTS.contains(&name)
+}
+
+/// The client of an engine that a command line starts, also through `sudo` or `sh -c`.
+pub(super) fn engine_client_in(command: &[OsString]) -> Option<&str> {
+    let words = command
+        .iter()
+        .filter_map(|it| it.to_str())
+        .flat_map(str::split_whitespace);
+    let mut names = words.filter_map(|word| word.rsplit('/').next());
+    let client = names.find(|name| is_engine_client(name))?;
+    names
+        .any(|verb| ["run", "start", "up"].contains(&verb))
+        .then_some(client)
+}
+
+pub(super) fn warn_of_engine(client: &str) {
+    tracing::warn!(
+        "ending {client} may not end its container, which could then run on two hosts; add --kill-command '{client} rm -f NAME'"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_engines_client_is_found_behind_wrappers_but_not_in_a_path() {
+        for (command, client) in [
+            ("/usr/bin/docker,run,shop", Some("docker")),
+            ("sudo,podman,--url,unix:///run/p,run,shop", Some("podman")),
+            ("sh,-c,cd /etc && exec docker compose up", Some("docker")),
+            ("registry,--root,/srv/docker", None),
+        ] {
+            let command: Vec<_> = command.split(',').map(OsString::from).collect();
+            assert_eq!(engine_client_in(&command), client);
+        }
+    }
+}
