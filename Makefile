@@ -57,7 +57,8 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
-PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record
+PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record \
+	thaws-without-lease
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 # Every target with a plain name is a command, not a file.
@@ -200,9 +201,9 @@ api-check: packages $(SEMVER_CHECKS) $(RELEASED_API)
 	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. Then the
-# recipes lose theirs under load. As root.
+# recipes lose theirs under load, and PostgreSQL its servers. As root.
 soak: build runner programs
-	DOS_TEST_ROUNDS=$(ROUNDS) $(SOAK) run::rounds loses_no_answer
+	DOS_TEST_ROUNDS=$(ROUNDS) $(SOAK) run::rounds loses_no_answer keeps_an_open_transaction
 
 monitoring-check: $(PROMETHEUS)
 	$(LIMITED) $(PROMETHEUS)/promtool test rules cluster-tests/monitoring/alerts-test.yml
@@ -221,7 +222,7 @@ csi-program: packages
 KUBERNETES_PROGRAM = $(CARGO_TARGET_DIR)/debug/dos-cluster
 kubernetes-test: KUBERNETES_STORIES = failover
 # The same with ten rounds, and all other stories.
-kubernetes-soak: KUBERNETES_STORIES = volumes outages servers ipv6 containers many failover
+kubernetes-soak: KUBERNETES_STORIES = volumes outages neighbours servers ipv6 containers many failover
 kubernetes-soak: export DOS_TEST_ROUNDS = 10
 kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/installed
 	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(KUBERNETES_PROGRAM) $(CARGO_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)

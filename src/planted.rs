@@ -25,6 +25,9 @@ pub(crate) enum Bug {
     /// The gate of `run` lets an answer pass before the cluster has the data.
     #[cfg(feature = "cli")]
     GateOpensEarly,
+    /// The guard of `run` thaws a program whose lease was not renewed.
+    #[cfg(feature = "cli")]
+    ThawsWithoutLease,
 }
 
 /// Whether this process has the bug.
@@ -50,6 +53,8 @@ pub(crate) fn has(bug: Bug) -> bool {
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
             #[cfg(feature = "cli")]
             "gate-opens-early" => Bug::GateOpensEarly,
+            #[cfg(feature = "cli")]
+            "thaws-without-lease" => Bug::ThawsWithoutLease,
             _ => panic!("there is no planted bug {name:?}"),
         };
         tracing::warn!(?bug, "this process breaks a promise on purpose");

@@ -349,3 +349,16 @@ tests:
             exp_annotations:
               summary: "The certificate of n1 needs renewal"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates
+  - interval: 1m
+    input_series:
+      - { series: 'dos_client_certificates_due{job="dos", instance="n1"}', values: 0x60 1x60 }
+      - { series: 'dos_client_certificates_due{job="dos", instance="n2"}', values: 0x60 1x60 }
+    alert_rule_test:
+      - { alertname: DosClientCertificateExpires, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosClientCertificateExpires
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos, severity: warning }
+            exp_annotations:
+              summary: "The certificate of a client needs renewal"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates

@@ -171,6 +171,13 @@ groups:
         annotations:
           summary: "No backup of the last eight days was restored as a test"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-newest-backup-is-old
+      - alert: DosClientCertificateExpires
+        expr: max by (job) (dos_client_certificates_due) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of a client needs renewal"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates
       - alert: DosCertificateExpires
         # A server of an earlier release has only the second metric.
         expr: (dos_certificate_renew_timestamp_seconds or dos_certificate_expiry_timestamp_seconds - 30 * 86400) - time() < 0

@@ -38,7 +38,7 @@ pub struct BackupFileReader {
     parts: Streaming<pb::BackupPart>,
     what: String,
     address: String,
-    _place: Place,
+    place: Place,
 }
 
 /// What arrives next.
@@ -165,7 +165,7 @@ impl Client {
                 parts,
                 what,
                 address: source.address.clone(),
-                _place: place,
+                place,
             }),
             Err(failure) => Err(failure.into_error_at(&what, &source.address, SILENCE_MAX)),
         }
@@ -197,18 +197,23 @@ impl BackupFileReader {
     /// # Errors
     /// As any call at one node; `Verification` for a part that was damaged on the way.
     pub async fn next(&mut self) -> Result<Option<BackupPart>, ClientError> {
-        let part = match time::timeout(SILENCE_MAX, self.parts.next()).await {
-            Ok(None) => return Ok(None),
-            Ok(Some(Ok(part))) if part.same => return Ok(Some(BackupPart::Same)),
-            Ok(Some(Ok(part))) if crc32c::crc32c(&part.data) == part.crc32c => {
+        let part = match self
+            .place
+            .traffic
+            .unless_silent(SILENCE_MAX, self.parts.next())
+            .await
+        {
+            Some(None) => return Ok(None),
+            Some(Some(Ok(part))) if part.same => return Ok(Some(BackupPart::Same)),
+            Some(Some(Ok(part))) if crc32c::crc32c(&part.data) == part.crc32c => {
                 return Ok(Some(BackupPart::Data(part.data)));
             }
-            Ok(Some(Ok(_))) => {
+            Some(Some(Ok(_))) => {
                 let why = "a part was damaged on the way";
                 Failure::new(FailureKind::Damaged, Effect::None, why)
             }
-            Ok(Some(Err(status))) => failure(&status),
-            Err(_) => Failure::timeout(SILENCE_MAX),
+            Some(Some(Err(status))) => failure(&status),
+            None => Failure::timeout(SILENCE_MAX),
         };
         Err(part.into_error_at(&self.what, &self.address, SILENCE_MAX))
     }

@@ -82,6 +82,8 @@ struct Attempts {
     /// Whether some attempt may have been carried out.
     effect: Effect,
     worst: Option<Failure>,
+    /// Whether an attempt of this round has timed out.
+    is_slow: bool,
 }
 
 impl Client {
@@ -129,6 +131,7 @@ impl Client {
         let mut queue = Vec::new();
         loop {
             if queue.is_empty() {
+                attempts.begin_round();
                 queue = self.candidates(&attempts.plan).await;
                 queue.reverse();
             }
@@ -197,8 +200,9 @@ impl Client {
                 return;
             }
             FailureKind::OtherCluster => self.choice().doubt(),
-            // The connection may hang, or be older than the certificate, so the next attempt opens a new one.
-            FailureKind::Timeout | FailureKind::Denied => self.connections().forget(address),
+            FailureKind::Timeout => self.connections().replace_silent(address),
+            // The connection may be older than the certificate.
+            FailureKind::Denied => self.connections().forget(address),
             _ => {}
         }
         self.directory().failed(address, Instant::now());
@@ -219,9 +223,15 @@ impl Client {
             return plan.only.clone();
         }
         let lacks_leader = plan.only.is_empty() && self.directory().leader().is_none();
-        if lacks_leader || !self.choice().is_settled() {
-            self.refresh().await;
-        } else {
+        // Servers that are too slow for a survey that somebody waits for get more time in the background.
+        let is_known = !lacks_leader && self.choice().is_settled();
+        if is_known
+            || self
+                .refresh()
+                .await
+                .iter()
+                .all(|(_, answer)| answer.is_err())
+        {
             self.keep_up();
         }
         let mut nodes = match plan.only.is_empty() {
@@ -260,6 +270,14 @@ impl Attempts {
             tried: Tried::default(),
             effect: Effect::None,
             worst: None,
+            is_slow: false,
+        }
+    }
+
+    /// If a node has not answered in time, each gets twice as long in the next round.
+    fn begin_round(&mut self) {
+        if std::mem::take(&mut self.is_slow) {
+            self.plan.attempt_timeout = self.plan.attempt_timeout.saturating_mul(2);
         }
     }
 
@@ -270,6 +288,7 @@ impl Attempts {
     /// Records a failed attempt; returns whether another one may follow.
     fn note(&mut self, address: &str, failure: Failure) -> bool {
         self.tried.record(address, &failure.reason);
+        self.is_slow |= failure.kind == FailureKind::Timeout;
         let may_retry = failure.may_retry(self.plan.repeatable);
         // A refusal decided by the cluster is final, whatever other nodes say.
         let decided = matches!(failure.kind, FailureKind::Rejected(_));

@@ -13,9 +13,10 @@ use tonic::{service::interceptor::InterceptedService, transport::Channel};
 use super::{
     ClientError,
     choice::{Choice, Guard},
+    retry::Backoff,
 };
 use crate::env::{
-    net::{CONNECTION_WINDOW_BYTES, ChannelOptions, Dialer, STREAM_WINDOW_BYTES},
+    net::{CONNECTION_WINDOW_BYTES, ChannelOptions, Dialer, STREAM_WINDOW_BYTES, Traffic},
     sync::Mutex,
     task, time,
 };
@@ -28,6 +29,10 @@ const STREAMS_MAX: usize = (CONNECTION_WINDOW_BYTES / STREAM_WINDOW_BYTES) as us
 const BULK_MAX: usize = 16;
 /// How often unused bulk connections are closed.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
+/// The bounds of the silence after which a timeout replaces a connection: the first one, and at most. Servers ping each second.
+const HANGS_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(8));
+/// A connection that has lasted so long counts as the first again.
+const SETTLED_AFTER: Duration = Duration::from_secs(30);
 
 /// A channel whose calls reach no other cluster than the chosen one.
 pub(super) type Guarded = InterceptedService<Channel, Guard>;
@@ -40,8 +45,20 @@ pub(super) struct Connections {
     pub(super) dialer: Dialer,
     /// If set, all addresses lead here, and nothing is dialled.
     pub(super) only: OnceLock<Channel>,
-    calls: Mutex<BTreeMap<String, Channel>>,
+    calls: Mutex<BTreeMap<String, CallConnection>>,
     bulk: Arc<Mutex<Bulk>>,
+    /// The serial number of the certificate with which they were made.
+    serial: Mutex<Option<String>>,
+}
+
+#[derive(Debug)]
+struct CallConnection {
+    channel: Channel,
+    traffic: Traffic,
+    opened_at: time::Instant,
+    /// After this silence a timeout replaces it. Each replacement gets the next of `silences`.
+    silence: Duration,
+    silences: Backoff,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +72,7 @@ struct Bulk {
 struct BulkConnection {
     channel: Channel,
     /// Shared with each stream on the connection.
-    place: Arc<()>,
+    place: Arc<Traffic>,
     is_used: bool,
 }
 
@@ -75,7 +92,15 @@ pub(super) struct BulkChannel {
 /// A stream's place on a bulk connection.
 #[derive(Debug)]
 pub(super) struct Place {
-    _taken: Arc<()>,
+    /// That of all streams on the connection.
+    pub(super) traffic: Arc<Traffic>,
+}
+
+impl Place {
+    /// Whether other streams are on the connection, behind whose data this one's answers may wait.
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.traffic) > 2
+    }
 }
 
 impl Connections {
@@ -87,6 +112,7 @@ impl Connections {
             choice: Choice::default(),
             calls: Mutex::default(),
             bulk: Arc::default(),
+            serial: Mutex::default(),
         }
     }
 
@@ -104,17 +130,42 @@ impl Connections {
     }
 
     fn shared(&self, address: &str) -> Result<Channel, ClientError> {
-        if let Some(channel) = self.calls.lock().get(address) {
-            return Ok(channel.clone());
+        if let Some(known) = self.calls.lock().get(address) {
+            return Ok(known.channel.clone());
         }
-        let channel = self.open(address)?;
+        let opened = self.open_for_calls(address, Backoff::new(HANGS_AFTER.0, HANGS_AFTER.1))?;
+        let channel = opened.channel.clone();
         let mut calls = self.calls.lock();
         if calls.len() >= NODES_MAX {
             // Whoever is using the channel keeps it; the next use connects again.
             calls.pop_first();
         }
-        calls.insert(address.to_owned(), channel.clone());
+        calls.insert(address.to_owned(), opened);
         Ok(channel)
+    }
+
+    fn open_for_calls(
+        &self,
+        address: &str,
+        mut silences: Backoff,
+    ) -> Result<CallConnection, ClientError> {
+        let traffic = Traffic::default();
+        Ok(CallConnection {
+            channel: self.open(address, &traffic)?,
+            traffic,
+            opened_at: time::Instant::now(),
+            silence: silences.pause(),
+            silences,
+        })
+    }
+
+    /// The traffic of the connection for calls to `address`.
+    pub(super) fn traffic(&self, address: &str) -> Traffic {
+        self.calls
+            .lock()
+            .get(address)
+            .map(|it| it.traffic.clone())
+            .unwrap_or_default()
     }
 
     /// A channel to `address` for one stream that carries much, and may be read slowly.
@@ -123,9 +174,10 @@ impl Connections {
         let open = bulk.open.entry(address.to_owned()).or_default();
         let has_room = open.iter().any(|one| one.streams() < STREAMS_MAX);
         if !has_room && open.len() < BULK_MAX {
+            let place = Arc::default();
             open.push(BulkConnection {
-                channel: self.open(address)?,
-                place: Arc::default(),
+                channel: self.open(address, &place)?,
+                place,
                 is_used: true,
             });
         }
@@ -138,7 +190,7 @@ impl Connections {
         let taken = BulkChannel {
             channel: Guarded::new(chosen.channel.clone(), self.choice.guard(address)),
             place: Place {
-                _taken: chosen.place.clone(),
+                traffic: chosen.place.clone(),
             },
         };
         if !mem::replace(&mut bulk.is_swept, true) {
@@ -147,18 +199,54 @@ impl Connections {
         Ok(taken)
     }
 
-    /// Forgets the connections to `address`, which may hang. Whoever is using one keeps it.
+    /// After a timeout: replaces the connections to `address` that may hang. A server that is only slow must not get a handshake for
+    /// each call, so each new connection may be silent for longer than the last.
+    pub(super) fn replace_silent(&self, address: &str) {
+        let mut silence = HANGS_AFTER.0;
+        if let Some(known) = self.calls.lock().get_mut(address) {
+            if known.opened_at.elapsed() > SETTLED_AFTER {
+                known.silences.reset();
+                known.silence = known.silences.pause();
+            }
+            silence = known.silence;
+            if known.traffic.silent_for() >= silence
+                && let Ok(opened) = self.open_for_calls(address, known.silences.clone())
+            {
+                *known = opened;
+            }
+        }
+        if let Some(open) = self.bulk.lock().open.get_mut(address) {
+            open.retain(|it| it.place.silent_for() < silence);
+        }
+    }
+
+    /// Has calls connect anew if the certificate was renewed, so that the servers stop warning of its end.
+    pub(super) async fn follow_certificate(&self) {
+        if let Some(credentials) = &self.dialer.credentials {
+            let newest = credentials.newest_serial().await;
+            if self
+                .serial
+                .lock()
+                .replace(newest.clone())
+                .is_some_and(|it| it != newest)
+            {
+                self.calls.lock().clear();
+            }
+        }
+    }
+
+    /// Forgets the connections to `address`. Whoever is using one keeps it.
     pub(super) fn forget(&self, address: &str) {
         self.calls.lock().remove(address);
         self.bulk.lock().open.remove(address);
     }
 
-    fn open(&self, address: &str) -> Result<Channel, ClientError> {
+    fn open(&self, address: &str, traffic: &Traffic) -> Result<Channel, ClientError> {
         if let Some(channel) = self.only.get() {
             return Ok(channel.clone());
         }
         self.dialer
-            .channel(address, self.options)
+            .counted_channel(address, self.options, traffic.clone())
             .map_err(|e| ClientError::BadRequest {
                 what: format!("use endpoint {address:?}"),
                 why: e.to_string(),

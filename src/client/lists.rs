@@ -15,7 +15,7 @@ use super::{
 use crate::{
     codec::wire,
     domain::{Endpoint, JobName, WorkerRef},
-    env::time::{self, Instant},
+    env::time::Instant,
     pb::{
         self, checkpoints_client::CheckpointsClient, jobs_client::JobsClient,
         journals_client::JournalsClient, workers_client::WorkersClient,
@@ -185,17 +185,20 @@ impl Client {
             ..plan
         };
         loop {
-            let ((mut parts, _place), node) = self.call(plan.clone(), &open).await?;
-            let mut all = None;
+            let ((mut parts, place), node) = self.call(plan.clone(), &open).await?;
+            let (mut all, traffic) = (None, place.map(|it| it.traffic).unwrap_or_default());
             let failure = loop {
-                match time::timeout(plan.attempt_timeout, parts.next()).await {
-                    Ok(Some(Ok(part))) => match &mut all {
+                match traffic
+                    .unless_silent(plan.attempt_timeout, parts.next())
+                    .await
+                {
+                    Some(Some(Ok(part))) => match &mut all {
                         None => all = Some(part),
                         Some(all) => join(all, part),
                     },
-                    Ok(None) => return Ok((all.unwrap_or_default(), node)),
-                    Ok(Some(Err(status))) => break Failure::of(&status),
-                    Err(_) => break Failure::timeout(plan.attempt_timeout),
+                    Some(None) => return Ok((all.unwrap_or_default(), node)),
+                    Some(Some(Err(status))) => break Failure::of(&status),
+                    None => break Failure::timeout(plan.attempt_timeout),
                 }
             };
             self.note_failure(&node, &failure);

@@ -35,7 +35,7 @@ pub(crate) mod history;
 mod identity;
 mod journaled_dir;
 mod leader;
-
+pub(crate) mod lease;
 mod lists;
 mod local_journal;
 mod mirror;
@@ -72,6 +72,7 @@ pub use identity::{IDENTITY_FILE, WorkerIdentity};
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
 
 pub use leader::DEFAULT_PORT;
+pub use lease::Silences;
 pub use lists::ListedEndpoints;
 #[cfg(feature = "cli")]
 pub use mirror::dir as mirror_dir;
@@ -136,6 +137,8 @@ struct ClientInner {
     directory: Mutex<Directory>,
     connections: Connections,
     look: tokio::sync::Mutex<Look>,
+    /// How long the last two hedged calls have taken.
+    hedged_took: Mutex<[Duration; 2]>,
 }
 
 impl fmt::Debug for Client {
@@ -210,6 +213,7 @@ impl Client {
             directory: Mutex::new(Directory::new(endpoints)),
             connections,
             look: tokio::sync::Mutex::default(),
+            hedged_took: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),

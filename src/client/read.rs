@@ -68,7 +68,7 @@ pub(super) struct NodeRead {
     pub(super) to: Offset,
     /// How long the node may be silent.
     silence: Duration,
-    _place: Place,
+    place: Place,
 }
 
 impl NodeRead {
@@ -91,14 +91,23 @@ impl NodeRead {
             floor: Some(range.floor.into()),
         };
         let mut request = client.request(request);
-        request.set_timeout(wait.limit); // of the first answer: for the node to know
-        let open = async {
+        // The node should know how long its first answer may take. But that also ends a call whose answer waits on a slow line.
+        if !place.is_shared() {
+            request.set_timeout(wait.limit);
+        }
+        let mut open = Box::pin(async {
             let answers = stub!(JournalsClient, channel).read(request).await;
             let mut answers = answers.map_err(|s| Failure::of(&s))?.into_inner();
             let first = answers.next().await;
             Ok::<_, Failure>((first.transpose().map_err(|s| Failure::of(&s))?, answers))
+        });
+        let (first, answers) = loop {
+            let before = place.traffic.received();
+            match client.answer_of(address, wait, &mut open).await {
+                Err(_) if place.traffic.has_received_since(before) => {}
+                answer => break answer??,
+            }
         };
-        let (first, answers) = client.answer_of(address, wait, open).await??;
         use pb::read_response::Response;
         let Some(Response::Header(header)) = first.and_then(|answer| answer.response) else {
             return Err(Failure::bad_answer(
@@ -115,15 +124,18 @@ impl NodeRead {
             to,
             header,
             silence,
-            _place: place,
+            place,
         })
     }
 
     /// Returns the next piece, verified and in order; `None` at the end of the range.
     pub(super) async fn next(&mut self) -> Result<Option<(Offset, Bytes)>, Failure> {
-        let answer = time::timeout(self.silence, self.answers.next())
+        let answer = self
+            .place
+            .traffic
+            .unless_silent(self.silence, self.answers.next())
             .await
-            .map_err(|_| Failure::timeout(self.silence))?;
+            .ok_or_else(|| Failure::timeout(self.silence))?;
         let Some(answer) = answer.transpose().map_err(|s| Failure::of(&s))? else {
             if self.at == self.to {
                 return Ok(None);

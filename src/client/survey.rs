@@ -55,7 +55,10 @@ impl Client {
     pub(super) fn keep_up(&self) {
         if self.directory().is_due(Instant::now(), KEEP_UP_EVERY) {
             let client = self.clone();
-            task::spawn(async move { client.survey(STATUS_TIMEOUT, STATUS_TIMEOUT, false).await });
+            task::spawn(async move {
+                client.connections().follow_certificate().await;
+                client.survey(KEEP_UP_EVERY, STATUS_TIMEOUT, false).await
+            });
         }
     }
 
@@ -94,7 +97,7 @@ impl Client {
             }
         }
         let (mut asked, mut answers) = (stream::select_all(asked), Vec::new());
-        let mut until = Instant::now() + STATUS_TIMEOUT * 2;
+        let mut until = Instant::now() + limit.max(STATUS_TIMEOUT) * 2;
         while let Ok(Some((is_known, answer))) = time::timeout_at(until, asked.next()).await {
             // To leave a cluster, or to take one of two for gone, all nodes get their time.
             if let (_, Ok(status)) = &answer

@@ -11,6 +11,7 @@
 //! | [`net`] | listeners, connections, gRPC channels over them |
 //! | `tls` | certificates, and whom they trust |
 //! | `sync` | locks |
+//! | `sys` | the system calls that no library wraps |
 //! | [`time`] | clocks and timers |
 //! | [`rng`] | randomness |
 //! | [`task`] | spawning, blocking work, the single writer behind a bounded queue |
@@ -26,6 +27,8 @@ pub mod rng;
 #[cfg(feature = "server")]
 mod room;
 pub(crate) mod sync;
+#[cfg(not(sim))]
+pub(crate) mod sys;
 pub mod task;
 pub mod time;
 pub(crate) mod tls;

@@ -35,6 +35,17 @@ pub fn unix_millis() -> u64 {
     }
 }
 
+/// The clock of leases, which goes on while the host sleeps.
+pub(crate) fn uptime() -> Duration {
+    #[cfg(not(sim))]
+    let uptime = rustix::time::clock_gettime(rustix::time::ClockId::Boottime)
+        .try_into()
+        .ok();
+    #[cfg(sim)]
+    let uptime = turmoil::sim_elapsed();
+    uptime.unwrap_or_default()
+}
+
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

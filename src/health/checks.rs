@@ -23,6 +23,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("member_behind", Warning, "A member is behind", member_behind),
     ("node_problem", Warning, "A server reports a problem", node_problem),
     ("certificate_expiry", Warning, "A certificate needs renewal", certificate_expiry),
+    ("client_certificate_expiry", Warning, "A client's certificate needs renewal", client_certificate_expiry),
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
     ("program_failing", Warning, "A program under run keeps failing", program_failing),
@@ -261,21 +262,45 @@ fn needs_renewal(tls: &TlsRow, now_unix_ms: u64) -> bool {
 
 fn certificate_expiry(report: &Report, found: &mut Finding) {
     let now = report.now_unix_ms;
-    for (node, tls) in secured(report) {
-        let when = match tls.expires_unix_ms {
-            end if end < now => format!("expired {} ago", span((now - end) / 1000)),
-            end if needs_renewal(tls, now) => {
-                format!("expires in {}", span((end - now) / 1000))
-            }
-            _ => continue,
-        };
-        found.fact(format!("{}: its certificate {when}", node.named()));
+    for (node, tls) in secured(report).filter(|(_, tls)| needs_renewal(tls, now)) {
+        found.fact(format!(
+            "{}: its certificate {}",
+            node.named(),
+            expiry(tls.expires_unix_ms, now)
+        ));
     }
     found.command(
         "renew it with its issuer; for the cluster's own CA, where its key is",
         "dos-cluster certs renew --dir certs",
     );
     found.advise("copy the server's folder to it again; it needs no restart");
+}
+
+fn client_certificate_expiry(report: &Report, found: &mut Finding) {
+    let mut due: Vec<_> = secured(report)
+        .flat_map(|(_, tls)| &tls.due_clients)
+        .collect();
+    due.sort_by_key(|it| (it.expires_unix_ms, &it.serial));
+    due.dedup();
+    for it in due {
+        let when = expiry(it.expires_unix_ms, report.now_unix_ms);
+        found.fact(format!(
+            "the certificate {:?} ({}, serial {}) {when}",
+            it.name, it.role, it.serial
+        ));
+    }
+    found.command(
+        "renew it with its issuer; for the cluster's own CA, where its key is",
+        "dos-cluster certs renew --dir certs FILE",
+    );
+    found.advise("copy the file to the client again, or update its Secret; it needs no restart");
+}
+
+fn expiry(end_unix_ms: u64, now_unix_ms: u64) -> String {
+    match span(end_unix_ms.abs_diff(now_unix_ms) / 1000) {
+        ago if end_unix_ms < now_unix_ms => format!("expired {ago} ago"),
+        left => format!("expires in {left}"),
+    }
 }
 
 fn certificates(report: &Report, found: &mut Finding) {

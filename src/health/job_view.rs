@@ -43,10 +43,14 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         retired_cluster_id: all.retired_cluster_id,
         fork: all.fork,
         slow: all.slow,
+        slowly_sent_bytes: all.slowly_sent_bytes,
         warnings: all.warnings,
         now_unix_ms: all.now_unix_ms,
         sync_us: all.sync_us,
-        tls: all.tls,
+        tls: all.tls.map(|tls| pb::TlsStat {
+            due_clients: Vec::new(),
+            ..tls
+        }),
         backups: all.backups,
         backup_old_after_s: all.backup_old_after_s,
         settled_index: all.settled_index,

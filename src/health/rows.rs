@@ -61,6 +61,9 @@ pub(crate) struct TlsRow {
     pub(super) renew_unix_ms: u64,
     pub(super) unusable: Option<String>,
     pub(super) plaintext_clients: u64,
+    /// A finding has them.
+    #[serde(skip)]
+    pub(super) due_clients: Vec<pb::ClientCertificate>,
 }
 
 impl NodeRow {
@@ -229,6 +232,7 @@ pub(super) fn answered_row(address: &str, status: &pb::StatusResponse) -> NodeRo
             renew_unix_ms: tls.renew_unix_ms,
             unusable: tls.unusable,
             plaintext_clients: tls.plaintext_clients,
+            due_clients: tls.due_clients,
         }),
         ..NodeRow::default()
     }

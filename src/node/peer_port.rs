@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     env::{
-        net::{CoalescedIo, TcpListener, Transport},
+        net::{ChannelOptions, CoalescedIo, TcpListener, Transport},
         task::JoinSet,
         time,
     },
@@ -33,7 +33,7 @@ pub(super) fn grpc_connections(
             tokio::select! {
                 biased;
                 Some(served) = arrived.join_next() => if let Ok(Some(connection)) = served {
-                    yield Ok(connection.coalesced());
+                    yield Ok(connection.for_http2(ChannelOptions::BETWEEN_MEMBERS));
                 },
                 Some(connection) = accepted.next() => {
                     arrived.spawn(serve_or_return(connection, context.clone()));

@@ -103,8 +103,9 @@ pub(super) fn start(listeners: Listeners, context: &Arc<NodeContext>) -> Servers
         let _ = stopping.wait_for(|stop| *stop).await;
     };
     let clients = access::connections(listeners.client, Port::Client, context.clone());
-    let clients = clients.map(|connection| std::io::Result::Ok(connection.coalesced()));
-    let client = net::server(keep_alive)
+    let clients =
+        clients.map(move |connection| std::io::Result::Ok(connection.for_http2(keep_alive)));
+    let client = net::server(keep_alive.with_patient_pings())
         .initial_stream_window_size(CLIENT_STREAM_WINDOW_BYTES)
         .concurrency_limit_per_connection(CALLS_PER_CONNECTION_MAX)
         .add_routes(access::guard(
@@ -113,7 +114,7 @@ pub(super) fn start(listeners: Listeners, context: &Arc<NodeContext>) -> Servers
             context,
         ))
         .serve_with_incoming_shutdown(clients, stopped(stopping.clone()));
-    let peer = net::server(keep_alive)
+    let peer = net::server(keep_alive.with_patient_pings())
         .add_routes(access::guard(
             services::for_members(context),
             Port::Peer,

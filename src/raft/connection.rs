@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use crate::{
     domain::limits::MESSAGE_BYTES_MAX,
     env::{
-        net::{Connection, Dialer, Transport},
+        net::{Connection, Dialer, Traffic, Transport},
         time,
     },
     pb,
@@ -49,6 +49,7 @@ pub(super) struct Incoming {
     half: ReadHalf<Transport>,
     /// Bytes read from the socket and not taken yet.
     ahead: BytesMut,
+    pub(super) traffic: Traffic,
 }
 
 impl Incoming {
@@ -187,11 +188,13 @@ impl Buf for Pieces {
     }
 }
 
-fn halves(connection: Transport) -> (Incoming, Outgoing) {
+fn halves(mut connection: Transport) -> (Incoming, Outgoing) {
+    let traffic = connection.socket.connection().traffic.clone();
     let (read, write) = tokio::io::split(connection);
     let incoming = Incoming {
         half: read,
         ahead: BytesMut::new(),
+        traffic,
     };
     (incoming, Outgoing { half: write })
 }

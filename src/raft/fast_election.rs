@@ -30,6 +30,8 @@ use crate::{
 const PROBE_PAUSES_MS: [u64; 7] = [1, 2, 4, 8, 12, 12, 0];
 /// How long a probe waits for the port to refuse or accept; on the way to a host that is gone nobody answers.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The longest pause between the probes of a silent leader. By then an ordinary election replaces it.
+const PROBE_EVERY_MAX: Duration = Duration::from_secs(3);
 /// How long another voter may take to look for the leader too: its probe, and the way there and back.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(300);
 /// How much later each survivor stands for election than the one before it.
@@ -68,12 +70,21 @@ impl FastElection {
                 ..
             } = timers.clone();
             loop {
+                // A leader that is alive but stalled must not find hundreds of probes when it goes on.
+                let silence = contact
+                    .heard_at()
+                    .map(|at| at.elapsed())
+                    .unwrap_or_default();
+                let pause = heartbeat
+                    + silence
+                        .saturating_sub(timers.election_timeout)
+                        .min(PROBE_EVERY_MAX);
                 let suspect = tokio::select! {
                     report = reports.recv() => match report {
                         Some(from) => Some(from),
                         None => return,
                     },
-                    () = time::sleep(heartbeat) => {
+                    () = time::sleep(pause) => {
                         let silent = contact.heard_at().is_some_and(|at| at.elapsed() > 2 * heartbeat);
                         let metrics = raft.metrics();
                         let followed = metrics.borrow_watched().current_leader.map(NodeId);

@@ -79,6 +79,11 @@ impl Group {
         })
     }
 
+    /// Grows while the log is being sent over a slow line.
+    pub(crate) fn slowly_sent_bytes(&self) -> u64 {
+        self.pings.slowly_sent_bytes()
+    }
+
     /// A time that has come even if one member's clock is wrong, in milliseconds since 1970; 0 if none is known.
     pub(crate) fn time_reached(&self) -> u64 {
         self.pings.clocks().at_least(time::unix_millis())

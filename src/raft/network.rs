@@ -371,6 +371,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let header = self.peers.header(self.target);
             let opened = connection::connect(self.peers.dialer(), &self.address(), header).await;
             let connection = opened.map_err(|status| failed(&status))?;
+            self.pings
+                .note_replication(self.target, connection.0.traffic.clone());
             let (promises, target, leader) =
                 (self.promises.clone(), self.target, first.vote.leader_id);
             let has = first.prev_log_id.map_or(0, |id| id.index);

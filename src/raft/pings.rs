@@ -27,6 +27,7 @@ use super::{
 use crate::{
     domain::{NodeId, limits::MEMBERS_MAX},
     env::{
+        net::Traffic,
         sync::Mutex,
         time::{self, Instant},
     },
@@ -89,6 +90,8 @@ struct Shared {
     is_matched: watch::Sender<bool>,
     others: Mutex<BTreeMap<NodeId, Pinged>>,
     clocks: Mutex<Clocks>,
+    /// That of the last replication to each member.
+    traffic: Mutex<BTreeMap<NodeId, Traffic>>,
 }
 
 fn end_of(wal: &Wal, view: &StateView) -> u64 {
@@ -105,6 +108,7 @@ impl Pings {
             first_history: OnceLock::new(),
             is_matched: watch::Sender::new(first_end == 0),
             others: Mutex::default(),
+            traffic: Mutex::default(),
             clocks: Mutex::new(Clocks::new(time::unix_millis())),
             peers,
             view,
@@ -146,6 +150,10 @@ impl Pings {
     pub(super) fn keep(&self, members: &[NodeId]) {
         self.0
             .others
+            .lock()
+            .retain(|node, _| members.contains(node));
+        self.0
+            .traffic
             .lock()
             .retain(|node, _| members.contains(node));
         self.clocks()
@@ -309,6 +317,14 @@ impl Pings {
     /// Follows whether this node's history is known to be the leader's.
     pub(super) fn watch_matched(&self) -> watch::Receiver<bool> {
         self.0.is_matched.subscribe()
+    }
+
+    pub(super) fn note_replication(&self, to: NodeId, traffic: Traffic) {
+        self.0.traffic.lock().insert(to, traffic);
+    }
+
+    pub(super) fn slowly_sent_bytes(&self) -> u64 {
+        self.0.traffic.lock().values().map(Traffic::trickled).sum()
     }
 
     /// Which disks and links are slow, as far as their members answer.

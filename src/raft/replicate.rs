@@ -224,17 +224,17 @@ where
     Some(request)
 }
 
-/// The next answer; an error when requests are out and none is answered.
+/// The next answer; an error when requests are out, none is answered, and none is still crossing a slow line.
 async fn answer(
     incoming: &mut Incoming,
     window: &Window,
 ) -> io::Result<Option<pb::RaftAppendResponse>> {
     loop {
         // Requests sent while this waits have not been out for the whole time.
-        let was_out = window.is_out();
+        let (was_out, trickled) = (window.is_out(), incoming.traffic.trickled());
         match time::timeout(ANSWER_WITHIN, incoming.message()).await {
             Ok(answer) => return answer,
-            Err(_) if was_out && window.is_out() => {
+            Err(_) if was_out && window.is_out() && incoming.traffic.trickled() == trickled => {
                 let why = format!("no replication request is answered for {ANSWER_WITHIN:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why));
             }

@@ -8,11 +8,15 @@ use super::{
     Host, Run,
     chance::{self, Chance, Facts, Holder, WentBack, wait_for},
     disk::Disk,
-    lease::{Claim, Held, RENEW_EVERY, uptime},
+    lease::Held,
     standby::Standing,
 };
 use crate::{
-    client::{ClientError, volume::WorkerWatch},
+    client::{
+        ClientError,
+        lease::{Claim, HolderSilence, RENEW_EVERY, WorkerWatch},
+    },
+    env::time::uptime,
     pb::{self, change_lease::Action},
 };
 
@@ -43,6 +47,7 @@ pub(super) struct Candidate<'a> {
     began: Option<(Duration, Option<String>)>,
     /// The lease as it was last read, and since when it is known to have that revision.
     seen: (pb::Lease, Duration),
+    silence: HolderSilence,
     /// What the user was last told that this process waits for.
     told: Chance,
     /// The uptime before which this process leaves the lease to others, because its program has failed.
@@ -59,7 +64,7 @@ impl<'a> Candidate<'a> {
     ) -> Self {
         Self {
             host,
-            claim: Claim::new(run, host),
+            claim: Claim::of(run, host),
             disk,
             standing: watch::Sender::default(),
             volume: watch::Sender::default(),
@@ -69,6 +74,7 @@ impl<'a> Candidate<'a> {
             has_seen_former: false,
             began: None,
             seen: Default::default(),
+            silence: HolderSilence::default(),
             told: Chance::Now,
             not_before: Duration::ZERO,
         }
@@ -90,8 +96,9 @@ impl<'a> Candidate<'a> {
         let mut watch = WorkerWatch::new(&host.client, &host.worker);
         let mut heard = watch.next().await?;
         self.volume.send_replace(None);
+        let mut is_news = true;
         loop {
-            let facts = self.gather(host.refuse_foreign(heard.worker.clone())?);
+            let facts = self.gather(host.refuse_foreign(heard.worker.clone())?, is_news);
             let wait = match chance::decide(&facts) {
                 Chance::Now => return Ok(()),
                 Chance::Held => {
@@ -107,17 +114,26 @@ impl<'a> Candidate<'a> {
                 }
                 _ => DECIDE_EVERY,
             };
-            if let Some(news) = watch.next_within(left).await? {
+            if self.stands_by && wait == Chance::AfterLease {
+                let mut standby = self.claim.clone();
+                standby.runner.caught_up = self.standing.borrow().caught_up;
+                self.silence.prove_commits(&standby).await?;
+            }
+            let news = watch.next_within(left).await?;
+            is_news = news.is_some();
+            if let Some(news) = news {
                 heard = news;
                 self.volume.send_replace(heard.volume.take());
             }
         }
     }
 
-    fn gather(&mut self, stat: Option<pb::WorkerStat>) -> Facts {
+    /// `is_news`: whether the cluster has just said this.
+    fn gather(&mut self, stat: Option<pb::WorkerStat>, is_news: bool) -> Facts {
         let (now, cluster) = (uptime(), self.host.client.cluster_id());
-        if self.began.take_if(|(_, id)| *id != cluster).is_some() {
-            (self.has_seen_former, self.seen) = (true, Default::default());
+        if is_news && self.began.take_if(|(_, id)| *id != cluster).is_some() {
+            self.has_seen_former = true;
+            (self.seen, self.silence) = Default::default();
         }
         let began = self.began.get_or_insert((now, cluster.clone())).0;
         let is_active = stat
@@ -128,12 +144,9 @@ impl<'a> Candidate<'a> {
             self.active_in = cluster;
         }
         let stat = stat.unwrap_or_default();
-        let lease = stat.lease.unwrap_or_default();
-        let is_new = lease.revision != self.seen.0.revision;
-        if is_new {
-            self.announce(lease.holder.as_ref());
+        if is_news {
+            self.hear(stat.lease.unwrap_or_default());
         }
-        self.seen = (lease, if is_new { now } else { self.seen.1 });
         let ((lease, since), former) = (&self.seen, self.standing.borrow().former);
         let own = former.and_then(|(position, is_ahead)| is_ahead.then_some(position));
         // A worker that is younger than the backup has no epoch to tell by.
@@ -176,7 +189,7 @@ impl<'a> Candidate<'a> {
             is_removed,
             holder: holder.map(|holder| Holder {
                 lease_ms: holder.lease_ms,
-                silent_for: now.saturating_sub(*since),
+                silent_for: self.silence.so_far(),
                 is_alive,
             }),
             went_back: went_back.then(|| WentBack {
@@ -187,6 +200,15 @@ impl<'a> Candidate<'a> {
             offer: lease.copies.as_ref().and_then(|copies| copies.offer),
             own,
         }
+    }
+
+    fn hear(&mut self, lease: pb::Lease) {
+        self.silence.hear(lease.revision);
+        if lease.revision != self.seen.0.revision {
+            self.announce(lease.holder.as_ref());
+            self.seen.1 = uptime();
+        }
+        self.seen.0 = lease;
     }
 
     fn tell(&mut self, wait: Chance) {

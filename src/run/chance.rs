@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use crate::pb::CopyPosition;
+use crate::{client::Silences, pb::CopyPosition};
 
-/// What a guard gets to end its program after the lease.
-const MARGIN: Duration = Duration::from_millis(500);
 /// How long the hosts that are running get to offer their copies to a cluster that went back.
 const GATHER_FOR: Duration = Duration::from_secs(3);
 
@@ -36,7 +34,7 @@ pub(super) struct Facts {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Holder {
     pub(super) lease_ms: u64,
-    /// How long the lease is known to have had its revision.
+    /// How long the lease has had its revision while the cluster answered.
     pub(super) silent_for: Duration,
     /// Whether it was seen to renew the lease.
     pub(super) is_alive: bool,
@@ -98,10 +96,8 @@ pub(super) fn decide(facts: &Facts) -> Chance {
     }
 }
 
-/// How long after its last renewal a holder's program is certainly gone. Clocks may differ in speed by a thousandth.
 pub(super) fn wait_for(lease_ms: u64) -> Duration {
-    let lease = Duration::from_millis(lease_ms);
-    lease + lease / 1000 + MARGIN
+    Silences::lost_after(Duration::from_millis(lease_ms))
 }
 
 #[cfg(test)]

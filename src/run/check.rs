@@ -46,13 +46,14 @@ impl Check {
     ) -> String {
         let waits = Cell::default();
         tokio::select! {
-            why = self.repeat(&waits, spared, checked) => why,
+            why = self.repeat(gate, &waits, spared, checked) => why,
             never = sample_waits(gate, &waits) => match never {},
         }
     }
 
     async fn repeat(
         &self,
+        gate: &Gate,
         waits: &Cell<Waits>,
         spared: &[Pid],
         checked: &watch::Sender<Checked>,
@@ -61,9 +62,18 @@ impl Check {
         let mut last = started;
         loop {
             let (began, before) = (Instant::now(), waits.get());
-            let result = shell::run(&self.command, self.timeout).await;
+            let result = tokio::select! {
+                biased;
+                () = gate.frozen() => None,
+                result = shell::run(&self.command, self.timeout) => Some(result),
+            };
             // What a check leaves behind becomes a child of `run`. The next round reaps those that are not dead yet.
             kill_descendants(spared);
+            let Some(result) = result else {
+                gate.thawed().await;
+                last = Instant::now();
+                continue;
+            };
             let is_excused = waits.get().excuse(before, began.elapsed());
             let took = std::mem::replace(&mut last, Instant::now()).elapsed();
             match result {

@@ -14,13 +14,14 @@ use std::{
 use rustix::fs::{major, minor};
 use tokio::sync::watch;
 
-use super::{directory::Directory, lease::uptime, volume::now};
+use super::{directory::Directory, volume::now};
 use crate::{
     client::{ClientError, sync_each, volume::LocalVolume},
     env::{
         fs::{self, File, FileSystem},
         sync::Mutex,
         task,
+        time::uptime,
     },
 };
 

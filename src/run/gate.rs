@@ -15,6 +15,7 @@ use super::intake::Intake;
 use crate::{
     client::{
         ClientError, MirrorHandle,
+        lease::Tenure,
         volume::{Affiliation, VolumeJournal},
     },
     domain::Offset,
@@ -30,6 +31,8 @@ pub(super) struct Gate {
     mirror: MirrorHandle,
     affiliation: Arc<Affiliation>,
     intake: Arc<Intake>,
+    /// `None`: the program needs no lease, because it has no standby.
+    tenure: Option<Tenure>,
     sync_timeout: Option<Duration>,
     waits: Histogram,
 }
@@ -38,6 +41,7 @@ impl Gate {
     pub(super) fn new(
         journal: &Arc<VolumeJournal>,
         intake: Arc<Intake>,
+        tenure: Option<Tenure>,
         sync_timeout: Option<Duration>,
         waits: Histogram,
     ) -> Self {
@@ -46,6 +50,7 @@ impl Gate {
             mirror: journal.mirror().clone(),
             affiliation: journal.affiliation().clone(),
             intake,
+            tenure,
             sync_timeout,
             waits,
         }
@@ -62,12 +67,36 @@ impl Gate {
         self.mirror.durable()
     }
 
-    /// Returns once all changes so far are durable, and at once if they are. Fails if they never will be, or at `--sync-timeout`.
+    /// Whether the program needs a lease, and that has run out.
+    pub(super) fn is_frozen(&self) -> bool {
+        self.tenure
+            .as_ref()
+            .is_some_and(|it| it.lapsed_for().is_some())
+    }
+
+    pub(super) async fn frozen(&self) {
+        match &self.tenure {
+            Some(tenure) => tenure.lapsed().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Waits while the program is frozen; for ever if it does not go on.
+    pub(super) async fn thawed(&self) {
+        if let Some(tenure) = self.tenure.as_ref().filter(|it| it.lapsed_for().is_some())
+            && !tenure.valid_for(Duration::ZERO).await
+        {
+            std::future::pending().await
+        }
+    }
+
+    /// Returns once all changes so far are durable and the lease is valid. Fails if they never will be durable, or at `--sync-timeout`.
     pub(super) async fn pass(&self) -> io::Result<()> {
         let passed = async {
             self.intake.settled().await;
             self.wait_durable().await.map_err(io::Error::other)?;
             self.affiliation.update().await;
+            self.thawed().await;
             Ok(())
         };
         match self.sync_timeout {

@@ -17,14 +17,8 @@ use tokio::{
 };
 
 use super::{
-    Host, Run, Status,
-    candidate::Candidate,
-    directory::Directory,
-    disk::Disk,
-    lease::{Held, uptime},
-    live::Volume,
-    standby::Standby,
-    volume::now,
+    Host, Run, Status, candidate::Candidate, directory::Directory, disk::Disk, lease::Held,
+    live::Volume, standby::Standby, volume::now,
 };
 use crate::{
     client::{
@@ -45,10 +39,12 @@ const STARTING_MAX: usize = 8;
 /// What has become of the workers.
 #[derive(Debug, Default)]
 pub(crate) struct Idlers {
-    /// How many have a standby that has caught up.
+    /// How many have a standby that has caught up, or has taken over.
     pub(crate) ready: watch::Sender<usize>,
-    /// How many holders would have had their program ended.
+    /// How many holders would have had their program frozen.
     pub(crate) expired: AtomicU64,
+    /// How many have lost their worker to its standby.
+    pub(crate) replaced: AtomicU64,
 }
 
 impl Idlers {
@@ -86,34 +82,30 @@ impl Idlers {
                 disk: &disk,
                 creation: None,
             };
+            let mut is_counted = false;
             let watched = async {
                 while !standby.host.status.is_ready() {
                     time::sleep(Duration::from_millis(5)).await;
                 }
                 drop(turn);
+                is_counted = true;
                 self.ready.send_modify(|ready| *ready += 1);
-                expiry(&held).await;
+                held.tenure.lapsed().await;
+                self.expired.fetch_add(1, Relaxed);
+                std::future::pending().await
             };
             tokio::select! {
                 promoted = Box::pin(waiting.stand_by(&mut candidate, &mut copy)) => drop(promoted?),
                 () = watched => {}
             }
-            self.expired.fetch_add(1, Relaxed);
+            self.ready
+                .send_modify(|ready| *ready += usize::from(!is_counted));
+            self.replaced.fetch_add(1, Relaxed);
             Ok::<_, ClientError>(())
         };
         let mut all: FuturesUnordered<_> = workers.into_iter().enumerate().map(keep).collect();
         while all.next().await.transpose()?.is_some() {}
         std::future::pending().await
-    }
-}
-
-/// Returns when a guard would end the program.
-async fn expiry(held: &Held) {
-    while !held.is_lost() {
-        let Some(left) = held.deadline.borrow().checked_sub(uptime()) else {
-            return;
-        };
-        time::sleep(left).await;
     }
 }
 

@@ -1,116 +1,38 @@
-//! Keeps a [lease](crate::domain::lease) that this process has acquired.
+//! A [lease](crate::client::lease) that this process holds, and what it tells the cluster meanwhile.
 
 use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 use super::{Host, Ports, Run, disk::Disk};
 use crate::{
-    client::{Client, ClientError},
-    domain::{ChangeLease, Epoch, WorkerRef, lease::Runner},
+    client::{
+        ClientError,
+        lease::{Claim, LEASE_MIN, RENEW_EVERY, RenewalFailure, Tenure},
+    },
+    domain::Epoch,
     env::{
-        rng,
         task::{self, JoinSet},
-        time,
+        time::{self, uptime},
     },
     pb::{self, ProgramStage, SwitchoverStage, change_lease::Action, report_copy::Report},
 };
 
-pub(super) const RENEW_EVERY: Duration = Duration::from_millis(500);
-/// Without `--lease`, a lease lasts for so many commits, within these bounds: a renewal and an election must fit into it.
-const COMMITS: u32 = 15;
-const LEASE_MIN: Duration = Duration::from_millis(3_500);
-const LEASE_MAX: Duration = Duration::from_secs(30);
-/// A renewal is given up after this time, or after a longer `--lease`.
-const RENEW_WITHIN: Duration = Duration::from_secs(10);
 /// A lease that cannot be released in this time is left to run out.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Servers of release 0.1.0 refuse reports until all are upgraded.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// The clock of leases, which goes on while the host sleeps.
-pub(super) fn uptime() -> Duration {
-    clock_gettime(ClockId::Boottime)
-        .try_into()
-        .unwrap_or_default()
-}
-
-/// How long renewals take. An outage delays many at once, so only two slow ones in a row count, the second sent after the first's answer.
-#[derive(Debug, Clone, Copy, Default)]
-struct Pace {
-    took: [Duration; 2],
-    /// The [`uptime`] of the last answer that was counted.
-    counted_at: Duration,
-}
-
-impl Pace {
-    fn note(&mut self, sent: Duration, answered: Duration) {
-        if sent >= self.counted_at {
-            self.took = [self.took[1], answered.saturating_sub(sent)];
-            self.counted_at = answered;
-        }
-    }
-
-    fn commit(&self) -> Duration {
-        self.took[0].min(self.took[1])
-    }
-
-    fn lease(&self, given: Option<Duration>) -> Duration {
-        given.unwrap_or_else(|| (self.commit() * COMMITS).clamp(LEASE_MIN, LEASE_MAX))
-    }
-}
-
-/// One candidacy for a lease. Each has its own id, so that a late command of an earlier one has no effect.
-#[derive(Debug, Clone)]
-pub(super) struct Claim {
-    pub(super) client: Client,
-    pub(super) worker: WorkerRef,
-    pub(super) runner: Runner,
-    /// As `--lease`.
-    pub(super) lease: Option<Duration>,
-    /// How long `--kill-command` may take. Other hosts are told of a lease that is longer by this.
-    pub(super) grace: Duration,
-}
-
 impl Claim {
-    pub(super) fn new(run: &Run, host: &Host) -> Self {
+    pub(super) fn of(run: &Run, host: &Host) -> Self {
         let grace = run.kill.as_ref().map_or(Duration::ZERO, |it| it.timeout);
-        let runner = Runner {
-            id: rng::u64(),
-            host: host.whoami.clone(),
-            lease_ms: time::millis(Pace::default().lease(run.lease) + grace),
-            guarded: run.standby,
-            ..Runner::default()
-        };
-        Self {
-            client: host.client.clone(),
-            worker: host.worker.clone(),
-            runner,
-            lease: run.lease,
-            grace,
-        }
-    }
-
-    pub(super) async fn send(
-        &self,
-        action: Action,
-        epoch: Option<Epoch>,
-    ) -> Result<pb::ChangeLeaseResponse, ClientError> {
-        let (worker, runner) = (self.worker.clone(), self.runner.clone());
-        self.client
-            .change_lease(ChangeLease {
-                worker,
-                runner,
-                action,
-                epoch,
-            })
-            .await
+        let mut claim = Self::new(&host.client, &host.worker, run.lease, grace);
+        (claim.runner.host, claim.runner.guarded) = (host.whoami.clone(), run.standby);
+        claim
     }
 
     pub(super) async fn report(&self, report: Report) -> Result<(), ClientError> {
@@ -153,14 +75,10 @@ impl Claim {
 pub(super) struct Held {
     claim: Claim,
     disk: Arc<OnceLock<Disk>>,
-    /// The [`uptime`] at which it runs out. Closed when a renewal is refused.
-    pub(super) deadline: watch::Receiver<Duration>,
+    pub(super) tenure: Tenure,
     /// The [`uptime`] until which the previous holder's program may run.
     free_from: Duration,
     epoch: Arc<OnceLock<Epoch>>,
-    pace: watch::Receiver<Pace>,
-    /// As the last renewal has found it.
-    switchover: watch::Receiver<Option<pb::Switchover>>,
     /// Whether the previous holder has handed over in order.
     pub(super) was_released: bool,
     /// Whether the cluster knew of a failed program when this was acquired.
@@ -177,19 +95,25 @@ impl Held {
         (sent, free_from): (Duration, Duration),
     ) -> Self {
         let disk = Arc::new(disk.map(OnceLock::from).unwrap_or_default());
-        let (renewed, deadline) = watch::channel(sent + Pace::default().lease(claim.lease));
-        let (paced, pace) = watch::channel(Pace::default());
-        let (heard, switchover) = watch::channel(None);
         let (epoch, mut renewing) = (Arc::<OnceLock<_>>::default(), JoinSet::new());
-        let (client, runtime) = host.renewals.clone();
-        let renewals = renew(
-            Claim {
-                client,
-                ..claim.clone()
-            },
-            free_from,
-            (epoch.clone(), disk.clone()),
-            (renewed, paced, heard),
+        let ((client, runtime), status) = (host.renewals.clone(), host.status.clone());
+        let (bound, watched) = (epoch.clone(), disk.clone());
+        let condition = move || match watched.get().is_none_or(Disk::works) {
+            true => Ok(bound.get().copied()),
+            false => Err(RenewalFailure {
+                reason: "disk",
+                text: "this host's disk does not work".into(),
+            }),
+        };
+        let (tenure, renewals) = Claim {
+            client,
+            ..claim.clone()
+        }
+        .keep(
+            host.client.cluster_id(),
+            (sent, free_from),
+            condition,
+            move |it| status.count(it),
         );
         renewing.spawn_on(renewals, &runtime);
         if !claim.runner.guarded {
@@ -203,11 +127,9 @@ impl Held {
         Self {
             claim,
             disk,
-            deadline,
+            tenure,
             free_from,
             epoch,
-            pace,
-            switchover,
             was_released: false,
             follows_failure: false,
             renewing,
@@ -232,26 +154,14 @@ impl Held {
     /// Waits until the program may start; false if the lease is lost.
     pub(super) async fn await_start(&self, host: &Host) -> bool {
         self.await_predecessor().await;
-        let is_fresh = async || {
-            let mut deadline = self.deadline.clone();
-            let fresh = deadline.wait_for(|deadline| *deadline > uptime() + 2 * RENEW_EVERY);
-            fresh.await.is_ok()
-        };
+        let is_fresh = || self.tenure.valid_for(2 * RENEW_EVERY);
         if time::timeout(LEASE_MIN, is_fresh()).await.is_err() {
-            host.note(format!("waiting for the lease's renewal{}", self.advice()));
+            host.note(format!(
+                "waiting for the lease's renewal ({})",
+                self.tenure.why_late()
+            ));
         }
-        is_fresh().await && !self.is_lost()
-    }
-
-    /// What to add to a message about a late renewal.
-    pub(super) fn advice(&self) -> String {
-        match self.pace.borrow().took[1] {
-            took if took < RENEW_EVERY => String::new(),
-            took => format!(
-                " (one took {:.1} s: `dos-cluster status` names slow disks and links; or raise --lease)",
-                took.as_secs_f64()
-            ),
-        }
+        is_fresh().await && !self.tenure.is_lost()
     }
 
     /// Keeps the cluster informed of the program's stage and of its published addresses, until the lease is given up.
@@ -299,7 +209,7 @@ impl Held {
 
     /// Returns once a standby has accepted a switchover that can no longer be cancelled; with that standby's name.
     pub(super) async fn await_switchover(&self) -> String {
-        let (claim, mut heard) = (&self.claim, self.switchover.clone());
+        let (claim, mut heard) = (&self.claim, self.tenure.clone());
         let is_due = |it: &pb::Switchover| {
             it.from == claim.runner.id
                 && matches!(
@@ -307,8 +217,8 @@ impl Held {
                     SwitchoverStage::Accepted | SwitchoverStage::Stopping
                 )
         };
-        while heard.changed().await.is_ok() {
-            let Some(mut step) = heard.borrow_and_update().filter(is_due) else {
+        while heard.changed().await {
+            let Some(mut step) = heard.switchover().filter(is_due) else {
                 continue;
             };
             step.set_stage(SwitchoverStage::Stopping);
@@ -328,17 +238,13 @@ impl Held {
         std::future::pending().await
     }
 
-    pub(super) fn is_lost(&self) -> bool {
-        self.deadline.has_changed().is_err()
-    }
-
     /// Keeps the lease for another start of the program, under another epoch. Returns `None` if another host has it by now.
     pub(super) async fn resume(self, host: &Host) -> Option<Self> {
         let (mut claim, sent) = (self.claim, uptime());
         drop(self.renewing);
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
-        let holds = time::timeout(RENEW_WITHIN, claim.send(Action::Renew(true), None)).await;
-        matches!(holds, Ok(Ok(answer)) if answer.holds).then(|| {
+        let holds = claim.send(Action::Renew(true), None).await;
+        holds.is_ok_and(|it| it.holds).then(|| {
             Self::keep(
                 host,
                 claim,
@@ -362,81 +268,19 @@ async fn report_program(
     mut stage: watch::Receiver<ProgramStage>,
     addresses: Vec<String>,
 ) {
-    let mut has_warned = false;
+    // A failure matters to standbys only until they have the addresses.
+    let mut warns = !addresses.is_empty();
     loop {
         let program = claim.program(*stage.borrow_and_update(), addresses.clone());
         match claim.report(program).await {
-            Ok(()) if stage.changed().await.is_ok() => {}
+            Ok(()) if stage.changed().await.is_ok() => warns = false,
             Ok(()) => return,
             Err(error) => {
-                if !addresses.is_empty() && !std::mem::replace(&mut has_warned, true) {
+                if std::mem::take(&mut warns) {
                     tracing::warn!(%error, "standbys cannot forward to this host yet");
                 }
                 time::sleep(REPORT_AGAIN_AFTER).await;
             }
         }
-    }
-}
-
-/// Sends renewals without waiting for earlier ones, until one is refused. The first lasts at least `until` that uptime.
-async fn renew(
-    mut claim: Claim,
-    mut until: Duration,
-    (epoch, disk): (Arc<OnceLock<Epoch>>, Arc<OnceLock<Disk>>),
-    (deadline, pace, switchover): (
-        watch::Sender<Duration>,
-        watch::Sender<Pace>,
-        watch::Sender<Option<pb::Switchover>>,
-    ),
-) {
-    let (mut ticks, mut unanswered) = (time::interval(RENEW_EVERY), FuturesUnordered::new());
-    ticks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
-    let within = claim.lease.unwrap_or_default().max(RENEW_WITHIN);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {
-                if !disk.get().is_none_or(Disk::works) {
-                    continue;
-                }
-                // IMPORTANT: a renewal counts from before it was sent, and covers all earlier ones.
-                let (sent, epoch) = (uptime(), epoch.get().copied());
-                until = until.max(sent + pace.borrow().lease(claim.lease));
-                let told = until + claim.grace;
-                (claim.runner.lease_ms, claim.runner.until_ms) = (time::millis(told.saturating_sub(sent)), time::millis(told));
-                let claim = claim.clone();
-                unanswered.push(async move { (sent, until, time::timeout(within, claim.send(Action::Renew(true), epoch)).await) });
-            }
-            Some((sent, until, answer)) = unanswered.next() => match answer {
-                Ok(Ok(answer)) if answer.holds => {
-                    switchover.send_replace(answer.switchover);
-                    pace.send_modify(|pace| pace.note(sent, uptime()));
-                    deadline.send_modify(|deadline| *deadline = until.max(*deadline));
-                }
-                Ok(Ok(_) | Err(ClientError::Rejected { .. })) => return,
-                Ok(Err(_)) | Err(_) => {}
-            },
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_lease_grows_on_a_slow_cluster_but_not_after_an_outage() {
-        let mut pace = Pace::default();
-        let mut lease_ms = |sent, answered| {
-            pace.note(Duration::from_millis(sent), Duration::from_millis(answered));
-            pace.lease(None).as_millis()
-        };
-        for sent in [0, 500, 1_000, 1_500] {
-            assert_eq!(lease_ms(sent, 8_000), 3_500, "one outage");
-        }
-        assert_eq!(lease_ms(8_500, 8_501), 3_500);
-        assert_eq!(lease_ms(9_000, 9_400), 3_500);
-        assert_eq!(lease_ms(9_500, 12_500), 6_000);
-        assert_eq!(lease_ms(13_000, 16_000), 30_000);
-        assert_eq!(lease_ms(16_500, 16_501), 3_500, "fast again");
     }
 }

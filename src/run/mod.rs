@@ -7,7 +7,7 @@
 //! standby      keeps a copy while it waits             access   what an import keeps of permissions
 //! candidate    waits for the lease                     chance   decides when it may be taken
 //! lease        keeps it                                signals  those that are passed on
-//! program      starts and ends the guard               guard    the program's parent, which ends it with the lease
+//! program      starts and ends the guard               guard    the program's parent, which freezes it without a lease
 //! processes    finds the program's processes           kill     ends a program that is no descendant
 //! health       finds out whether the program serves    check    repeats `--check`
 //! shell        runs the user's commands                mount    mounts and unmounts
@@ -18,7 +18,8 @@
 //! status       what the user and `--http-listen` see   idle     many workers without programs, for `bench`
 //! ```
 //!
-//! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. No simulation runs this module.
+//! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
+//! [renewals and the count of silence](crate::client::lease).
 
 mod access;
 mod candidate;
@@ -83,6 +84,8 @@ pub(crate) struct Run {
     pub(crate) standby: bool,
     /// `None`: as long as the cluster's speed asks for.
     pub(crate) lease: Option<Duration>,
+    /// Zero: the program is killed when its lease runs out.
+    pub(crate) freeze_for: Duration,
     pub(crate) sync_timeout: Option<Duration>,
     pub(crate) sync_writes: Vec<glob::Pattern>,
     /// It may change at any time.

@@ -35,7 +35,15 @@ fn stat(pid: Pid) -> Option<Stat> {
 
 /// All processes that this one can see.
 pub(super) fn all() -> impl Iterator<Item = Pid> {
-    let names = fs::list_dir(Path::new("/proc")).unwrap_or_default();
+    ids_in("/proc".into())
+}
+
+pub(super) fn threads(process: Pid) -> impl Iterator<Item = Pid> {
+    ids_in(format!("/proc/{}/task", process.as_raw_pid()).into())
+}
+
+fn ids_in(directory: PathBuf) -> impl Iterator<Item = Pid> {
+    let names = fs::list_dir(&directory).unwrap_or_default();
     names
         .into_iter()
         .filter_map(|name| Pid::from_raw(name.to_str()?.parse().ok()?))
@@ -79,8 +87,35 @@ pub(super) fn status_of(thread: u32, field: &str) -> Option<String> {
         .find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
 }
 
+pub(super) fn is_runnable(pid: Pid) -> bool {
+    stat(pid).is_some_and(|it| it.state == 'R')
+}
+
 pub(super) fn is_stopped(pid: Pid) -> bool {
     stat(pid).is_some_and(|it| it.state == 'T')
+}
+
+/// Whether a thread may execute its program: it has neither ended nor stopped, and no signal waits that stops it before.
+pub(super) fn can_run(process: Pid, thread: Pid) -> bool {
+    let path = format!(
+        "/proc/{}/task/{}/status",
+        process.as_raw_pid(),
+        thread.as_raw_pid()
+    );
+    let is_halted = |line: &str| match line.split_once(":\t") {
+        Some(("State", state)) => state.starts_with(['T', 'Z', 'X']),
+        Some(("SigPnd", mask)) => is_in(mask, Signal::STOP),
+        Some(("ShdPnd", mask)) => is_in(mask, Signal::KILL),
+        _ => false,
+    };
+    // The kernel reports the state before the signals, so a thread that is just stopping shows neither once.
+    (0..2).all(|_| {
+        fs::read(&path).is_ok_and(|it| !String::from_utf8_lossy(&it).lines().any(is_halted))
+    })
+}
+
+fn is_in(mask: &str, signal: Signal) -> bool {
+    u64::from_str_radix(mask.trim(), 16).is_ok_and(|it| it >> (signal.as_raw() - 1) & 1 == 1)
 }
 
 /// Such as `redis-server (pid 12), sh (pid 9)`; `None` if all have exited.
@@ -113,9 +148,7 @@ fn handles(pid: Pid, signal: Signal) -> bool {
         line.strip_prefix("SigCgt:")
             .or(line.strip_prefix("SigBlk:"))
     });
-    let is_caught = masks.any(|mask| {
-        u64::from_str_radix(mask.trim(), 16).is_ok_and(|it| it >> (signal.as_raw() - 1) & 1 == 1)
-    });
+    let is_caught = masks.any(|mask| is_in(mask, signal));
     // The masks do not show what `sigwait` is waiting for.
     let awaits = || {
         fs::read(proc.join("wchan"))

@@ -77,11 +77,11 @@ impl Program {
         ioctl_fionbio(&pipe, true)?;
         let (pipe, mut deadlines) = (Arc::new(pipe), JoinSet::new());
         if run.standby {
-            let (pipe, mut deadline) = (pipe.clone(), held.deadline.clone());
-            send(&pipe, Message::Deadline(*deadline.borrow()));
+            let (pipe, mut tenure) = (pipe.clone(), held.tenure.clone());
+            send(&pipe, Message::Deadline(tenure.deadline()));
             let passing = async move {
-                while deadline.changed().await.is_ok() {
-                    send(&pipe, Message::Deadline(*deadline.borrow()));
+                while tenure.changed().await {
+                    send(&pipe, Message::Deadline(tenure.deadline()));
                 }
             };
             deadlines.spawn_on(passing, &host.renewals.1);
@@ -126,6 +126,11 @@ impl Program {
         Pid::from_raw(self.guard.id()?.cast_signed())
     }
 
+    /// False if somebody has stopped the guard.
+    pub(super) fn is_guarded(&self) -> bool {
+        !self.guard().is_some_and(processes::is_stopped)
+    }
+
     /// Whether [`Program::wait`] has returned.
     pub(super) fn has_exited(&self) -> bool {
         self.guard.id().is_none()
@@ -151,7 +156,7 @@ impl Program {
         if let Some(timeout) = self.kill_timeout {
             self.deadlines.abort_all();
             send(&self.pipe, Message::Deadline(Duration::ZERO));
-            if !self.guard().is_some_and(processes::is_stopped) {
+            if self.is_guarded() {
                 time::timeout(timeout, self.wait()).await.ok();
             }
         }

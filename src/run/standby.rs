@@ -5,16 +5,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::{
-    Event, Host, Run,
-    candidate::Candidate,
-    disk::Disk,
-    import::Creation,
-    is_transient,
-    lease::{Claim, Held},
-    status::Role,
+    Event, Host, Run, candidate::Candidate, disk::Disk, import::Creation, is_transient,
+    lease::Held, status::Role,
 };
 use crate::{
-    client::{ClientError, volume::VolumeCopy},
+    client::{ClientError, lease::Claim, volume::VolumeCopy},
     env::{task::JoinSet, time},
     pb::{self, CopyPosition, change_lease::Action, report_copy::Report},
 };
@@ -28,7 +23,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Standing {
     /// Whether it can be promoted: it follows the cluster, no check has found damage, and nothing would keep the program from starting.
-    caught_up: bool,
+    pub(super) caught_up: bool,
     /// As [`VolumeCopy::former`].
     pub(super) former: Option<(CopyPosition, bool)>,
     /// Whether another process was seen to renew the lease. A host that only waits out its own is nobody's standby.

@@ -13,9 +13,12 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use super::{gate::Gate, lease::uptime};
+use super::gate::Gate;
 use crate::{
-    client::restore::RestoreProgress,
+    client::{
+        lease::{RenewalFailure, Tenure},
+        restore::RestoreProgress,
+    },
     domain::WorkerRef,
     env::{sync::Mutex, time::Instant},
     pb::ProgramStage,
@@ -43,6 +46,8 @@ pub(crate) struct Status {
     role: Mutex<Role>,
     pub(super) waits: Histogram,
     pub(super) restarts: Counter,
+    pub(super) freezes: Counter,
+    renewal_failures: Family<[(&'static str, &'static str); 1], Counter>,
     pub(super) connections: Gauge,
     pub(super) waiting: Gauge,
     pub(super) given_up: Counter,
@@ -54,8 +59,8 @@ pub(super) enum Role {
     Standby(Option<Instant>),
     /// It has the lease, and prepares the files or waits to start the program again.
     Promoting,
-    /// It runs the program; with the uptime at which its lease runs out.
-    Holder(Gate, watch::Receiver<Duration>),
+    /// It runs the program.
+    Holder(Gate, Tenure),
 }
 
 impl Status {
@@ -67,6 +72,8 @@ impl Status {
             role: Mutex::new(Role::Standby(None)),
             waits: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
             restarts: Counter::default(),
+            freezes: Counter::default(),
+            renewal_failures: Family::default(),
             connections: Gauge::default(),
             waiting: Gauge::default(),
             given_up: Counter::default(),
@@ -99,12 +106,32 @@ impl Status {
 
     /// Whether this host holds the lease, and its program serves.
     pub(crate) fn is_primary(&self) -> bool {
-        let Role::Holder(_, deadline) = &*self.role.lock() else {
+        let Role::Holder(_, tenure) = &*self.role.lock() else {
             return false;
         };
         *self.stage.borrow() >= ProgramStage::Serving
             && !*self.is_blocked.borrow()
-            && *deadline.borrow() > uptime()
+            && tenure.lapsed_for().is_none()
+    }
+
+    /// What to add to the answer of a probe, if this holder's lease has run out.
+    pub(crate) fn lapse(&self) -> Option<String> {
+        let Role::Holder(gate, tenure) = &*self.role.lock() else {
+            return None;
+        };
+        let (seconds, why) = (tenure.lapsed_for()?.as_secs(), tenure.why_late());
+        let frozen = if gate.is_frozen() {
+            "it is frozen, because "
+        } else {
+            ""
+        };
+        Some(format!("{frozen}its lease ran out {seconds} s ago: {why}"))
+    }
+
+    pub(super) fn count(&self, failure: &RenewalFailure) {
+        self.renewal_failures
+            .get_or_create(&[("reason", failure.reason)])
+            .inc();
     }
 
     /// Whether it is the primary, or a standby that could take over.
@@ -135,6 +162,12 @@ impl Status {
             "1 while /primary answers 200",
             ConstGauge::new(i64::from(self.is_primary())),
         );
+        let is_frozen = matches!(&role, Role::Holder(gate, _) if gate.is_frozen());
+        registry.register(
+            "frozen",
+            "1 while the program is frozen, because its lease has run out",
+            ConstGauge::new(i64::from(is_frozen)),
+        );
         match role {
             Role::Holder(gate, _) => registry.register(
                 "backlog_bytes",
@@ -148,6 +181,21 @@ impl Status {
             ),
             _ => {}
         }
+        self.register_counts(&mut registry);
+        registry
+    }
+
+    fn register_counts(&self, registry: &mut Registry) {
+        registry.register(
+            "freezes",
+            "Times that the program was frozen",
+            self.freezes.clone(),
+        );
+        registry.register(
+            "renewal_failures",
+            "Renewals of the lease that have failed",
+            self.renewal_failures.clone(),
+        );
         registry.register(
             "durable_seconds",
             "Time that an fsync or an answer waited for the cluster",
@@ -173,6 +221,5 @@ impl Status {
             "Connections that were closed because they waited too long, or were too many",
             self.given_up.clone(),
         );
-        registry
     }
 }

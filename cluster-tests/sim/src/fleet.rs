@@ -153,6 +153,8 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
         sum.takeovers += report.takeovers;
         sum.restores += report.restores;
         sum.folds += report.folds;
+        sum.thaws += report.thaws;
+        sum.failovers += report.failovers;
         sum.elections += report.elections;
         sum.snapshots += report.snapshots;
         slowest = slowest.max(report.recovery_millis);
@@ -163,7 +165,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
     let failed = ran.iter().filter(|(_, result)| is_failure(result)).count();
     println!(
         "{} seeds, {failed} with violations; {} simulated s, {} acknowledged appends, {} refused or unanswered, {} reads, \
-         {} checkpoints, {} takeovers, {} restores, {} folds, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
+         {} checkpoints, {} takeovers, {} restores, {} folds, {} thaws, {} failovers, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
         ran.len(),
         sum.simulated_millis / 1000,
         sum.acknowledged,
@@ -174,6 +176,8 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
         sum.takeovers,
         sum.restores,
         sum.folds,
+        sum.thaws,
+        sum.failovers,
         sum.elections,
         sum.snapshots,
         slowest,
@@ -210,6 +214,8 @@ fn missing(sum: &Report, seeds: usize) -> Vec<String> {
         ("takeovers", sum.takeovers),
         ("restores", sum.restores),
         ("folds", sum.folds),
+        ("thaws", sum.thaws),
+        ("failovers", sum.failovers),
         ("elections", sum.elections),
         ("snapshots", sum.snapshots),
     ];
@@ -264,6 +270,8 @@ mod tests {
             takeovers: 1,
             restores: 1,
             folds: 1,
+            thaws: 1,
+            failovers: 1,
             elections: 1,
             snapshots: 1,
             faults: Kind::ALL.map(|kind| (format!("{kind:?}"), 1)).into(),

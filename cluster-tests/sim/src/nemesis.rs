@@ -8,7 +8,7 @@ use dos_jepsen::dice::Dice;
 
 use crate::{
     disk::BeforeStart,
-    plan::{NODES, Plan, WORKERS},
+    plan::{HOSTS, NODES, Plan, WORKERS},
     recorder::Shared,
 };
 
@@ -32,10 +32,12 @@ pub enum Kind {
     IsolateLeader,
     /// A client is cut off from one node.
     CutClient,
+    /// The messages between a host with a lease and all nodes are lost, or arrive late.
+    IsolateHost,
 }
 
 impl Kind {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Crash,
         Self::PowerLoss,
         Self::OldCopy,
@@ -44,6 +46,7 @@ impl Kind {
         Self::Hold,
         Self::IsolateLeader,
         Self::CutClient,
+        Self::IsolateHost,
     ];
 }
 
@@ -151,6 +154,13 @@ impl Nemesis {
                 let links: Vec<Pair> = links.map(|other| (leader, other)).collect();
                 let free = links.iter().all(|link| !self.is_broken(*link));
                 free && links.iter().all(|link| self.cut(sim, *link, until))
+            }
+            Kind::IsolateHost => {
+                let (host, until) = (*self.dice.pick(&HOSTS), until + self.dice.millis(0, 6_000));
+                let make = *self.dice.pick(&[Self::cut, Self::hold]);
+                NODES
+                    .iter()
+                    .all(|node| make(self, sim, (host, node), until))
             }
             Kind::CutClient => {
                 let client = *self.dice.pick(&WORKERS);

@@ -10,6 +10,8 @@ pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub const WORKERS: [&str; 2] = ["w1", "w2"];
 /// A worker that keeps files.
 pub const FILE_WORKER: &str = "files";
+/// The hosts that compete for a lease.
+pub const HOSTS: [&str; 2] = ["h1", "h2"];
 pub const JOB: &str = "job";
 pub const CLIENT_PORT: u16 = 7420;
 

@@ -193,6 +193,9 @@ pub fn work(name: &str, dir: &Path, seed: u64, answer_at: Option<SocketAddr>) ->
     let (worker, mut dice) = (|| Name::from(name), Dice::new(seed, name));
     // Its predecessor may have been killed within a line.
     println!();
+    if name == super::standbys::NAME {
+        super::standbys::show_life()?;
+    }
     print(FileEvent::Restoring {
         worker: worker(),
         checkpoint: None,

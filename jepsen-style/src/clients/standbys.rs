@@ -1,6 +1,6 @@
-//! A program under `dos-cluster run --standby` on two hosts, whose disks hang, are cut off and are damaged.
+//! A program under `dos-cluster run --standby` on two hosts, whose disks hang, are cut off and are damaged, and whose `run` is paused.
 //!
-//! It is the program of [`mounted`](super::mounted). Both hosts print to one pipe, so programs that overlap mix their changes.
+//! It is the program of [`mounted`](super::mounted). Both hosts print to one pipe, which shows programs that overlap.
 
 use std::{
     cell::Cell,
@@ -15,10 +15,12 @@ use std::{
 
 use anyhow::{Context, Result};
 use dos_jepsen::{
+    Event,
     dice::Dice,
     files::FileEvent,
     workload::{Load, files},
 };
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::unix::pipe,
@@ -31,6 +33,7 @@ use super::{Clients, mounted::place};
 use crate::{hosts::disk::Disk, shell::sh};
 
 pub(super) const NAME: &str = "m2";
+const ALIVE: &str = "alive";
 /// How often a `run` that has exited is started again, as by a service manager.
 const RESTART_EVERY: Duration = Duration::from_millis(200);
 /// A byte in the slot of the top directory.
@@ -42,6 +45,7 @@ enum Fault {
     IsCutOff,
     FlipsABit,
     LosesAFile,
+    IsPaused,
 }
 
 struct Host {
@@ -55,6 +59,18 @@ struct Pair {
     dice: Dice,
     hosts: Vec<Host>,
     output: PipeWriter,
+}
+
+/// Has a thread of the program print that it runs. That needs no file, so only the guard can stop it.
+pub(super) fn show_life() -> io::Result<()> {
+    let life = dos_cluster::env::rng::u64();
+    let print = move || {
+        loop {
+            println!("{ALIVE} {life}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    std::thread::Builder::new().spawn(print).map(drop)
 }
 
 /// Works until the round drains, and a last program has shown its files.
@@ -76,7 +92,17 @@ pub(super) async fn run(clients: Rc<Clients>, load: Load) -> Result<()> {
     let starts = Cell::new(0);
     let record = async {
         let mut lines = BufReader::new(pipe::Receiver::from_owned_fd(input.into())?).lines();
+        let (mut lives, mut have_overlapped) = (Vec::new(), false);
         while let Some(line) = lines.next_line().await? {
+            if line.starts_with(ALIVE) && lives.last() != Some(&line) {
+                if !lives.contains(&line) {
+                    lives.push(line.clone());
+                } else if !std::mem::replace(&mut have_overlapped, true) {
+                    let what =
+                        format!("a program of {NAME} has run after the start of its successor");
+                    load.run.push(Event::Broken { what });
+                }
+            }
             // The last line of a program may be cut.
             if let Ok(event) = serde_json::from_str(&line) {
                 starts.set(starts.get() + u64::from(matches!(event, FileEvent::Restored { .. })));
@@ -98,7 +124,8 @@ impl Pair {
                 Fault::IsCutOff,
                 Fault::FlipsABit,
                 Fault::LosesAFile,
-            ][self.pick(4)];
+                Fault::IsPaused,
+            ][self.pick(5)];
             let host = self.pick(2);
             self.make(fault, host, load).await?;
         }
@@ -124,7 +151,7 @@ impl Pair {
         // The mount hides the store.
         let is_standby = store.exists();
         let role = if is_standby { "standby" } else { "holder" };
-        let line = format!("fault: the disk of the {role} {fault:?}\n");
+        let line = format!("fault: the {role} or its disk {fault:?}\n");
         self.clients.log(NAME)?.write_all(line.as_bytes())?;
         match fault {
             Fault::Hangs => {
@@ -133,6 +160,13 @@ impl Pair {
                 let kept = self.keep_running(time, || load.drains()).await;
                 self.hosts[at].on_disk(Disk::thaw).await?;
                 kept
+            }
+            Fault::IsPaused => {
+                // Some of these pauses end before the other host takes over.
+                let time = self.dice.millis(1_500, 5_000);
+                self.hosts[at].signal(Signal::STOP)?;
+                let kept = self.keep_running(time, || load.drains()).await;
+                self.hosts[at].signal(Signal::CONT).and(kept)
             }
             Fault::IsCutOff => {
                 self.hosts[at].on_disk(cut_off).await?;
@@ -229,6 +263,14 @@ impl Host {
     async fn on_disk(&self, work: fn(&Disk) -> Result<()>) -> Result<()> {
         let disk = self.disk.clone();
         spawn_blocking(move || work(&disk)).await?
+    }
+
+    fn signal(&self, signal: Signal) -> Result<()> {
+        let pid = self
+            .run
+            .as_ref()
+            .and_then(|run| Pid::from_raw(run.id()?.cast_signed()));
+        Ok(pid.map_or(Ok(()), |pid| kill_process(pid, signal))?)
     }
 
     async fn kill(&mut self) -> Result<()> {

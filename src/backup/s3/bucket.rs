@@ -12,17 +12,19 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
-    ObjectStore, ObjectStoreExt, RetryConfig,
+    GetOptions, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
     aws::{AmazonS3, Checksum},
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
+use tokio::sync::Semaphore;
 
 use super::{Address, answers::Archived, refusal::Refusal, settings::Settings};
 use crate::{
     client::retry::Backoff,
     console::{Exit, Failure},
     env::{
+        net,
         time::{self, Instant},
         tls,
     },
@@ -30,8 +32,11 @@ use crate::{
 
 /// Removals under way at a time, where each needs a request.
 const REMOVALS_MAX: usize = 16;
-/// A transfer of data may take this many times as long as other requests.
+/// A transfer of data may take this many times as long as other requests, and then as long as bytes move.
 const TRANSFER_TIMEOUTS: u32 = 6;
+/// A download that has brought less counts as failed.
+const RESUMED_BYTES_MIN: usize = 16 << 10;
+const FAST_BYTES_PER_S: u64 = 512 << 10;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -73,6 +78,8 @@ pub(crate) struct Bucket {
     plain: AmazonS3,
     lacks_checksums: Arc<AtomicBool>,
     lacks_bulk_removal: Arc<AtomicBool>,
+    /// Held by a large transfer until one has been fast, and closed then.
+    line: Arc<Semaphore>,
     pub(crate) address: Address,
     timeout: Duration,
 }
@@ -106,6 +113,7 @@ impl Bucket {
             plain: plain.with_context(|| format!("cannot use {address}"))?,
             lacks_checksums: Arc::default(),
             lacks_bulk_removal: Arc::default(),
+            line: Arc::new(Semaphore::new(1)),
             address,
             timeout,
         })
@@ -148,7 +156,9 @@ impl Bucket {
             Ok(self.plain.put(&path, data.clone().into()).await?)
         };
         let what = format!("write {}", self.url(folder, name));
-        self.retry(what, self.time_for(folder), put).await.map(drop)
+        self.transfer(what, folder, data.len() as u64, put)
+            .await
+            .map(drop)
     }
 
     /// Reads an object; `None` if it is missing. One that is longer than `bytes_max` is returned empty, which no checksum accepts.
@@ -162,13 +172,37 @@ impl Bucket {
         let get = || async {
             match self.store.get(&path).await.map_err(Refusal::from) {
                 Ok(found) if found.meta.size > bytes_max => Ok(Some(Bytes::new())),
-                Ok(found) => Ok(Some(found.bytes().await?)),
+                Ok(found) => self.download(&path, found).await.map(Some),
                 Err(refusal) if refusal.is_missing() => Ok(None),
                 Err(refusal) => Err(refusal),
             }
         };
         let what = format!("read {}", self.url(folder, name));
-        self.retry(what, self.time_for(folder), get).await
+        self.transfer(what, folder, bytes_max, get).await
+    }
+
+    /// Takes the body of an answer. If that breaks off, as some stores make it on a slow line, asks for the rest while that brings more.
+    async fn download(&self, path: &Path, mut answer: GetResult) -> Result<Bytes, Refusal> {
+        let (size, mut data) = (answer.meta.size, Vec::new());
+        data.reserve_exact(size.try_into().unwrap_or_default());
+        loop {
+            let (before, version) = (data.len(), answer.meta.e_tag.clone());
+            let taken = answer.into_stream().try_for_each(|part| {
+                data.extend_from_slice(&part);
+                std::future::ready(Ok(()))
+            });
+            let error = match taken.await {
+                Ok(()) => return Ok(data.into()),
+                Err(error) if data.len() < before + RESUMED_BYTES_MIN => return Err(error.into()),
+                Err(error) => error,
+            };
+            let rest = GetOptions {
+                range: Some((data.len() as u64..size).into()),
+                if_match: version,
+                ..GetOptions::default()
+            };
+            answer = self.store.get_opts(path, rest).await.map_err(|_| error)?;
+        }
     }
 
     /// Reads and checks an object; `None` if it is missing. One wrong answer proves no loss, so it is asked for again then.
@@ -280,6 +314,27 @@ impl Bucket {
         }
     }
 
+    /// Makes a request that carries so many bytes. On a slow line the pieces go one at a time: several would crowd out the host's other
+    /// connections.
+    async fn transfer<T, F: Future<Output = Result<T, Refusal>>>(
+        &self,
+        what: String,
+        folder: Folder,
+        bytes: u64,
+        request: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        let turn = match folder == Folder::Data && bytes >= FAST_BYTES_PER_S {
+            true => self.line.acquire().await.ok(),
+            false => None,
+        };
+        let began = Instant::now();
+        let answer = self.retry(what, self.time_for(folder), request).await;
+        if turn.is_some() && began.elapsed().as_secs() < bytes / FAST_BYTES_PER_S {
+            self.line.close();
+        }
+        answer
+    }
+
     /// Repeats a request until it succeeds, is refused, or has been failing for the timeout. All requests here are idempotent.
     async fn retry<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
@@ -290,10 +345,16 @@ impl Bucket {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut failing_since = None;
         loop {
-            let refusal = match time::timeout(within, request()).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(refusal)) => refusal,
-                Err(_) => Failure::new(Exit::Timeout, format!("no answer within {within:?}"))
+            let is_transfer = within > self.timeout;
+            let answer = tokio::select! {
+                answer = request() => Some(answer),
+                () = net::all_silent(within, self.timeout), if is_transfer => None,
+                () = time::sleep(within), if !is_transfer => None,
+            };
+            let refusal = match answer {
+                Some(Ok(answer)) => return Ok(answer),
+                Some(Err(refusal)) => refusal,
+                None => Failure::new(Exit::Timeout, format!("no answer within {within:?}"))
                     .try_next("a longer --timeout")
                     .into(),
             };

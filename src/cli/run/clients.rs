@@ -23,7 +23,7 @@ pub(super) struct Clients {
     /// loopback, so it does not take clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY protocol.
     #[arg(long, value_name = "PUBLIC=LOCAL")]
     pub(super) publish: Vec<Publish>,
-    /// How long a new connection waits for the program before it is closed
+    /// How long a new connection waits for the program, and a request for a frozen one, before the connection is closed
     #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "1m", requires = "publish")]
     publish_wait: Duration,
     /// Name or address at which standbys reach this host's published ports [default: the one from which it reaches the cluster]
@@ -134,8 +134,14 @@ impl Clients {
         let probe = |is: fn(&Status) -> bool, otherwise: &'static str| {
             let status = status.clone();
             let answer = move || match is(&status) {
-                true => std::future::ready((StatusCode::OK, "ok\n")),
-                false => std::future::ready((StatusCode::SERVICE_UNAVAILABLE, otherwise)),
+                true => std::future::ready((StatusCode::OK, "ok\n".to_owned())),
+                false => {
+                    let lapse = status.lapse().map_or_else(String::new, |it| it + "\n");
+                    std::future::ready((
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        format!("{otherwise}{lapse}"),
+                    ))
+                }
             };
             // HAProxy asks with OPTIONS by default.
             get(answer.clone()).options(answer)

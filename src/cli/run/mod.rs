@@ -55,12 +55,15 @@ pub(super) struct Run {
     /// Take the worker from a live holder, whose program is ended
     #[arg(long)]
     take_over: bool,
-    /// Keep a copy while another host holds the worker, and start the program when that is lost; end it when the lease runs out
+    /// Keep a copy while another host holds the worker, and start the program when that is lost; freeze it while the lease has run out
     #[arg(long)]
     standby: bool,
     /// How long after its last contact with the cluster a holder counts as alive: 2s to 1h [default: 3.5s; up to 30s while commits are slow]
     #[arg(long, value_name = "DURATION", value_parser = lease)]
     lease: Option<Duration>,
+    /// How long the program stays frozen without a lease before it is killed; with 0 or --kill-command it is killed at once
+    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero, default_value = "5m", requires = "standby")]
+    freeze_for: Duration,
     /// Name under which `worker show` and messages list this host [default: its hostname]
     #[arg(long, value_name = "NAME", value_parser = host_name)]
     host_name: Option<String>,
@@ -127,6 +130,13 @@ impl Kill {
             command: self.kill_command.clone()?,
             timeout: self.kill_timeout,
         })
+    }
+}
+
+fn duration_or_zero(text: &str) -> Result<Duration, String> {
+    match humantime::parse_duration(text) {
+        Ok(Duration::ZERO) => Ok(Duration::ZERO),
+        _ => arguments::positive_duration(text),
     }
 }
 
@@ -197,10 +207,16 @@ fn pattern(text: &str) -> Result<Pattern, String> {
 impl Run {
     /// The guard writes its notes in the same format, and gives the program the limits that `run` was started with.
     fn guard_flags(&self, context: &Context) -> Vec<String> {
-        let mut flags = vec![format!(
-            "--stop-timeout={}",
-            humantime::format_duration(self.stop_timeout)
-        )];
+        let mut flags = vec![
+            format!(
+                "--stop-timeout={}",
+                humantime::format_duration(self.stop_timeout)
+            ),
+            format!(
+                "--freeze-for={}",
+                humantime::format_duration(self.freeze_for)
+            ),
+        ];
         if !self.clients.publish.is_empty() {
             // Each connection takes two descriptors. The program keeps the limit that it would have had.
             flags.push(format!("--open-files={}", limits::open_files()));
@@ -226,7 +242,11 @@ impl Run {
     }
 
     /// Returns the program's exit code.
-    pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
+    pub(super) fn run(mut self, context: &Context) -> Result<u8, Failure> {
+        // What the command ends is no descendant of the guard, and so cannot be frozen.
+        if self.kill.kill_command.is_some() {
+            self.freeze_for = Duration::ZERO;
+        }
         let signals = Signals::install(signals::ignored()).context("cannot listen for signals")?;
         let interrupt = signals.interrupt();
         log::start(&self.log)?;
@@ -273,6 +293,7 @@ impl Run {
                 take_over: self.take_over,
                 standby: self.standby,
                 lease: self.lease,
+                freeze_for: self.freeze_for,
                 sync_timeout: self.sync_timeout,
                 sync_writes: self.sync_writes,
                 max_size: self.max_size.follow()?,
@@ -314,6 +335,9 @@ pub(super) struct RunGuard {
     #[arg(long)]
     kill_pending: Option<PathBuf>,
     /// As for `run`
+    #[arg(long, value_parser = duration_or_zero, default_value = "0s")]
+    freeze_for: Duration,
+    /// As for `run`
     #[arg(long, value_parser = arguments::positive_duration, default_value = "30s")]
     stop_timeout: Duration,
     #[command(flatten)]
@@ -349,10 +373,14 @@ impl RunGuard {
                 .zip(self.kill_pending)
                 .map(|(kill, path)| PendingKill::open(&kill, &path));
             let kill = kill.transpose().context("cannot prepare --kill-command")?;
-            return Ok(
-                guard::guard(pipe, &self.command, self.stop_timeout, kill, &note)
-                    .context("cannot guard the program")?,
-            );
+            return Ok(guard::guard(
+                pipe,
+                &self.command,
+                (self.stop_timeout, self.freeze_for),
+                kill,
+                &note,
+            )
+            .context("cannot guard the program")?);
         }
         let error = guard::exec(self.parent.unwrap_or_default(), &self.command);
         context

@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
     AppendOptions, AppendPhase, AppendProgress, MakesRoom, StreamState,
-    session::{Session, message},
+    session::Session,
     window::{OutOfWindow, Window},
 };
 use crate::{
@@ -322,7 +322,7 @@ impl Driver {
 
     /// Sends queued bytes and processes the answers, until the session ends.
     async fn exchange(&mut self, stream: &mut Stream, mut session: Session) -> End {
-        let mut heard = Instant::now();
+        let mut heard = session.begin_wait();
         let mut seen_at_work = heard;
         self.client.keep_up();
         let mut keep_up = pin!(time::sleep(KEEP_UP_EVERY));
@@ -336,7 +336,7 @@ impl Driver {
             }
             let end_by = self.is_done(stream).then(|| stream.end_by());
             let waits = !stream.window.is_empty() || stream.closing;
-            let sender = session.sender.clone();
+            let sender = session.sender.clone().filter(|_| session.room() > 0);
             let ready = async {
                 match &sender {
                     Some(sender) if stream.window.has_unsent() => sender.reserve().await.ok(),
@@ -347,7 +347,7 @@ impl Driver {
             tokio::select! {
                 biased;
                 answer = session.answer() => {
-                    heard = Instant::now();
+                    heard = session.begin_wait();
                     match answer {
                         Ok(Some(progress)) => if let Err(error) = self.progress(stream, progress) {
                             return End::Failed(error);
@@ -357,13 +357,13 @@ impl Driver {
                         Err(failure) => return self.ended(stream, session.address, failure),
                     }
                 }
-                permit = ready => match (permit, stream.window.send()) {
+                permit = ready => match (permit, stream.window.send(session.room())) {
                     (Some(permit), Some(piece)) => {
                         if stream.window.durable() == piece.at {
                             // These are the first bytes after a pause, so the time to wait for an answer begins now.
-                            heard = Instant::now();
+                            heard = session.begin_wait();
                         }
-                        permit.send(message(piece));
+                        permit.send(session.message(piece));
                     }
                     // The connection takes no more; its answer will say why.
                     _ => session.sender = None,
@@ -386,7 +386,7 @@ impl Driver {
                     keep_up.as_mut().reset(Instant::now() + KEEP_UP_EVERY);
                 }
                 () = time::sleep_until(heard.max(seen_at_work) + stall), if waits => {
-                    if !self.is_under_way(stream, &session, heard).await {
+                    if !self.is_under_way(stream, &mut session, heard).await {
                         stream.stalls += 1;
                         return End::Lost(session.address, Failure::timeout(heard.elapsed()));
                     }
@@ -397,14 +397,30 @@ impl Driver {
     }
 
     /// Whether bytes that the node has not answered since `heard` are to be waited for.
-    async fn is_under_way(&self, stream: &Stream, session: &Session, heard: Instant) -> bool {
+    async fn is_under_way(
+        &self,
+        stream: &mut Stream,
+        session: &mut Session,
+        heard: Instant,
+    ) -> bool {
+        // A node that has said that it has the bytes is not waiting for the line.
+        let progress = self.state.borrow().progress;
+        if session.is_moving(stream.window.oldest_bytes()) && progress.written == progress.durable {
+            stream.progressed = Instant::now();
+            return true;
+        }
         let patience = self.options.give_up_after;
-        let is_over = patience.is_some_and(|patience| stream.progressed.elapsed() >= patience);
-        if is_over || heard.elapsed() >= STALL_MAX {
+        if patience.is_some_and(|patience| stream.progressed.elapsed() >= patience) {
             return false;
         }
         let node = self.client.at_work(&session.address, STATUS_WITHIN).await;
-        node.is_some_and(|node| session.goes_on_at(&node))
+        let Some(node) = node.filter(|node| session.goes_on_at(node)) else {
+            return false;
+        };
+        if session.is_replicating(&node) {
+            stream.progressed = Instant::now();
+        }
+        heard.max(stream.progressed).elapsed() < STALL_MAX
     }
 
     /// Processes an answer of the node.

@@ -6,6 +6,7 @@
 //! the journal.
 
 mod driver;
+mod flight;
 mod session;
 mod window;
 

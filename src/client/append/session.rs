@@ -7,11 +7,13 @@ use tonic::Streaming;
 
 use super::{
     super::{Client, call::stub, failure::Failure, patience::Wait},
+    flight::Flight,
     window::Piece,
 };
 use crate::{
     codec::{wire, wire::metadata},
-    domain::{FencingToken, Offset},
+    domain::{FencingToken, Offset, history::VOLUME_JOURNAL},
+    env::{net::Traffic, time::Instant},
     pb::{
         self, append_request::Request, append_response::Response, journals_client::JournalsClient,
     },
@@ -19,6 +21,8 @@ use crate::{
 
 /// Messages that may wait for the connection: few, so that the bytes queued behind them leave together.
 const SENDING_MAX: usize = 4;
+/// Fewer bytes may be those of other calls.
+const MOVED_BYTES_MIN: u64 = 16 << 10;
 
 /// An open append stream at one node.
 #[derive(Debug)]
@@ -33,6 +37,15 @@ pub(super) struct Session {
     /// `None` once the stream is half-closed, or when the node takes no more.
     pub(super) sender: Option<mpsc::Sender<pb::AppendRequest>>,
     answers: Streaming<pb::AppendResponse>,
+    /// Only for a volume. The appends of other writers are not split.
+    flight: Option<Flight>,
+    /// What the leader has last reported as `slowly_sent_bytes`.
+    slowly_sent: Option<u64>,
+    traffic: Traffic,
+    /// What the connection had written when the wait for an answer began.
+    written_before: u64,
+    /// What it had written, and what had trickled, when that was last asked.
+    counted: (u64, u64),
 }
 
 impl Session {
@@ -47,6 +60,13 @@ impl Session {
             .connections()
             .for_calls(address)
             .map_err(|e| Failure::no_channel(&e))?;
+        let traffic = client.connections().traffic(address);
+        let (began, is_volume) = (
+            Instant::now(),
+            open.journal
+                .as_ref()
+                .is_some_and(|it| it.journal == VOLUME_JOURNAL),
+        );
         let (sender, receiver) = mpsc::channel(SENDING_MAX);
         let open = pb::AppendRequest {
             request: Some(Request::Open(open)),
@@ -80,7 +100,55 @@ impl Session {
                 .filter(|leader| !leader.is_empty() && leader != address),
             sender: Some(sender),
             answers,
+            flight: is_volume.then(|| Flight::new(began.elapsed())),
+            slowly_sent: None,
+            traffic,
+            written_before: 0,
+            counted: (0, 0),
         })
+    }
+
+    /// Notes that the wait for an answer begins now, and returns that time.
+    pub(super) fn begin_wait(&mut self) -> Instant {
+        self.counted = (self.traffic.written(), self.traffic.trickled());
+        self.written_before = self.counted.0;
+        Instant::now()
+    }
+
+    /// Whether the oldest unanswered message, of so many `bytes`, has moved on a slow line since this was last asked. A proxy hides
+    /// that from TCP; then a message that has not left yet shows it.
+    pub(super) fn is_moving(&mut self, bytes: usize) -> bool {
+        let (written, trickled) = (self.traffic.written(), self.traffic.trickled());
+        let before = std::mem::replace(&mut self.counted, (written, trickled));
+        trickled >= before.1 + MOVED_BYTES_MIN
+            || written >= before.0 + MOVED_BYTES_MIN
+                && written < self.written_before + 2 * bytes as u64
+    }
+
+    /// Whether the leader's log has moved on a slow line since this was last asked.
+    pub(super) fn is_replicating(&mut self, node: &pb::StatusResponse) -> bool {
+        self.slowly_sent
+            .replace(node.slowly_sent_bytes)
+            .is_some_and(|it| it < node.slowly_sent_bytes)
+    }
+
+    /// How many bytes the next message may have.
+    pub(super) fn room(&self) -> usize {
+        self.flight.as_ref().map_or(usize::MAX, Flight::room)
+    }
+
+    /// Builds the message that carries a piece.
+    pub(super) fn message(&mut self, piece: Piece) -> pb::AppendRequest {
+        if let Some(flight) = &mut self.flight {
+            flight.sent(piece.end(), piece.data.len());
+        }
+        pb::AppendRequest {
+            request: Some(Request::Data(pb::AppendData {
+                at: piece.at.0,
+                crc32c: crc32c::crc32c(&piece.data),
+                data: piece.data,
+            })),
+        }
     }
 
     /// Whether the node's status shows it in the same place as when the session began. If not, what it was sent may wait for a leader of
@@ -99,19 +167,13 @@ impl Session {
             None => Ok(None),
             Some(pb::AppendResponse {
                 response: Some(Response::Progress(progress)),
-            }) => Ok(Some(progress)),
+            }) => {
+                if let Some(flight) = &mut self.flight {
+                    flight.acknowledge(Offset(progress.durable));
+                }
+                Ok(Some(progress))
+            }
             Some(_) => Err(Failure::bad_answer("an append answer that is no progress")),
         }
-    }
-}
-
-/// Builds the message that carries a piece.
-pub(super) fn message(piece: Piece) -> pb::AppendRequest {
-    pb::AppendRequest {
-        request: Some(Request::Data(pb::AppendData {
-            at: piece.at.0,
-            crc32c: crc32c::crc32c(&piece.data),
-            data: piece.data,
-        })),
     }
 }

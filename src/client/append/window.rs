@@ -31,7 +31,7 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    fn end(&self) -> Offset {
+    pub(super) fn end(&self) -> Offset {
         Offset(self.at.0.saturating_add(self.data.len() as u64))
     }
 
@@ -95,6 +95,11 @@ impl Window {
         self.pieces.is_empty()
     }
 
+    /// The size of the oldest piece that is not durable.
+    pub(super) fn oldest_bytes(&self) -> usize {
+        self.pieces.front().map_or(0, |piece| piece.data.len())
+    }
+
     /// Whether this session has something to send.
     pub(super) fn has_unsent(&self) -> bool {
         self.unsent < self.pieces.len()
@@ -113,13 +118,26 @@ impl Window {
 
     /// Returns the next bytes to send, and counts them as sent. Joins queued pieces up to [`JOINED_BYTES_MAX`], because a message
     /// costs more than the bytes of a small piece.
-    pub(super) fn send(&mut self) -> Option<Piece> {
+    pub(super) fn send(&mut self, bytes_max: usize) -> Option<Piece> {
+        if let Some(rest) = self
+            .pieces
+            .get_mut(self.unsent)
+            .filter(|it| it.data.len() > bytes_max)
+        {
+            let first = Piece {
+                at: rest.at,
+                data: rest.data.split_to(bytes_max),
+                cost: 0,
+            };
+            rest.at = first.end();
+            self.pieces.insert(self.unsent, first);
+        }
         let mut unsent = self.pieces.iter().skip(self.unsent);
         let first = unsent.next()?;
         let mut bytes = first.data.len();
         let more = unsent.take_while(|piece| {
             bytes += piece.data.len();
-            bytes <= JOINED_BYTES_MAX
+            bytes <= JOINED_BYTES_MAX.min(bytes_max)
         });
         let count = 1 + more.count();
         let run = self.pieces.range(self.unsent..self.unsent + count);
@@ -186,7 +204,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Push(usize),
-        Send,
+        Send(usize),
         /// The cluster takes this share (of 256) of what was sent and not taken; then the node dies.
         Lose(u8),
         Acknowledge(u8),
@@ -195,7 +213,7 @@ mod tests {
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             (1usize..20).prop_map(Step::Push),
-            Just(Step::Send),
+            (1usize..60).prop_map(Step::Send),
             any::<u8>().prop_map(Step::Lose),
             any::<u8>().prop_map(Step::Acknowledge),
         ]
@@ -218,7 +236,7 @@ mod tests {
                         paid += cost(bytes);
                         window.push(data.into());
                     }
-                    Step::Send => if let Some(piece) = window.send() {
+                    Step::Send(bytes_max) => if let Some(piece) = window.send(bytes_max) {
                         prop_assert_eq!(piece.at, Offset(100 + (journal.len() + flight.len()) as u64));
                         flight.extend(&piece.data);
                     },
@@ -233,7 +251,7 @@ mod tests {
                     }
                 }
             }
-            while let Some(piece) = window.send() {
+            while let Some(piece) = window.send(usize::MAX) {
                 flight.extend(&piece.data);
             }
             journal.extend(&flight);
@@ -257,7 +275,7 @@ mod tests {
     fn a_tail_below_what_was_durable_or_above_what_was_sent_is_refused() {
         let mut window = Window::new(Offset(10));
         window.push(Bytes::from_static(b"abcd"));
-        window.send();
+        window.send(usize::MAX);
         window.push(Bytes::from_static(b"efgh"));
         window.acknowledge(Offset(12)).unwrap();
         let refused = OutOfWindow {
@@ -268,7 +286,7 @@ mod tests {
         assert_eq!(window.reopen(Offset(15)), Err(refused));
         assert_eq!(window.acknowledge(Offset(15)), Err(refused));
         window.reopen(Offset(13)).unwrap();
-        assert_eq!(window.send().unwrap().data, "defgh");
+        assert_eq!(window.send(usize::MAX).unwrap().data, "defgh");
     }
 
     #[test]
@@ -279,7 +297,7 @@ mod tests {
             window.push(data);
         }
         window.push(Bytes::from(vec![2; 2 * JOINED_BYTES_MAX]));
-        let sent = std::iter::from_fn(|| window.send());
+        let sent = std::iter::from_fn(|| window.send(usize::MAX));
         let sent: Vec<_> = sent.map(|piece| (piece.at.0, piece.data.len())).collect();
         let half = half.len() as u64;
         let full = JOINED_BYTES_MAX;

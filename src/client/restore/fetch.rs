@@ -18,7 +18,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use super::{
     super::{
         Client, ClientError, Effect, Floor, Tried,
-        failure::Failure,
+        failure::{Failure, FailureKind},
         local_journal::Segments,
         patience::Wait,
         read::{NodeRead, ReadRange},
@@ -200,9 +200,13 @@ impl FetchContext<'_> {
         let mut progressed = Instant::now();
         loop {
             for address in self.order(range.first) {
-                let before = range.from;
+                let (from, done) = (range.from, self.done.load(Ordering::Relaxed));
                 let result = self.fetch_from(&address, range, file).await?;
-                if range.from > before {
+                // On a slow line, one range may get nothing while the others arrive.
+                let is_slow = result
+                    .as_ref()
+                    .is_err_and(|it| it.kind == FailureKind::Timeout);
+                if range.from > from || is_slow && self.done.load(Ordering::Relaxed) > done {
                     progressed = Instant::now();
                 }
                 let Err(failure) = result else {

@@ -24,14 +24,13 @@ use crate::{
         wire::{journal_to_pb, outline_from_pb},
     },
     domain::{JournalKind, JournalName, JournalRef, Offset, OffsetRange, TakenOver, WorkerRef},
-    env::time,
     pb,
     pb::journals_client::JournalsClient,
 };
 
 /// A request costs about as much as so many bytes, so shorter parts are fetched.
 const GAP_BYTES_MIN: u64 = 128 << 10;
-/// How long members may take to tell what they know.
+/// How long members may be silent before they tell what they know.
 const TOLD_WITHIN: Duration = Duration::from_secs(1);
 
 /// The padding of journals that were folded.
@@ -126,9 +125,11 @@ async fn long_writes(
         floor: Some(floor.into()),
     };
     let mut stub = stub!(JournalsClient, channel);
-    let told = time::timeout(TOLD_WITHIN, stub.outline(client.request(request))).await;
-    drop(place);
-    outline_from_pb(told.ok()?.ok()?.into_inner()).ok()
+    let told = place
+        .traffic
+        .unless_silent(TOLD_WITHIN, stub.outline(client.request(request)))
+        .await;
+    outline_from_pb(told?.ok()?.into_inner()).ok()
 }
 
 /// Which parts of a journal before `kept_from` were overwritten by later ones, as far as they are long enough.

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// A smaller restore is simply repeated.
-const BYTES_MIN: u64 = 32 << 20;
+const BYTES_MIN: u64 = 8 << 20;
 const BLOCK_BYTES: u64 = 1 << 20;
 
 /// The checksums of ranges, by the id of their journal and their ends.

@@ -4,8 +4,6 @@
 //! format   how a file system is kept in the plain files of a journal
 //! local    one host's copy: whether it can be trusted, and how it is written or follows
 //! copy     keeps that up to date, and promotes it
-//! lease    the calls about the worker's lease
-//! watch    follows that lease, and the journal's end
 //! seal     keeps other files out of its directory
 //! ```
 //!
@@ -18,21 +16,13 @@ mod copy;
     allow(unused, reason = "only `run` writes a volume")
 )]
 pub(crate) mod format;
-#[cfg_attr(
-    not(feature = "cli"),
-    allow(unused, reason = "only `run` holds a lease")
-)]
-mod lease;
 #[cfg(feature = "cli")]
 mod local;
 #[cfg(feature = "cli")]
 pub(crate) mod seal;
-#[cfg(feature = "cli")]
-mod watch;
 
 #[cfg(feature = "cli")]
 pub(crate) use {
     copy::VolumeCopy,
     local::{Affiliation, LocalVolume, VolumeJournal},
-    watch::WorkerWatch,
 };

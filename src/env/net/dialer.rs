@@ -9,7 +9,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{
     CONNECTION_WINDOW_BYTES, ChannelOptions, Connection, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES,
-    Socket, Transport, connect_within,
+    Socket, Traffic, Transport, connect_within,
 };
 use crate::env::{
     time,
@@ -18,6 +18,8 @@ use crate::env::{
 
 /// How long a TLS handshake may take, on either side.
 pub(crate) const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+/// An attempt to connect that follows a failed one gets at least this time: the server may be far away.
+const CONNECT_AGAIN_WITHIN: Duration = Duration::from_millis(900);
 /// How the error of a refused handshake begins: HTTP/2 keeps nothing of an error but its text.
 const UNTRUSTED: &str = "TLS: ";
 
@@ -118,19 +120,38 @@ impl Dialer {
         address: &str,
         options: ChannelOptions,
     ) -> Result<Channel, tonic::transport::Error> {
+        self.counted_channel(address, options, Traffic::default())
+    }
+
+    /// The same, whose connections count in `traffic`.
+    pub(crate) fn counted_channel(
+        &self,
+        address: &str,
+        options: ChannelOptions,
+        traffic: Traffic,
+    ) -> Result<Channel, tonic::transport::Error> {
+        traffic.restart_silence();
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .http2_keep_alive_interval(options.keep_alive_interval)
-            .keep_alive_timeout(options.keep_alive_timeout)
+            .keep_alive_timeout(options.with_patient_pings().keep_alive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX);
         let (dialer, address) = (self.clone(), Arc::<str>::from(address));
+        let mut received = None;
         let connector = tower::service_fn(move |_: http::Uri| {
-            let (dialer, address) = (dialer.clone(), address.clone());
+            let (dialer, address, traffic) = (dialer.clone(), address.clone(), traffic.clone());
+            let has_failed = received.replace(traffic.received()) == Some(traffic.received());
+            let within = if has_failed {
+                options.connect_timeout.max(CONNECT_AGAIN_WITHIN)
+            } else {
+                options.connect_timeout
+            };
             async move {
-                let transport = dialer.connect(&address, options.connect_timeout).await?;
-                io::Result::Ok(TokioIo::new(transport.coalesced()))
+                let mut transport = dialer.connect(&address, within).await?;
+                transport.socket.connection().traffic = traffic;
+                io::Result::Ok(TokioIo::new(transport.for_http2(options)))
             }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))

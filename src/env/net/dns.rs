@@ -18,12 +18,17 @@ const ADDRESSES_MAX: usize = 64;
 const NAMES_MAX: usize = 1024;
 /// How long a new answer is waited for when there is an old one.
 const FRESH_WITHIN: Duration = Duration::from_millis(200);
+const KNOWN_NAMES: &str = "DOS_KNOWN_NAMES";
+/// Most addresses in that variable, whose length the kernel limits.
+const INHERITED_MAX: usize = 256;
 
 static NAMES: Mutex<BTreeMap<String, watch::Sender<Name>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug, Default)]
 struct Name {
     is_asked: bool,
+    /// The uptime at which the last lookup began.
+    asked_at: Duration,
     addresses: Vec<SocketAddr>,
     /// Why the last lookup has failed, if it has.
     failure: Option<String>,
@@ -35,10 +40,9 @@ pub(super) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
         return Ok(vec![address]);
     }
     let mut name = ask(authority)?;
-    let wait = if name.borrow().addresses.is_empty() {
-        within
-    } else {
-        within.min(FRESH_WITHIN)
+    let wait = match &*name.borrow() {
+        it if it.addresses.is_empty() => within,
+        it => within.min(FRESH_WITHIN.saturating_sub(time::uptime().saturating_sub(it.asked_at))),
     };
     // What is known after the wait decides.
     time::timeout(wait, name.wait_for(|it| !it.is_asked))
@@ -48,6 +52,7 @@ pub(super) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
         is_asked,
         addresses,
         failure,
+        ..
     } = &*name.borrow();
     let host = crate::env::tls::host_of(authority);
     match failure {
@@ -61,6 +66,31 @@ pub(super) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
         )),
         None => Err(io::Error::other(format!("DNS has no address for {host}"))),
     }
+}
+
+/// The name and the value of an environment variable with all that this process has looked up. A `dos-cluster` that is started with it
+/// uses those addresses until DNS answers, and so reaches the servers while DNS is away.
+#[must_use]
+pub fn known_names() -> (&'static str, String) {
+    let names = NAMES.lock();
+    let known = names.iter().flat_map(|(authority, name)| {
+        let addresses = name.borrow().addresses.clone();
+        addresses
+            .into_iter()
+            .map(move |address| format!("{authority}={address}"))
+    });
+    (
+        KNOWN_NAMES,
+        known.take(INHERITED_MAX).collect::<Vec<_>>().join(","),
+    )
+}
+
+fn inherited(authority: &str) -> Vec<SocketAddr> {
+    let known = std::env::var(KNOWN_NAMES).unwrap_or_default();
+    known
+        .split(',')
+        .filter_map(|it| it.strip_prefix(authority)?.strip_prefix('=')?.parse().ok())
+        .collect()
 }
 
 pub(super) fn is_known(authority: &str) -> bool {
@@ -91,8 +121,14 @@ fn ask(authority: &str) -> io::Result<watch::Receiver<Name>> {
     if names.len() >= NAMES_MAX {
         names.retain(|_, name| name.borrow().is_asked);
     }
-    let name = names.entry(authority.to_owned()).or_default();
+    let name = names.entry(authority.to_owned()).or_insert_with(|| {
+        watch::Sender::new(Name {
+            addresses: inherited(authority),
+            ..Name::default()
+        })
+    });
     if name.send_if_modified(|it| !std::mem::replace(&mut it.is_asked, true)) {
+        name.send_modify(|it| it.asked_at = time::uptime());
         let (sender, authority) = (name.clone(), authority.to_owned());
         let look_up = move || {
             let found = authority.to_socket_addrs();

@@ -3,22 +3,19 @@
 #[cfg(not(sim))]
 mod addresses;
 mod coalesced_io;
+mod connection;
 mod dialer;
 #[cfg(not(sim))]
 mod dns;
 mod places;
+mod send_window;
+mod tcp_info;
+mod traffic;
 mod transport;
 
-use std::{
-    io,
-    net::SocketAddr,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, time::Duration};
 
 use futures::Stream;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::Channel;
 
 use super::time::sleep;
@@ -29,13 +26,19 @@ use tokio::net as tcp;
 use turmoil::net as tcp;
 
 pub use coalesced_io::CoalescedIo;
+pub use connection::Connection;
 #[cfg(feature = "server")]
 pub(crate) use dialer::{Channels, HANDSHAKE_WITHIN};
 pub(crate) use dialer::{Dialer, is_untrusted};
+#[cfg(not(sim))]
+pub use dns::known_names;
 pub use places::Places;
 pub use tcp::TcpStream;
 #[cfg(feature = "server")]
 pub use tcp::tcp::{OwnedReadHalf, OwnedWriteHalf};
+#[cfg(feature = "cli")]
+pub(crate) use tcp_info::all_silent;
+pub(crate) use traffic::Traffic;
 pub(crate) use transport::{Socket, Transport};
 
 /// HTTP/2 flow control window of one stream, in bytes: how much a peer may send before this side has read any of it.
@@ -46,16 +49,6 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Longest HTTP/2 frame that either side accepts, in bytes. With the default of 16 KiB, a message of one megabyte would take 64
 /// frames.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
-
-/// How long a connection is silent before [`Connection::notice_vanished_peer`] probes its peer, and the interval of further
-/// probes.
-#[cfg(all(feature = "server", not(sim)))]
-const PROBE_AFTER: Duration = Duration::from_secs(3);
-#[cfg(all(feature = "server", not(sim)))]
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a probed peer may be silent, or leave bytes unacknowledged, before it counts as gone.
-#[cfg(all(feature = "server", not(sim)))]
-const VANISHED_AFTER: Duration = Duration::from_secs(7);
 
 /// Connections that may wait until they are accepted, if the system allows as many. After the loss of a leader all its clients come
 /// at once; one that finds no room tries again only after a second.
@@ -109,10 +102,7 @@ impl TcpListener {
                                 place => place,
                             },
                         };
-                        return Connection {
-                            stream,
-                            _place: place,
-                        };
+                        return Connection::new(stream, place);
                     }
                     Err(error) => {
                         tracing::debug!(%error, "a connection was gone before it was accepted");
@@ -219,13 +209,6 @@ pub(crate) async fn resolve(authority: &str, within: Duration) -> io::Result<Vec
     dns::resolve(authority, within).await
 }
 
-#[cfg(feature = "cli")]
-impl Connection {
-    pub(crate) fn into_stream(self) -> TcpStream {
-        self.stream
-    }
-}
-
 /// Waits for the first lookup of a name, ahead of a single attempt to connect. That attempt reports a failure.
 pub(crate) async fn await_name(authority: &str, within: Duration) {
     #[cfg(not(sim))]
@@ -257,10 +240,7 @@ async fn connect_within(authority: &str, deadline: Option<Duration>) -> io::Resu
         None => TcpStream::connect(authority).await?,
     };
     stream.set_nodelay(true)?;
-    Ok(Connection {
-        stream,
-        _place: None,
-    })
+    Ok(Connection::new(stream, None))
 }
 
 /// A connection that joins small writes.
@@ -290,117 +270,6 @@ pub fn incoming(listener: TcpListener) -> impl Stream<Item = io::Result<Coalesce
     })
 }
 
-/// One TCP connection, without Nagle's delay.
-#[derive(Debug)]
-pub struct Connection {
-    stream: TcpStream,
-    _place: Option<places::Place>,
-}
-
-impl Connection {
-    /// The other side's address.
-    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.peer_addr()
-    }
-
-    /// This side's address.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.stream.local_addr()
-    }
-
-    /// Takes one of `places` until it is closed; `None` if there is none.
-    #[cfg(feature = "server")]
-    pub(crate) fn take_place(&mut self, places: &Places) -> Option<()> {
-        self._place = Some(places.take(self.peer_addr().ok()?.ip())?);
-        Some(())
-    }
-
-    /// Joins small writes, for many tasks that send at the same time over this connection, as HTTP/2 does.
-    #[must_use]
-    pub fn coalesced(self) -> CoalescedIo {
-        CoalescedIo::new(self)
-    }
-
-    /// Joins small writes.
-    #[deprecated = "use `coalesced`"]
-    #[must_use]
-    pub fn gathered(self) -> CoalescedIo {
-        self.coalesced()
-    }
-
-    /// Looks at the first byte that the other side sends, without taking it; `None` when it sends none.
-    pub async fn peek_first(&mut self) -> io::Result<Option<u8>> {
-        let mut first = [0];
-        let bytes = self.stream.peek(&mut first).await?;
-        Ok((bytes > 0).then_some(first[0]))
-    }
-
-    /// Splits the connection into its two directions, which can be used independently.
-    #[cfg(feature = "server")]
-    #[must_use]
-    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
-        self.stream.into_split()
-    }
-
-    /// Makes the connection fail within ten seconds when its peer vanishes silently, or accepts none of the bytes sent to it for
-    /// that long. (A simulation has no such peers.)
-    #[cfg(feature = "server")]
-    pub fn notice_vanished_peer(&self) -> io::Result<()> {
-        #[cfg(not(sim))]
-        {
-            let socket = socket2::SockRef::from(&self.stream);
-            let probes = socket2::TcpKeepalive::new()
-                .with_time(PROBE_AFTER)
-                .with_interval(PROBE_INTERVAL);
-            socket.set_tcp_keepalive(&probes)?;
-            // This limits how long bytes may stay unacknowledged and how long a window may stay closed, and it replaces the
-            // number of probes.
-            socket.set_tcp_user_timeout(Some(VANISHED_AFTER))?;
-        }
-        Ok(())
-    }
-}
-
-impl AsyncRead for Connection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Connection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-}
-
 /// Timeouts of a [`channel`].
 #[derive(Debug, Clone, Copy)]
 pub struct ChannelOptions {
@@ -419,6 +288,21 @@ impl ChannelOptions {
         keep_alive_interval: Duration::from_secs(1),
         keep_alive_timeout: Duration::from_secs(3),
     };
+
+    /// How long a live peer is silent at most, because it answers pings.
+    pub(crate) fn silence_max(self) -> Duration {
+        self.keep_alive_interval
+            .saturating_add(self.keep_alive_timeout)
+    }
+
+    /// For HTTP/2 over connections that [end in silence](Connection::end_in_silence) by themselves. On a slow line a ping may wait behind
+    /// data for long.
+    pub(crate) fn with_patient_pings(self) -> Self {
+        Self {
+            keep_alive_timeout: self.keep_alive_timeout.max(Duration::from_mins(10)),
+            ..self
+        }
+    }
 }
 
 impl Default for ChannelOptions {

@@ -10,7 +10,7 @@ use std::{
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use super::{CoalescedIo, Connection, dialer::untrusted};
+use super::{ChannelOptions, CoalescedIo, Connection, dialer::untrusted};
 use crate::env::{
     time,
     tls::{self, Peer},
@@ -106,7 +106,11 @@ impl Transport {
         }
     }
 
-    pub(crate) fn coalesced(self) -> CoalescedIo<Self> {
+    /// Prepares it for HTTP/2 that pings with these options, [patiently](ChannelOptions::with_patient_pings).
+    pub(crate) fn for_http2(mut self, options: ChannelOptions) -> CoalescedIo<Self> {
+        self.socket
+            .connection()
+            .end_in_silence(options.silence_max());
         CoalescedIo::new(self)
     }
 

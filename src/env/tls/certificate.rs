@@ -19,6 +19,8 @@ pub(crate) struct Certificate {
     /// Its DNS names and IP addresses.
     pub(crate) hosts: Vec<String>,
     pub(crate) expires_unix_s: u64,
+    /// From when on it needs renewal.
+    pub(crate) renew_unix_s: u64,
 }
 
 impl Certificate {
@@ -54,6 +56,7 @@ impl Certificate {
             serial: parsed.serial.to_str_radix(16),
             hosts,
             expires_unix_s: unix_s(parsed.validity().not_after),
+            renew_unix_s: super::trust::renewal(parsed.validity()),
         })
     }
 }

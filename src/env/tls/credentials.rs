@@ -10,7 +10,9 @@ use std::{
 use rustls::{ClientConfig, ServerConfig};
 
 use super::{
-    Certificate, Peer, Protocol, date,
+    Certificate, Peer, Protocol,
+    clients::Clients,
+    date,
     files::{Files, exposed_key},
     trust::{Trust, now},
 };
@@ -37,6 +39,7 @@ struct Current {
     revoked: BTreeSet<String>,
     /// A node's open connections, each with the files by which it was verified.
     peers: Vec<(Weak<Peer>, Arc<Trust>)>,
+    clients: Clients,
     /// The serial number that each address last showed, or what was wrong with it.
     dialled: BTreeMap<String, Result<String, String>>,
 }
@@ -63,6 +66,7 @@ impl Credentials {
             unusable: None,
             revoked: BTreeSet::new(),
             peers: Vec::new(),
+            clients: Clients::default(),
             dialled: BTreeMap::new(),
         });
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
@@ -85,15 +89,34 @@ impl Credentials {
         self.0.hosts.is_some()
     }
 
-    pub(crate) fn renew_unix_s(&self) -> u64 {
-        self.trust().renew_unix_s
+    /// The certificates of clients that need renewal, the first to end first.
+    pub(crate) fn due_clients(&self) -> Vec<Certificate> {
+        let Current {
+            clients, revoked, ..
+        } = &mut *self.current();
+        let mut due: Vec<_> = clients
+            .due(now().as_secs())
+            .filter(|it| !revoked.contains(&it.serial))
+            .cloned()
+            .collect();
+        due.sort_by_key(|it| it.expires_unix_s);
+        due
     }
 
-    /// The certificate in use, with the earliest expiry in its chain.
+    /// For a client that keeps its connections: the serial number in its files, which are read again if they need renewal.
+    pub(crate) async fn newest_serial(&self) -> String {
+        if !self.is_of_running_node() && self.trust().renew_unix_s < now().as_secs() {
+            self.reload().await;
+        }
+        self.trust().own.serial.clone()
+    }
+
+    /// The certificate in use, with the earliest dates in its chain.
     pub(crate) fn in_use(&self) -> Certificate {
         let trust = self.trust();
         Certificate {
             expires_unix_s: trust.expires_unix_s,
+            renew_unix_s: trust.renew_unix_s,
             ..trust.own.clone()
         }
     }
@@ -217,6 +240,11 @@ impl Credentials {
             let Some(peer) = peer.upgrade() else {
                 return false;
             };
+            if let Some(certificate) = &peer.certificate {
+                self.current()
+                    .clients
+                    .note_open(certificate, now().as_secs());
+            }
             let old = std::mem::replace(verified_by, trust.clone());
             let mut checked = peer
                 .certificate
@@ -287,11 +315,14 @@ impl Verifier<'_> {
 
     /// Has a node end the connection once its certificate is no longer good.
     pub(crate) fn watch(self, peer: &Arc<Peer>) {
-        if self.credentials.is_of_running_node() && peer.certificate.is_some() {
-            self.credentials
-                .current()
-                .peers
-                .push((Arc::downgrade(peer), self.trust));
+        if self.credentials.is_of_running_node()
+            && let Some(certificate) = &peer.certificate
+        {
+            let mut current = self.credentials.current();
+            if certificate.subject.role != super::Role::Node {
+                current.clients.note_handshake(certificate, now().as_secs());
+            }
+            current.peers.push((Arc::downgrade(peer), self.trust));
         }
     }
 }

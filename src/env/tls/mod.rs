@@ -12,6 +12,7 @@
 )]
 
 mod certificate;
+mod clients;
 mod credentials;
 mod explain;
 mod files;

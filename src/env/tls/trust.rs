@@ -190,7 +190,7 @@ fn explain_key(files: &Files, error: &Error) -> String {
 }
 
 /// Issuers renew after two thirds of the lifetime, so a warning comes later than that.
-fn renewal(validity: &Validity) -> u64 {
+pub(super) fn renewal(validity: &Validity) -> u64 {
     let (begins, ends) = (unix_s(validity.not_before), unix_s(validity.not_after));
     ends - (ends.saturating_sub(begins) / 4).min(RENEW_WITHIN_S_MAX)
 }

@@ -245,6 +245,11 @@ fn security(status: &pb::StatusResponse, scrape: &mut Scrape) {
         tls.renew_unix_ms / 1000,
     );
     scrape.gauge(
+        "client_certificates_due",
+        "Certificates of this node's clients that need renewal, up to 8",
+        tls.due_clients.len() as u64,
+    );
+    scrape.gauge(
         "plaintext_clients",
         "Connections of clients without TLS, on a node that has a certificate",
         tls.plaintext_clients,

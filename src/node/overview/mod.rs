@@ -21,6 +21,8 @@ use crate::{
 
 /// A sync that has taken this long counts before it is over.
 const HANGS_AFTER: Duration = Duration::from_secs(1);
+/// Most certificates of clients that a status names.
+const DUE_CLIENTS_MAX: usize = 8;
 
 /// The status, without what takes a look at every worker.
 pub(super) fn status(context: &NodeContext) -> pb::StatusResponse {
@@ -84,11 +86,22 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
 fn tls(security: &Security) -> Option<pb::TlsStat> {
     let credentials = security.credentials.as_ref()?;
     let in_use = credentials.in_use();
+    let due = credentials
+        .due_clients()
+        .into_iter()
+        .take(DUE_CLIENTS_MAX)
+        .map(|it| pb::ClientCertificate {
+            name: it.name,
+            role: it.subject.role.to_string(),
+            serial: it.serial,
+            expires_unix_ms: it.expires_unix_s.saturating_mul(1000),
+        });
     Some(pb::TlsStat {
+        due_clients: due.collect(),
         mode: security.mode.as_str().to_owned(),
         serial: in_use.serial,
         expires_unix_ms: in_use.expires_unix_s.saturating_mul(1000),
-        renew_unix_ms: credentials.renew_unix_s().saturating_mul(1000),
+        renew_unix_ms: in_use.renew_unix_s.saturating_mul(1000),
         unusable: credentials.unusable(),
         plaintext_clients: security.plaintext_connections(Port::Client),
     })
@@ -165,6 +178,7 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
     if !response.fork.is_empty() && group.isolation().is_some() {
         response.problem.clone_from(&response.fork);
     }
+    response.slowly_sent_bytes = group.slowly_sent_bytes();
     response.slow = group.slowness().unwrap_or_default();
     response.warnings = group.wrong_clocks();
     if let Some(failed) = &status.failed {

@@ -21,8 +21,9 @@ use crate::{
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 /// How long a journal is left alone that could not be refilled.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-/// How long a member may take to give one part.
-const PART_WITHIN: Duration = Duration::from_secs(10);
+/// How long a member may take to begin a part, and for each message of it, which may have a MiB.
+const BEGINS_WITHIN: Duration = Duration::from_secs(10);
+const MESSAGE_WITHIN: Duration = Duration::from_mins(1);
 /// Most bytes that are read or fetched at a time.
 const PART_BYTES: usize = 4 << 20;
 
@@ -140,11 +141,10 @@ async fn fetch(
         let Some(client) = active.router.links().journals(group, node) else {
             continue;
         };
-        match time::timeout(PART_WITHIN, read(client, request, stat)).await {
-            Ok(Ok(data)) if data.len() as u64 == to.since(from) => return Ok(data),
-            Ok(Ok(_)) => why = format!("{node} has not all of it"),
-            Ok(Err(status)) => why = format!("{node}: {}", net::reason(&status)),
-            Err(_) => why = format!("{node} does not answer"),
+        match read(client, request, stat).await {
+            Ok(data) if data.len() as u64 == to.since(from) => return Ok(data),
+            Ok(_) => why = format!("{node} has not all of it"),
+            Err(status) => why = format!("{node}: {}", net::reason(&status)),
         }
     }
     Err(why)
@@ -159,9 +159,16 @@ async fn read(
     let mut request = tonic::Request::new(request);
     let own_from = stat.own_from();
     metadata::put(request.metadata_mut(), metadata::BEGINNING, Some(own_from));
-    let mut answers = client.read(request).await?.into_inner();
+    let silent = |_| Status::deadline_exceeded("it does not answer");
+    let mut answers = time::timeout(BEGINS_WITHIN, client.read(request))
+        .await
+        .map_err(silent)??
+        .into_inner();
     let mut data = Vec::new();
-    while let Some(answer) = answers.message().await? {
+    while let Some(answer) = time::timeout(MESSAGE_WITHIN, answers.message())
+        .await
+        .map_err(silent)??
+    {
         match answer.response {
             // IMPORTANT: after another cut the same offsets may hold other bytes.
             Some(Response::Header(header))

@@ -1,4 +1,4 @@
-//! One connection to a published port: waits until there is a destination, and then copies the bytes in both directions.
+//! One connection to a published port: waits until there is a destination, and connects to it.
 
 use std::{
     io,
@@ -8,17 +8,14 @@ use std::{
 };
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::tcp::{ReadHalf, WriteHalf},
-    sync::Semaphore,
-};
+use tokio::{io::AsyncWriteExt, sync::Semaphore};
 
 use super::{
     Cut, Publish, Route, Shared, addresses,
     dial::Dialer,
     is_at, owner,
     proxy::{self, Key},
+    relay::{Relay, reset_on_close},
 };
 use crate::{
     env::{
@@ -29,8 +26,6 @@ use crate::{
     run::{gate::Gate, health::SAY_AFTER},
 };
 
-/// The most that is read of one direction before it is written.
-const BUFFER_BYTES: usize = 32 << 10;
 /// How often a destination that refuses is tried again.
 const RETRY_EVERY: Duration = Duration::from_millis(10);
 /// How long a holder's host may be silent to a new connection before that is begun anew.
@@ -42,6 +37,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 /// How long a standby waits for the holder's challenge before it asks anew.
 const CHALLENGE_WITHIN: Duration = Duration::from_secs(5);
+
+const FROZEN: &str = "the program is frozen, because its lease was not renewed";
 
 pub(super) struct Port {
     shared: Arc<Shared>,
@@ -132,20 +129,13 @@ impl Port {
             SockRef::from(socket).set_tcp_keepalive(&KEEPALIVE).ok();
         }
         let ends = stream.local_addr().ok().zip(stream.peer_addr().ok());
-        let gate = gate.filter(|_| self.publish.is_gated);
+        let relay = Relay::new(gate, self.publish.is_gated);
         status.connections.inc();
-        let ((requests, answers), (from_program, to_program)) = (client.split(), stream.split());
-        // A program may stop reading a request, and still answer it.
-        let asking = async {
-            match copy(requests, to_program, None, &cut).await {
-                Err(Broken::Other) => Ok(()),
-                copied => copied,
-            }
-        };
         tokio::select! {
             biased;
             () = cut.done() => {}
-            _ = futures::future::try_join(asking, copy(from_program, answers, gate.as_ref(), &cut)) => {}
+            () = relay.copy(&mut client, &mut stream) => {}
+            () = relay.frozen_for(self.shared.wait) => drop(self.give_up(FROZEN)),
         }
         status.connections.dec();
         ends.inspect(|ends| self.dialer.note_closed(*ends));
@@ -207,6 +197,10 @@ impl Port {
                 cut,
             ),
             Route::Program { gate, cut } => {
+                if gate.is_frozen() {
+                    *self.obstacle.lock() = Some(FROZEN.into());
+                    gate.thawed().await;
+                }
                 self.await_check(peer).await;
                 (
                     self.repeat(|| self.connect_to_program()).await,
@@ -332,47 +326,4 @@ impl Port {
         };
         connect.await.map_err(|error| format!("{address}: {error}"))
     }
-}
-
-/// Which side has made a copy fail.
-enum Broken {
-    Source,
-    Other,
-}
-
-/// Copies one direction to its end, and passes that end on. With a gate, the end waits like any answer.
-async fn copy(
-    mut from: ReadHalf<'_>,
-    mut to: WriteHalf<'_>,
-    gate: Option<&Gate>,
-    cut: &Cut,
-) -> Result<(), Broken> {
-    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-    loop {
-        buffer.clear();
-        let read = from
-            .read_buf(&mut buffer)
-            .await
-            .map_err(|_| Broken::Source)?;
-        if let Some(gate) = gate {
-            gate.pass().await.map_err(|_| Broken::Other)?;
-        }
-        if read == 0 {
-            // When the lease runs out, the guard kills the program before `run` has cut anything.
-            if cut.is_due() {
-                return Err(Broken::Source);
-            }
-            reset_on_close(to.as_ref(), false);
-            return to.shutdown().await.map_err(|_| Broken::Other);
-        }
-        to.write_all(&buffer).await.map_err(|_| Broken::Other)?;
-    }
-}
-
-/// Until all that a socket is to send has been sent, closing it resets the connection, also if `run` is killed. So the peer does not
-/// take a broken answer for a whole one.
-fn reset_on_close(socket: &TcpStream, resets: bool) {
-    SockRef::from(socket)
-        .set_linger(resets.then_some(Duration::ZERO))
-        .ok();
 }

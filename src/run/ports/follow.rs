@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Cut, Ports, Route, Shared};
 use crate::{
-    client::{Client, volume::WorkerWatch},
+    client::{Client, lease::WorkerWatch},
     domain::WorkerRef,
     env::task::JoinSet,
     pb,

@@ -2,9 +2,10 @@
 //!
 //! ```text
 //! publish      the value of `--publish`                        addresses   those of this host, and of the holder
-//! connection   waits for a destination, and copies the bytes   dial        makes the outgoing connection
+//! connection   waits for a destination                         dial        makes the outgoing connection
 //! sockets      those of this host                              owner       whether the program is the one that listens
 //! follow       keeps a standby's route pointed at the holder   proxy       passes a client's address on
+//! relay        copies the bytes of a connection
 //! ```
 //!
 //! No connection goes in a circle. A host stops forwarding before it reports its addresses, and afterwards goes only by what it reads
@@ -17,13 +18,14 @@ mod follow;
 mod owner;
 mod proxy;
 mod publish;
+mod relay;
 mod sockets;
 
 use std::{cell::LazyCell, sync::Arc, time::Duration};
 
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::{Host, gate::Gate, lease::uptime, status::Status};
+use super::{Host, gate::Gate, status::Status};
 use crate::{
     domain::WorkerRef,
     env::{
@@ -58,8 +60,6 @@ const NEXT_HOLDER_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Cut {
     is_cut: watch::Sender<bool>,
-    /// The uptime at which the guard kills the program, if it does.
-    deadline: Option<watch::Receiver<Duration>>,
 }
 
 impl Cut {
@@ -73,12 +73,6 @@ impl Cut {
             time::sleep(LINGER).await;
             self.now();
         });
-    }
-
-    fn is_due(&self) -> bool {
-        self.deadline
-            .as_ref()
-            .is_some_and(|it| *it.borrow() <= uptime())
     }
 
     async fn done(&self) {
@@ -191,19 +185,12 @@ impl Ports {
     }
 
     /// Sends new connections to this host's program, once [`Ports::prove`] has found that it serves. The result closes them.
-    pub(super) fn lead_to_program(
-        &self,
-        gate: Gate,
-        deadline: Option<watch::Receiver<Duration>>,
-    ) -> Cut {
+    pub(super) fn lead_to_program(&self, gate: Gate) -> Cut {
         self.shared.is_checked.send_replace(false);
         for closed in &self.shared.closed {
             *closed.lock() = Some("the program is starting".into());
         }
-        let cut = Cut {
-            deadline,
-            ..Cut::default()
-        };
+        let cut = Cut::default();
         self.shared.route.send_replace(Route::Program {
             gate,
             cut: cut.clone(),

@@ -4,10 +4,11 @@
 //! check       whatever can be known to fail: the directory, FUSE, the program, the worker
 //! acquire     the lease; a standby's copy follows meanwhile
 //! promote     take the worker over, and complete the local copy
-//! serve       mount, and run the program until it exits, is fenced, or its lease runs out
+//! serve       mount, and run the program until it exits, is fenced, or is without a lease for too long
 //! hand over   wait until all is durable, release the lease, and only then unmount and sync; a standby that was ended begins again
 //! ```
 
+mod lapse;
 mod turn;
 mod wait;
 
@@ -23,7 +24,7 @@ use super::{
     directory::Directory,
     disk::Disk,
     is_transient, kill,
-    lease::{Held, uptime},
+    lease::Held,
     live::Volume,
     mount::{self, Mounted},
     program::Program,
@@ -34,11 +35,12 @@ use crate::{
     client::{
         ClientError,
         history::exact_time,
+        lease::Tenure,
         restore::RestoreOptions,
         retry::Backoff,
         volume::{LocalVolume, VolumeCopy},
     },
-    env::time,
+    env::time::{self, uptime},
 };
 use turn::Ended;
 
@@ -149,7 +151,7 @@ impl Supervisor<'_> {
                     continue;
                 }
             }
-            let advice = held.advice();
+            let tenure = held.tenure.clone();
             held.release().await;
             self.mounted = None;
             let error = match ended {
@@ -159,7 +161,7 @@ impl Supervisor<'_> {
                     return Ok(code);
                 }
                 Err(Ended::Stopped(code)) => return Ok(code),
-                Err(ended) => self.explain(ended, &advice).await?,
+                Err(ended) => self.explain(ended, &tenure).await?,
             };
             match error {
                 Some(error) if !run.standby || self.is_stopping => return Err(error),
@@ -174,19 +176,20 @@ impl Supervisor<'_> {
     async fn explain(
         &self,
         ended: Ended,
-        advice: &str,
+        tenure: &Tenure,
     ) -> Result<Option<ClientError>, ClientError> {
         let host = self.host;
         Ok(match ended {
             Ended::Stopped(_) | Ended::Unhealthy | Ended::SwitchedOver => None,
             Ended::Failed(_) | Ended::Fenced
-                if host.is_restored_since(self.held_in.as_ref()).await =>
+                if tenure.is_outlived() || host.is_restored_since(self.held_in.as_ref()).await =>
             {
                 Some(host.refuse(WENT_BACK))
             }
             Ended::Fenced => Some(host.fenced().await),
             Ended::Expired => Some(host.refuse(format!(
-                "its lease ran out, and the program was ended{advice}"
+                "its lease ran out, and the program was ended ({})",
+                tenure.why_late()
             ))),
             Ended::Failed(error) if is_transient(&error) => Some(error),
             Ended::Failed(error) => return Err(error),

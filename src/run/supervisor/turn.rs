@@ -13,7 +13,7 @@ use rustix::process::Pid;
 use signal_hook::consts::{SIGKILL, SIGQUIT, SIGTERM};
 use tokio::sync::Notify;
 
-use super::{CHECK_EVERY, Supervisor};
+use super::{CHECK_EVERY, Supervisor, lapse::Lapse};
 use crate::{
     client::{
         ClientError, Effect, Tried,
@@ -32,7 +32,7 @@ use crate::{
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
-        lease::{Held, uptime},
+        lease::Held,
         live::{LiveVolume, Volume},
         mount::{self, Mounted},
         ports::Ownership,
@@ -104,13 +104,12 @@ impl Supervisor<'_> {
         let kill = kill
             .transpose()
             .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
-        let serving = self.mount(volume)?;
+        let serving = self.mount(volume, held)?;
         let program = Program::start(run, host, held, kill, self.hidden.as_deref());
         let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
-        let deadline = run.standby.then(|| held.deadline.clone());
-        let connections = self.ports.lead_to_program(serving.gate.clone(), deadline);
+        let connections = self.ports.lead_to_program(serving.gate.clone());
         host.status
-            .set(Role::Holder(serving.gate.clone(), held.deadline.clone()));
+            .set(Role::Holder(serving.gate.clone(), held.tenure.clone()));
         host.status.tell(Event::Ready("running the program"));
         let mut stall = Stall::new(host, serving.live.mirror());
         let exit = self.serve(&mut program, held, &serving, &mut stall).await;
@@ -188,7 +187,7 @@ impl Supervisor<'_> {
         }
     }
 
-    fn mount(&mut self, volume: Volume) -> Result<Serving, ClientError> {
+    fn mount(&mut self, volume: Volume, held: &Held) -> Result<Serving, ClientError> {
         let (run, waits) = (self.run, &self.host.status.waits);
         let journal = volume.journal().clone();
         let live = LiveVolume::start(volume, run.sync_timeout, waits.clone());
@@ -196,6 +195,7 @@ impl Supervisor<'_> {
         let gate = Gate::new(
             &journal,
             live.intake.clone(),
+            run.standby.then(|| held.tenure.clone()),
             run.sync_timeout,
             waits.clone(),
         );
@@ -245,6 +245,7 @@ impl Supervisor<'_> {
             &terminated
         ));
         let mut affiliation = pin!(serving.live.affiliation.keep_up_to_date());
+        let mut lapse = Lapse::new(run, host, &held.tenure);
         let (mut stopping, mut is_watched) = (None, true);
         loop {
             let mut exited = None;
@@ -286,9 +287,7 @@ impl Supervisor<'_> {
                 (Some(code), Some((Exit::Terminated, _)) | None) => return Ok(Exit::Code(code)),
                 (Some(_), Some((exit, _))) => return Ok(exit.clone()),
             }
-            if run.standby && uptime() >= *held.deadline.borrow() {
-                return Err(Ended::Expired);
-            }
+            lapse.check(|| is_watched && !self.is_stopping && program.is_guarded())?;
             if let Some((exit, _)) = stopping.take_if(|(_, until)| Instant::now() >= *until) {
                 host.note("killing the program, which has not stopped".into());
                 return Ok(exit);
@@ -309,7 +308,7 @@ impl Supervisor<'_> {
 
     /// Fails if the program must not go on.
     fn check_turn(&self, held: &Held, serving: &Serving) -> Result<(), Ended> {
-        if held.is_lost() {
+        if held.tenure.is_lost() {
             return Err(Ended::Fenced);
         }
         self.disk.check()?;
@@ -389,7 +388,7 @@ async fn await_ports(ports: &Ports, held: &Held, may_give_way: bool) -> Result<(
     held.await_predecessor().await;
     let (began, mut obstacle) = (Instant::now(), Obstacle::default());
     while let Some(why) = ports.find_obstacle(None).await
-        && !held.is_lost()
+        && !held.tenure.is_lost()
     {
         if may_give_way && began.elapsed() >= SAY_AFTER {
             held.report_failure(why).await;

@@ -30,8 +30,8 @@ use crate::{
     run::Idlers,
 };
 
-/// Longer than a lease.
-const AFTER_KILL: Duration = Duration::from_secs(6);
+/// Longer than a standby waits after an outage.
+const AFTER_KILL: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(
     cluster: &mut Cluster,
@@ -100,13 +100,10 @@ pub(super) async fn run(
     cluster.kill(cluster.leader(&client).await?).await?;
     time::sleep(AFTER_KILL).await;
     bulk.stop().await;
-    let expired = float(crowd.stop().await?);
-    show(
-        cluster,
-        "leases that ran out, with W4 and a killed leader",
-        expired,
-        ("workers", count),
-    )
+    let ([expired, replaced], all) = (crowd.stop().await?.map(float), ("workers", count));
+    let what = "leases that ran out, with W4 and a killed leader";
+    show(cluster, what, expired, all)?;
+    show(cluster, "holders that lost their worker", replaced, all)
 }
 
 fn allow_files(workers: usize, connections: usize) -> Result<(), Failure> {
@@ -226,11 +223,11 @@ impl Crowd {
         })
     }
 
-    /// Returns how many leases have run out.
-    async fn stop(self) -> Result<u64> {
-        let expired = self.idlers.expired.load(Relaxed);
+    /// Returns how many leases have run out, and how many holders were replaced.
+    async fn stop(self) -> Result<[u64; 2]> {
+        let counts = [&self.idlers.expired, &self.idlers.replaced].map(|it| it.load(Relaxed));
         drop(self.stop);
         self.ended.await.context("the idle workers are gone")??;
-        Ok(expired)
+        Ok(counts)
     }
 }

@@ -304,6 +304,26 @@ async fn an_expiring_certificate_and_a_plaintext_client() {
     let _ = types(&cluster, &card, "certs renew").await.done();
     ends(&mut browser, "certificate_expiry").await;
 
+    phase("a client's certificate is renewed while it is connected");
+    let old = certs.issue("old", "viewer --name nightly --valid-for 10m");
+    let options = dos_cluster::client::ClientOptions::new([cluster.nodes[0].address()]);
+    let viewer = dos_cluster::client::Client::with_identity(options, &old).unwrap();
+    let asking = tokio::spawn(async move {
+        while viewer.status().await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+    finds(
+        &mut browser,
+        &cluster,
+        "client_certificate_expiry",
+        &["nightly", "expires in 9 min"],
+    )
+    .await;
+    certs.run(&["renew", old.to_str().unwrap()]);
+    ends(&mut browser, "client_certificate_expiry").await;
+    asking.abort();
+
     phase("a client without a certificate comes and goes");
     let mut plain =
         pb::cluster_client::ClusterClient::new(raw::channel(cluster.nodes[2].address()));

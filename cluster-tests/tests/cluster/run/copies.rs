@@ -233,7 +233,7 @@ async fn a_host_whose_disk_hangs_gives_way_and_a_slow_disk_restarts_nothing() {
     write.assert_alive();
     drop(frozen);
     assert!(write.exits().await.success());
-    assert!(!standby.said().contains("holding") && !holder.said().contains("ran out"));
+    assert!(!standby.said().contains("holding") && !holder.said().contains("frozen"));
 
     phase("the disk hangs");
     let frozen = Frozen::new(&a).await;

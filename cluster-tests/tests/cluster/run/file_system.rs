@@ -102,10 +102,10 @@ async fn without_a_majority_every_sync_waits_and_nothing_is_lost() {
     cluster.start_all();
     run.exits_with(0, "synced").await;
 
-    phase("with --standby the outage restarts the program");
+    phase("with --freeze-for 0 the outage restarts the program");
     let mut run = b
         .hold(
-            "--standby",
+            "--standby --freeze-for 0",
             "grep late f; test ! -e once || echo again; touch once",
             "",
         )

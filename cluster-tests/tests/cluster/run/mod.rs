@@ -7,6 +7,7 @@ mod durable;
 mod file_system;
 mod folds;
 mod moments;
+mod outages;
 mod parent;
 mod recipes;
 mod restores;

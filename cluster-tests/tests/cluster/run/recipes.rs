@@ -30,17 +30,17 @@ async fn start_engine(host: &Host) -> Running {
 }
 
 /// A recipe on two hosts. The first is the holder at the beginning.
-struct Kitchen {
-    runs: Vec<Running>,
+pub(super) struct Kitchen {
+    pub(super) runs: Vec<Running>,
     _engines: Vec<Running>,
-    hosts: [Host; 3],
-    cluster: TestCluster,
+    pub(super) hosts: [Host; 3],
+    pub(super) cluster: TestCluster,
     line: String,
 }
 
 impl Kitchen {
     /// Runs all blocks of a section but the last on the first host, and then the last on both.
-    async fn open(section: &str, edit: fn(&str) -> String) -> Option<Self> {
+    pub(super) async fn open(section: &str, edit: fn(&str) -> String) -> Option<Self> {
         let has_program = match section {
             "etcd" => needs::has_server("etcd"),
             "A container" => is_installed("podman"),

@@ -258,7 +258,7 @@ fn ip(words: &str) {
     network("ip", words);
 }
 
-fn network(program: &str, words: &str) {
+pub(crate) fn network(program: &str, words: &str) {
     let status = Command::new(program)
         .args(words.split(' '))
         .status()

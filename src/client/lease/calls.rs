@@ -9,6 +9,7 @@ use crate::{
         Client, ClientError,
         call::{NodeCall, Plan, stub},
         calls::unary,
+        retry::Backoff,
     },
     codec::wire::worker_to_pb,
     domain::{ChangeLease, Rejected, WorkerRef, lease::Runner},
@@ -16,15 +17,15 @@ use crate::{
     pb::{self, change_lease::Action, workers_client::WorkersClient},
 };
 
-/// How long an answer may take before the next member is asked, too.
-const HEDGE_AFTER: Duration = Duration::from_millis(200);
+/// How long an answer may take before the next member is asked, too: the bounds of the first wait and of later ones.
+const HEDGE_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(1));
 
 impl Client {
     /// Frees the lease of a worker of `dos-cluster run` whose holder is lost, so that the next `run` starts at once. Returns false, and
     /// changes nothing, if the lease no longer has this `revision`, which [`list_workers`](Self::list_workers) reports. Revision 0
     /// registers a new worker for `run`. `by` says who does it, as free text.
     ///
-    /// Wait until the revision has stayed the same for the holder's `lease_ms` and half a second, or else know that its `run` is gone.
+    /// Wait until the revision has [stood still](super::Silences) for long enough, or else know that the holder's `run` is gone.
     /// Otherwise its program may still run beside the next one, although the files are safe from it.
     ///
     /// # Errors
@@ -47,12 +48,14 @@ impl Client {
             action,
             epoch: None,
         };
+        let within = self.options().timeout;
         let holds = self
-            .change_lease(change(Action::Acquire(revision)))
+            .change_lease(change(Action::Acquire(revision)), within)
             .await?
             .holds;
         if holds {
-            self.change_lease(change(Action::Release(true))).await?;
+            self.change_lease(change(Action::Release(true)), within)
+                .await?;
         }
         Ok(holds)
     }
@@ -61,12 +64,22 @@ impl Client {
     pub(crate) async fn change_lease(
         &self,
         change: ChangeLease,
+        within: Duration,
     ) -> Result<pb::ChangeLeaseResponse, ClientError> {
         let what = format!("change the lease of worker {}", change.worker);
         let change = &pb::ChangeLease::from(change);
         let call =
             |plan| async move { unary!(self, plan, WorkersClient.change_lease(change.clone())) };
-        Ok(self.hedged(what, call).await?.0)
+        Ok(self
+            .hedged(
+                Plan {
+                    timeout: within,
+                    ..self.plan(what, true)
+                },
+                call,
+            )
+            .await?
+            .0)
     }
 
     /// Says something about a host's copy of a worker, or about its program. Fails while a server has an earlier release.
@@ -84,7 +97,7 @@ impl Client {
         };
         let call =
             |plan| async move { unary!(self, plan, WorkersClient.report_copy(report.clone())) };
-        self.hedged(format!("report on worker {worker}"), call)
+        self.hedged(self.plan(format!("report on worker {worker}"), true), call)
             .await
             .map(drop)
     }
@@ -105,7 +118,10 @@ impl Client {
         let call =
             |plan| async move { unary!(self, plan, WorkersClient.stat(worker_to_pb(worker))) };
         let stat = self
-            .hedged(format!("read the lease of worker {worker}"), call)
+            .hedged(
+                self.plan(format!("read the lease of worker {worker}"), true),
+                call,
+            )
             .await;
         match stat.as_ref().map_err(ClientError::rejected) {
             Err(Some(Rejected::UnknownJob { .. } | Rejected::UnknownWorker { .. })) => Ok(None),
@@ -127,29 +143,36 @@ impl Client {
     /// is asked again before it has failed: that would overload a cluster which is only busy.
     async fn hedged<T, A>(
         &self,
-        what: String,
+        plan: Plan,
         call: impl Fn(Plan) -> A,
     ) -> Result<(T, String), ClientError>
     where
         A: Future<Output = Result<(T, String), ClientError>>,
     {
-        let plan = self.plan(what, true);
+        // Where all answers are slow, asking more members would only make them slower.
+        let (began, [older, last]) = (time::Instant::now(), *self.inner.hedged_took.lock());
+        let first_pause = (4 * older.min(last))
+            .min(plan.attempt_timeout)
+            .max(HEDGE_AFTER.0);
+        let mut pauses = Backoff::new(first_pause, first_pause.max(HEDGE_AFTER.1));
         // The first of them gets the ordinary call.
         let mut members = VecDeque::from(self.directory().candidates());
         members.rotate_left(members.len().min(1));
         let (mut first, mut others) = (Box::pin(call(plan.clone())), FuturesUnordered::new());
-        loop {
+        let answer = loop {
             tokio::select! {
-                answer = &mut first => return answer,
+                biased;
+                answer = &mut first => break answer,
                 Some((member, answer)) = others.next() => match answer {
-                    Ok(_) | Err(ClientError::Rejected { .. }) => return answer,
+                    Ok(_) | Err(ClientError::Rejected { .. }) => break answer,
                     Err(_) => members.push_back(member),
                 },
-                () = time::sleep(HEDGE_AFTER) => others.extend(members.pop_front().map(|member| {
+                () = time::sleep(pauses.pause()) => others.extend(members.pop_front().map(|member| {
                     let only = vec![member.clone()];
                     call(Plan { only, timeout: plan.attempt_timeout, ..plan.clone() }).map(|answer| (member, answer))
                 })),
             }
-        }
+        };
+        answer.inspect(|_| *self.inner.hedged_took.lock() = [last, began.elapsed()])
     }
 }

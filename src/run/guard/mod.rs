@@ -1,12 +1,14 @@
-//! The guard: a process between `run` and the program. It passes signals on, and gives what the program leaves running time to exit.
-//! It kills the program with all its descendants when the lease runs out or the pipe from `run` closes, so also when `run` is stopped
-//! or killed. However the program ends, the guard then runs [`--kill-command`](super::kill).
+//! The guard: a process between `run` and the program, which keeps the program from running without a lease even if `run` is stopped
+//! or killed. It [freezes](freezer) the program at the lease's deadline, and thaws it at a later one. It kills the program when that fails
+//! or takes too long, or the pipe from `run` closes. However the program ends, the guard then runs [`--kill-command`](super::kill).
 //!
 //! It is a subreaper, so no descendant escapes. It has a name and a session of its own, so what is sent to `run` by name or by
 //! group does not reach it. The program stays in the group of `run`, and with it at the terminal.
 
+mod family;
+mod freezer;
+
 use std::{
-    collections::{HashMap, HashSet},
     ffi::OsString,
     io::{self, Read},
     os::unix::{net::UnixStream, process::CommandExt},
@@ -17,31 +19,37 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, poll},
-    process::{self, Pid, Signal, WaitOptions, WaitStatus},
+    process::{self, Pid, Signal},
 };
 use rustix_libc_wrappers::process::SignalExt;
-use signal_hook::consts::{SIGCHLD, SIGSTOP};
+use signal_hook::consts::SIGCHLD;
 
 use super::{
     kill::PendingKill,
-    lease::uptime,
-    processes::{self, descendants, kill_descendants},
+    processes::{self, kill_descendants},
     signals::{exit_code, passed_on},
 };
 use crate::{
     domain::WorkerRef,
-    env::fs::{self, File},
+    env::{
+        fs::{self, File},
+        time::uptime,
+    },
+    planted::{self, Bug},
 };
+use family::Family;
 
 /// The signal by which the guard ends itself when the lease has run out: every exit code may be the program's.
 pub(super) const EXPIRED: Signal = Signal::ALARM;
 /// The clock of `poll` stops while the host sleeps, so the guard wakes this often.
 const WAKE_EVERY: Duration = Duration::from_millis(100);
+/// How soon it is noticed that somebody has continued a frozen process. Of the main one the kernel tells at once.
+const CHECK_FROZEN_EVERY: Duration = Duration::from_millis(20);
 
 /// What `run` writes to the pipe. The first one is a deadline.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Message {
-    /// The uptime at which the program is killed.
+    /// The uptime at which the lease runs out.
     Deadline(Duration),
     /// A signal for the program.
     Signal(i32),
@@ -88,7 +96,7 @@ pub(super) fn worker_flag(worker: &WorkerRef) -> String {
 pub(crate) fn guard(
     pipe: u32,
     program: &[OsString],
-    stop_timeout: Duration,
+    (stop_timeout, freeze_for): (Duration, Duration),
     kill: Option<PendingKill>,
     note: &dyn Fn(&str),
 ) -> io::Result<u8> {
@@ -112,19 +120,8 @@ pub(crate) fn guard(
             processes::skip_to_round_id();
         }
         let child = command(&[format!("--parent={}", std::process::id())], program).spawn()?;
-        let mut family = Family {
-            run,
-            main: Pid::from_child(&child),
-            has_terminal: fs::open(Path::new("/dev/tty")).is_ok(),
-            stop_timeout,
-            note,
-            terminated: HashSet::new(),
-            handlers: HashMap::new(),
-            is_asked_to_stop: false,
-            has_stopped_run: false,
-            exited: None,
-        };
-        let watched = watch(&pipe, &mut family, deadline);
+        let mut family = Family::new(run, Pid::from_child(&child), stop_timeout, note);
+        let watched = watch(&pipe, &mut family, deadline, freeze_for);
         if let Some((kill, runtime)) = kill {
             kill_descendants(&[]);
             // `run` repeats a command that has failed, if it can.
@@ -145,8 +142,13 @@ pub(crate) fn guard(
     Ok(code.unwrap_or(u8::MAX))
 }
 
-/// Returns the exit code of the program, or `None` at the deadline.
-fn watch(pipe: &File, family: &mut Family<'_>, mut deadline: Duration) -> io::Result<Option<u8>> {
+/// Returns the exit code of the program, or `None` if it must be killed for lack of a lease.
+fn watch(
+    pipe: &File,
+    family: &mut Family<'_>,
+    mut deadline: Duration,
+    freeze_for: Duration,
+) -> io::Result<Option<u8>> {
     // A process group is not enough: the program's exit would then orphan the group of `run`, and the kernel hangs up such a group if a
     // member is stopped.
     process::setsid()?;
@@ -159,8 +161,22 @@ fn watch(pipe: &File, family: &mut Family<'_>, mut deadline: Duration) -> io::Re
         if let Some(code) = family.reap()? {
             return Ok(Some(code));
         }
-        let Some(left) = deadline.checked_sub(uptime()) else {
-            return Ok(None);
+        let now = uptime();
+        let left = match now.checked_sub(deadline) {
+            Some(lapsed_for) if lapsed_for >= freeze_for => return Ok(None),
+            Some(lapsed_for)
+                if !planted::has(Bug::ThawsWithoutLease) || lapsed_for < WAKE_EVERY =>
+            {
+                if !family.keep_frozen() {
+                    return Ok(None);
+                }
+                // A look at thousands of threads takes milliseconds.
+                CHECK_FROZEN_EVERY.max(10 * uptime().saturating_sub(now))
+            }
+            _ => {
+                family.keep_thawed();
+                deadline.checked_sub(now).unwrap_or(WAKE_EVERY)
+            }
         };
         let mut polled = [
             PollFd::new(pipe, PollFlags::IN),
@@ -178,122 +194,6 @@ fn watch(pipe: &File, family: &mut Family<'_>, mut deadline: Duration) -> io::Re
                 .into_iter()
                 .for_each(|signal| family.pass_on(signal)),
             None => {}
-        }
-    }
-}
-
-/// The processes of the program.
-struct Family<'a> {
-    run: Option<Pid>,
-    /// The one that the guard has started.
-    main: Pid,
-    has_terminal: bool,
-    stop_timeout: Duration,
-    note: &'a dyn Fn(&str),
-    /// Those that got SIGTERM from the guard.
-    terminated: HashSet<Pid>,
-    /// For each signal, those that were seen to handle it. They may not show that while they act on it.
-    handlers: HashMap<i32, HashSet<Pid>>,
-    is_asked_to_stop: bool,
-    has_stopped_run: bool,
-    /// The exit code of the main process, and the uptime at which the others are killed.
-    exited: Option<(u8, Duration)>,
-}
-
-impl Family<'_> {
-    fn recipients(&mut self, signal: Signal) -> Vec<Pid> {
-        processes::recipients(signal, self.handlers.entry(signal.as_raw()).or_default())
-    }
-
-    /// A shell script does not pass a request to stop on to its server, so that gets it too. A server stops its own processes.
-    fn pass_on(&mut self, signal: Signal) {
-        let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
-        self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
-        let pids = if is_for_all || self.exited.is_some() {
-            self.recipients(signal)
-        } else {
-            vec![self.main]
-        };
-        for pid in &pids {
-            send(*pid, signal);
-        }
-        if signal == Signal::TERM {
-            self.terminated = pids.into_iter().collect();
-        }
-    }
-
-    /// Returns the program's exit code once its last process has exited, or has had its time.
-    fn reap(&mut self) -> io::Result<Option<u8>> {
-        loop {
-            match process::wait(
-                WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED,
-            ) {
-                Ok(Some((pid, status))) if pid == self.main && self.exited.is_none() => {
-                    self.follow(status)
-                }
-                // What it has started is the guard's now.
-                Ok(Some((_, status)))
-                    if self.exited.is_some() && (status.exited() || status.signaled()) =>
-                {
-                    self.terminate()
-                }
-                Ok(Some(_)) => {}
-                Ok(None) => break,
-                Err(rustix::io::Errno::CHILD) => return Ok(self.exited.map(|(code, _)| code)),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let Some((code, _)) = self.exited.filter(|(_, until)| uptime() >= *until) else {
-            return Ok(None);
-        };
-        if let Some(names) = processes::names(&descendants(&[])) {
-            let waited = humantime::format_duration(self.stop_timeout);
-            (self.note)(&format!(
-                "killing {names}: still running {waited} after the program's exit (--stop-timeout)"
-            ));
-        }
-        Ok(Some(code))
-    }
-
-    /// Sends SIGTERM to those that no other process will stop, once.
-    fn terminate(&mut self) {
-        for pid in self.recipients(Signal::TERM) {
-            if self.terminated.insert(pid) {
-                send(pid, Signal::TERM);
-            }
-        }
-    }
-
-    /// Lets `run` stop and continue with the main process, because a shell sees only `run`. Begins the end when that has exited.
-    fn follow(&mut self, status: WaitStatus) {
-        if let Some(signal) = status.stopping_signal() {
-            // Without a terminal SIGSTOP comes from a debugger or the like, and the mount must go on.
-            self.has_stopped_run = self.has_terminal || signal != SIGSTOP;
-            self.run
-                .filter(|_| self.has_stopped_run)
-                .inspect(|run| send(*run, Signal::STOP));
-            return;
-        }
-        if std::mem::take(&mut self.has_stopped_run) {
-            // A shell continues both by itself, and `run` would pass a second signal on.
-            self.run
-                .filter(|run| processes::is_stopped(*run))
-                .inspect(|run| send(*run, Signal::CONT));
-        }
-        let code = status.exit_status().and_then(|code| code.try_into().ok());
-        let Some(code) = code.or(status.terminating_signal().map(exit_code)) else {
-            return;
-        };
-        self.exited = Some((code, uptime().saturating_add(self.stop_timeout)));
-        let rest = descendants(&[]);
-        if let Some(names) = processes::names(&rest).filter(|_| !self.is_asked_to_stop) {
-            (self.note)(&format!(
-                "the program has exited and left {names} running; sending SIGTERM. A daemon must be told to stay in the foreground"
-            ));
-        }
-        self.terminate();
-        for pid in rest {
-            send(pid, Signal::CONT);
         }
     }
 }

@@ -1,0 +1,67 @@
+//! What `run --standby` does while its lease has run out. The guard freezes and thaws the program; this says so, and ends the turn when
+//! waiting is of no use.
+
+use std::{collections::HashSet, time::Duration};
+
+use super::turn::Ended;
+use crate::{
+    client::lease::Tenure,
+    env::time::uptime,
+    run::{Host, Run},
+};
+
+pub(super) struct Lapse<'a> {
+    run: &'a Run,
+    host: &'a Host,
+    tenure: &'a Tenure,
+    /// The uptime at which the lease has run out.
+    since: Option<Duration>,
+    /// The reasons of the failures that were logged since.
+    logged: HashSet<&'static str>,
+}
+
+impl<'a> Lapse<'a> {
+    pub(super) fn new(run: &'a Run, host: &'a Host, tenure: &'a Tenure) -> Self {
+        Self {
+            run,
+            host,
+            tenure,
+            since: None,
+            logged: HashSet::new(),
+        }
+    }
+
+    /// Fails if the program is without a lease for too long, or at all unless it `may_wait`.
+    pub(super) fn check(&mut self, may_wait: impl Fn() -> bool) -> Result<(), Ended> {
+        let Some(lapsed_for) = self.tenure.lapsed_for().filter(|_| self.run.standby) else {
+            if let Some(since) = self.since.take() {
+                let seconds = uptime().saturating_sub(since).as_secs_f64();
+                self.host.note(format!(
+                    "the lease was renewed, and the program goes on after {seconds:.1} s"
+                ));
+                self.logged.clear();
+            }
+            return Ok(());
+        };
+        if lapsed_for >= self.run.freeze_for || !may_wait() {
+            return Err(Ended::Expired);
+        }
+        if self.since.is_none() {
+            self.since = Some(self.tenure.deadline());
+            self.host.status.freezes.inc();
+            let (why, limit) = (
+                self.tenure.why_late(),
+                humantime::format_duration(self.run.freeze_for),
+            );
+            tracing::warn!(
+                "the program is frozen until its lease is renewed, for up to {limit}: {why}"
+            );
+        }
+        if let Some(failure) = self.tenure.failure()
+            && self.logged.insert(failure.reason)
+        {
+            tracing::warn!("a renewal has failed: {}", failure.text);
+        }
+        Ok(())
+    }
+}
