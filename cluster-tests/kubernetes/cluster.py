@@ -42,6 +42,18 @@ AS_ROUTER = """ip link set lo up
     echo 1 >/proc/sys/net/ipv4/ip_forward
     echo 1 >/proc/sys/net/ipv6/conf/all/forwarding
     echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad"""
+AS_ON_GKE = """apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+  - name: ResourceQuota
+    configuration:
+      apiVersion: apiserver.config.k8s.io/v1
+      kind: ResourceQuotaConfiguration
+      limitedResources:
+        - resource: pods
+          matchScopes:
+            - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+"""
 
 
 class Machine:
@@ -130,6 +142,7 @@ class Cluster:
         make_network(family)
         os.environ["KUBECONFIG"] = str(Path("kubeconfig").resolve())
         Path("tokens").write_text(f"{api.TOKEN},test,test,system:masters\n")
+        Path("admission").write_text(AS_ON_GKE)
         sh("openssl ecparam -name prime256v1 -genkey -noout -out accounts.key")
         spawn("etcd", "etcd --data-dir /run/etcd")
         self.start_api_server()
@@ -165,7 +178,7 @@ class Cluster:
             f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir api
             --secure-port 443 --advertise-address {self.family.machine(0)}
             --service-cluster-ip-range {self.family.services} --allow-privileged
-            --token-auth-file tokens --authorization-mode RBAC
+            --token-auth-file tokens --authorization-mode RBAC --admission-control-config-file admission
             --kubelet-preferred-address-types InternalIP
             --service-account-issuer test --service-account-key-file accounts.key
             --service-account-signing-key-file accounts.key""",

@@ -15,10 +15,10 @@ IMAGE = EXAMPLE.split("image: ")[1].split()[0]
 DRIVER = "--namespace dos-csi --selector app.kubernetes.io/name=dos-csi-node"
 
 
-def install() -> None:
+def install(before: str = "") -> None:
     """Follows the manual, and points this process's commands at the servers."""
     sh("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
-    follow("Install it")
+    follow("Install it", before=before)
     os.environ["DOS_CLUSTER_ENDPOINTS"] = "dos.dos-cluster.svc"
     os.environ["DOS_CLUSTER_IDENTITY"] = str(Path("certs/admin.pem").resolve())
     running("diary-0")

@@ -12,7 +12,10 @@ spec:
       backoffLimit: 2
       activeDeadlineSeconds: 72000
       # The scratch volume goes with the pod.
-      ttlSecondsAfterFinished: 43200
+      ttlSecondsAfterFinished: 3600
+      # Without its Secrets it fails at once, and is not repeated.
+      podFailurePolicy:
+        rules: [{action: FailJob, onExitCodes: {operator: In, values: [78]}}]
       template:
         spec:
           restartPolicy: Never
@@ -36,13 +39,15 @@ spec:
                 - sh
                 - -ec
                 - |
+                  [ -n "$BACKUP_URL" ] && [ -e "$DOS_CLUSTER_IDENTITY" ] ||
+                    { echo 'no backup is made: create the Secrets dos-s3 and dos-backup, or suspend this CronJob' >&2; exit 78; }
                   trap 'kill $!; wait; exit 143' TERM
                   backup() { dos-cluster --timeout 1m backup "$@" "$BACKUP_URL" $OPTIONS & wait $!; }
                   backup create
                   backup verify --restore --scratch /var/tmp
                   backup prune --keep-daily 7 --keep-weekly 4
               envFrom:
-                - secretRef: {name: dos-s3}
+                - secretRef: {name: dos-s3, optional: true}
               env:
                 - name: NAMESPACE
                   valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
@@ -57,7 +62,7 @@ spec:
                 - {name: scratch, mountPath: /var/tmp}
           volumes:
             - name: certs
-              secret: {secretName: dos-backup, defaultMode: 0440}
+              secret: {secretName: dos-backup, defaultMode: 0440, optional: true}
             # For the backup, and twice the largest worker.
             - name: scratch
               ephemeral:

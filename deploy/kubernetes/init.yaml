@@ -3,6 +3,8 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: dos-init
+  # Argo CD would else make it again whenever it is gone.
+  annotations: {argocd.argoproj.io/hook: Sync}
 spec:
   activeDeadlineSeconds: 3600
   # A Job cannot be changed, so it must be gone before a new image is applied.

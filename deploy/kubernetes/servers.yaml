@@ -21,6 +21,14 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: dos-cluster}
 ---
+# Preemption ignores the budget above. This is the highest priority that is not the system's.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: dos-cluster
+value: 1000000000
+description: The servers of dos-cluster, without which no volume of the class dos works.
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -38,6 +46,8 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: dos-cluster}
     spec:
+      priorityClassName: dos-cluster
+      nodeSelector: {kubernetes.io/os: linux}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -123,4 +133,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
+          # For about 3 GiB of files in all: see "Size the disks" in src/docs/kubernetes.md.
           requests: {storage: 20Gi}

@@ -123,7 +123,7 @@ def forget_crashes(cluster: Cluster, node: Machine, both: list[Database]) -> Non
     That is an upgrade without a drain, for the databases that are on the node again.
     """
     hit = {it: it.where()[0] for it in both if cluster.node_of(it.pod) is node}
-    sh(f"kubectl delete pod {product.DRIVER} --field-selector spec.nodeName={node.name}")
+    sh(f"kubectl delete pod --grace-period 2 {product.DRIVER} --field-selector spec.nodeName={node.name}")
     for database, uid in hit.items():
         database.serving(uid)
         database.verify()

@@ -82,11 +82,12 @@ def play() -> None:
     running("stays-0", stays)
     assert inside("stays-0", "cat /data/file") == "here\n"
 
-    say("a node is shut down: its kubelet ends, and its driver releases the leases")
+    say("a node is shut down: its kubelet and its containers end, and its driver releases the leases")
     node.boot()
     wait_until("all is there", lambda: product.is_whole(cluster))
     uid, node, worker = running("diary-0"), cluster.node_of("diary-0"), product.worker_of("data-diary-0")
     sh(node.inside("pkill -KILL --exact kubelet") + ";" + node.inside("pkill --full '^dos-csi node'"))
+    sh(node.inside("pkill -KILL --full '^sleep 1000d'"))
     wait_until("the lease is free", lambda: not product.dos(f"worker show {worker}")["holder"])
     node.lose()
     running("diary-0", uid)

@@ -65,6 +65,26 @@ def restart_while_one_is_down(cluster: Cluster) -> None:
     assert not set(servers("uid")) & set(before)
 
 
+def without_volumes(cluster: Cluster) -> None:
+    say("as in a new Kubernetes cluster, the restored servers have a worker without volume or copy")
+    volume = api.get("persistentvolumeclaims/data-diary-0")["spec"]["volumeName"]
+    sh(f"""kubectl patch pv {volume} --patch '{{"spec": {{"persistentVolumeReclaimPolicy": "Retain"}}}}'
+        kubectl delete --namespace default statefulset/diary pvc/data-diary-0; kubectl delete pv {volume}""")
+    sh(f"kubectl cordon {' '.join(it.name for it in cluster.nodes.values() if any(it.disk.glob('lib/dos-csi/*/*')))}")
+    follow("Restore into a new Kubernetes cluster")
+    sh("kubectl apply --namespace default -f deploy/kubernetes/csi/example.yaml")
+    product.running("diary-0")
+    assert "after the backup" in product.inside("diary-0", "cat /data/diary")
+    assert api.get("persistentvolumeclaims/data-diary-0")["status"]["capacity"] == {"storage": "1Gi"}
+
+
+def uninstall() -> None:
+    sh("kubectl delete --namespace default statefulset/diary pvc/data-diary-0")
+    follow("Uninstall")
+    assert "deletionTimestamp" not in api.get("persistentvolumeclaims/data-dos-0", "dos-cluster")["metadata"]
+    assert not sh("kubectl get statefulsets,daemonsets,csidrivers --all-namespaces -o name")
+
+
 def play() -> None:
     cluster = Cluster()
     host = cluster.family.machine(0)
@@ -90,6 +110,8 @@ def play() -> None:
         follow("Shrink")
         settle(3)
     assert product.running("diary-0") == diary
+    sh("""kubectl create job early --from cronjob/dos-backup; kubectl wait job early --for condition=failed --timeout 1m
+        kubectl logs job/early | grep 'create the Secrets'; kubectl delete job early""")
     follow("Back up")
     sh(f"echo 'after the backup' | {CLIENT} journal append shop/w/log")
     product.inside("diary-0", "echo 'after the backup' >>/data/diary; sync /data/diary")
@@ -105,3 +127,5 @@ def play() -> None:
     product.running("diary-0", diary)
     assert cluster.node_of("diary-0") is node
     assert "after the backup" in product.inside("diary-0", "cat /data/diary")
+    without_volumes(cluster)
+    uninstall()

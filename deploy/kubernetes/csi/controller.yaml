@@ -12,6 +12,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: dos-csi-controller}
     spec:
+      nodeSelector: {kubernetes.io/os: linux}
       serviceAccountName: controller
       priorityClassName: system-cluster-critical
       enableServiceLinks: false

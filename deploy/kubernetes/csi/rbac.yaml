@@ -6,6 +6,16 @@ metadata:
     # The driver on the nodes mounts file systems.
     pod-security.kubernetes.io/enforce: privileged
 ---
+# GKE admits pods with these priorities only in a namespace that has a quota for them.
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: critical-pods, namespace: dos-csi}
+spec:
+  hard: {pods: 1M}
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: node, namespace: dos-csi}

@@ -3,6 +3,7 @@
 //! ```text
 //! node        on each node: mounts a volume into pods, by one `dos-cluster run`
 //! controller  makes, grows and retires volumes, and evicts the pods of a lost node
+//! orphans     finds the workers that have lost their claim, and prints volumes for them
 //! volume      what a PersistentVolume of this driver says
 //! cache       Kubernetes' objects, as a watch keeps them
 //! ```
@@ -12,11 +13,12 @@
 mod cache;
 mod controller;
 mod node;
+mod orphans;
 mod volume;
 
 use std::{collections::HashMap, process::ExitCode, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Parser, Subcommand};
 use dos_cluster::{
     client::{Client, ClientError, ClientOptions, Floor},
@@ -27,8 +29,13 @@ use dos_cluster::{
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
+use cache::Kubernetes;
+
 /// The name of the driver, and of its provisioner.
 const DRIVER: &str = "dos-cluster";
+/// For how many seconds an API server may be silent: in general, and where a failover waits for it.
+const API_SILENCE_S: u32 = 15;
+const FAILOVER_SILENCE_S: u32 = 4;
 
 /// The CSI driver of dos-cluster. Its certificate is named by DOS_CLUSTER_IDENTITY
 #[derive(Debug, Parser)]
@@ -55,6 +62,8 @@ enum Command {
     Controller,
     /// Serve the kubelet of one node
     Node(node::Options),
+    /// Print PersistentVolumes for the workers that have none, so that claims of their names get their files; changes nothing
+    Volumes(orphans::Options),
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -78,22 +87,21 @@ async fn serve(arguments: Arguments) -> Result<()> {
     let stop = async move {
         terminate.recv().await;
     };
-    // A server may be lost together with a node, so a silent one is given up soon.
+    // A server may be lost together with a node, so a silent one is given up soon. Each further attempt gets more time.
     let cluster = Client::new(ClientOptions {
-        timeout: Duration::from_secs(3),
+        timeout: Duration::from_secs(7),
         attempt_timeout: Duration::from_millis(500),
         connect_timeout: Duration::from_millis(500),
         endpoints: arguments.endpoints,
     })?;
-    let api = kube::Client::try_default()
-        .await
-        .context("cannot find the API server")?;
+    let api = Kubernetes::connect(API_SILENCE_S).await?;
     match arguments.command {
         Command::Controller => tokio::select! {
-            never = controller::run(api, cluster) => match never {},
+            never = controller::run(api, Kubernetes::connect(FAILOVER_SILENCE_S).await?, cluster) => match never {},
             () = stop => Ok(()),
         },
         Command::Node(options) => node::run(options, api, cluster, stop).await,
+        Command::Volumes(options) => orphans::print(options, api.client, cluster).await,
     }
 }
 

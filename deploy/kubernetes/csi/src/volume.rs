@@ -9,11 +9,20 @@ use dos_cluster::{
 };
 use k8s_openapi::{
     api::core::v1::{CSIPersistentVolumeSource, PersistentVolume},
+    api::storage::v1::StorageClass,
     apimachinery::pkg::api::resource::Quantity,
 };
+use kube::ResourceExt;
+use serde_json::{Value, json};
 
 use crate::DRIVER;
 
+/// The label of a lost node. Its value is the time of the loss, in seconds since 1970.
+pub const LOST: &str = "dos-cluster/lost";
+/// Keeps a volume that is deleted before its claim until its worker is retired.
+pub const FINALIZER: &str = "dos-cluster/retire";
+/// Begins the annotations of a volume that replace its attributes, which cannot be changed.
+const OVERRIDES: &str = "dos-cluster/";
 /// The largest `--max-size`.
 const BYTES_MAX: u64 = 1 << 50;
 
@@ -35,17 +44,65 @@ pub fn source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
         .filter(|it| it.driver == DRIVER)
 }
 
+pub fn phase(volume: &PersistentVolume) -> Option<&str> {
+    volume.status.as_ref()?.phase.as_deref()
+}
+
+/// Whether its claim is gone.
+pub fn is_released(volume: &PersistentVolume) -> bool {
+    matches!(phase(volume), Some("Released" | "Failed"))
+}
+
+/// The uid keeps a new claim from getting the files of an earlier one with the same name.
+pub fn worker_of(namespace: &str, name: &str, uid: &str) -> Result<WorkerRef> {
+    Ok(format!("{namespace}/{name:.200}-{uid:.8}").parse()?)
+}
+
+/// The name of the claim for which a worker was made.
+pub fn claim_of(worker: &WorkerRef) -> Option<&str> {
+    let (claim, uid) = worker.worker.as_str().rsplit_once('-')?;
+    (uid.len() == 8 && uid.chars().all(|it| it.is_ascii_hexdigit())).then_some(claim)
+}
+
+/// A PersistentVolume, but for what depends on its claim.
+pub fn manifest(name: &str, worker: &WorkerRef, class: &StorageClass) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {
+            "name": name,
+            "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER},
+            "finalizers": [FINALIZER],
+        },
+        "spec": {
+            "storageClassName": class.name_any(),
+            "persistentVolumeReclaimPolicy": class.reclaim_policy,
+            "csi": {"driver": DRIVER, "volumeHandle": worker.to_string(), "volumeAttributes": class.parameters},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": LOST, "operator": "DoesNotExist"}]}]}},
+        },
+    })
+}
+
 impl TryFrom<&PersistentVolume> for Volume {
     type Error = anyhow::Error;
 
     fn try_from(volume: &PersistentVolume) -> Result<Self> {
         let source = source(volume).context("it has another driver")?;
         let worker = source.volume_handle.parse();
+        let mut parameters = source.volume_attributes.clone().unwrap_or_default();
+        for name in ["evict", "lease"] {
+            parameters.extend(
+                volume
+                    .annotations()
+                    .get(&format!("{OVERRIDES}{name}"))
+                    .map(|it| (name.into(), it.clone())),
+            );
+        }
         Ok(Self {
             worker: worker
                 .map_err(|why| anyhow!("its volumeHandle must be NAMESPACE/WORKER: {why}"))?,
             bytes: storage(volume.spec.as_ref().and_then(|it| it.capacity.as_ref()))?,
-            settings: Settings::parse(source.volume_attributes.as_ref())?,
+            settings: Settings::parse(Some(&parameters))?,
         })
     }
 }
@@ -169,6 +226,15 @@ mod tests {
         for text in ["", "0", "-1", "Gi", "2Pi", "9E", "1e99", "1GB"] {
             assert_eq!(read(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn the_longest_names_give_a_worker_in_the_claims_namespace() {
+        let (namespace, uid) = ("n".repeat(63), "0123abcd-4567");
+        let worker = worker_of(&namespace, &"c".repeat(253), uid).expect("it is short enough");
+        assert_eq!(worker.job.as_str(), namespace);
+        assert!(worker.worker.as_str().ends_with("c-0123abcd"));
+        assert_eq!(claim_of(&worker), Some(&*"c".repeat(200)));
     }
 
     #[test]

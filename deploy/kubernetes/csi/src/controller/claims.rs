@@ -16,12 +16,13 @@ use kube::{
 use serde_json::json;
 use tokio::time::{self, Instant};
 
-use super::{Controller, failover::LOST, was_first};
+use super::{Controller, was_first};
 use crate::{
     DRIVER,
     cache::{self, Store},
-    is_unknown,
-    volume::{self, Settings, Volume, storage},
+    is_unknown, orphans,
+    volume::{self, FINALIZER, Settings, Volume, claim_of, phase, storage, worker_of},
+    workers,
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -31,8 +32,8 @@ const STEP_WITHIN: Duration = Duration::from_secs(10);
 
 /// Kubernetes sets this on a claim for which it has found no volume.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// Keeps a volume that is deleted before its claim until its worker is retired.
-const FINALIZER: &str = "dos-cluster/retire";
+/// Most orphans of which a new claim is told.
+const NAMESAKES_MAX: usize = 3;
 const BY: &str = "the CSI driver";
 
 struct Claims<'a> {
@@ -129,7 +130,7 @@ fn is_to_retire(volume: &PersistentVolume) -> bool {
         .spec
         .as_ref()
         .and_then(|it| it.persistent_volume_reclaim_policy.as_deref());
-    policy == Some("Delete") && matches!(phase(volume), Some("Released" | "Failed"))
+    policy == Some("Delete") && volume::is_released(volume)
 }
 
 /// Whether a volume of this driver is to go.
@@ -140,8 +141,15 @@ fn is_over(volume: &PersistentVolume) -> bool {
         && (is_to_retire(volume) || is_deleted && is_kept && phase(volume) != Some("Bound"))
 }
 
-fn phase(volume: &PersistentVolume) -> Option<&str> {
-    volume.status.as_ref()?.phase.as_deref()
+/// Whether a volume of this driver waits for this claim.
+fn is_reserved(volume: &PersistentVolume, claim: &Claim) -> bool {
+    let wanted = volume.spec.as_ref().and_then(|it| it.claim_ref.as_ref());
+    volume::source(volume).is_some()
+        && volume.metadata.deletion_timestamp.is_none()
+        && wanted.is_some_and(|it| {
+            (&it.namespace, &it.name) == (&claim.metadata.namespace, &claim.metadata.name)
+                && (it.uid.is_none() || it.uid == claim.metadata.uid)
+        })
 }
 
 fn requested(claim: &Claim) -> Result<u64> {
@@ -151,11 +159,6 @@ fn requested(claim: &Claim) -> Result<u64> {
             .as_ref()
             .and_then(|it| it.resources.as_ref()?.requests.as_ref()),
     )
-}
-
-/// The uid keeps a new claim from getting the files of an earlier one with the same name.
-fn worker_of(namespace: &str, name: &str, uid: &str) -> Result<WorkerRef> {
-    Ok(format!("{namespace}/{name:.200}-{uid:.8}").parse()?)
 }
 
 /// Refuses what the driver cannot provide.
@@ -190,11 +193,19 @@ fn check(claim: &Claim, class: &StorageClass) -> Result<()> {
 
 impl Claims<'_> {
     fn volumes(&self) -> Api<PersistentVolume> {
-        Api::all(self.controller.api.clone())
+        Api::all(self.controller.api.client.clone())
     }
 
     fn claims(&self, namespace: &str) -> Api<Claim> {
-        Api::namespaced(self.controller.api.clone(), namespace)
+        Api::namespaced(self.controller.api.client.clone(), namespace)
+    }
+
+    async fn patch(&self, volume: &str, patch: serde_json::Value) -> kube::Result<bool> {
+        was_first(
+            self.volumes()
+                .patch(volume, &PatchParams::default(), &Patch::Merge(patch))
+                .await,
+        )
     }
 
     async fn provision(&self, claim: &Claim) -> Result<()> {
@@ -222,32 +233,63 @@ impl Claims<'_> {
         if !present.is_some_and(|it| it.uid() == claim.uid() && is_waiting(&it)) {
             return Ok(());
         }
+        if let Some(reserved) = self.controller.volumes.find(|it| is_reserved(it, claim)) {
+            return self.fit(&reserved, claim).await;
+        }
         let worker = worker_of(&namespace, &claim.name_any(), &uid)?;
         let registered = self.controller.cluster.free_lease(&worker, 0, BY).await;
         registered
             .context("the servers of dos-cluster must run, and accept the driver's certificate")?;
-        let volume = serde_json::from_value(json!({
-            "metadata": {
-                "name": name,
-                "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER},
-                "finalizers": [FINALIZER],
-            },
-            "spec": {
-                "accessModes": spec.access_modes,
-                "capacity": spec.resources.and_then(|it| it.requests),
-                "claimRef": claim.object_ref(&()),
-                "storageClassName": class.name_any(),
-                "persistentVolumeReclaimPolicy": class.reclaim_policy,
-                "csi": {"driver": DRIVER, "volumeHandle": worker.to_string(), "volumeAttributes": class.parameters},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": LOST, "operator": "DoesNotExist"}]}]}},
-            },
-        }))?;
+        let namesakes = self.namesakes(&worker).await?;
+        let mut volume = volume::manifest(&name, &worker, &class);
+        volume["spec"]["accessModes"] = json!(spec.access_modes);
+        volume["spec"]["capacity"] = json!(spec.resources.and_then(|it| it.requests));
+        volume["spec"]["claimRef"] = json!(claim.object_ref(&()));
+        let volume = serde_json::from_value(volume)?;
         if was_first(self.volumes().create(&PostParams::default(), &volume).await)? {
             let note = format!("its files are those of the worker {worker}");
             self.controller
                 .tell(claim, EventType::Normal, "ProvisioningSucceeded", note)
                 .await;
+            for orphan in namesakes {
+                let note = format!(
+                    "this claim begins without files, but the worker {orphan} has those of an earlier claim of this name; to get them, \
+                     delete this claim, and before you make it again run: \
+                     kubectl exec --namespace dos-csi deploy/controller -- dos-csi volumes {orphan} | kubectl apply -f -"
+                );
+                self.controller
+                    .tell(claim, EventType::Warning, "OrphanFound", note)
+                    .await;
+            }
         }
+        Ok(())
+    }
+
+    /// The orphans that were made for a claim of the same name.
+    async fn namesakes(&self, worker: &WorkerRef) -> Result<Vec<WorkerRef>> {
+        let (workers, volumes) = (
+            workers(&self.controller.cluster, Some(&worker.job)).await?,
+            self.controller.volumes.state(),
+        );
+        let orphans = orphans::among(workers, volumes.iter().map(|it| &**it)).into_keys();
+        Ok(orphans
+            .filter(|it| it != worker && claim_of(it) == claim_of(worker))
+            .take(NAMESAKES_MAX)
+            .collect())
+    }
+
+    /// Gives a volume what its claim asks for. Kubernetes passes over one that is too small, and the claim would begin without files.
+    async fn fit(&self, volume: &PersistentVolume, claim: &Claim) -> Result<()> {
+        let spec = claim.spec.clone().unwrap_or_default();
+        let mut patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"accessModes": spec.access_modes}});
+        if requested(claim)?
+            > Volume::try_from(volume)
+                .context("the volume that is reserved for it is wrong")?
+                .bytes
+        {
+            patch["spec"]["capacity"] = json!(spec.resources.and_then(|it| it.requests));
+        }
+        self.patch(&volume.name_any(), patch).await?;
         Ok(())
     }
 
@@ -274,15 +316,7 @@ impl Claims<'_> {
                 .and_then(|it| it.resources.as_ref())
                 .map(|it| &it.requests);
             let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"capacity": capacity}});
-            was_first(
-                self.volumes()
-                    .patch(
-                        &volume.name_any(),
-                        &PatchParams::default(),
-                        &Patch::Merge(patch),
-                    )
-                    .await,
-            )?;
+            self.patch(&volume.name_any(), patch).await?;
         } else if storage(status.capacity.as_ref())? < has {
             let capacity = volume.spec.as_ref().map(|it| &it.capacity);
             let patch = json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": {"capacity": capacity}});
@@ -347,25 +381,8 @@ impl Claims<'_> {
                 .filter(|it| *it != FINALIZER)
                 .collect();
             let patch = json!({"metadata": {"resourceVersion": volume.resource_version(), "finalizers": others}});
-            was_first(
-                self.volumes()
-                    .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
-                    .await,
-            )?;
+            self.patch(&name, patch).await?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_longest_names_give_a_worker_in_the_claims_namespace() {
-        let (namespace, uid) = ("n".repeat(63), "0123abcd-4567");
-        let worker = worker_of(&namespace, &"c".repeat(253), uid).expect("it is short enough");
-        assert_eq!(worker.job.as_str(), namespace);
-        assert!(worker.worker.as_str().ends_with("c-0123abcd"));
     }
 }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::Result;
-use dos_cluster::domain::WorkerRef;
+use dos_cluster::{client::Silences, domain::WorkerRef};
 use futures::future::join_all;
 use k8s_openapi::{
     api::{
@@ -31,22 +31,22 @@ use kube::{
 use serde_json::json;
 use tokio::time::{self, Instant, timeout};
 
-use super::{Controller, patience::Patience, was_first};
+use super::{Controller, was_first};
 use crate::{
-    cache::{self, Store},
-    volume::{Holder, Volume},
+    cache::{self, Kubernetes, Store},
+    volume::{Holder, LOST, Volume},
     workers,
 };
 
-/// The label of a lost node. Its value is the time of the loss, in seconds since 1970.
-pub(super) const LOST: &str = "dos-cluster/lost";
-/// For how many seconds a node has that label, at least and at most.
+/// For how many seconds a node has the label, at least and at most.
 const LOST_FOR: (i64, i64) = (5, 60);
 
 const ROUND_EVERY: Duration = Duration::from_millis(200);
 const ROUND_WITHIN: Duration = Duration::from_secs(8);
-/// What a standby adds to a lease, too.
-const MARGIN: Duration = Duration::from_millis(500);
+/// A longer time without an answer is no election, but an outage.
+const OUTAGE_FROM: Duration = Duration::from_secs(10);
+/// What has not changed since an outage is not counted for this long. The servers may have new addresses, which a node's DNS hides for 30 s.
+const AFTER_OUTAGE: Duration = Duration::from_secs(40);
 /// A kubelet gets this time to report that a pod, whose volume it has unmounted, is finished.
 const UNMOUNTED_FOR: Duration = Duration::from_secs(3);
 
@@ -59,9 +59,10 @@ const EVICT_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 struct Failover<'a> {
     controller: &'a Controller,
+    api: kube::Client,
     pods: Store<Pod>,
     nodes: Store<Node>,
-    patience: Patience,
+    silences: Silences,
     /// When pods that could not be deleted are tried again, by their uids.
     postponed: HashMap<Option<String>, Instant>,
     /// Nodes that are lost, and do not have the label yet.
@@ -84,12 +85,13 @@ enum Fault {
     Suspected,
 }
 
-pub(super) async fn run(controller: &Controller) -> Infallible {
+pub(super) async fn run(controller: &Controller, api: &Kubernetes) -> Infallible {
     let mut failover = Failover {
         controller,
-        pods: cache::watch(&controller.api, trim).await,
-        nodes: cache::watch(&controller.api, |node: &mut Node| node.status = None).await,
-        patience: Patience::new(Instant::now()),
+        api: api.client.clone(),
+        pods: cache::watch(api, trim).await,
+        nodes: cache::watch(api, |node: &mut Node| node.status = None).await,
+        silences: Silences::new(OUTAGE_FROM, AFTER_OUTAGE),
         postponed: HashMap::new(),
         to_label: BTreeSet::new(),
         reported: HashMap::new(),
@@ -112,7 +114,7 @@ pub(super) async fn run(controller: &Controller) -> Infallible {
 impl Failover<'_> {
     async fn round(&mut self) -> Result<()> {
         let claimed = self.claimed().await?;
-        self.patience.begin_round(Instant::now());
+        self.silences.begin_round();
         let still = self.standing_still(&claimed);
         let faulty = self.faulty_pods(&claimed);
         if let Some((pod, ..)) = faulty.first() {
@@ -141,12 +143,12 @@ impl Failover<'_> {
         if let Err(error) = self.unlabel().await {
             tracing::warn!("cannot remove the label {LOST}: {error:#}");
         }
-        self.patience.end_round(Instant::now());
+        self.silences.end_round();
         Ok(())
     }
 
     fn nodes(&self) -> Api<Node> {
-        Api::all(self.controller.api.clone())
+        Api::all(self.api.clone())
     }
 
     async fn claimed(&self) -> Result<Claimed> {
@@ -175,9 +177,9 @@ impl Failover<'_> {
             .filter_map(|(volume, holder)| Some((volume.clone(), holder.clone()?)));
         let still = held.filter(|(volume, holder)| {
             let seen_for = self
-                .patience
+                .silences
                 .seen_for(format!("{} {}", volume.worker, holder.revision));
-            seen_for >= holder.lease + holder.lease / 1000 + MARGIN
+            seen_for >= Silences::lost_after(holder.lease)
         });
         still.collect()
     }
@@ -212,7 +214,7 @@ impl Failover<'_> {
                     _ => return None,
                 };
                 let seen_for = self
-                    .patience
+                    .silences
                     .seen_for(format!("{:?} {claim} {fault:?}", pod.uid()));
                 Some((
                     claim,
@@ -330,7 +332,7 @@ impl Failover<'_> {
         )
     }
 
-    /// Returns false if the pod should have been deleted, and was not.
+    /// Returns false if the API server has refused to delete the pod.
     async fn evict(&self, pod: &Pod, claim: &str, fault: Fault) -> bool {
         let (node, name) = (node_of(pod).unwrap_or_default(), pod.name_any());
         let (grace, resource_version, reason, note) = match fault {
@@ -359,10 +361,7 @@ impl Failover<'_> {
                 uid: pod.uid(),
                 resource_version,
             });
-        let pods = Api::<Pod>::namespaced(
-            self.controller.api.clone(),
-            &pod.namespace().unwrap_or_default(),
-        );
+        let pods = Api::<Pod>::namespaced(self.api.clone(), &pod.namespace().unwrap_or_default());
         match was_first(pods.delete(&name, &delete).await) {
             Ok(true) => {
                 self.controller
@@ -370,6 +369,9 @@ impl Failover<'_> {
                     .await
             }
             Ok(false) => {}
+            Err(error @ kube::Error::Service(_)) => {
+                tracing::warn!(name, %error, "the pod is deleted in the next round")
+            }
             Err(error) => {
                 let note = format!("the pod has lost {claim}, and cannot be deleted: {error}");
                 self.controller
@@ -382,7 +384,7 @@ impl Failover<'_> {
     }
 
     async fn unlabel(&self) -> Result<()> {
-        let heartbeats = Api::<Lease>::namespaced(self.controller.api.clone(), "kube-node-lease");
+        let heartbeats = Api::<Lease>::namespaced(self.api.clone(), "kube-node-lease");
         for node in self.nodes.state_filter(|it| it.labels().contains_key(LOST)) {
             let (name, since) = (
                 node.name_any(),

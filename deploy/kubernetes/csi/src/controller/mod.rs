@@ -4,12 +4,10 @@
 //! ```text
 //! claims     makes, grows and retires volumes
 //! failover   frees the leases of lost nodes, and deletes pods that have lost their mount
-//! patience   measures for how long something has stood still while the cluster answered
 //! ```
 
 mod claims;
 mod failover;
-mod patience;
 
 use std::convert::Infallible;
 
@@ -22,33 +20,34 @@ use kube::{
 
 use crate::{
     DRIVER,
-    cache::{self, Store},
+    cache::{self, Kubernetes, Store},
 };
 
 /// The API server refuses longer notes.
 const NOTE_BYTES_MAX: usize = 1024;
 
 struct Controller {
-    api: kube::Client,
+    api: Kubernetes,
     cluster: Client,
     volumes: Store<PersistentVolume>,
     recorder: Recorder,
 }
 
-pub async fn run(api: kube::Client, cluster: Client) -> Infallible {
+/// The failover has a client of its own, which is less patient.
+pub async fn run(api: Kubernetes, for_failover: Kubernetes, cluster: Client) -> Infallible {
     let reporter = Reporter {
         controller: DRIVER.into(),
         instance: std::env::var("HOSTNAME").ok(),
     };
     let controller = Controller {
         volumes: cache::watch(&api, |_| {}).await,
-        recorder: Recorder::new(api.clone(), reporter),
+        recorder: Recorder::new(for_failover.client.clone(), reporter),
         api,
         cluster,
     };
     tokio::select! {
         never = claims::run(&controller) => never,
-        never = failover::run(&controller) => never,
+        never = failover::run(&controller, &for_failover) => never,
     }
 }
 

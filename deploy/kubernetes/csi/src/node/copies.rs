@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! JOB/WORKER/files   the --dir of `run`, with the local copy
-//! JOB/WORKER/size    its --max-size-file
+//! JOB/WORKER/size    its --max-size-file, with the time at which a restore was last at work
 //! JOB/WORKER/note    what the copy is worth
 //! ```
 
@@ -11,7 +11,7 @@ use std::{
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use dos_cluster::{domain::WorkerRef, pb::WorkerStat};
@@ -100,7 +100,9 @@ impl LocalCopy {
             .mode(0o700)
             .create(&self.0)?;
         self.set_size(bytes)?;
-        if !self.files().exists() {
+        // A `run` that was killed has left its mount, which hides whether the directory exists.
+        mounts::detach(&self.files())?;
+        if !self.files().try_exists()? {
             // A new volume takes this mode, so that a pod without fsGroup can write to it.
             fs::create_dir(self.files())?;
             fs::set_permissions(self.files(), Permissions::from_mode(0o777))?;
@@ -114,6 +116,20 @@ impl LocalCopy {
             Ok(found) if found == text => Ok(()),
             _ => replace(&self.size(), text.as_bytes()),
         }
+    }
+
+    /// Notes that a `run` is at work on the copy, or just was.
+    pub(super) fn touch(&self) -> io::Result<()> {
+        File::open(self.size())?.set_modified(SystemTime::now())
+    }
+
+    pub(super) fn untouched_for(&self) -> io::Result<Duration> {
+        Ok(self
+            .size()
+            .metadata()?
+            .modified()?
+            .elapsed()
+            .unwrap_or_default())
     }
 
     /// The note and its age; `None` if no pod has had these files.

@@ -25,17 +25,24 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use dos_cluster::{client::Client, domain::WorkerRef};
 use k8s_openapi::api::core::v1::PersistentVolume;
-use tokio::sync::OwnedMutexGuard;
+use tokio::{
+    sync::OwnedMutexGuard,
+    time::{Instant, sleep},
+};
 
 use crate::{
     DRIVER,
-    cache::{self, Store},
+    cache::{self, Kubernetes, Store},
     volume,
 };
 use run::Run;
+
+/// How long a kubelet takes to unmount a volume after the end of its containers.
+const UNMOUNTS_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -51,6 +58,9 @@ pub struct Options {
     /// How long the copy of a volume that no node uses is kept, to spare a restore
     #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
     keep_copies: Duration,
+    /// How long mounts stay after SIGTERM, while containers use them
+    #[arg(long, default_value = "1m", value_parser = humantime::parse_duration)]
+    stop_timeout: Duration,
 }
 
 struct Node {
@@ -63,10 +73,10 @@ struct Node {
 /// The right to work on one volume, and its `run`.
 type Slot = OwnedMutexGuard<Option<Run>>;
 
-/// Serves the kubelet until `stop`, and then ends each `run` in order.
+/// Serves the kubelet until `stop` and the end of the pods, and then ends each `run` in order.
 pub async fn run(
     options: Options,
-    api: kube::Client,
+    api: Kubernetes,
     cluster: Client,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
@@ -100,7 +110,9 @@ pub async fn run(
     tokio::select! {
         served = services::router(&node).serve_with_incoming(listener) => served?,
         never = node.tend() => match never {},
-        () = stop => {}
+        waited = async { stop.await; node.outlive_pods().await } => if let Err(error) = waited {
+            tracing::warn!("ending the mounts: {error:#}");
+        },
     }
     std::fs::remove_file(&socket)?;
     futures::future::join_all(node.known().iter().map(async |worker| {
@@ -113,6 +125,27 @@ pub async fn run(
 }
 
 impl Node {
+    /// Waits until the kubelet has unmounted all volumes, or could have. An autoscaler or a shutdown stops the driver together with the
+    /// pods, which may still have something to save.
+    async fn outlive_pods(&self) -> Result<()> {
+        let (began, mut used_at) = (Instant::now(), Instant::now());
+        while used_at.elapsed() < UNMOUNTS_WITHIN && !self.known().is_empty() {
+            ensure!(
+                began.elapsed() < self.options.stop_timeout,
+                "pods still use them after --stop-timeout"
+            );
+            let devices: Vec<_> = mounts::all()?.into_iter().map(|it| it.device).collect();
+            if mounts::is_any_used(
+                &devices,
+                &[&self.options.kubelet_dir, &self.options.copies_dir],
+            )? {
+                used_at = Instant::now();
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
     fn slots(
         &self,
     ) -> impl std::ops::DerefMut<Target = HashMap<WorkerRef, Arc<tokio::sync::Mutex<Option<Run>>>>>

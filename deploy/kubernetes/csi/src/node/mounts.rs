@@ -1,6 +1,7 @@
 //! The mounts of volumes. The mount table outlives the driver, so it is the only record of what is published.
 
 use std::{
+    collections::HashSet,
     ffi::OsString,
     fs::{self, DirBuilder},
     io,
@@ -27,6 +28,19 @@ pub(super) struct Mount {
 pub(super) fn all() -> io::Result<Vec<Mount>> {
     let table = fs::read("/proc/self/mountinfo")?;
     Ok(table.split(|it| *it == b'\n').filter_map(parse).collect())
+}
+
+/// Whether a process has one of these devices mounted outside the directories `except`, as a container has. Needs the host's `/proc`.
+pub(super) fn is_any_used(devices: &[String], except: &[&Path]) -> io::Result<bool> {
+    let mut namespaces = HashSet::new();
+    let processes = fs::read_dir("/proc")?.flatten().map(|it| it.path());
+    let mut tables = processes
+        .filter(|it| fs::read_link(it.join("ns/mnt")).is_ok_and(|it| namespaces.insert(it)))
+        .filter_map(|it| fs::read(it.join("mountinfo")).ok());
+    let is_use = |it: Mount| {
+        devices.contains(&it.device) && !except.iter().any(|dir| it.point.starts_with(dir))
+    };
+    Ok(tables.any(|table| table.split(|it| *it == b'\n').filter_map(parse).any(is_use)))
 }
 
 fn parse(line: &[u8]) -> Option<Mount> {

@@ -115,6 +115,9 @@ impl Node {
             && published.is_empty()
         {
             stop(worker, &mut slot).await?;
+            if let Err(error) = self.free_own_lease(worker).await {
+                tracing::warn!(%worker, "the lease is freed later: {error:#}");
+            }
         }
         mounted
     }

@@ -65,6 +65,7 @@ impl Run {
             .arg("--max-size-file")
             .arg(copy.size())
             .args(["--", "sh", "-c", "echo; read -r _; exit 0"])
+            .envs([dos_cluster::env::net::known_names()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -76,6 +77,9 @@ impl Run {
             let ended = follow(child, &worker.to_string(), &told, wanted).await;
             if let Err(error) = ended.as_ref().map_or(Ok(()), |()| note_as_sent(&copy)) {
                 tracing::warn!(%worker, %error, "the local copy stays until the volume is mounted again");
+            }
+            if let Err(error) = copy.touch() {
+                tracing::warn!(%worker, %error, "a restore that is unfinished may have to begin anew");
             }
             told.send_replace(State::Ended(ended));
         });

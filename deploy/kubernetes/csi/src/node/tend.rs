@@ -3,7 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use anyhow::Result;
-use dos_cluster::domain::WorkerRef;
+use dos_cluster::{domain::WorkerRef, pb::WorkerStat};
 use tokio::time;
 
 use super::{
@@ -30,7 +30,7 @@ impl Node {
                     tracing::warn!(%worker, "cannot change the size: {error:#}");
                 }
             }
-            if round % COPIES_EVERY == 0 {
+            if round % COPIES_EVERY == 0 || self.known().iter().any(|it| self.has_ended(it)) {
                 let error = self
                     .clear()
                     .await
@@ -57,7 +57,8 @@ impl Node {
 
     /// Looks at each volume that has a directory, but no `run`. One that fails holds up no other.
     async fn clear(&self) -> Result<()> {
-        let mut outcome = Ok(());
+        // This call keeps the servers' addresses known, which a new `run` needs if DNS is lost together with a node.
+        let mut outcome = self.cluster.status().await.map(drop).map_err(Into::into);
         for worker in LocalCopy::list(&self.options.copies_dir)? {
             let Some(mut slot) = self.try_lock(&worker) else {
                 continue;
@@ -69,29 +70,57 @@ impl Node {
                         .await
                         .map_err(|it| it.context(worker)),
                 );
+            } else if slot
+                .as_ref()
+                .is_some_and(|run| run.state() == State::Starting)
+            {
+                outcome = outcome.and(self.copy(&worker).touch().map_err(Into::into));
             }
         }
         outcome
     }
 
-    async fn clear_one(&self, worker: &WorkerRef) -> Result<()> {
+    /// Frees the lease that a `run` of this node has left when it was killed, before the controller takes the node for lost. Only with
+    /// the volume's empty slot. Returns the worker.
+    pub(super) async fn free_own_lease(&self, worker: &WorkerRef) -> Result<Option<WorkerStat>> {
         let stat = workers(&self.cluster, Some(&worker.job))
             .await?
             .remove(worker);
-        // That `run` was killed. A free lease tells the controller that the node is alive, and only its mount is dead.
         if let Some(holder) = Holder::of(stat.as_ref()).filter(|it| it.node == self.options.name) {
             self.cluster
                 .free_lease(worker, holder.revision, &self.options.name)
                 .await?;
         }
+        Ok(stat)
+    }
+
+    fn has_ended(&self, worker: &WorkerRef) -> bool {
+        self.try_lock(worker).is_some_and(|slot| {
+            slot.as_ref()
+                .is_some_and(|run| matches!(run.state(), State::Ended(_)))
+        })
+    }
+
+    async fn clear_one(&self, worker: &WorkerRef) -> Result<()> {
+        let stat = self.free_own_lease(worker).await?;
         let (copy, cluster) = (self.copy(worker), self.cluster.status().await?.cluster_id);
         let present = Present {
             cluster: &cluster,
             worker: stat.as_ref(),
             has_volume: self.persistent_volume(worker).is_some(),
         };
-        let note = copy.note()?;
-        if note.is_none_or(|(note, age)| note.is_spent(&present, age >= self.options.keep_copies)) {
+        let is_spent = match copy.note()? {
+            Some((note, age)) => note.is_spent(&present, age >= self.options.keep_copies),
+            // It may be a part of a restore, with which the kubelet's next try goes on.
+            None => {
+                let has_moved =
+                    Holder::of(stat.as_ref()).is_some_and(|it| it.node != self.options.name);
+                has_moved
+                    || !present.has_volume
+                    || copy.untouched_for()? >= self.options.keep_copies
+            }
+        };
+        if is_spent {
             blocking(move || copy.remove()).await?;
             tracing::info!(%worker, "removed the local copy");
         }
