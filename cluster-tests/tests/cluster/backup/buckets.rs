@@ -291,9 +291,12 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
 async fn a_lock_is_renewed_where_no_object_may_be_replaced() {
     let Some(site) = site().await else { return };
     let mut written = std::collections::HashSet::new();
+    // The rule sees no answers, so it would take the retry of a piece that the store has failed for a replacement.
     site.s3.set_rule(move |line| {
         match line.starts_with(REMOVE)
-            || line.starts_with("PUT ") && !written.insert(line.to_owned())
+            || line.starts_with("PUT ")
+                && line.contains("/locks/")
+                && !written.insert(line.to_owned())
         {
             true => Fault::Error(403, "RetentionPolicyNotMet"),
             false => Fault::None,
