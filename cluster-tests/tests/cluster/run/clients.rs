@@ -269,7 +269,10 @@ async fn the_renewals_of_many_idle_workers_share_log_entries() {
         |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["mounted"].as_f64();
     let figures: Vec<_> = lines.lines().filter_map(figure).collect();
     // Each in an entry of its own, they would make 88 a second.
-    assert!(matches!(figures[..], [_, _, 1.0..60.0, _, _]), "{lines}");
+    assert!(
+        matches!(figures[..], [_, _, 1.0..60.0, _, _, 0.0]),
+        "{lines}"
+    );
     cluster.finish().await;
 }
 
