@@ -27,7 +27,9 @@ SETTINGS = [
     "--dynamic_shared_memory_type=sysv",
     "--log_min_messages=fatal",
 ]
-server = Popen([BIN / "postgres", "-k", DATA, *SETTINGS], user=USER)
+# The hosts share their process ids, unlike real ones, so PostgreSQL would find the frozen server of its lock file.
+APART = ["unshare", "--pid", "--fork", "setpriv", "--reuid", USER]
+server = Popen([*APART, BIN / "postgres", "-k", DATA, *SETTINGS])
 while call([BIN / "pg_isready", "-q"]):
     assert server.poll() is None
     time.sleep(0.1)

@@ -88,7 +88,11 @@ impl Kitchen {
                 _ => {}
             }
         }
-        let line = blocks.pop().unwrap();
+        // The hosts share their process ids, unlike real ones, so PostgreSQL would find the frozen server of its lock file.
+        let mut line = blocks.pop().unwrap();
+        if section == "PostgreSQL" && site::setting("DOS_TEST_ROUNDS", 1) > 1 {
+            line = line.replace("setpriv", "unshare --pid --fork setpriv");
+        }
         for block in blocks {
             hosts[0].sh(&format!("cd /\n{block}")).await;
         }
