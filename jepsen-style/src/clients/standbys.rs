@@ -45,7 +45,6 @@ enum Fault {
     IsCutOff,
     FlipsABit,
     LosesAFile,
-    IsPaused,
 }
 
 struct Host {
@@ -119,13 +118,15 @@ impl Pair {
         while !load.drains() {
             let calm = self.dice.millis(1_000, 6_000);
             self.keep_running(calm, || load.drains()).await?;
+            if self.dice.percent(60) {
+                self.pause_holder(load, starts).await?;
+            }
             let fault = [
                 Fault::Hangs,
                 Fault::IsCutOff,
                 Fault::FlipsABit,
                 Fault::LosesAFile,
-                Fault::IsPaused,
-            ][self.pick(5)];
+            ][self.pick(4)];
             let host = self.pick(2);
             self.make(fault, host, load).await?;
         }
@@ -142,6 +143,28 @@ impl Pair {
         Ok(())
     }
 
+    /// Stops the holder's `run` until the other host's program has run for a moment, if that comes soon.
+    async fn pause_holder(&mut self, load: &Load, starts: &Cell<u64>) -> Result<()> {
+        // The mount hides the store.
+        let Some(at) = self
+            .hosts
+            .iter()
+            .position(|it| !it.dir().join(".dos").exists())
+        else {
+            return Ok(());
+        };
+        self.clients
+            .log(NAME)?
+            .write_all(b"fault: the holder's run is paused\n")?;
+        let (before, time) = (starts.get(), self.dice.millis(2_000, 15_000));
+        self.hosts[at].signal(Signal::STOP)?;
+        let kept = self
+            .keep_running(time, || load.drains() || starts.get() > before)
+            .await;
+        sleep(RESTART_EVERY).await;
+        self.hosts[at].signal(Signal::CONT).and(kept)
+    }
+
     fn pick(&mut self, count: usize) -> usize {
         usize::try_from(self.dice.number() % count as u64).unwrap_or(0)
     }
@@ -151,7 +174,7 @@ impl Pair {
         // The mount hides the store.
         let is_standby = store.exists();
         let role = if is_standby { "standby" } else { "holder" };
-        let line = format!("fault: the {role} or its disk {fault:?}\n");
+        let line = format!("fault: the disk of the {role} {fault:?}\n");
         self.clients.log(NAME)?.write_all(line.as_bytes())?;
         match fault {
             Fault::Hangs => {
@@ -160,13 +183,6 @@ impl Pair {
                 let kept = self.keep_running(time, || load.drains()).await;
                 self.hosts[at].on_disk(Disk::thaw).await?;
                 kept
-            }
-            Fault::IsPaused => {
-                // Some of these pauses end before the other host takes over.
-                let time = self.dice.millis(1_500, 5_000);
-                self.hosts[at].signal(Signal::STOP)?;
-                let kept = self.keep_running(time, || load.drains()).await;
-                self.hosts[at].signal(Signal::CONT).and(kept)
             }
             Fault::IsCutOff => {
                 self.hosts[at].on_disk(cut_off).await?;
