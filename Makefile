@@ -20,8 +20,9 @@ RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 PROMETHEUS = $(TOOLS)/prometheus/usr/bin
 NGINX = $(TOOLS)/nginx/usr/sbin
+ETCD = $(TOOLS)/etcd/usr/bin
 JS_TOOLS = $(TOOLS)/js/node_modules/.bin
-# An S3 server, etcd, and the control plane of Kubernetes.
+# An S3 server, and the control plane of Kubernetes.
 export DOS_TEST_SERVERS = $(TOOLS)/servers/bin
 # What a node of Kubernetes runs, and the layers of its images.
 export DOS_TEST_NODES = $(TOOLS)/nodes
@@ -31,7 +32,7 @@ FSX = $(TOOLS)/fsx-0.3.2
 export DOS_TEST_PYTHON = $(PYTHON)/bin/python
 export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 export DOS_TEST_FSX = $(FSX)/bin/fsx
-export PATH := $(PROMETHEUS):$(NGINX):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
+export PATH := $(PROMETHEUS):$(NGINX):$(ETCD):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0
@@ -342,7 +343,7 @@ story-programs:
 	@[ $$(id -u) != 0 ] || .ci/packages ip=iproute2 pgrep=procps mkfs.ext4=e2fsprogs curl=curl
 
 # What the other tests on real processes run.
-programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS) $(NGINX)
+programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS) $(NGINX) $(ETCD)
 	@NO_RECOMMENDS=1 .ci/packages chromium=chromium curl=curl git=git haproxy=haproxy redis-cli=redis-tools /usr/bin/time=time openssl=openssl \
 		crun=crun mkfs.xfs=xfsprogs mosquitto=mosquitto podman=podman
 	@# That is the server too, without the service that its own package would start.
@@ -352,16 +353,16 @@ programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(
 $(DOS_TEST_NEXTEST):
 	@.ci/nextest $(NEXTEST_VERSION) $(@D:/bin=)
 
-# Only unpacked: installed, Debian's package would start a service. From Debian 13 on, promtool is a package of its own.
-$(PROMETHEUS):
+# From Debian 13 on, promtool is a package of its own.
+$(PROMETHEUS): DEBS = prometheus $$(apt-cache pkgnames promtool)
+$(NGINX): DEBS = nginx
+# The etcd of conda-forge is older than its recipe allows.
+$(ETCD): DEBS = etcd-server etcd-client
+# Only unpacked: installed, Debian's packages would start services.
+$(PROMETHEUS) $(NGINX) $(ETCD):
 	[ $$(id -u) != 0 ] || apt-get update -qq
-	mkdir -p $(TOOLS)/prometheus && cd $(TOOLS)/prometheus && apt-get download -qq prometheus $$(apt-cache pkgnames promtool) && \
+	mkdir -p $(@D:/usr=) && cd $(@D:/usr=) && apt-get download -qq $(DEBS) && \
 		for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done
-
-# Only unpacked, for the same reason.
-$(NGINX):
-	[ $$(id -u) != 0 ] || apt-get update -qq
-	mkdir -p $(TOOLS)/nginx && cd $(TOOLS)/nginx && apt-get download -qq nginx && dpkg -x nginx_*.deb . && rm nginx_*.deb
 
 $(JS_TOOLS):
 	@NO_RECOMMENDS=1 .ci/packages npm=npm
@@ -370,7 +371,7 @@ $(JS_TOOLS):
 # Without micromamba, the tests that need them say that they are skipped.
 $(DOS_TEST_SERVERS):
 	! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $(@D) --channel conda-forge \
-		seaweedfs=4.18 kubernetes-server=1.34 kubernetes-client=1.34 etcd
+		seaweedfs=4.18 kubernetes-server=1.34 kubernetes-client=1.34
 
 # Debian's packages are only unpacked: installed, containerd would start a service.
 $(DOS_TEST_NODES)/installed:

@@ -30,13 +30,14 @@ def fill(mib: int) -> str:
         md5sum /data/ballast >/data/sum; mv /data/sum /data/filled; sync /data/filled"""
 
 
+# The timeout comes first: a pragma reads the database, which each closing connection locks for a moment.
 SQLITE = Kind(
     "sqlite",
     f"""[ -e /data/filled ] || {{
         sqlite3 /data/db 'PRAGMA journal_mode=WAL; {TABLE}'
         {fill(100)}; }}
     trap exit TERM
-    nc -ll -p 5432 -e sqlite3 -bail -cmd 'PRAGMA synchronous=FULL' -cmd '.timeout 9000' /data/db &
+    nc -ll -p 5432 -e sqlite3 -bail -cmd '.timeout 9000' -cmd 'PRAGMA synchronous=FULL' /data/db &
     wait""",
     "busybox nc {} 5432",
     "PRAGMA integrity_check;",
@@ -153,6 +154,7 @@ class Database:
         join = "group_concat(n)" if self.kind is SQLITE else "string_agg(n::text, ',')"
         found = set(map(int, self.ask(f"SELECT {join} FROM t;").split(",")))
         assert told <= found, f"{self.pod} has lost {sorted(told - found)}"
-        assert self.ask(self.kind.check) == "ok"
+        verdict = self.ask(self.kind.check)
+        assert verdict == "ok", f"the check of {self.pod} says {verdict!r}"
         product.inside(self.pod, "md5sum -c /data/filled")
         return found

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dos_cluster_tests::{TestCluster, eventually, needs, phase, wait::check};
+use dos_cluster_tests::{TestCluster, eventually, phase, wait::check};
 use rustix::process::Signal;
 
 use super::{
@@ -42,9 +42,8 @@ impl Kitchen {
     /// Runs all blocks of a section but the last on the first host, and then the last on both.
     pub(super) async fn open(section: &str, edit: fn(&str) -> String) -> Option<Self> {
         let has_program = match section {
-            "etcd" => needs::has_server("etcd"),
             "A container" => is_installed("podman"),
-            "Mosquitto" | "nginx" | "Prometheus" => is_installed(&section.to_lowercase()),
+            "etcd" | "Mosquitto" | "nginx" | "Prometheus" => is_installed(&section.to_lowercase()),
             _ => true,
         };
         let (cluster, hosts) = Box::pin(has_program.then(three_hosts)?).await?;
@@ -113,7 +112,7 @@ impl Kitchen {
 
     fn start(&self, host: usize) -> Running {
         self.hosts[host].start(&format!(
-            "env -C / PATH=$DOS_TEST_SERVERS:$PATH {}",
+            "env -C / {}",
             self.line
         ))
     }
@@ -146,7 +145,7 @@ impl Kitchen {
 
     /// Has a client write through the standby, loses the holder, and returns what the client reads then. `$HOST` is that standby.
     async fn survives(mut self, write: &str, read: &str) -> String {
-        let client = |script| format!("PATH=$DOS_TEST_SERVERS:$PATH HOST={SUBNET}.2\n{script}");
+        let client = |script| format!("HOST={SUBNET}.2\n{script}");
         self.hosts[2].sh(&client(write)).await;
         self.runs.remove(0);
         self.shows("holder", 1).await;
@@ -204,7 +203,7 @@ impl Kitchen {
     /// acknowledged ids are missing after the first round that loses any.
     async fn rounds(mut self, kind: &str, faults: impl Iterator<Item = usize>) -> u64 {
         let customers =
-            format!("env PATH=$DOS_TEST_SERVERS:$PATH python3 $PROGRAMS/customers.py {kind}");
+            format!("python3 $PROGRAMS/customers.py {kind}");
         let load = self.hosts[2].start(&format!("{customers} load {SUBNET}.1 {SUBNET}.2"));
         let (mut missing, mut last) = (0, 0);
         for (round, fault) in faults.enumerate() {
