@@ -1,4 +1,4 @@
-//! The two system calls that neither rustix nor nix wraps. This is the only unsafe code of the product.
+//! The system calls that neither rustix nor nix wraps. This is the only unsafe code of the product.
 
 #![expect(unsafe_code, reason = "no library has safe wrappers for these calls")]
 
@@ -21,11 +21,39 @@ pub(super) fn tcp_info<const BYTES: usize>(socket: RawFd) -> io::Result<[u8; BYT
             &raw mut length,
         )
     };
-    if result == 0 {
-        Ok(info)
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    checked(result).map(|()| info)
+}
+
+/// Limits the bytes a second that a socket sends.
+#[cfg(feature = "cli")]
+pub(super) fn limit_sending(socket: RawFd, rate: Option<u32>) -> io::Result<()> {
+    set_option(
+        socket,
+        (libc::SOL_SOCKET, libc::SO_MAX_PACING_RATE),
+        rate.unwrap_or(u32::MAX),
+    )
+}
+
+/// Limits the window that a socket offers its peer.
+#[cfg(feature = "cli")]
+pub(super) fn limit_receiving(socket: RawFd, bytes: Option<u32>) -> io::Result<()> {
+    set_option(
+        socket,
+        (libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP),
+        bytes.unwrap_or(1 << 30),
+    )
+}
+
+#[cfg(feature = "cli")]
+fn set_option(socket: RawFd, (level, name): (i32, i32), value: u32) -> io::Result<()> {
+    // SAFETY: the kernel reads the four bytes of a live variable. Both options only change a socket's speed.
+    checked(unsafe { libc::setsockopt(socket, level, name, (&raw const value).cast(), 4) })
+}
+
+fn checked(result: impl Into<i64>) -> io::Result<()> {
+    (result.into() == 0)
+        .then_some(())
+        .ok_or_else(io::Error::last_os_error)
 }
 
 /// Sends SIGSTOP to one thread of a process.
@@ -33,9 +61,5 @@ pub(super) fn tcp_info<const BYTES: usize>(socket: RawFd) -> io::Result<[u8; BYT
 pub(crate) fn stop_thread(process: i32, thread: i32) -> io::Result<()> {
     // SAFETY: the call takes only numbers, and SIGSTOP runs no handler.
     let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, libc::SIGSTOP) };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    checked(result)
 }

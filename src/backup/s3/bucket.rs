@@ -348,7 +348,7 @@ impl Bucket {
             let is_transfer = within > self.timeout;
             let answer = tokio::select! {
                 answer = request() => Some(answer),
-                () = net::all_silent(within, self.timeout), if is_transfer => None,
+                () = net::watch_transfer(within, self.timeout), if is_transfer => None,
                 () = time::sleep(within), if !is_transfer => None,
             };
             let refusal = match answer {

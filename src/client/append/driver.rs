@@ -336,7 +336,8 @@ impl Driver {
             }
             let end_by = self.is_done(stream).then(|| stream.end_by());
             let waits = !stream.window.is_empty() || stream.closing;
-            let sender = session.sender.clone().filter(|_| session.room() > 0);
+            let room = session.flight.room(stream.window.next_bytes());
+            let sender = session.sender.clone().filter(|_| room > 0);
             let ready = async {
                 match &sender {
                     Some(sender) if stream.window.has_unsent() => sender.reserve().await.ok(),
@@ -357,7 +358,7 @@ impl Driver {
                         Err(failure) => return self.ended(stream, session.address, failure),
                     }
                 }
-                permit = ready => match (permit, stream.window.send(session.room())) {
+                permit = ready => match (permit, stream.window.send(room)) {
                     (Some(permit), Some(piece)) => {
                         if stream.window.durable() == piece.at {
                             // These are the first bytes after a pause, so the time to wait for an answer begins now.

@@ -6,7 +6,6 @@
 //! the journal.
 
 mod driver;
-mod flight;
 mod session;
 mod window;
 

@@ -7,13 +7,15 @@ use tonic::Streaming;
 
 use super::{
     super::{Client, call::stub, failure::Failure, patience::Wait},
-    flight::Flight,
     window::Piece,
 };
 use crate::{
     codec::{wire, wire::metadata},
-    domain::{FencingToken, Offset, history::VOLUME_JOURNAL},
-    env::{net::Traffic, time::Instant},
+    domain::{FencingToken, Offset},
+    env::{
+        net::{Flight, Traffic},
+        time::Instant,
+    },
     pb::{
         self, append_request::Request, append_response::Response, journals_client::JournalsClient,
     },
@@ -37,8 +39,7 @@ pub(super) struct Session {
     /// `None` once the stream is half-closed, or when the node takes no more.
     pub(super) sender: Option<mpsc::Sender<pb::AppendRequest>>,
     answers: Streaming<pb::AppendResponse>,
-    /// Only for a volume. The appends of other writers are not split.
-    flight: Option<Flight>,
+    pub(super) flight: Flight,
     /// What the leader has last reported as `slowly_sent_bytes`.
     slowly_sent: Option<u64>,
     traffic: Traffic,
@@ -61,12 +62,7 @@ impl Session {
             .for_calls(address)
             .map_err(|e| Failure::no_channel(&e))?;
         let traffic = client.connections().traffic(address);
-        let (began, is_volume) = (
-            Instant::now(),
-            open.journal
-                .as_ref()
-                .is_some_and(|it| it.journal == VOLUME_JOURNAL),
-        );
+        let began = Instant::now();
         let (sender, receiver) = mpsc::channel(SENDING_MAX);
         let open = pb::AppendRequest {
             request: Some(Request::Open(open)),
@@ -100,7 +96,7 @@ impl Session {
                 .filter(|leader| !leader.is_empty() && leader != address),
             sender: Some(sender),
             answers,
-            flight: is_volume.then(|| Flight::new(began.elapsed())),
+            flight: Flight::new(began.elapsed()),
             slowly_sent: None,
             traffic,
             written_before: 0,
@@ -132,16 +128,9 @@ impl Session {
             .is_some_and(|it| it < node.slowly_sent_bytes)
     }
 
-    /// How many bytes the next message may have.
-    pub(super) fn room(&self) -> usize {
-        self.flight.as_ref().map_or(usize::MAX, Flight::room)
-    }
-
     /// Builds the message that carries a piece.
     pub(super) fn message(&mut self, piece: Piece) -> pb::AppendRequest {
-        if let Some(flight) = &mut self.flight {
-            flight.sent(piece.end(), piece.data.len());
-        }
+        self.flight.sent(piece.end().0, piece.data.len());
         pb::AppendRequest {
             request: Some(Request::Data(pb::AppendData {
                 at: piece.at.0,
@@ -168,9 +157,7 @@ impl Session {
             Some(pb::AppendResponse {
                 response: Some(Response::Progress(progress)),
             }) => {
-                if let Some(flight) = &mut self.flight {
-                    flight.acknowledge(Offset(progress.durable));
-                }
+                self.flight.acknowledge(progress.durable);
                 Ok(Some(progress))
             }
             Some(_) => Err(Failure::bad_answer("an append answer that is no progress")),

@@ -100,6 +100,13 @@ impl Window {
         self.pieces.front().map_or(0, |piece| piece.data.len())
     }
 
+    /// The size of the next piece to send.
+    pub(super) fn next_bytes(&self) -> usize {
+        self.pieces
+            .get(self.unsent)
+            .map_or(0, |piece| piece.data.len())
+    }
+
     /// Whether this session has something to send.
     pub(super) fn has_unsent(&self) -> bool {
         self.unsent < self.pieces.len()

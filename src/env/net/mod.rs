@@ -7,6 +7,9 @@ mod connection;
 mod dialer;
 #[cfg(not(sim))]
 mod dns;
+mod flight;
+#[cfg(feature = "cli")]
+mod foreign;
 mod places;
 mod send_window;
 mod tcp_info;
@@ -32,12 +35,13 @@ pub(crate) use dialer::{Channels, HANDSHAKE_WITHIN};
 pub(crate) use dialer::{Dialer, is_untrusted};
 #[cfg(not(sim))]
 pub use dns::known_names;
+pub(crate) use flight::Flight;
+#[cfg(feature = "cli")]
+pub(crate) use foreign::watch_transfer;
 pub use places::Places;
 pub use tcp::TcpStream;
 #[cfg(feature = "server")]
 pub use tcp::tcp::{OwnedReadHalf, OwnedWriteHalf};
-#[cfg(feature = "cli")]
-pub(crate) use tcp_info::all_silent;
 pub(crate) use traffic::Traffic;
 pub(crate) use transport::{Socket, Transport};
 

@@ -18,6 +18,10 @@ const BYTES_AT_FIRST: u64 = 64 << 10;
 /// A window that is not used shrinks to this: the line may have become slower. A line that delivers less in a period is slow.
 const BYTES_UNUSED: u64 = 1 << 20;
 
+pub(super) fn period(info: TcpInfo) -> Duration {
+    (info.round_trip * 3 / 2 + QUEUED_FOR).min(PERIOD_MAX)
+}
+
 #[derive(Debug)]
 pub(super) struct SendWindow {
     bytes: u64,
@@ -82,10 +86,7 @@ impl SendWindow {
         } else {
             info.acknowledged.min(self.written)
         };
-        let (length, took) = (
-            (info.round_trip * 3 / 2 + QUEUED_FOR).min(PERIOD_MAX),
-            self.period.began.elapsed(),
-        );
+        let (length, took) = (period(info), self.period.began.elapsed());
         let delivered = acknowledged.saturating_sub(self.period.acknowledged);
         let in_a_period = u128::from(delivered) * length.as_micros() / took.max(length).as_micros();
         let fits = BYTES_MIN + u64::try_from(in_a_period).unwrap_or(delivered);

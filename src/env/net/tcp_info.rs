@@ -8,7 +8,10 @@ pub(super) struct TcpInfo {
     pub(super) is_drained: bool,
     pub(super) acknowledged: u64,
     #[cfg(feature = "cli")]
-    received: u64,
+    pub(super) received: u64,
+    /// The present round trips, as measured by sending and by receiving.
+    #[cfg(feature = "cli")]
+    pub(super) delays: [Duration; 2],
     /// The shortest one so far.
     pub(super) round_trip: Duration,
 }
@@ -24,6 +27,8 @@ impl TcpInfo {
     pub(super) fn of(socket: &impl std::os::fd::AsRawFd) -> Option<Self> {
         // Offsets in `struct tcp_info` of <linux/tcp.h>.
         const UNACKED: usize = 24;
+        #[cfg(feature = "cli")]
+        const RTTS: [usize; 2] = [68, 92];
         const BYTES_ACKED: usize = 120;
         const NOTSENT_BYTES: usize = 144;
         const MIN_RTT: usize = 148;
@@ -35,39 +40,9 @@ impl TcpInfo {
             acknowledged: long(BYTES_ACKED)?,
             #[cfg(feature = "cli")]
             received: long(BYTES_ACKED + 8)?,
+            #[cfg(feature = "cli")]
+            delays: RTTS.map(|at| Duration::from_micros(short(at).unwrap_or(0).into())),
             round_trip: Duration::from_micros(short(MIN_RTT).filter(|it| *it > 0)?.into()),
         })
-    }
-}
-
-/// Returns after `at_least` so long, once no connection of this process has carried data for a `silence`. For the requests of a library
-/// that tells nothing of their progress.
-#[cfg(feature = "cli")]
-pub(crate) async fn all_silent(at_least: Duration, silence: Duration) {
-    use crate::env::{fs, time};
-    /// Fewer bytes are pings and small requests.
-    const DATA_BYTES_MIN: u64 = 16 << 10;
-    let carried = || -> std::collections::BTreeMap<i32, u64> {
-        let names = fs::list_dir("/proc/self/fd".as_ref()).unwrap_or_default();
-        let sockets = names.iter().filter_map(|name| name.to_str()?.parse().ok());
-        sockets
-            .filter_map(|socket| {
-                TcpInfo::of(&socket).map(|it| (socket, it.acknowledged + it.received))
-            })
-            .collect()
-    };
-    time::sleep(at_least.saturating_sub(silence)).await;
-    loop {
-        let before = carried();
-        time::sleep(silence).await;
-        // A new connection may only be another attempt of a request that hangs, too.
-        let moves = |(socket, bytes): (i32, u64)| {
-            before
-                .get(&socket)
-                .is_some_and(|it| bytes >= it + DATA_BYTES_MIN)
-        };
-        if !carried().into_iter().any(moves) {
-            return;
-        }
     }
 }

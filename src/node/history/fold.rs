@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{TryStreamExt, stream::FuturesOrdered};
 
 use super::{Keeper, ROUND_EVERY, source::Stop};
 use crate::{
     codec::ops::fold::{Bounds, Folder, Progress},
     domain::{Journal, JournalId, Offset, Rejected, history::Pending, limits::PADDING_BYTES_MIN},
     env::{
+        net::Flight,
         task::{self, JoinHandle},
         time::{self, Duration, Instant},
     },
@@ -65,6 +66,7 @@ pub(super) async fn run(keeper: Keeper) {
                     .is_some_and(|it| !it.standbys.is_empty()),
                 end: 0,
                 crc32c: 0,
+                flight: Flight::new(Duration::ZERO),
             })
         });
         let mut found = found.await;
@@ -90,6 +92,7 @@ struct Fold {
     /// The length and the checksum of what is made so far.
     end: u64,
     crc32c: u32,
+    flight: Flight,
 }
 
 impl Fold {
@@ -164,49 +167,70 @@ impl Fold {
     }
 
     /// Adds records, through any outage.
-    async fn send(&mut self, mut records: Bytes) -> Result<(), End> {
-        let mut parts = Vec::new();
-        while !records.is_empty() {
-            let data = records.split_to(records.len().min(PART_BYTES));
-            let (at, crc32c_before) = (self.end, self.crc32c);
-            self.end += data.len() as u64;
-            self.crc32c = crc32c::crc32c_append(self.crc32c, &data);
-            parts.push(Extend {
-                base: self.pending.base.0,
-                at,
-                data,
-                crc32c_before,
-                crc32c: self.crc32c,
-            });
-        }
+    async fn send(&mut self, records: Bytes) -> Result<(), End> {
+        let (at, crc32c_before) = (self.end, self.crc32c);
+        self.end += records.len() as u64;
+        self.crc32c = crc32c::crc32c_append(self.crc32c, &records);
         loop {
-            let (end, crc32c) = self.stored()?;
-            parts.retain(|part| part.at + part.data.len() as u64 > end);
-            let Some(first) = parts.first() else {
+            let (end, stored_crc32c) = self.stored()?;
+            if end >= self.end {
                 return Ok(());
-            };
-            if first.at < end || (first.at == end && first.crc32c_before != crc32c) {
+            }
+            let done = usize::try_from(end.saturating_sub(at)).unwrap_or(records.len());
+            let crc32c = crc32c::crc32c_append(crc32c_before, &records[..done]);
+            if end >= at && crc32c != stored_crc32c {
                 return Err(differs());
             }
             if let Some(space) = self.keeper.space() {
-                space.check_fold(self.end - first.at).map_err(End::Failed)?;
+                space
+                    .check_fold((records.len() - done) as u64)
+                    .map_err(End::Failed)?;
             }
-            match self.send_parts(parts.clone()).await {
+            match self.send_parts(at, &records, (done, crc32c)).await {
                 Ok(()) => return Ok(()),
                 Err(error) => tracing::debug!(%error, "a part of a fold is sent again"),
             }
+            self.flight = Flight::new(Duration::ZERO);
             time::sleep(ROUND_EVERY).await;
         }
     }
 
-    /// Sends them like the appends of a bulk writer, which yield to small ones.
-    async fn send_parts(&self, parts: Vec<Extend>) -> Result<(), NodeError> {
-        let admission = &self.keeper.context.admission.stream()?;
-        let sent = stream::iter(parts).map(async |part| {
-            let _permit = admission.clone().admit(part.data.len()).await;
-            self.keeper.tend(self.view.id, Step::Extend(part)).await
-        });
-        sent.buffered(PARTS_AT_ONCE).try_collect().await
+    /// Sends the records at `at`, of which `done` bytes are stored, like the appends of a bulk writer: those yield to small ones.
+    async fn send_parts(
+        &mut self,
+        at: u64,
+        records: &Bytes,
+        (mut done, mut crc32c): (usize, u32),
+    ) -> Result<(), NodeError> {
+        let (keeper, id) = (&self.keeper, self.view.id);
+        let (admission, mut open) = (keeper.context.admission.stream()?, FuturesOrdered::new());
+        loop {
+            // A leader of 0.2.0 can continue only at multiples of PART_BYTES.
+            let next = (PART_BYTES - done % PART_BYTES).min(records.len() - done);
+            let bytes = next.min(self.flight.room(next));
+            if bytes == 0 || open.len() == PARTS_AT_ONCE {
+                match open.try_next().await? {
+                    Some(end) => self.flight.acknowledge(end),
+                    None => return Ok(()),
+                }
+                continue;
+            }
+            let data = records.slice(done..done + bytes);
+            let part = Extend {
+                base: self.pending.base.0,
+                at: at + done as u64,
+                crc32c_before: crc32c,
+                crc32c: crc32c::crc32c_append(crc32c, &data),
+                data,
+            };
+            (done, crc32c) = (done + bytes, part.crc32c);
+            let (end, admission) = (at + done as u64, admission.clone());
+            self.flight.sent(end, bytes);
+            open.push_back(async move {
+                let _permit = admission.admit(bytes).await;
+                keeper.tend(id, Step::Extend(part)).await.map(|()| end)
+            });
+        }
     }
 
     async fn finish(&self, own_from: Offset) -> Result<(), End> {

@@ -111,10 +111,7 @@ impl Kitchen {
     }
 
     fn start(&self, host: usize) -> Running {
-        self.hosts[host].start(&format!(
-            "env -C / {}",
-            self.line
-        ))
+        self.hosts[host].start(&format!("env -C / {}", self.line))
     }
 
     /// Waits until a host is the holder, or a standby that has caught up.
@@ -202,8 +199,7 @@ impl Kitchen {
     /// Under load, loses the holder together with the leader in each round, and at last right after an answer. Returns how many
     /// acknowledged ids are missing after the first round that loses any.
     async fn rounds(mut self, kind: &str, faults: impl Iterator<Item = usize>) -> u64 {
-        let customers =
-            format!("python3 $PROGRAMS/customers.py {kind}");
+        let customers = format!("python3 $PROGRAMS/customers.py {kind}");
         let load = self.hosts[2].start(&format!("{customers} load {SUBNET}.1 {SUBNET}.2"));
         let (mut missing, mut last) = (0, 0);
         for (round, fault) in faults.enumerate() {

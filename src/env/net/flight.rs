@@ -1,30 +1,31 @@
-//! Bounds the bytes of a volume that are sent and not durable, by the time that they take.
+//! Bounds the bytes that a writer has sent and that are not durable, by the time that they take.
 //!
 //! Renewals of leases are in the same log as all data. Between servers with a slow line, each MiB would hold them up for seconds.
 
 use std::{collections::VecDeque, time::Duration};
 
-use crate::{domain::Offset, env::time::Instant};
+use crate::env::time::Instant;
 
 /// The bound shrinks when a message takes so much longer than two empty commits, and grows well below that.
 const QUEUED_MAX: Duration = Duration::from_millis(700);
 const BYTES_MIN: usize = 32 << 10;
-const BYTES_AT_FIRST: usize = 96 << 10;
+/// The longest message of an append stream, so that none is split unless commits are slow.
+const BYTES_AT_FIRST: usize = 128 << 10;
 /// More than a stream's window.
 const BYTES_MAX: usize = 1 << 30;
 
 #[derive(Debug)]
-pub(super) struct Flight {
+pub(crate) struct Flight {
     bytes_max: usize,
     bytes: usize,
     /// The end and size of each message, and when it was sent.
-    messages: VecDeque<(Offset, usize, Instant)>,
+    messages: VecDeque<(u64, usize, Instant)>,
     /// What a commit takes without a queue.
     commit: Duration,
 }
 
 impl Flight {
-    pub(super) fn new(commit: Duration) -> Self {
+    pub(crate) fn new(commit: Duration) -> Self {
         Self {
             bytes_max: BYTES_AT_FIRST,
             bytes: 0,
@@ -33,17 +34,22 @@ impl Flight {
         }
     }
 
-    /// How many bytes the next message may have.
-    pub(super) fn room(&self) -> usize {
-        self.bytes_max.saturating_sub(self.bytes)
+    /// How many bytes may be sent now. The `next` ones belong together, so they wait until they fit or are alone.
+    pub(crate) fn room(&self, next: usize) -> usize {
+        let left = self.bytes_max.saturating_sub(self.bytes);
+        if self.bytes > 0 && next > left {
+            0
+        } else {
+            left
+        }
     }
 
-    pub(super) fn sent(&mut self, end: Offset, bytes: usize) {
+    pub(crate) fn sent(&mut self, end: u64, bytes: usize) {
         self.bytes += bytes;
         self.messages.push_back((end, bytes, Instant::now()));
     }
 
-    pub(super) fn acknowledge(&mut self, durable: Offset) {
+    pub(crate) fn acknowledge(&mut self, durable: u64) {
         let is_used = 2 * self.bytes >= self.bytes_max;
         let count = self.messages.partition_point(|(end, ..)| *end <= durable);
         for (_, bytes, sent) in self.messages.drain(..count) {
@@ -72,8 +78,8 @@ mod tests {
     /// The size and the milliseconds of the twentieth message, if each fills the room.
     async fn twentieth(sync_ms: usize, bytes_per_ms: usize) -> (usize, usize) {
         let (mut flight, mut last) = (Flight::new(Duration::from_millis(1)), (0, 0));
-        for end in (1..=20).map(Offset) {
-            last = (flight.room(), sync_ms + flight.room() / bytes_per_ms);
+        for end in 1..=20 {
+            last = (flight.room(1), sync_ms + flight.room(1) / bytes_per_ms);
             flight.sent(end, last.0);
             tokio::time::advance(Duration::from_millis(last.1 as u64)).await;
             flight.acknowledge(end);
