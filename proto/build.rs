@@ -28,10 +28,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .build_server(env::var_os("CARGO_FEATURE_SERVER").is_some())
         .build_client(true)
-        // `WorkerStat` and `TlsStat` were released with these, which prost leaves out once there is a list of messages inside.
+        // Some messages were released with these, which prost leaves out once there is a list of messages inside.
         .type_attribute(".dos.v1.Lease", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.TlsStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")
         .compile_fds_with_config(descriptors, config)?;
     #[cfg(feature = "rocksdb")]
     link_checksum();

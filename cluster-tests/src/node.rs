@@ -114,6 +114,9 @@ impl TestNode {
     /// # Panics
     /// If it runs already.
     pub fn start(&mut self) {
+        if self.faults_dir().exists() {
+            return self.start_preloaded();
+        }
         let command = self.serve();
         self.spawn(command);
     }

@@ -10,11 +10,11 @@ use std::{
 use crate::{ClusterOptions, TestCluster, TestNode, link::Link};
 
 impl TestNode {
-    fn faults_dir(&self) -> PathBuf {
+    pub(crate) fn faults_dir(&self) -> PathBuf {
         self.data_dir.with_extension("faults")
     }
 
-    /// Starts it so that [`TestNode::slow_syncs`] and [`TestNode::shift_clock`] have an effect.
+    /// Starts it so that [`TestNode::slow_syncs`] and [`TestNode::shift_clock`] have an effect, also after later starts.
     pub fn start_preloaded(&mut self) {
         let dir = self.faults_dir();
         let library = dir.join("preload.so");

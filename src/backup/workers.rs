@@ -9,7 +9,7 @@ use super::{scratch::Scratch, source::Source};
 use crate::{
     client::{
         Client, ClientError, ErrorKind, Floor,
-        history::When,
+        history::{Located, When},
         restore::{Earlier, RestoreOptions, RestoreReport, is_unmapped, refusal},
     },
     codec::wire,
@@ -82,7 +82,7 @@ async fn with_client<T>(
 pub(crate) async fn restore_one(
     context: &Context,
     (source, scratch): (&Source, &Path),
-    options: RestoreOptions,
+    (options, only): (RestoreOptions, &[PathBuf]),
     resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
 ) -> Result<WorkerRow, Failure> {
     let (worker, to) = (options.worker.clone(), &options.to);
@@ -106,14 +106,19 @@ pub(crate) async fn restore_one(
             when,
             until_unix_ms,
         }) {
-            None => extract(client, source, options).await.map(|it| (it, None)),
-            earlier => client.restore_copy(options, earlier, &|_| {}).await,
+            None if only.is_empty() => extract(client, source, options).await.map(|it| (it, None)),
+            earlier => client.restore_copy(options, (earlier, only), &|_| {}).await,
         };
         match restored {
-            Ok((report, at_unix_ms)) => Ok(WorkerRow {
-                at_unix_ms,
-                ..WorkerRow::of(&worker, &report)
-            }),
+            Ok((report, located)) => {
+                if let Some(warning) = located.as_ref().and_then(Located::warning) {
+                    context.output.warn(&warning);
+                }
+                Ok(WorkerRow {
+                    at_unix_ms: located.map(|it| it.unix_ms),
+                    ..WorkerRow::of(&worker, &report)
+                })
+            }
             Err(error) => Err(or_what_is_there(client, error).await),
         }
     };

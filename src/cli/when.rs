@@ -1,4 +1,4 @@
-//! `--at`: times as people type them, and the restore points that they can be mistaken for.
+//! `--at`: bookmarks, positions, times as people type them, and the restore points that they can be mistaken for.
 
 use std::time::Duration;
 
@@ -9,10 +9,13 @@ use jiff::{
 };
 
 use crate::{
-    client::{Client, Floor, history::When},
+    client::{
+        Client, Floor,
+        history::{POSITION, When},
+    },
     codec::wire::checkpoint_id_to_pb,
     console::{Failure, arguments},
-    domain::{RestorePoint, WorkerRef},
+    domain::{RestorePoint, WorkerRef, history::is_bookmark_name},
     env::time,
 };
 
@@ -20,7 +23,7 @@ const EXAMPLES: &str =
     "write it as '10m ago', '09:14', '2026-12-26 09:14:30' (local time) or 2026-12-26T09:14:30Z";
 
 /// Parses a time.
-pub(super) fn when(text: &str) -> Result<When, String> {
+fn when(text: &str) -> Result<When, String> {
     let now = Timestamp::from_millisecond(time::unix_millis().cast_signed());
     let local = || {
         TimeZone::try_system().map_err(|error| {
@@ -177,7 +180,7 @@ fn fixed(zone: &str) -> Result<TimeZone, String> {
 }
 
 /// What `restore --at` was given.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum At {
     Point(RestorePoint),
     Time(When),
@@ -185,8 +188,32 @@ pub(super) enum At {
     Either(RestorePoint, When),
 }
 
-/// Parses `latest`, `line`, a checkpoint id, or a time.
+/// Parses the name of a bookmark. It is nothing that `--at` understands otherwise, or that looks like a slip of a time.
+pub(super) fn bookmark(text: &str) -> Result<String, String> {
+    let lower = text.to_lowercase();
+    let is_time = when(text).is_ok()
+        || day(&lower, Date::ZERO).is_ok()
+        || humantime::parse_duration(&lower).is_ok();
+    if is_time || arguments::restore_point(&lower).is_ok() {
+        return Err("--at would take that for a time or a checkpoint; choose another name".into());
+    }
+    let rule = "a name has up to 64 letters, digits, '.', '_' and '-', with at least one letter, and begins with a letter or digit";
+    is_bookmark_name(text)
+        .then(|| text.into())
+        .ok_or_else(|| rule.into())
+}
+
+/// Parses `latest`, `line`, a checkpoint id, a time, a position or a bookmark.
 pub(super) fn at(text: &str) -> Result<At, String> {
+    if let Some(position) = text.strip_prefix(POSITION) {
+        let position = position.parse().map_err(|_| {
+            format!("after {POSITION} comes a number, as `worker changes` prints it")
+        })?;
+        return Ok(At::Time(When::Position(position)));
+    }
+    if let Ok(name) = bookmark(text) {
+        return Ok(At::Time(When::Bookmark(name)));
+    }
     match (arguments::restore_point(text), when(text)) {
         (Ok(point), Ok(when)) => Ok(At::Either(point, when)),
         (Ok(point), Err(_)) => Ok(At::Point(point)),
@@ -248,8 +275,8 @@ mod tests {
         let berlin = || Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap());
         let when = parse(text, "2026-12-26T09:30:00Z".parse().unwrap(), berlin)?;
         Ok(match when {
-            When::At(unix_ms) => crate::client::history::exact_time(unix_ms),
             When::Ago(ago) => format!("-{}s", ago.as_secs()),
+            other => other.to_string(),
         })
     }
 
@@ -299,6 +326,38 @@ mod tests {
         ] {
             let why = parsed(text).unwrap_err();
             assert!(why.contains(reason), "{text}: {why}");
+        }
+    }
+
+    #[test]
+    fn no_bookmark_has_a_name_that_means_something_else() {
+        for name in [
+            "latest",
+            "line",
+            "NOW",
+            "42",
+            "0:42",
+            "10m",
+            "10mago",
+            "yesterday",
+            "2026-12-26",
+            "pos:1",
+            "@1",
+            "-x",
+            "a b",
+            "é",
+            "",
+        ] {
+            assert!(bookmark(name).is_err(), "{name}");
+        }
+        for name in [
+            "before-migration",
+            "v1.2.3",
+            "chicago",
+            "2026-12-26_deploy",
+            "undo-7",
+        ] {
+            assert_eq!(at(name), Ok(At::Time(When::Bookmark(name.into()))));
         }
     }
 

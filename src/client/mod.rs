@@ -30,7 +30,8 @@ mod endpoints;
 mod error;
 mod failure;
 mod files;
-#[cfg(feature = "cli")]
+#[cfg(any(feature = "cli", sim))]
+#[cfg_attr(sim, allow(unused, reason = "the simulation has no commands"))]
 pub(crate) mod history;
 mod identity;
 mod journaled_dir;

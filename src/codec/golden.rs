@@ -137,6 +137,7 @@ fn history(fold: Option<Fold>) -> History {
             undo_unix_ms: 4,
         }),
         dropped_at: 5,
+        timeline: pb::Timeline::default(),
         marks,
     }
 }

@@ -35,6 +35,18 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     parsed.map_err(|why| format!("{why}; write it as 4096, 64KiB or 1GiB"))
 }
 
+/// A path within a worker's directory.
+pub(crate) fn inner_path() -> impl TypedValueParser<Value = PathBuf> {
+    use std::path::Component;
+    PathBufValueParser::new().try_map(|path| {
+        let parts = path.components().filter(|it| *it != Component::CurDir);
+        let is_inside = parts.clone().all(|it| matches!(it, Component::Normal(_)));
+        is_inside
+            .then(|| parts.collect())
+            .ok_or("write it relative to the worker's directory, without '..', as in uploads/a.jpg")
+    })
+}
+
 /// Parses the path of a directory that a command writes. A name such as `shop:db` is one; `s3:x`, `host:/x` and `gs://x` are not.
 pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| match path.to_str() {

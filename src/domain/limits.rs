@@ -42,6 +42,12 @@ pub(crate) const STANDBYS_MAX: usize = 8;
 pub(crate) const PUBLISHED_PORTS_MAX: usize = 16;
 /// Most replaced beginnings that are kept of one journal. Beyond it two are merged, which shortens no reach.
 pub(crate) const GENERATIONS_MAX: usize = 256;
+/// Most bookmarks of one worker that people have made, and that undo rewinds.
+pub(crate) const BOOKMARKS_MAX: usize = 64;
+pub(crate) const UNDOS_MAX: usize = 256;
+/// Most positions whose times one call asks for.
+#[cfg(feature = "server")]
+pub(crate) const POSITIONS_MAX: usize = 4096;
 /// Most times of one worker that can be restored: two years of changes in every second.
 pub(crate) const MARKS_MAX: usize = 1 << 16;
 /// Most revoked certificates.

@@ -31,6 +31,11 @@ pub mod what {
     pub(crate) const REVOKED: &str = "revoked certificates";
     /// The watches of workers at one node. Not in `ALL` either.
     pub(crate) const WORKER_WATCHES: &str = "watches of workers at this server";
+    /// The two kinds of bookmarks. Not in `ALL` either.
+    pub(crate) const BOOKMARKS: &str =
+        "bookmarks of this worker (`worker bookmark --rm` removes one)";
+    pub(crate) const UNDOS: &str =
+        "bookmarks that undo rewinds of this worker (`worker bookmark --rm` removes one)";
     /// Something that a newer version names and this one does not know.
     pub const OTHER: &str = "items";
     /// All of them.

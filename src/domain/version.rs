@@ -26,8 +26,10 @@ impl ClusterVersion {
     /// The servers [fold](super::BeginFold), keep the earlier states of the workers of `run`, and know of their [copies](super::ReportCopy).
     /// Renewals of leases [share log entries](super::ChangeLeases).
     pub const HISTORY: Self = Self(8);
+    /// Histories have [bookmarks and whole states](super::ChangeTimeline), and a restored cluster finishes no rewind.
+    pub const BOOKMARKS: Self = Self(9);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::HISTORY;
+    pub const NEWEST: Self = Self::BOOKMARKS;
 }
 
 impl Default for ClusterVersion {

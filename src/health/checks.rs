@@ -35,6 +35,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("restore_skipped", Warning, "A restore was not rehearsed", restore_skipped),
     ("plaintext_clients", Warning, "Clients connect without TLS", plaintext_clients),
     ("not_reachable", Note, "Members", not_reachable),
+    ("history_short", Note, "History", history_short),
     ("restores", Note, "Restores", restores),
     ("backups", Note, "Backups", backups),
     ("certificates", Note, "Certificates", certificates),
@@ -216,6 +217,18 @@ fn disk_space(report: &Report, found: &mut Finding) {
         if let Some(warning) = node.disk.as_ref().and_then(DiskRow::warning) {
             found.fact(format!("{}: {warning}", node.named()));
         }
+    }
+    let is_short = !found.facts.is_empty();
+    for stat in report.bookmarks.iter().filter(|_| is_short) {
+        let (name, _) = concerned(stat);
+        found.fact(format!(
+            "bookmarks keep copies of the files of {name}: {}",
+            stat.why
+        ));
+        found.command(
+            "remove a bookmark that is not needed any more",
+            format!("dos-cluster worker bookmark --rm {} NAME", argument(&name)),
+        );
     }
     found.command("enlarge the disk, or see what takes the space", JOBS);
     found.command(
@@ -430,6 +443,13 @@ fn history_dropped(report: &Report, found: &mut Finding) {
         "enlarge the disks, or keep less of other jobs",
         "dos-cluster job set JOB --keep-bytes SIZE",
     );
+}
+
+fn history_short(report: &Report, found: &mut Finding) {
+    for stat in &report.short_histories {
+        let ((_, all), job) = (concerned(stat), stat.worker.clone().unwrap_or_default().job);
+        found.fact(format!("the history of {all} reaches less far back than --keep-for; `dos-cluster job set --keep-bytes {} {}` gives it space", stat.why, argument(&job)));
+    }
 }
 
 fn worker_late(report: &Report, found: &mut Finding) {

@@ -8,6 +8,7 @@ pub(crate) const DAMAGED_COPY: &str = "its copy is damaged of";
 /// The fields of a status that say nothing about other jobs, and what the others say about this one. Findings are made of the result.
 ///
 /// Every field is named here, so a new one does not compile until somebody has decided what a writer sees of it.
+#[expect(clippy::too_many_lines, reason = "one line for each field")]
 pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusResponse {
     let is_largest = all.largest_job == job.as_str();
     let overdue = |mut stats: Vec<pb::OverdueStat>| {
@@ -74,6 +75,8 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         silent_holders: overdue(all.silent_holders),
         history_problems: problems(all.history_problems),
         histories_dropped: problems(all.histories_dropped),
+        short_histories: problems(all.short_histories),
+        bookmarks: problems(all.bookmarks),
         lost_standbys: problems(all.lost_standbys),
         failing_programs: problems(all.failing_programs),
         recent_appends: Vec::new(),

@@ -57,6 +57,10 @@ pub(crate) struct Report {
     #[serde(skip)]
     pub(crate) histories_dropped: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
+    pub(crate) short_histories: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) bookmarks: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
     pub(crate) lost_standbys: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) failing_programs: Vec<pb::WorkerProblemStat>,
@@ -205,6 +209,8 @@ impl Report {
             backups: best.and_then(Backups::of),
             late_workers: best.map_or_else(Vec::new, |it| it.late_workers.clone()),
             silent_holders: best.map_or_else(Vec::new, |it| it.silent_holders.clone()),
+            short_histories: best.map_or_else(Vec::new, |it| it.short_histories.clone()),
+            bookmarks: best.map_or_else(Vec::new, |it| it.bookmarks.clone()),
             lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
             failing_programs: best.map_or_else(Vec::new, |it| it.failing_programs.clone()),
             history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),

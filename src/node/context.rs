@@ -146,6 +146,12 @@ pub(super) struct NodeContext {
 }
 
 impl NodeContext {
+    /// The time to compare the dates in the state with. One wrong clock does not move it.
+    pub(super) fn now(&self) -> u64 {
+        let date = self.active().ok().and_then(|it| it.router.group().date());
+        date.map_or_else(time::unix_millis, |(now, _)| now)
+    }
+
     pub(super) fn open(config: NodeConfig, addresses: NodeAddresses) -> Result<Arc<Self>, Fault> {
         let security = Security::open(&config)?;
         let data_dir = DataDir::open(&config.data_dir)?;

@@ -83,10 +83,14 @@ impl Clocks {
         (count > 1).then(|| (times[(count - 1) / 2], times[count / 2]))
     }
 
+    /// The earliest and the latest time that it can be if one clock is wrong; `None` without a second clock.
+    pub(super) fn bounds(&self, own: u64) -> Option<(u64, u64)> {
+        self.medians(own, Duration::MAX)
+    }
+
     /// A time that is not in the past.
     pub(super) fn at_most(&self, own: u64) -> u64 {
-        self.medians(own, Duration::MAX)
-            .map_or(own, |(_, upper)| upper)
+        self.bounds(own).map_or(own, |(_, upper)| upper)
     }
 
     /// A time that is not in the future; 0 while no second clock confirms any.

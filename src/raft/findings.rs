@@ -89,6 +89,17 @@ impl Group {
         self.pings.clocks().at_least(time::unix_millis())
     }
 
+    /// The time by which commands are dated now, and by how much that may be too late because no majority of clocks agrees.
+    pub(crate) fn date(&self) -> Option<(u64, u64)> {
+        let (lower, upper) = self.pings.clocks().bounds(time::unix_millis())?;
+        Some((
+            upper,
+            Some(upper - lower)
+                .filter(|it| *it >= super::clocks::SKEW_MS_MAX)
+                .unwrap_or(0),
+        ))
+    }
+
     /// A sentence for each member whose clock is off.
     pub(crate) fn wrong_clocks(&self) -> Vec<String> {
         let me = self.peers().identity().node;

@@ -189,7 +189,7 @@ impl Known {
             return false;
         };
         let earlier = state.history(journal.id).into_iter();
-        for replaced in earlier.flat_map(|it| &it.earlier).filter_map(|it| it.fold) {
+        for replaced in earlier.flat_map(|it| it.old_bases()) {
             self.remove(replaced.base);
         }
         self.trim(journal.id, journal.own_from());

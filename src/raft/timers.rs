@@ -138,11 +138,21 @@ impl Timers {
         }
     }
 
+    /// How long a member may be silent. On a slow line its messages wait behind data, so it gets up to twice the election timeout.
+    fn silence_max(&self, member: NodeId) -> Duration {
+        let beyond = self
+            .pings
+            .of(member)
+            .round_trip
+            .saturating_sub(self.election_timeout / 8);
+        self.election_timeout + (4 * beyond).min(self.election_timeout)
+    }
+
     fn has_majority(&self, seen: &Seen) -> bool {
         let answers = |voter: &&u64| {
             let voter = NodeId(**voter);
             voter == self.peers.identity().node
-                || self.pings.of(voter).has_answered(self.election_timeout)
+                || self.pings.of(voter).has_answered(self.silence_max(voter))
         };
         let mut configs = seen.members.get_joint_config().iter();
         seen.is_acknowledged
@@ -173,7 +183,10 @@ impl Timers {
             if is_busy {
                 not_before = Instant::now() + timeout;
             }
-            let heard = self.contact.heard_at().map(|at| at + timeout);
+            let heard = self
+                .contact
+                .heard_at()
+                .map(|at| at + self.silence_max(NodeId(seen.vote.leader_id.node_id)));
             let due = heard.unwrap_or(not_before).max(not_before) + jitter;
             let is_alone = seen.members.voter_ids().eq([self.peers.identity().node.0]);
             let mut next = Instant::now() + self.heartbeat;

@@ -277,7 +277,7 @@ impl<'a> Candidate<'a> {
         Ok(holds.then(|| {
             let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
             held.was_released = lease.holder.is_none();
-            held.follows_failure = lease.copies.as_ref().is_some_and(|it| it.failure.is_some());
+            held.reports_success = lease.copies.as_ref().is_some_and(|it| it.failure.is_some());
             held
         }))
     }

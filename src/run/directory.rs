@@ -171,6 +171,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         &volume,
         &fs::canonicalize(to).map_err(failed)?,
         Content::Copy,
+        &[],
     )
     .inspect_err(|_| {
         // A file that was copied in part has its full length, and would pass for whole.

@@ -81,8 +81,8 @@ pub(super) struct Held {
     epoch: Arc<OnceLock<Epoch>>,
     /// Whether the previous holder has handed over in order.
     pub(super) was_released: bool,
-    /// Whether the cluster knew of a failed program when this was acquired.
-    pub(super) follows_failure: bool,
+    /// Whether the cluster knew of a failed program when this was acquired, or a rewind waits for the new start.
+    pub(super) reports_success: bool,
     renewing: JoinSet<()>,
 }
 
@@ -131,7 +131,7 @@ impl Held {
             free_from,
             epoch,
             was_released: false,
-            follows_failure: false,
+            reports_success: false,
             renewing,
         }
     }
@@ -191,7 +191,7 @@ impl Held {
 
     /// Has the cluster forget earlier failures, because the program has done its work.
     pub(super) async fn report_success(&self) {
-        if self.follows_failure {
+        if self.reports_success {
             self.report_end(self.claim.program(ProgramStage::Stable, Vec::new()))
                 .await;
         }
@@ -244,8 +244,9 @@ impl Held {
         drop(self.renewing);
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
         let holds = claim.send(Action::Renew(true), None).await;
-        holds.is_ok_and(|it| it.holds).then(|| {
-            Self::keep(
+        holds.is_ok_and(|it| it.holds).then(|| Self {
+            reports_success: true,
+            ..Self::keep(
                 host,
                 claim,
                 self.disk.get().cloned(),

@@ -46,6 +46,7 @@ mod rhythm;
 pub(crate) mod seal;
 mod shell;
 mod signals;
+mod space;
 mod stall;
 mod standby;
 mod status;

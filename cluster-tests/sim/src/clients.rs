@@ -27,6 +27,7 @@ const FILE_MIX: FileMix = FileMix {
 pub fn add(sim: &mut Sim<'_>, plan: &Plan, recorder: &Shared) {
     let load = Load::new(recorder.clone(), JOB, plan.seed, plan.mix);
     crate::leases::add(sim, &load, recorder);
+    crate::rewinds::add(sim, &load, recorder);
     for name in WORKERS.into_iter().chain([FILE_WORKER]) {
         let (load, recorder) = (load.clone(), recorder.clone());
         recorder.workers.update(|count| count + 1);

@@ -153,6 +153,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
         sum.takeovers += report.takeovers;
         sum.restores += report.restores;
         sum.folds += report.folds;
+        sum.rewinds += report.rewinds;
         sum.thaws += report.thaws;
         sum.failovers += report.failovers;
         sum.elections += report.elections;
@@ -165,7 +166,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
     let failed = ran.iter().filter(|(_, result)| is_failure(result)).count();
     println!(
         "{} seeds, {failed} with violations; {} simulated s, {} acknowledged appends, {} refused or unanswered, {} reads, \
-         {} checkpoints, {} takeovers, {} restores, {} folds, {} thaws, {} failovers, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
+         {} checkpoints, {} takeovers, {} restores, {} folds, {} rewinds, {} thaws, {} failovers, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
         ran.len(),
         sum.simulated_millis / 1000,
         sum.acknowledged,
@@ -176,6 +177,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
         sum.takeovers,
         sum.restores,
         sum.folds,
+        sum.rewinds,
         sum.thaws,
         sum.failovers,
         sum.elections,
@@ -214,6 +216,7 @@ fn missing(sum: &Report, seeds: usize) -> Vec<String> {
         ("takeovers", sum.takeovers),
         ("restores", sum.restores),
         ("folds", sum.folds),
+        ("rewinds", sum.rewinds),
         ("thaws", sum.thaws),
         ("failovers", sum.failovers),
         ("elections", sum.elections),
@@ -270,6 +273,7 @@ mod tests {
             takeovers: 1,
             restores: 1,
             folds: 1,
+            rewinds: 1,
             thaws: 1,
             failovers: 1,
             elections: 1,

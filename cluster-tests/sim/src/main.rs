@@ -10,6 +10,7 @@ mod log;
 mod nemesis;
 mod plan;
 mod recorder;
+mod rewinds;
 mod run;
 
 #[cfg(not(all(sim, tokio_unstable)))]

@@ -38,6 +38,7 @@ pub struct Report {
     /// Of files, and folds of their history.
     pub restores: u64,
     pub folds: u64,
+    pub rewinds: u64,
     /// Programs that went on after their lease had run out, and that were replaced.
     pub thaws: u64,
     pub failovers: u64,

@@ -34,9 +34,12 @@ pub(super) struct OneWorker {
     /// Directory for its files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: Option<PathBuf>,
-    /// State to restore: everything in the backup, the job's recovery line, a checkpoint, or a time of a worker of `run` [default: latest]
-    #[arg(long, value_name = "latest|line|ID|TIME", value_parser = when::at)]
+    /// State to restore: everything in the backup, the job's recovery line, a checkpoint, or a time or bookmark of a worker of `run` [default: latest]
+    #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
     at: Option<At>,
+    /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
+    #[arg(long, value_parser = arguments::inner_path())]
+    path: Vec<PathBuf>,
     /// Treat paths in the journals that begin with OLD as if they began with NEW, below the directory; may be repeated
     #[arg(long, value_name = "OLD=NEW", value_parser = arguments::path_rule_parser())]
     map: Vec<PathRule>,
@@ -66,6 +69,6 @@ impl OneWorker {
             ..workers::options(&worker, to)
         };
         let resolve = async |client: &Client| At::resolve(self.at, client, &worker, false).await;
-        workers::restore_one(context, (source, scratch), options, resolve).await
+        workers::restore_one(context, (source, scratch), (options, &self.path), resolve).await
     }
 }

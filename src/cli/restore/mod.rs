@@ -89,10 +89,13 @@ pub(super) struct Restore {
     /// Only copy the files: the worker goes on, and nothing changes in the cluster
     #[arg(long, conflicts_with_all = ["all", "control", "data", "dry_run"])]
     copy: bool,
-    /// State to restore: everything durable, the job's recovery line, a checkpoint, or with --copy a time; without --copy the journals
+    /// State to restore: everything durable, the job's recovery line, a checkpoint, or with --copy a time or bookmark; without --copy the journals
     /// in the cluster are cut there, too [default: latest; with --all, line]
-    #[arg(long, value_name = "latest|line|ID|TIME", value_parser = when::at)]
+    #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
     at: Option<At>,
+    /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
+    #[arg(long, value_parser = arguments::inner_path(), requires = "copy", conflicts_with = "force")]
+    path: Vec<PathBuf>,
     /// Fetch only from this member, given by its number or its client address
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
@@ -225,12 +228,12 @@ impl Restore {
         worker: WorkerName,
         by: String,
     ) -> Result<Exit, Failure> {
-        let (is_dry, is_copy) = (self.dry_run, self.copy);
+        let (is_dry, is_copy, only) = (self.dry_run, self.copy, self.path.clone());
         let worker = WorkerRef {
             job: self.job.clone(),
             worker,
         };
-        let (point, when) = At::resolve(self.at, client, &worker, is_copy).await?;
+        let (point, when) = At::resolve(self.at.clone(), client, &worker, is_copy).await?;
         if when.is_some() && !is_copy {
             return Err(needs_copy());
         }
@@ -248,16 +251,19 @@ impl Restore {
             until_unix_ms: None,
         });
         let restored = match is_copy {
-            true => client.restore_copy(options, earlier, &draw).await,
+            true => client.restore_copy(options, (earlier, &only), &draw).await,
             false => client.restore(options, &draw).await.map(|it| (it, None)),
         };
         drop(drawn);
-        let (report, at_unix_ms) = match restored {
+        let (report, located) = match restored {
             Ok(restored) => restored,
             Err(error) => return Err(or_what_is_there(client, error).await),
         };
+        if let Some(warning) = located.as_ref().and_then(|it| it.warning()) {
+            context.output.warn(&warning);
+        }
         let summary = Summary {
-            at_unix_ms,
+            at_unix_ms: located.map(|it| it.unix_ms),
             copy: is_copy,
             ..Summary::of(&worker, report)?
         };
@@ -314,7 +320,7 @@ impl Restore {
 }
 
 fn needs_copy() -> Failure {
-    Failure::usage("--at with a time needs --copy, and one --worker")
+    Failure::usage("--at is latest, line or the id of a checkpoint; a bookmark or a time needs --copy, and one --worker")
         .try_next("the same with --copy, to get the files of that time")
         .try_next(
             "dos-cluster worker rewind JOB/WORKER --at TIME, to have the worker go on with them",

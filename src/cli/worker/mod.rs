@@ -1,5 +1,7 @@
 //! `dos-cluster worker`: lists and shows workers, takes them over, rewinds and removes them.
 
+mod bookmark;
+mod changes;
 mod rewind;
 mod show;
 mod switchover;
@@ -33,6 +35,7 @@ Examples:
   dos-cluster worker list wordcount
   dos-cluster worker takeover wordcount/w1 --at line
   dos-cluster worker show shop/db
+  dos-cluster worker bookmark shop/db before-migration
   dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker switchover shop/db
   dos-cluster worker rm wordcount/w3")]
@@ -70,6 +73,8 @@ once another incarnation has taken over.")]
         #[arg(value_name = "JOB/WORKER")]
         worker: WorkerRef,
     },
+    Bookmark(bookmark::Bookmark),
+    Changes(changes::Changes),
     Rewind(rewind::Rewind),
     Switchover(switchover::Switchover),
     /// Fence the current incarnation of a worker for good, and cut its journals at a restore point; `restore` does this too
@@ -207,6 +212,8 @@ impl Worker {
                 takeover(context, &worker, options).await
             }
             Verb::Show { worker } => show::show(context, &worker).await,
+            Verb::Bookmark(bookmark) => bookmark.run(context).await,
+            Verb::Changes(changes) => changes.run(context).await,
             Verb::Rewind(rewind) => rewind.run(context).await,
             Verb::Switchover(switchover) => switchover.run(context).await,
             Verb::Rm { worker, removal } => rm(context, &worker, &removal).await,

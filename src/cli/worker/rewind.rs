@@ -4,37 +4,49 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    cli::{confirm::confirm, when},
-    client::{
-        Client, Effect, ErrorKind,
-        history::{When, exact_time},
+    cli::{
+        confirm::confirm,
+        when::{self, At},
     },
-    console::{Context, Exit, Failure, Progress, fields, output::whoami},
-    domain::WorkerRef,
-    env::time,
+    client::{
+        Client, ClientError, Effect, ErrorKind,
+        history::{Located, When, exact_time},
+    },
+    console::{
+        Context, Exit, Failure, Progress, arguments::positive_duration, fields, output::whoami,
+    },
+    domain::{RestorePoint, WorkerRef},
+    env::time::{self, Duration, Instant},
     health::words::quoted,
     pb,
 };
+
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// A program without a check or a port counts as serving once it is started, even if it is about to fail.
+const SERVES_FOR: Duration = Duration::from_secs(1);
 
 /// Have a worker of `run` go on with the files that it had at an earlier time; it can be undone
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster worker rewind shop/db --at '10m ago'
-  dos-cluster worker rewind shop/db --at 2026-12-26T09:14:00Z --yes
+  dos-cluster worker rewind shop/db --at before-migration --yes
 
-The program goes on while the servers copy the old files. Then it is killed, and `run` starts it again on them, which this command waits for.
-Standbys follow. What
-came after that time stays in the history, and the command prints how to get it back. To look first, use `dos-cluster restore --copy`.
+The program goes on while the servers copy the old files. Then it is killed, and `run` starts it again on them. Standbys follow. The
+files that it had get a bookmark, and the command prints how to get them back. To look first, use `dos-cluster restore --copy`.
 
-Exit code 4 if the time is out of reach, or the rewind is not confirmed.")]
+With a live holder, exit code 0 means that the program serves again. Exit code 4 means that nothing was stopped: the state is not kept
+exactly, a disk lacks the space, or the rewind is not confirmed.")]
 pub(super) struct Rewind {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]
     worker: WorkerRef,
-    /// The time: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339
-    #[arg(long, value_name = "TIME", value_parser = when::when)]
-    at: When,
+    /// A bookmark, a position, a checkpoint, or a time: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339
+    #[arg(long, value_name = "TIME|NAME|ID", value_parser = when::at)]
+    at: At,
+    /// How long to wait until the program serves again
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "10m")]
+    wait: Duration,
     /// Do not ask
     #[arg(long)]
     yes: bool,
@@ -54,17 +66,12 @@ struct Rewound {
 impl Rewind {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (client, worker, name) = (context.client()?, &self.worker, self.worker.to_string());
-        let mut to = client.locate(worker, self.at, None).await?;
-        if !self.yes {
-            let question = format!(
-                "Kill the program of worker {worker}, and start it on its files as of {}",
-                exact_time(to.unix_ms)
-            );
-            confirm(context, &question, &[&name]).await?;
-            to = client
-                .locate(worker, When::At(to.asked_unix_ms), None)
-                .await?;
-        }
+        let to = self.choose(context, &client).await?;
+        let before = client
+            .stat_worker(worker)
+            .await?
+            .and_then(|it| it.lease)
+            .unwrap_or_default();
         let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
         let argument = format!("{end_of_flags}{}", quoted(&name));
         let goes_on = |failure: Failure| Failure {
@@ -73,30 +80,25 @@ impl Rewind {
                 "dos-cluster worker show {argument}, because the servers may still carry it out"
             ))
         };
-        let progress = Progress::byte_counter(format!("rewind {worker}"));
-        let by = whoami("dos-cluster worker rewind");
-        let done = match client.begin_rewind(worker, to, by).await {
-            Ok(id) => {
-                client
-                    .await_rewind(worker, id, |bytes| progress.set(bytes))
-                    .await
-            }
-            Err(error) => Err(error),
-        };
-        drop(progress);
-        let done = done.map_err(|error| match error.kind() {
+        let done = rewind(&client, worker, &to).await;
+        let (done, undo_at) = done.map_err(|error| match error.kind() {
             ErrorKind::Rejected => error.into(),
             _ => goes_on(error.into()),
         })?;
-        if time::timeout(context.timeout, await_restart(&client, worker, done.epoch))
-            .await
-            .is_err()
-        {
-            context
-                .output
-                .talk("note: the program does not serve yet; `run` is starting it on those files");
-        }
-        let undo_at = exact_time(done.undo_unix_ms);
+        let restarted = time::timeout(
+            self.wait,
+            await_restart(&client, worker, done.epoch, before.revision),
+        )
+        .await;
+        let late = || {
+            Failure::new(
+                Exit::Timeout,
+                format!(
+                    "the program does not serve after {}",
+                    humantime::format_duration(self.wait)
+                ),
+            )
+        };
         let rewound = Rewound {
             undo: match end_of_flags {
                 "" => format!("dos-cluster worker rewind {argument} --at {undo_at}"),
@@ -114,28 +116,129 @@ impl Rewind {
                 ("to undo it", rewound.undo.clone()),
             ])
         })?;
+        restarted
+            .unwrap_or_else(|_| Err(late()))
+            .map_err(|failure| Failure {
+                message: format!("worker {worker} is rewound, but {}", failure.message),
+                effect: Some(Effect::Unknown),
+                ..failure
+                    .try_next("read the output of `run` on its hosts")
+                    .try_next(rewound.undo)
+            })?;
         Ok(Exit::Done)
+    }
+
+    /// Finds the files, and has them confirmed.
+    async fn choose(&self, context: &Context, client: &Client) -> Result<Located, Failure> {
+        let worker = &self.worker;
+        let when = match At::resolve(Some(self.at.clone()), client, worker, true).await? {
+            (_, Some(when)) => when,
+            (RestorePoint::Checkpoint(id), _) => When::Checkpoint(id),
+            _ => {
+                return Err(Failure::usage(
+                    "--at of a rewind is a time, a bookmark, a position or the id of a checkpoint",
+                ));
+            }
+        };
+        let exactly = async |when: &When| match client.locate(worker, when, None).await? {
+            Located {
+                inexact: Some(why), ..
+            } => Err(
+                Failure::refused(format!("cannot rewind worker {worker} to {when}: {why}"))
+                    .try_next("the same with one of those as --at"),
+            ),
+            located => Ok(located),
+        };
+        let to = exactly(&when).await?;
+        if self.yes {
+            return Ok(to);
+        }
+        let question = format!(
+            "Kill the program of worker {worker}, and start it on its files as of {}",
+            exact_time(to.unix_ms)
+        );
+        confirm(context, &question, &[&worker.to_string()]).await?;
+        exactly(&to.asked).await
     }
 }
 
-/// Waits until a live holder has taken the worker over after the rewind, and its program serves. Until then clients may see the old files.
-async fn await_restart(client: &Client, worker: &WorkerRef, rewound_epoch: u64) {
+async fn rewind(
+    client: &Client,
+    worker: &WorkerRef,
+    to: &Located,
+) -> Result<(pb::Rewound, When), ClientError> {
+    let progress = Progress::byte_counter(format!("rewind {worker}"));
+    let id = client
+        .begin_rewind(worker, to, whoami("dos-cluster worker rewind"))
+        .await?;
+    client
+        .await_rewind(worker, id, |bytes| progress.set(bytes))
+        .await
+}
+
+/// Waits until the program serves on the rewound files, unless no host has touched the lease since it had that `revision`.
+async fn await_restart(
+    client: &Client,
+    worker: &WorkerRef,
+    rewound_epoch: u64,
+    revision: u64,
+) -> Result<(), Failure> {
     let _progress = Progress::spinner("restarting the program");
-    while let Ok(Some(pb::WorkerStat {
-        lease: Some(lease),
-        epoch,
-        ..
-    })) = client.stat_worker(worker).await
-    {
-        let is_alive =
-            |it: &pb::Runner| it.seen_unix_ms.saturating_add(it.lease_ms) > time::unix_millis();
-        // A holder of release 0.1.0 reports no stage.
-        let serves = lease
-            .program()
-            .is_none_or(|it| it.stage() >= pb::ProgramStage::Serving);
-        if !lease.holder.as_ref().is_some_and(is_alive) || epoch > rewound_epoch && serves {
-            return;
+    let (mut renewed, mut serves_since) = ((revision, Instant::now()), None);
+    loop {
+        time::sleep(POLL_EVERY).await;
+        let stat = match client.stat_worker(worker).await {
+            Err(error) if error.kind().is_outage() => {
+                renewed.1 = Instant::now();
+                continue;
+            }
+            stat => stat
+                .map_err(|error| Failure::error(error.to_string()))?
+                .unwrap_or_default(),
+        };
+        let lease = stat.lease.unwrap_or_default();
+        if let Some(failed) = lease
+            .copies
+            .as_ref()
+            .and_then(|it| it.failure.as_ref())
+            .filter(|it| it.epoch > rewound_epoch)
+        {
+            return Err(Failure::error(format!(
+                "the program has failed on {}: {}",
+                failed.host, failed.why
+            )));
         }
-        time::sleep(time::Duration::from_millis(20)).await;
+        if lease.revision != renewed.0 {
+            renewed = (lease.revision, Instant::now());
+        }
+        let is_held = lease
+            .holder
+            .as_ref()
+            .is_some_and(|it| time::millis(renewed.1.elapsed()) <= it.lease_ms);
+        if !is_held && lease.standbys.is_empty() {
+            // A program may also do its work, and exit.
+            let last = lease
+                .copies
+                .and_then(|it| it.program)
+                .filter(|_| lease.holder.is_none() && stat.epoch > rewound_epoch);
+            return match lease.revision == revision
+                || last.is_some_and(|it| it.stage() >= pb::ProgramStage::Serving)
+            {
+                true => Ok(()),
+                false => Err(Failure::error(
+                    "`run` has ended without starting the program again",
+                )),
+            };
+        }
+        // A holder of release 0.1.0 reports no stage.
+        let serves = is_held
+            && stat.epoch > rewound_epoch
+            && lease
+                .program()
+                .is_none_or(|it| it.stage() >= pb::ProgramStage::Serving);
+        serves_since = serves.then(|| serves_since.unwrap_or_else(Instant::now));
+        if serves_since.is_some_and(|it| it.elapsed() >= SERVES_FOR) {
+            return Ok(());
+        }
     }
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::WorkerRow;
+use super::{WorkerRow, bookmark};
 use crate::{
     cli::job::kept_for,
-    client::history::exact_time,
+    client::history::{When, exact_time},
     console::{Context, Exit, Failure, fields, moment, or_dash},
     domain::{ByteSize, Retention, WorkerRef},
     env::time,
@@ -52,7 +52,11 @@ struct History {
     keep_for_ms: Option<u64>,
     /// The earliest time whose files can be restored.
     reach_unix_ms: Option<u64>,
-    /// Why that is later than `keep_for_ms` says: `keep_bytes` or `disk_space`.
+    /// From when on all changes are kept. Before that there are only the `states`.
+    exact_from_unix_ms: Option<u64>,
+    states: Vec<State>,
+    bookmarks: Vec<bookmark::Row>,
+    /// Why the reach is later than `keep_for_ms` says: `keep_bytes` or `disk_space`.
     shortened_by: Option<&'static str>,
     /// What the servers are doing: `fold` or `rewind`.
     under_way: Option<&'static str>,
@@ -62,14 +66,33 @@ struct History {
     undo_unix_ms: Option<u64>,
 }
 
+#[derive(Debug, Serialize)]
+struct State {
+    at_unix_ms: u64,
+    /// As `--at` takes it.
+    position: String,
+    bytes: u64,
+}
+
 impl History {
-    fn of(stat: pb::HistoryStat) -> Self {
+    fn of(stat: pb::HistoryStat, timeline: pb::Timeline) -> Self {
         Self {
             files_bytes: stat.files_bytes,
             old_bytes: stat.old_bytes,
             keep_bytes: stat.old_bytes_max,
             keep_for_ms: Some(stat.keep_for_ms).filter(|ms| *ms != Retention::ALL.time_ms),
-            reach_unix_ms: stat.reach_unix_ms,
+            reach_unix_ms: stat.thinned_from_unix_ms.or(stat.reach_unix_ms),
+            exact_from_unix_ms: stat.reach_unix_ms,
+            states: timeline
+                .states
+                .iter()
+                .map(|it| State {
+                    at_unix_ms: it.unix_ms,
+                    position: When::Position(it.position).to_string(),
+                    bytes: it.bytes,
+                })
+                .collect(),
+            bookmarks: timeline.bookmarks.into_iter().map(Into::into).collect(),
             shortened_by: stat.shortened.map(|it| match it.cause() {
                 TrimCause::Space => "disk_space",
                 TrimCause::Age | TrimCause::Bytes => "keep_bytes",
@@ -88,14 +111,14 @@ impl History {
     }
 
     fn lines(&self) -> Vec<(&'static str, String)> {
-        let reach = self.reach_unix_ms.map(|from| {
+        let aged = |from: u64| {
             let ago = Duration::from_secs(time::unix_millis().saturating_sub(from) / 1000);
             format!(
                 "{} ({} ago)",
                 exact_time(from),
                 humantime::format_duration(ago)
             )
-        });
+        };
         let kept = format!(
             "{} of at most {}, for {}",
             ByteSize(self.old_bytes),
@@ -105,8 +128,20 @@ impl History {
         let mut lines = vec![
             ("files", ByteSize(self.files_bytes).to_string()),
             ("old history", kept),
-            ("reaches back to", or_dash(reach)),
+            ("reaches back to", or_dash(self.reach_unix_ms.map(aged))),
+            ("exact from", or_dash(self.exact_from_unix_ms.map(aged))),
         ];
+        lines.extend(self.states.iter().rev().map(|it| {
+            (
+                "earlier state",
+                format!("{}, --at {}", aged(it.at_unix_ms), it.position),
+            )
+        }));
+        let bookmarks = self
+            .bookmarks
+            .iter()
+            .map(|it| it.name.clone())
+            .reduce(|all, next| format!("{all}, {next}"));
         let shortened = self.shortened_by.map(|by| match by {
             "disk_space" => "because the servers' disks ran short of space",
             _ => "by the job's --keep-bytes; `dos-cluster job set` raises it",
@@ -120,6 +155,7 @@ impl History {
             )
         });
         let sometimes = [
+            ("bookmarks", bookmarks),
             ("shortened", shortened.map(str::to_owned)),
             ("last rewind", rewound),
             ("under way", self.under_way.map(|what| format!("a {what}"))),
@@ -135,7 +171,12 @@ impl History {
 }
 
 pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, Failure> {
-    let stat = super::find(&context.client()?, worker, "show").await?;
+    let client = context.client()?;
+    let stat = super::find(&client, worker, "show").await?;
+    let past = match stat.history {
+        Some(_) => client.ask_for(worker, 0).await?,
+        None => pb::LocateResponse::default(),
+    };
     let (row, run) = (WorkerRow::of(&stat), stat.lease.is_some());
     let lease = stat.lease.unwrap_or_default();
     let standby = |it: pb::Runner| Standby {
@@ -151,7 +192,9 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         run,
         holder: lease.holder.map(|holder| holder.host),
         standbys: lease.standbys.into_iter().map(standby).collect(),
-        history: stat.history.map(History::of),
+        history: past
+            .history
+            .map(|it| History::of(it, past.timeline.unwrap_or_default())),
         last_repair: lease
             .copies
             .filter(|it| !it.repaired.is_empty())

@@ -35,7 +35,7 @@ Examples:
 The holder stops the program in order, and becomes a standby. New connections to published ports wait meanwhile. The program serves when
 its --check has passed and it listens at its first published port, as far as it has those.
 
-Exit code 4 if there is no standby that has caught up; nothing is stopped then.")]
+Exit code 4 if there is no standby that has caught up, or the cluster is full; nothing is stopped then.")]
 pub(super) struct Switchover {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]

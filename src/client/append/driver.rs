@@ -322,8 +322,7 @@ impl Driver {
 
     /// Sends queued bytes and processes the answers, until the session ends.
     async fn exchange(&mut self, stream: &mut Stream, mut session: Session) -> End {
-        let mut heard = session.begin_wait();
-        let mut seen_at_work = heard;
+        let [mut heard, mut seen_at_work] = [session.begin_wait(); 2];
         self.client.keep_up();
         let mut keep_up = pin!(time::sleep(KEEP_UP_EVERY));
         let stall = (STALL * 2u32.saturating_pow(stream.stalls.min(6))).min(STALL_MAX);

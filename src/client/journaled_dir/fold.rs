@@ -103,13 +103,13 @@ impl Drop for OnItsWay {
 
 /// Folds in the background until it is dropped.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct Compactor {
     task: JoinHandle<()>,
     options: watch::Sender<FoldOptions>,
     is_closed: Arc<Mutex<bool>>,
 }
 
-impl Drop for Folder {
+impl Drop for Compactor {
     fn drop(&mut self) {
         self.task.abort();
         // A step that is being carried out ends first: after this the directory may be another process's.
@@ -117,7 +117,7 @@ impl Drop for Folder {
     }
 }
 
-impl Folder {
+impl Compactor {
     pub(super) fn start(folding: Folding) -> Self {
         let mut options = FoldOptions::default();
         if folding.mode == Mode::Volume {

@@ -43,7 +43,7 @@ use crate::{
     domain::{CheckpointId, Epoch, JournalName, Offset, WorkerRef},
     env::{fs, sync::Mutex, task},
 };
-use fold::{Checkpoints, Folder};
+use fold::{Checkpoints, Compactor};
 
 pub use fold::FoldOptions;
 
@@ -97,7 +97,7 @@ pub struct JournaledDir {
     pub(super) mirror: JournalMirror,
     pub(super) handle: MirrorHandle,
     checkpoints: Checkpoints,
-    folder: Folder,
+    folder: Compactor,
     #[cfg(feature = "cli")]
     pub(super) makes_room: super::append::MakesRoom,
     /// Whether the previous process did not close the directory: files that this one never touches may then be unsynced.

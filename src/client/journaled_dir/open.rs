@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use super::{
     JournaledDir, JournaledDirOptions, Mode,
-    fold::{Checkpoints, Folder, Folding},
+    fold::{Checkpoints, Compactor, Folding},
     new_beginning::{self, Place},
     went_back::{There, how_to_adopt},
 };
@@ -131,7 +131,7 @@ impl Opening<'_> {
             JournalMirror::start(stream, local.journal.file(), length, mode == Mode::Volume);
         let (handle, local) = (mirror.handle(), Arc::new(Mutex::new(local)));
         let (checkpoints, map) = (Checkpoints::new(), PathMap::new(directory.to_owned()));
-        let folder = Folder::start(Folding {
+        let folder = Compactor::start(Folding {
             client: client.clone(),
             journal: journal.clone(),
             mode,

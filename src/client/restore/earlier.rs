@@ -1,13 +1,23 @@
 //! Restores a copy of the files that a worker of `run` had at some time.
 
-use super::{OnProgress, RestoreOptions, RestoreReport, rehearsal::while_cut, strategy::Found};
+use std::path::PathBuf;
+
+use super::{
+    OnProgress, RestoreOptions, RestoreReport,
+    rehearsal::while_cut,
+    strategy::{Found, Strategy},
+};
 use crate::{
-    client::{Client, ClientError, history::When, volume::format},
+    client::{
+        Client, ClientError,
+        history::{Located, When},
+        volume::format,
+    },
     domain::Offset,
 };
 
 /// Which earlier files are wanted of a worker of `run`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Earlier {
     pub(crate) when: When,
     /// As for [`Client::locate`].
@@ -15,28 +25,43 @@ pub(crate) struct Earlier {
 }
 
 impl Client {
-    /// Restores the files at `options.point`, or `earlier` ones: then it also returns the time of their last change.
+    /// Restores the files at `options.point`, or `earlier` ones: then it also returns which those are. Of a worker of `run` it can
+    /// restore `only` some paths.
     ///
     /// # Errors
     /// As [`Client::copy_files`] and [`Client::locate`].
     pub(crate) async fn restore_copy(
         &self,
         options: RestoreOptions,
-        earlier: Option<Earlier>,
+        (mut earlier, only): (Option<Earlier>, &[PathBuf]),
         on_progress: OnProgress<'_>,
-    ) -> Result<(RestoreReport, Option<u64>), ClientError> {
-        let Some(mut earlier) = earlier else {
-            return Ok((self.copy_files(options, on_progress).await?, None));
-        };
-        // Every attempt means the same time.
-        let located = self.locate(&options.worker, earlier.when, earlier.until_unix_ms);
-        earlier.when = When::At(located.await?.asked_unix_ms);
+    ) -> Result<(RestoreReport, Option<Located>), ClientError> {
+        if let Some(earlier) = &mut earlier {
+            // Every attempt means the same time.
+            earlier.when = self
+                .locate(&options.worker, &earlier.when, earlier.until_unix_ms)
+                .await?
+                .asked;
+        }
         while_cut(|| {
             Box::pin(async {
-                let (found, unix_ms) = self.find_earlier(&options, earlier).await?;
+                let (mut found, located) = match &earlier {
+                    Some(earlier) => self.find_earlier(&options, earlier).await?,
+                    None => (Found::find(self, &options).await?, None),
+                };
+                match (found.is_volume(), &mut found.strategy) {
+                    (true, Strategy::Native(native)) => native.only = only.into(),
+                    _ if only.is_empty() => {}
+                    _ => {
+                        return Err(ClientError::Refused {
+                            what: format!("copy a part of worker {}", options.worker),
+                            why: "--path is only for workers of `dos-cluster run`".into(),
+                        });
+                    }
+                }
                 Ok((
                     self.copy_found(options.clone(), found, on_progress).await?,
-                    unix_ms,
+                    located,
                 ))
             })
         })
@@ -46,11 +71,11 @@ impl Client {
     async fn find_earlier(
         &self,
         options: &RestoreOptions,
-        earlier: Earlier,
-    ) -> Result<(Found, Option<u64>), ClientError> {
+        earlier: &Earlier,
+    ) -> Result<(Found, Option<Located>), ClientError> {
         let (worker, name) = (&options.worker, format::journal_name());
         let located = self
-            .locate(worker, earlier.when, earlier.until_unix_ms)
+            .locate(worker, &earlier.when, earlier.until_unix_ms)
             .await?;
         let mut found = Found::find(&self.with_beginning(located.offset), options).await?;
         let is_as_located = found.answer.journals.iter().any(|stat| {
@@ -69,6 +94,6 @@ impl Client {
         for journal in found.journals.iter_mut().filter(|it| it.name == name) {
             journal.cut_at = Some(located.offset);
         }
-        Ok((found, Some(located.unix_ms)))
+        Ok((found, Some(located)))
     }
 }

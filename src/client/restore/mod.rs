@@ -41,8 +41,8 @@ mod rehearsal;
 mod removal;
 mod report;
 mod resume;
-mod room;
 mod segmented;
+mod space;
 mod staging;
 
 mod strategy;

@@ -47,7 +47,7 @@ pub(super) struct Gap {
     pub(super) instead: Vec<(Offset, Bytes)>,
 }
 
-/// Asks for the padding of folded journals, with the newest beginning that makes the files at their tails.
+/// Asks for the padding of folded journals, with the newest base that makes the files at their tails.
 pub(super) async fn folds(
     client: &Client,
     worker: &WorkerRef,
@@ -94,7 +94,7 @@ pub(super) async fn find(
         let journal = worker.journal(name.clone());
         let asked = members
             .iter()
-            .map(|address| long_writes(client, address, &journal, floor));
+            .map(|address| long_writes(client, address, (&journal, padding.to), floor));
         let told = join_all(asked).await.into_iter().flatten();
         let found = told.map(|mut writes| {
             writes.retain(is_there);
@@ -116,7 +116,7 @@ pub(super) async fn find(
 async fn long_writes(
     client: &Client,
     address: &str,
-    journal: &JournalRef,
+    (journal, own_from): (&JournalRef, Offset),
     floor: Floor,
 ) -> Option<Vec<LongWrite>> {
     let BulkChannel { channel, place } = client.connections().for_bulk(address).ok()?;
@@ -129,7 +129,15 @@ async fn long_writes(
         .traffic
         .unless_silent(TOLD_WITHIN, stub.outline(client.request(request)))
         .await;
-    outline_from_pb(told?.ok()?.into_inner()).ok()
+    let told = told?.ok()?.into_inner();
+    // IMPORTANT: a member that is behind has another base at the same offsets. One of 0.2.0 does not say which it has.
+    let trusted_from = match told.own_from {
+        Some(named) => (named == own_from.0).then_some(Offset::ZERO)?,
+        None => own_from,
+    };
+    let mut writes = outline_from_pb(told).ok()?;
+    writes.retain(|it| it.record.from >= trusted_from);
+    Some(writes)
 }
 
 /// Which parts of a journal before `kept_from` were overwritten by later ones, as far as they are long enough.

@@ -1,6 +1,6 @@
 //! The steps of a restore, in their order; the same for every worker.
 
-use std::path::PathBuf;
+use std::{io::ErrorKind, path::PathBuf};
 
 use super::{
     fetch::{self, Fetched},
@@ -9,8 +9,8 @@ use super::{
     owner::Created,
     report::{Replayed, RestoreReport, RestoredJournal},
     resume::Notes,
-    room::{self, Needed},
     segmented::Segmented,
+    space::{self, Needed},
     staging::Staging,
     strategy::{Found, Strategy},
     takeover,
@@ -53,14 +53,14 @@ impl<'a> Checked<'a> {
         })
     }
 
-    /// Checks that the restores have enough room together, and that each can begin.
+    /// Checks that the restores have enough space together, and that each can begin.
     pub(super) async fn try_out(client: &Client, restores: &[Self]) -> Result<(), ClientError> {
         let needs: Vec<_> = restores
             .iter()
             .map(|one| one.strategy.need(&one.restore.options, &one.needed))
             .collect();
         if let Some(first) = restores.first() {
-            room::check(client, &first.strategy.staging().parent, &needs).await?;
+            space::check(client, &first.strategy.staging().parent, &needs).await?;
         }
         for one in restores {
             let (place, needed) = (one.strategy.staging(), one.needed.clone());
@@ -124,7 +124,13 @@ impl Restore<'_> {
         staging: &Staging,
         taken: &mut TakenOver,
     ) -> Result<(Fetched, Replayed), ClientError> {
-        let made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
+        let mut made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
+        // Small files take more space than their records.
+        if matches!(&made, Err(ClientError::Local { source, .. }) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+            && strategy.begin_streaming(taken)
+        {
+            made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
+        }
         // A cut is the better explanation of whatever else went wrong.
         let made = self.check_uncut().await.and(made);
         if made.as_ref().is_err_and(|error| error.kind().is_outage()) {
@@ -158,7 +164,17 @@ impl Restore<'_> {
         let in_segments = strategy
             .in_segments(client, &options.worker, journals, folds.keys().next())
             .await?;
+        if self.from.is_none() && !space::fits_twice(staging, taken, &folds) {
+            strategy.begin_streaming(taken);
+        }
         // Every round but the last cuts a journal.
+        while matches!(strategy, Strategy::Native(it) if it.is_streamed) {
+            staging.clear()?;
+            staging.create_journals(taken, &folds, &in_segments)?;
+            if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
+                return Ok((Fetched::new(), replayed));
+            }
+        }
         loop {
             let notes = Notes::open(
                 (client, &options.worker),

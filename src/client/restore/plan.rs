@@ -6,7 +6,7 @@ use super::{
     listed::PlannedJournal,
     options::RestoreOptions,
     report::Planned,
-    room,
+    space,
     staging::Staging,
     strategy::{Found, Strategy},
     takeover,
@@ -81,7 +81,7 @@ impl Client {
         })
         .await;
         let (place, replaces) = (strategy.staging(), replaces?);
-        room::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
+        space::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
         task::blocking(move || Staging::try_out(&place, &needed, &in_segments)).await?;
         let planned = match &strategy {
             Strategy::Native(_) => Planned::default(),
@@ -103,7 +103,7 @@ impl Client {
     }
 
     /// The worker's checkpoint at the restore point.
-    pub(super) async fn checkpoint_now(
+    pub(in crate::client) async fn checkpoint_now(
         &self,
         worker: &WorkerRef,
         point: RestorePoint,

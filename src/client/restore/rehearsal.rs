@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     options::{Restore, RestoreOptions},
     report::RefusedPath,
-    room,
+    space,
     staging::Staging,
     strategy::Found,
 };
@@ -49,7 +49,7 @@ impl Client {
         let mut taken = restore.without_takeover(&found).await?;
         let (options, needed, mut strategy) = (&restore.options, found.needed(), found.strategy);
         let (place, epoch) = (strategy.staging(), taken.epoch);
-        room::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
+        space::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
         strategy.name(options, &mut taken)?;
         let (staging, _) = task::blocking(move || Staging::make(&place, epoch)).await?;
         let made = restore.remake(&mut strategy, &staging, &mut taken).await;

@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{overwritten::Folds, owner::nearest, resume, room::Needed, segmented::Segmented};
+use super::{overwritten::Folds, owner::nearest, resume, segmented::Segmented, space::Needed};
 use crate::{
     client::{
         ClientError,
@@ -213,8 +213,8 @@ impl Staging {
         let mut fetched = fetched_bytes(place);
         for (number, journal) in journals.iter().enumerate() {
             let path = trial.journal(&journal.name);
-            let bytes = journal.bytes().saturating_sub(fetched);
-            fetched = fetched.saturating_sub(journal.bytes());
+            let bytes = journal.staged_bytes().saturating_sub(fetched);
+            fetched = fetched.saturating_sub(journal.staged_bytes());
             let made = fs::open_or_create(&path).and_then(|file| {
                 if in_segments.contains(&journal.name) {
                     file.set_len(journal.end.0.min(SEGMENT_BYTES))?;

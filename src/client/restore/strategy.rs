@@ -11,13 +11,13 @@ use super::{
     overwritten::Folds,
     owner::Created,
     report::Replayed,
-    room::{Need, Needed},
     segmented::{self, Segmented},
+    space::{Need, Needed},
     staging::{Numbered, Staging, fetched_bytes},
     suggest::suggest_known,
 };
 use crate::{
-    client::{Client, ClientError, Floor, identity::Provenance},
+    client::{Client, ClientError, Floor, identity::Provenance, volume::format::is_volume},
     codec::wire,
     domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, TakenOver, WorkerRef},
     pb,
@@ -98,12 +98,10 @@ impl Found {
 
     /// Whether it is a worker of `run`.
     pub(super) fn is_volume(&self) -> bool {
-        self.listed
-            .keys()
-            .any(crate::client::volume::format::is_volume)
+        self.listed.keys().any(is_volume)
     }
 
-    /// What needs room of the journals to fetch.
+    /// What needs space of the journals to fetch.
     pub(super) fn needed(&self) -> Vec<Needed> {
         Needed::all(&self.journals, &self.listed)
     }
@@ -168,7 +166,7 @@ impl Strategy {
         }
     }
 
-    /// What needs room on the disk.
+    /// What needs space on the disk.
     pub(super) fn need<'a>(&self, options: &'a RestoreOptions, journals: &'a [Needed]) -> Need<'a> {
         Need {
             worker: &options.worker,
@@ -189,6 +187,16 @@ impl Strategy {
         match self {
             Self::Native(_) => segmented::find(client, worker, journals, folded).await,
             Self::Legacy(_) => Ok(Segmented::new()),
+        }
+    }
+
+    /// Has a volume replayed while it arrives. Returns false for other workers, and if that is so already.
+    pub(super) fn begin_streaming(&mut self, taken: &TakenOver) -> bool {
+        match self {
+            Self::Native(native) if taken.journals.keys().any(is_volume) => {
+                !std::mem::replace(&mut native.is_streamed, true)
+            }
+            _ => false,
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{
     options::{OnProgress, Restore, RestoreOptions},
-    overwritten, room,
+    overwritten, space,
     staging::Staging,
     strategy::{Found, Strategy},
 };
@@ -50,7 +50,24 @@ pub(in crate::client) async fn restore_volume(
     let (needed, mut strategy) = (found.needed(), found.strategy);
     let place = strategy.staging();
     let (staging, _) = Staging::resume(&place, Epoch(0))?;
-    room::check(client, &place.parent, &[strategy.need(options, &needed)]).await?;
+    // The exact check may read the whole journal, which the size that the servers have measured mostly spares.
+    let history = client
+        .stat_worker(&given.worker)
+        .await?
+        .and_then(|it| it.history);
+    let (files, need) = (
+        history.map_or(0, |it| it.files_bytes),
+        strategy.need(options, &needed),
+    );
+    let free = fs::available_bytes(&place.parent)
+        .map_err(|e| ClientError::local("look at", &place.parent, e))?
+        + need.fetched;
+    if free < files && options.to.exists() {
+        return Err(space::refusal(&place.parent, free, files));
+    }
+    if files == 0 || free < files + space::BUFFER_BYTES {
+        space::check(client, &place.parent, &[need]).await?;
+    }
     restore.remake(&mut strategy, &staging, taken).await?;
     let Strategy::Native(native) = strategy else {
         unreachable!("the options ask for a native worker");
@@ -94,6 +111,6 @@ fn replace(staging: &Staging, volume: &Path) -> Result<(), ClientError> {
 }
 
 pub(in crate::client) fn lacks_space(error: &ClientError) -> bool {
-    room::is_refusal(error)
+    space::is_refusal(error)
         || matches!(error, ClientError::Local { source, .. } if fs::is_full(source))
 }

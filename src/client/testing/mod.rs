@@ -515,6 +515,16 @@ impl pb::journals_server::Journals for Node {
         let Some(fold) = found.fold else {
             return Ok(Response::new(wire::outline_to_pb(&[])));
         };
+        let fold = match shared.faults[self.node].outlines_earlier_base {
+            true => shared
+                .state
+                .history(found.id)
+                .unwrap()
+                .old_bases()
+                .last()
+                .unwrap(),
+            false => fold,
+        };
         let mut writes = Vec::new();
         for (journal, from) in [(fold.base, Offset::ZERO), (found.id, fold.own_from)] {
             let mut outline = Outline::new(from);
@@ -524,7 +534,10 @@ impl pb::journals_server::Journals for Node {
             );
             writes.extend(outline.writes().cloned());
         }
-        Ok(Response::new(wire::outline_to_pb(&writes)))
+        Ok(Response::new(pb::OutlineResponse {
+            own_from: (!shared.faults[self.node].names_no_base).then_some(fold.own_from.0),
+            ..wire::outline_to_pb(&writes)
+        }))
     }
 
     async fn list(

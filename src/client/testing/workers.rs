@@ -55,6 +55,27 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn locate_times(
+        &self,
+        _: Request<pb::LocateTimesRequest>,
+    ) -> Result<Response<pb::LocateTimesResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
+    async fn bookmark(
+        &self,
+        _: Request<pb::ChangeTimeline>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
+    async fn report_space(
+        &self,
+        _: Request<pb::ChangeTimeline>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn locate(
         &self,
         _: Request<pb::LocateRequest>,

@@ -26,16 +26,38 @@ pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Opti
         journal: journal.0,
         record: Some(record),
     };
-    let body = stored.encode_to_vec();
+    let mut body = stored.encode_to_vec();
+    if number == 0 && history.timeline != pb::Timeline::default() {
+        body.extend(
+            pb::StoredTimeline {
+                timeline: Some(history.timeline.clone()),
+            }
+            .encode_to_vec(),
+        );
+    }
     Some(seal_as(VERSIONED, std::iter::once(&body[..])))
 }
 
 /// Reads such a record, with its journal and its number.
 pub(crate) fn decode(raw: Bytes) -> Result<(JournalId, u64, HistoryRecord), CodecError> {
-    let stored = pb::StoredHistoryRecord::decode(open_up_to(VERSIONED, WHAT, raw)?);
-    let stored = stored.map_err(|error| CodecError::damaged(WHAT, error))?;
+    let (body, damaged) = (open_up_to(VERSIONED, WHAT, raw)?, |error| {
+        CodecError::damaged(WHAT, error)
+    });
+    let stored = pb::StoredHistoryRecord::decode(body.clone()).map_err(damaged)?;
     let (number, record) = match required(WHAT, stored.record)? {
-        Record::History(history) => (0, HistoryRecord::History(Box::new(history.try_into()?))),
+        Record::History(history) => {
+            let timeline = pb::StoredTimeline::decode(body)
+                .map_err(damaged)?
+                .timeline
+                .unwrap_or_default();
+            (
+                0,
+                HistoryRecord::History(Box::new(History {
+                    timeline,
+                    ..history.try_into()?
+                })),
+            )
+        }
         Record::Mark(mark) => (mark.number, HistoryRecord::Mark(mark.try_into()?)),
     };
     Ok((JournalId(stored.journal), number, record))

@@ -30,6 +30,7 @@ pub fn outline_to_pb(writes: &[LongWrite]) -> pb::OutlineResponse {
     let writes: Bytes = writes.encode_to_vec().into();
     pb::OutlineResponse {
         crc32c: crc32c::crc32c(&writes),
+        own_from: None,
         writes,
     }
 }

@@ -1,4 +1,4 @@
-//! Has the servers make a new beginning of a journal. [`TendHistory`](super::TendHistory) does the rest.
+//! Has the servers make a base of a journal. [`TendHistory`](super::TendHistory) does the rest.
 
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
@@ -17,7 +17,7 @@ pub struct BeginFold {
     pub(crate) epoch: Option<Epoch>,
     /// Refuse unless the journal's end was cut off this often.
     pub(crate) cuts: Option<u64>,
-    /// The new beginning makes the files at this offset.
+    /// The base makes the files at this offset.
     pub(crate) at: Offset,
     /// `None`: the records after `at` stay in force.
     pub(crate) rewind: Option<pb::Rewind>,
@@ -55,14 +55,28 @@ impl State {
         {
             return Err(journal.wrong_offset(begin.at));
         }
-        let (id, base) = (journal.id, JournalId(self.counters.next_journal));
+        if begin.rewind.is_some() {
+            self.check_bookmarks(journal.id, true)?;
+        }
+        self.begin_base(journal.id, begin.at, begin.rewind.as_ref(), changes);
+        Ok(done)
+    }
+
+    /// Begins a base with the files at an offset, in place of any other that is being made.
+    pub(super) fn begin_base(
+        &mut self,
+        id: JournalId,
+        at: Offset,
+        rewind: Option<&pb::Rewind>,
+        changes: &mut Vec<Change>,
+    ) {
+        let (journal, base) = (&self.journals[&id], JournalId(self.counters.next_journal));
         let name = (journal.name.clone(), JournalKind::Ops);
         let record = Journal {
             scan: None,
             base_of: Some(id),
             ..Journal::empty(base, journal.owner, name, FencingToken::default())
         };
-        // All checks have passed: from here on the state changes.
         self.abandon_fold(id, changes);
         self.drop_fold_copy(id, changes);
         self.counters.next_journal += 1;
@@ -72,15 +86,25 @@ impl State {
         history.pending = Some(Pending {
             files_bytes: history.size.bytes,
             base,
-            at: begin.at,
+            at,
             crc32c: 0,
-            rewind: begin.rewind.as_ref().map(|rewind| pb::Rewind {
+            rewind: rewind.map(|rewind| pb::Rewind {
                 by: bounded(&rewind.by),
                 ..*rewind
             }),
             own_from: None,
         });
-        Ok(done)
+    }
+
+    /// Nobody has asked a restored or recovered cluster for the rewinds that were under way in the old one.
+    pub(super) fn abandon_rewinds(&mut self, changes: &mut Vec<Change>) {
+        let rewinding = self
+            .histories
+            .iter()
+            .filter(|(_, it)| it.pending.as_ref().is_some_and(|it| it.rewind.is_some()));
+        for id in rewinding.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.abandon_fold(id, changes);
+        }
     }
 
     /// Whether the command is a repetition, or asks for a fold while one is under way. A rewind replaces whatever is.
@@ -94,6 +118,7 @@ impl State {
         let pending = history.pending.as_ref().and_then(|it| it.rewind.as_ref());
         pending.is_some_and(|it| it.id == rewind.id)
             || history.rewound.is_some_and(|it| it.id == rewind.id)
+            || !history.timeline.refusal.is_empty() && history.timeline.refused_rewind == rewind.id
     }
 
     /// Removes what a worker of an earlier release has copied for a fold of its own.

@@ -9,6 +9,7 @@ mod append;
 mod begin_fold;
 mod change_lease;
 mod change_leases;
+mod change_timeline;
 mod close_writers;
 mod commit_checkpoint;
 mod delete_journal;
@@ -39,6 +40,7 @@ pub use append::{Append, AppendBatch, Appended, answers_from_pb, answers_to_pb};
 pub use begin_fold::BeginFold;
 pub use change_lease::ChangeLease;
 pub use change_leases::ChangeLeases;
+pub use change_timeline::ChangeTimeline;
 pub use commit_checkpoint::CommitCheckpoint;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
@@ -170,6 +172,8 @@ commands! { |state, log_index, it, changes|
     ReportCopy(ReportCopy) since HISTORY => state.report_copy(log_index, it, changes);
     /// Changes the leases of several workers.
     ChangeLeases(ChangeLeases) since HISTORY => Ok(state.change_leases(log_index, it, changes));
+    /// Changes the bookmarks and whole states of a worker of `run`.
+    ChangeTimeline(ChangeTimeline) since BOOKMARKS => state.change_timeline(it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -184,6 +188,7 @@ impl Command {
             | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
             | Self::RecordBackup(RecordBackup { at_unix_ms, .. })
             | Self::TendHistory(TendHistory { at_unix_ms, .. })
+            | Self::ChangeTimeline(ChangeTimeline { at_unix_ms, .. })
             | Self::ReportCopy(ReportCopy { at_unix_ms, .. })
             | Self::ChangeLeases(ChangeLeases { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),

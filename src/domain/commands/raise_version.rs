@@ -36,6 +36,9 @@ impl State {
                 self.adopt_stores(changes);
             }
             if raise.skip_epochs > 0 {
+                if self.has_bookmarks() {
+                    self.abandon_rewinds(changes);
+                }
                 let given = self.workers.values().map(|worker| worker.epoch.0);
                 let newest = given.max().unwrap_or(0).max(self.counters.first_epoch.0);
                 self.counters.first_epoch = Epoch(newest.saturating_add(raise.skip_epochs));

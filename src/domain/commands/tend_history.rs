@@ -5,7 +5,7 @@ use crate::{
     domain::{
         Change, Checkpoint, CheckpointId, Journal, JournalId, Offset, Rejected, State,
         TakeoverInfo,
-        history::{Generation, Pending, changed},
+        history::{Generation, Pending, UNDO, changed},
         journal::Fold,
         limits::{GENERATIONS_MAX, PADDING_BYTES_MIN},
         wire::{CodecError, required},
@@ -46,17 +46,30 @@ impl State {
             }
             Step::Trim(trim) => self.trim_history(id, trim, tend.at_unix_ms, changes),
             Step::Report(report) => {
+                let mut rewind = None;
                 if report.base != 0 {
-                    self.pending(id, report.base)?;
+                    rewind = self
+                        .pending(id, report.base)?
+                        .0
+                        .rewind
+                        .as_ref()
+                        .map(|it| it.id)
+                        .filter(|_| self.has_bookmarks());
                     self.abandon_fold(id, changes);
                 }
-                self.history_mut(id, changes).problem = bounded(&report.problem);
+                let (history, why) = (self.history_mut(id, changes), bounded(&report.problem));
+                match rewind {
+                    Some(rewind) => {
+                        (history.timeline.refused_rewind, history.timeline.refusal) = (rewind, why)
+                    }
+                    None => history.problem = why,
+                }
             }
         }
         Ok(Outcome::JournalFolded { needed_by })
     }
 
-    /// The beginning that is being made, with its journal, if it is this one.
+    /// The base that is being made, with its journal, if it is this one.
     pub(crate) fn pending(
         &self,
         id: JournalId,
@@ -122,7 +135,7 @@ impl State {
         checkpoints.filter(needs).map(|checkpoint| checkpoint.id)
     }
 
-    /// Puts the new beginning into force, unless a checkpoint needs the present one: then it returns that.
+    /// Puts the base into force, unless a checkpoint needs the present one: then it returns that.
     fn finish_fold(
         &mut self,
         id: JournalId,
@@ -133,6 +146,10 @@ impl State {
         let (pending, base) = self.pending(id, finish.base)?;
         if (finish.base_end, finish.crc32c) != (base.tail.0, pending.crc32c) {
             return Err(base.wrong_offset(Offset(finish.base_end)));
+        }
+        if let Some(moment) = self.histories[&id].timeline.making {
+            self.finish_state(id, (base.id, base.tail), moment, changes);
+            return Ok(None);
         }
         let (journal, least) = (&self.journals[&id], base.tail.0 + PADDING_BYTES_MIN);
         let (end, own_from) = match pending.rewind {
@@ -184,6 +201,35 @@ impl State {
         Ok(None)
     }
 
+    fn finish_state(
+        &mut self,
+        id: JournalId,
+        (base, base_end): (JournalId, Offset),
+        moment: pb::Moment,
+        changes: &mut Vec<Change>,
+    ) {
+        let (journal, at) = (&self.journals[&id], Offset(moment.position));
+        let count = self.view(journal, at).journal.fold.map_or(0, |it| it.count);
+        let mut own_from = at.max(Offset(base_end.0 + PADDING_BYTES_MIN));
+        while self.histories[&id]
+            .old_bases()
+            .chain(journal.fold)
+            .any(|it| it.own_from == own_from)
+        {
+            own_from.0 += 1;
+        }
+        let history = self.history_mut(id, changes);
+        (history.pending, history.timeline.making) = (None, None);
+        let fold = Fold {
+            count,
+            base,
+            base_end,
+            own_from,
+            cut_min: own_from,
+        };
+        history.add_state(pb::WholeState::of(fold, at, moment.unix_ms));
+    }
+
     fn finish_rewind(
         &mut self,
         id: JournalId,
@@ -191,6 +237,7 @@ impl State {
         (log_index, unix_ms): (u64, u64),
         changes: &mut Vec<Change>,
     ) {
+        let undone = self.has_bookmarks().then_some(self.journals[&id].tail.0);
         let journal = self.journal_mut(id);
         (journal.tail, journal.cuts) = (journal.own_from(), journal.cuts + 1);
         let (owner, tail, bytes) = (journal.owner, journal.tail, journal.stored_bytes());
@@ -208,6 +255,16 @@ impl State {
             bytes,
             peak_bytes: bytes,
         };
+        history
+            .timeline
+            .bookmarks
+            .extend(undone.map(|position| pb::Bookmark {
+                name: format!("{UNDO}{epoch}"),
+                id: rewind.id,
+                position,
+                unix_ms: mark.unix_ms.saturating_sub(1),
+                is_undo: true,
+            }));
         history.rewound = Some(pb::Rewound {
             id: rewind.id,
             epoch,
@@ -228,7 +285,7 @@ impl State {
         let joined = pairs.filter(|(_, pair)| pair[0].end == pair[1].own_from());
         let shortest = joined.min_by_key(|(_, pair)| pair[1].end.since(pair[0].own_from()));
         let Some((first, _)) = shortest else {
-            self.drop_generations(id, earlier[1].own_from(), changes);
+            self.drop_generations(id, earlier[1].own_from(), TrimCause::Bytes, changes);
             return;
         };
         let earlier = &mut self.history_mut(id, changes).earlier;
@@ -280,7 +337,7 @@ impl State {
             history.shortened.take_if(|_| first.unix_ms <= since);
         }
         changes.extend(expired.into_iter().map(|number| changed(id, number)));
-        if self.drop_generations(id, keep_from, changes) {
+        if self.drop_generations(id, keep_from, trim.cause(), changes) {
             self.history_mut(id, changes).shortened = Some(pb::Shortened {
                 cause: trim.cause,
                 at_unix_ms: unix_ms,
@@ -288,28 +345,50 @@ impl State {
         }
     }
 
-    /// Drops the generations that no offset from `keep_from` on needs, nor a rewind. Returns whether marks went with them.
+    /// Drops the generations that no offset from `keep_from` on needs. A base stays as a whole state if a bookmark needs it, or if the
+    /// `cause` is the limit. Returns whether marks went with them.
     fn drop_generations(
         &mut self,
         id: JournalId,
         keep_from: Offset,
+        cause: TrimCause,
         changes: &mut Vec<Change>,
     ) -> bool {
         let (journal, history) = (&self.journals[&id], &self.histories[&id]);
-        let pending = history.pending.as_ref();
-        let keep_from = pending.map_or(keep_from, |pending| pending.at.min(keep_from));
-        let gone = history.with_next(journal).enumerate();
-        let gone = gone.take_while(|(_, (_, next))| *next <= keep_from);
-        let Some((last, (_, to))) = gone.last() else {
+        let to = history.droppable_to(journal, keep_from);
+        let Some(last) = history.with_next(journal).position(|(_, next)| next == to) else {
             return false;
         };
+        let has_states = self.has_bookmarks() && self.is_volume(journal);
         let checkpoints: Vec<_> = self.checkpoints_before(journal, to).collect();
         self.drop_checkpoints(journal.owner, checkpoints, changes);
         let history = self.history_mut(id, changes);
-        let marks = history.marks.drop_before(to);
         history.dropped_at = history.earlier[last].replaced_at;
-        let gone: Vec<_> = history.earlier.drain(..=last).collect();
-        for fold in gone.iter().filter_map(|generation| generation.fold) {
+        let mut bases: Vec<_> = history
+            .earlier
+            .drain(..=last)
+            .filter_map(|it| it.fold)
+            .collect();
+        bases.retain(|fold| {
+            let at = fold.own_from;
+            let stays = has_states
+                && history.state_at(at.0).is_none()
+                && (cause == TrimCause::Bytes || history.is_bookmarked(at.0));
+            if stays {
+                let unix_ms = history.marks.reaching(at).map_or(u64::MAX, |it| it.unix_ms);
+                history.add_state(pb::WholeState::of(*fold, at, unix_ms));
+            }
+            !stays
+        });
+        if let Some(first) = history
+            .marks
+            .first()
+            .filter(|_| has_states && history.shortened.is_none())
+        {
+            history.timeline.first_unix_ms = first.unix_ms;
+        }
+        let marks = history.marks.drop_before(to);
+        for fold in bases {
             self.drop_journal(fold.base, changes);
         }
         changes.push(Change::Trim { journal: id, to });

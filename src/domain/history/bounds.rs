@@ -75,11 +75,22 @@ impl History {
         })
     }
 
-    /// The offset from which on the history stays within that bound.
-    pub(crate) fn within_bytes_from(&self, journal: &Journal, keep_bytes: Option<u64>) -> Offset {
+    /// The share of whole states in that bound. It leaves the newest generation its place, if that fits at all.
+    pub(super) fn states_bytes_max(&self, journal: &Journal, keep_bytes: Option<u64>) -> u64 {
+        let limit = self.old_bytes_max(journal, keep_bytes);
+        let newest = self.earlier[..self.counted(journal)]
+            .last()
+            .map(super::Generation::bytes);
+        newest
+            .and_then(|it| limit.checked_sub(it))
+            .map_or(limit, |left| left.min(limit / 2))
+    }
+
+    /// The offset from which on the generations stay within so many bytes.
+    pub(super) fn within_bytes_from(&self, journal: &Journal, limit: u64) -> Offset {
         let counted = &self.earlier[..self.counted(journal)];
         let bytes: u64 = counted.iter().map(super::Generation::bytes).sum();
-        let excess = bytes.saturating_sub(self.old_bytes_max(journal, keep_bytes));
+        let excess = bytes.saturating_sub(limit);
         self.without(journal, excess)
     }
 

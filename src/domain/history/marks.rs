@@ -21,6 +21,13 @@ pub(crate) struct Mark {
     pub(crate) offset: Offset,
 }
 
+impl Mark {
+    /// Whether it is later than a time by more than good clocks differ.
+    pub(crate) fn is_after(&self, unix_ms: u64) -> bool {
+        self.unix_ms > unix_ms.saturating_add(SKEW_MS_MAX)
+    }
+}
+
 /// Marks in order: numbers grow, and times and offsets never shrink. A method that changes some returns their numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Marks(VecDeque<Mark>);
@@ -37,10 +44,34 @@ impl Marks {
     }
 
     /// The last mark at this time or before.
-    #[cfg(feature = "server")]
     pub(crate) fn at(&self, unix_ms: u64) -> Option<&Mark> {
         let later = self.0.partition_point(|mark| mark.unix_ms <= unix_ms);
         self.0.get(later.checked_sub(1)?)
+    }
+
+    pub(crate) fn last(&self) -> Option<&Mark> {
+        self.0.back()
+    }
+
+    /// The first mark at this offset or after.
+    pub(crate) fn reaching(&self, offset: Offset) -> Option<&Mark> {
+        self.0
+            .get(self.0.partition_point(|mark| mark.offset < offset))
+    }
+
+    /// Dates the marks after a time at that time.
+    pub(in crate::domain) fn redate(&mut self, unix_ms: u64) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        for mark in self
+            .0
+            .iter_mut()
+            .rev()
+            .take_while(|mark| mark.unix_ms > unix_ms)
+        {
+            mark.unix_ms = unix_ms;
+            numbers.push(mark.number);
+        }
+        numbers
     }
 
     pub(crate) fn push(&mut self, mark: Mark) {
@@ -50,8 +81,8 @@ impl Marks {
     /// Notes an append. Of those in one second, the last counts.
     pub(super) fn note(&mut self, unix_ms: u64, offset: Offset) -> impl Iterator<Item = u64> {
         let mut gone = Vec::new();
-        let is_future = |last: &Mark| last.unix_ms > unix_ms.saturating_add(SKEW_MS_MAX);
-        while self.0.back().is_some_and(is_future) {
+        // Only until the cluster has version 9.
+        while self.0.back().is_some_and(|last| last.is_after(unix_ms)) {
             gone.extend(self.0.pop_back().map(|mark| mark.number));
         }
         let number = match self.0.back_mut() {

@@ -1,4 +1,4 @@
-//! The history of an `ops` journal: the beginnings that folds have replaced, the one that is being made, and when it ended where.
+//! The history of an `ops` journal: the bases that folds have replaced, the one that is being made, and when it ended where.
 //!
 //! ```text
 //! generation 0   own ..........|
@@ -11,8 +11,11 @@
 
 mod bounds;
 mod marks;
+#[cfg(feature = "server")]
+pub(crate) mod plan;
 #[cfg(test)]
 mod tests;
+mod timeline;
 
 use std::iter::once;
 
@@ -20,6 +23,7 @@ use std::iter::once;
 pub(crate) use bounds::Due;
 pub(crate) use bounds::FOLD_BYTES_MIN;
 pub(crate) use marks::{Mark, Marks};
+pub(crate) use timeline::{UNDO, is_bookmark_name};
 
 use super::{
     Change, CheckpointId, ClusterVersion, Journal, JournalId, Offset, OffsetRange, State, WorkerId,
@@ -31,7 +35,7 @@ use crate::pb;
 /// The journal of a worker of `run`.
 pub(crate) const VOLUME_JOURNAL: &str = "dos-run.store";
 
-/// A beginning that a fold has replaced, with the records that followed it.
+/// A base that a fold has replaced, with the records that followed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Generation {
     /// `None`: the journal's own beginning.
@@ -62,7 +66,7 @@ impl Generation {
     }
 }
 
-/// A beginning that the servers are making.
+/// A base that the servers are making.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pending {
     /// The nameless journal that holds it.
@@ -72,7 +76,7 @@ pub(crate) struct Pending {
     /// CRC-32C of its bytes so far. With it another member can continue the work.
     pub(crate) crc32c: u32,
     pub(crate) rewind: Option<pb::Rewind>,
-    /// Set once it is complete, while a checkpoint still needs the present beginning.
+    /// Set once it is complete, while a checkpoint still needs the present base.
     pub(crate) own_from: Option<Offset>,
     /// The size of the files when it was begun.
     pub(crate) files_bytes: u64,
@@ -92,6 +96,7 @@ pub(crate) struct History {
     pub(crate) rewound: Option<pb::Rewound>,
     /// The log index at which the newest generation was replaced that is gone.
     pub(crate) dropped_at: u64,
+    pub(crate) timeline: pb::Timeline,
     /// They have records of their own, for one changes with each append.
     pub(crate) marks: Marks,
 }
@@ -119,16 +124,18 @@ impl History {
     }
 
     /// Where the journal's own bytes begin that are stored.
-    #[cfg(feature = "server")]
     pub(crate) fn kept_from(&self, journal: &Journal) -> Offset {
         let oldest = self.earlier.first();
         oldest.map_or(journal.own_from(), Generation::own_from)
     }
 
-    /// The bytes of all earlier generations.
+    /// The bytes of all earlier generations and whole states.
     #[cfg(feature = "server")]
     pub(crate) fn old_bytes(&self) -> u64 {
-        self.earlier.iter().map(Generation::bytes).sum()
+        let states = self.timeline.states.iter().map(|it| it.bytes);
+        states
+            .chain(self.earlier.iter().map(Generation::bytes))
+            .sum()
     }
 }
 
@@ -157,11 +164,11 @@ pub(in crate::domain) fn changed(journal: JournalId, number: u64) -> Change {
     Change::Checkpoint(worker, id)
 }
 
-/// A journal as it reads with one of its beginnings.
+/// A journal as it reads with one of its bases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) journal: Journal,
-    /// Whether it ends where a rewind has left it.
+    /// Whether no records follow its end: a rewind has left it there, or it is a whole state.
     pub(crate) is_rewound: bool,
 }
 
@@ -196,6 +203,10 @@ impl State {
             && journal.name.as_str() == VOLUME_JOURNAL
     }
 
+    pub(crate) fn has_bookmarks(&self) -> bool {
+        self.version() >= ClusterVersion::BOOKMARKS
+    }
+
     /// Whether all appends are those of workers of `run`.
     #[cfg(feature = "server")]
     pub(crate) fn are_of_stores(&self, batch: &super::AppendBatch) -> bool {
@@ -215,7 +226,7 @@ impl State {
         Some((self.journals.get(id)?, self.histories.get(id)?))
     }
 
-    /// The journal with the newest beginning that is not after `at`, or else with the oldest that is left.
+    /// The journal with the whole state at `at`, or with the newest base that is not after `at`, or else with the oldest that has records.
     pub(crate) fn view(&self, journal: &Journal, at: Offset) -> View {
         let mut view = View {
             journal: journal.clone(),
@@ -225,6 +236,17 @@ impl State {
         let Some(history) = history.filter(|_| at < journal.own_from()) else {
             return view;
         };
+        let state = history
+            .timeline
+            .states
+            .iter()
+            .find(|it| it.own_from == at.0);
+        if let Some(state) = state.filter(|_| at < history.kept_from(journal)) {
+            (view.journal.fold, view.journal.cuts) =
+                (Some(state.fold()), journal.end_cuts() + state.folds);
+            (view.journal.tail, view.is_rewound) = (at, true);
+            return view;
+        }
         let mut earlier = history.earlier.iter();
         let found = earlier.rfind(|generation| generation.own_from() <= at);
         if let Some(found) = found.or(history.earlier.first()) {
@@ -289,30 +311,45 @@ impl State {
     pub(in crate::domain) fn mark(
         &mut self,
         id: JournalId,
-        unix_ms: u64,
+        mut unix_ms: u64,
         changes: &mut Vec<Change>,
     ) {
         let Some(journal) = self.journals.get(&id).filter(|it| self.is_volume(it)) else {
             return;
         };
+        let has_doubts = self.has_bookmarks();
         let history = self.histories.entry(id).or_insert_with(|| {
             changes.push(changed(id, 0));
             History::default()
         });
+        // One of the two dates is wrong. No mark is given up for that, and the doubt lasts until the next good one.
+        if let Some(last) = history
+            .marks
+            .last()
+            .copied()
+            .filter(|it| has_doubts && it.is_after(unix_ms))
+        {
+            unix_ms = match history.doubts(last.offset, last.offset) {
+                true => last.unix_ms,
+                false => history.marks.add(unix_ms, journal.tail).unix_ms,
+            };
+            history.doubt(last.offset.0, journal.tail.0 + 1);
+            changes.push(changed(id, 0));
+        }
         let numbers = history.marks.note(unix_ms, journal.tail);
         changes.extend(numbers.map(|number| changed(id, number)));
     }
 
-    /// Gives up the beginning that is being made, if any.
+    /// Gives up the base that is being made, if any.
     pub(in crate::domain) fn abandon_fold(&mut self, id: JournalId, changes: &mut Vec<Change>) {
         let history = self.histories.get_mut(&id);
         if let Some(pending) = history.and_then(|history| history.pending.take()) {
-            changes.push(changed(id, 0));
+            self.history_mut(id, changes).timeline.making = None;
             self.drop_journal(pending.base, changes);
         }
     }
 
-    /// Follows a cut of the journal at `at`: returns to the beginning that makes the files there.
+    /// Follows a cut of the journal at `at`: returns to the base that makes the files there.
     pub(in crate::domain) fn cut_history(
         &mut self,
         id: JournalId,
@@ -332,6 +369,10 @@ impl State {
         }
         if let Some(history) = self.histories.get_mut(&id) {
             history.size.at = 0;
+            // A takeover cuts only an incomplete end, which no bookmark's files have.
+            for bookmark in &mut history.timeline.bookmarks {
+                bookmark.position = bookmark.position.min(at.0);
+            }
             let numbers = once(0).chain(history.marks.cut(at));
             changes.extend(numbers.map(|number| changed(id, number)));
         }
@@ -343,7 +384,7 @@ impl State {
         let Some(mut history) = self.histories.remove(&id) else {
             return;
         };
-        for fold in history.earlier.iter().filter_map(|it| it.fold) {
+        for fold in history.old_bases() {
             self.drop_journal(fold.base, changes);
         }
         let numbers = once(0).chain(history.marks.drop_before(Offset(u64::MAX)));
@@ -401,6 +442,7 @@ impl TryFrom<pb::StoredHistory> for History {
             shortened: stored.shortened,
             rewound: stored.rewound,
             dropped_at: stored.dropped_at,
+            timeline: pb::Timeline::default(),
             marks: Marks::default(),
         })
     }

@@ -1,4 +1,4 @@
-use super::*;
+use super::{plan::Facts, *};
 use crate::domain::{FencingToken, JournalKind, limits::MARKS_MAX};
 
 const MIB: u64 = 1 << 20;
@@ -85,8 +85,8 @@ fn a_fold_is_due_at_twice_the_files_or_after_a_removal() {
     );
 }
 
-/// Where the history stays within `keep` MiB, if each generation has so many MiB of files and of own bytes. The last is the current one.
-fn kept_from(generations: &[(u64, u64)], keep: Option<u64>) -> u64 {
+/// A history whose generations have so many MiB of files and of own bytes. The last is the current one.
+fn folded(generations: &[(u64, u64)]) -> (Journal, History) {
     let name = (VOLUME_JOURNAL.parse().unwrap(), JournalKind::Ops);
     let mut journal = Journal::empty(JournalId(1), WorkerId(1), name, FencingToken::default());
     let mut history = History::default();
@@ -116,8 +116,17 @@ fn kept_from(generations: &[(u64, u64)], keep: Option<u64>) -> u64 {
         });
     }
     history.earlier.pop();
+    (journal, history)
+}
+
+/// Where such a history stays within `keep` MiB.
+fn kept_from(generations: &[(u64, u64)], keep: Option<u64>) -> u64 {
+    let (journal, history) = folded(generations);
     history
-        .within_bytes_from(&journal, keep.map(|keep| keep * MIB))
+        .within_bytes_from(
+            &journal,
+            history.old_bytes_max(&journal, keep.map(|keep| keep * MIB)),
+        )
         .0
         / MIB
 }
@@ -141,5 +150,142 @@ fn a_journal_whose_files_are_not_measured_gets_ahead_of_its_folds_too() {
         journal.tail = Offset(mib * MIB);
         assert_eq!(history.is_ahead_of_folds(&journal), is_ahead, "{mib} MiB");
         assert!(!history.has_outgrown_folds(&journal), "{mib} MiB");
+    }
+}
+
+/// The plan at hour 100 for 10 MiB of files that get 100 MiB of changes an hour, each folded. Records begin at hour 90. Positions are
+/// given as their hours.
+fn planned(states: &[u64], bookmarks: &[(f64, bool)], change: fn(&mut Facts)) -> String {
+    let (journal, mut history) = folded(&[(10, 100); 100]);
+    history.earlier.drain(..90);
+    for hour in 90..=100 {
+        history.marks.add(hour * HOUR_MS, Offset(hour * 100 * MIB));
+    }
+    for hour in states {
+        let position = hour * 100 * MIB;
+        history.add_state(pb::WholeState {
+            position,
+            own_from: position,
+            unix_ms: hour * HOUR_MS,
+            bytes: 10 * MIB,
+            ..Default::default()
+        });
+    }
+    for &(hour, is_undo) in bookmarks {
+        let tenths = std::time::Duration::from_secs_f64(hour * 10.0).as_secs();
+        history.timeline.bookmarks.push(pb::Bookmark {
+            position: tenths * 10 * MIB,
+            unix_ms: tenths * HOUR_MS / 10,
+            is_undo,
+            ..Default::default()
+        });
+    }
+    let mut facts = Facts {
+        now: 100 * HOUR_MS,
+        keep_for_ms: 48 * HOUR_MS,
+        keep_bytes: Some(2000 * MIB),
+        is_volume: true,
+        makes_states: true,
+        read_from: Offset(u64::MAX),
+        by_space: Offset::ZERO,
+    };
+    change(&mut facts);
+    let (plan, hour) = (history.plan(&journal, &facts), |position: u64| {
+        position as f64 / (100 * MIB) as f64
+    });
+    let mut steps = Vec::from_iter(
+        plan.trim
+            .map(|(to, cause)| format!("trim {} {cause:?}", hour(to.0))),
+    );
+    steps.extend(plan.make.map(|it| format!("make {}", hour(it.position))));
+    steps.extend(
+        plan.drop
+            .iter()
+            .map(|it| format!("drop {}", hour(it.position))),
+    );
+    steps.extend(
+        plan.expired
+            .iter()
+            .map(|it| format!("expire {}", hour(it.position))),
+    );
+    steps.extend(plan.waits_for_readers.then(|| "readers".into()));
+    steps.join(", ")
+}
+
+#[test]
+fn what_is_deleted() {
+    type Row = (
+        &'static str,
+        &'static [u64],
+        &'static [(f64, bool)],
+        fn(&mut Facts),
+        &'static str,
+    );
+    #[rustfmt::skip]
+    let rows: &[Row] = &[
+        ("within all limits", &[60, 80], &[(92.5, false)], |_| {}, ""),
+        ("old records", &[], &[], |it| it.keep_for_ms = 5 * HOUR_MS, "trim 95 Age"),
+        ("no confirmed time", &[10], &[(10.0, true)], |it| (it.now, it.keep_for_ms) = (0, 1), ""),
+        ("over the limit", &[], &[], |it| it.keep_bytes = Some(440 * MIB), "trim 95 Bytes"),
+        ("states count", &[80], &[], |it| it.keep_bytes = Some(440 * MIB), "trim 96 Bytes"),
+        ("bookmarks do not", &[80], &[(80.0, false)], |it| it.keep_bytes = Some(440 * MIB), "trim 95 Bytes"),
+        ("distances grow", &[55, 60, 70, 80, 81], &[], |it| it.keep_bytes = Some(140 * MIB), "trim 98 Bytes, drop 60, drop 80"),
+        ("the oldest goes last", &[55, 80], &[], |it| it.keep_bytes = Some(120 * MIB), "trim 98 Bytes, drop 80"),
+        ("the newest records come first", &[55], &[], |it| it.keep_bytes = Some(110 * MIB), "trim 98 Bytes, drop 55"),
+        ("one state before the retention stays", &[40, 50, 60], &[], |_| {}, "drop 40"),
+        ("unless it is twice as old", &[3], &[], |_| {}, "drop 3"),
+        ("a bookmark gets its state first", &[], &[(92.5, false)], |it| it.keep_for_ms = HOUR_MS, "trim 92 Age, make 92.5"),
+        ("a bookmark at a base has one", &[], &[(92.0, false)], |it| it.keep_for_ms = HOUR_MS, "trim 99 Age"),
+        ("only undos expire", &[1, 2, 60], &[(1.0, false), (2.0, true), (60.0, true)], |_| {}, "expire 2"),
+        ("readers", &[], &[], |it| (it.keep_bytes, it.read_from) = (Some(0), Offset(9100 * MIB)), "trim 91 Bytes, readers"),
+        ("a state is being read", &[40, 50], &[], |it| it.read_from = Offset(4000 * MIB), ""),
+        ("space overrides readers", &[80], &[], |it| (it.by_space, it.read_from) = (Offset(9300 * MIB), Offset::ZERO), "trim 93 Space, drop 80"),
+        ("but no bookmark", &[80], &[(80.0, true), (90.5, true)], |it| it.by_space = Offset(9300 * MIB), "make 90.5"),
+    ];
+    for (what, states, bookmarks, change, expected) in rows {
+        assert_eq!(planned(states, bookmarks, *change), *expected, "{what}");
+    }
+}
+
+#[test]
+fn a_burst_after_a_quiet_day_leaves_states_of_that_day() {
+    let (journal, mut history) = folded(&[(10, 100); 20]);
+    for hour in 1..=16 {
+        history.marks.add(hour * HOUR_MS, Offset(hour * MIB));
+    }
+    history.marks.add(17 * HOUR_MS, journal.tail);
+    let facts = Facts {
+        now: 17 * HOUR_MS,
+        keep_for_ms: 24 * HOUR_MS,
+        keep_bytes: None,
+        is_volume: true,
+        makes_states: true,
+        read_from: journal.tail,
+        by_space: Offset::ZERO,
+    };
+    while let Some(pb::Moment { position, unix_ms }) = history.plan(&journal, &facts).make {
+        assert_eq!(history.plan(&journal, &facts).trim, None);
+        history.add_state(pb::WholeState {
+            position,
+            own_from: position,
+            unix_ms,
+            ..Default::default()
+        });
+    }
+    assert_eq!(
+        Vec::from_iter(history.loose_states().map(|it| it.unix_ms / HOUR_MS)),
+        [1, 9, 13, 15, 16]
+    );
+    assert!(history.plan(&journal, &facts).trim.is_some());
+}
+
+#[test]
+fn a_lack_of_space_takes_the_oldest_parts_of_all_workers() {
+    let parts = [
+        vec![(1, 10, Offset(5)), (4, 10, Offset(6))],
+        vec![(2, 10, Offset(7))],
+    ];
+    for (lacking, from) in [(0, [0, 0]), (10, [5, 0]), (11, [5, 7]), (99, [6, 7])] {
+        assert_eq!(plan::by_space(&parts, lacking), from.map(Offset));
     }
 }

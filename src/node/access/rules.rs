@@ -81,6 +81,9 @@ rules! {
     "Workers/SetEndpoint" => Write, |r: SetEndpoint| worker(r.worker.as_ref()?);
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" | "WorkerWatches/Watch" => View, |r: WorkerRef| worker(r);
+    "Workers/Bookmark" => Write audited, |r: ChangeTimeline| bookmark(r)?;
+    "Workers/ReportSpace" => Write, |r: ChangeTimeline| worker(r.worker.as_ref()?);
+    "Workers/LocateTimes" => View, |r: LocateTimesRequest| worker(r.worker.as_ref()?);
     "Workers/Locate" => View, |r: LocateRequest| worker(r.worker.as_ref()?);
     "Workers/List" | "Workers/Scan" => View, |r: ListWorkersRequest, own| job(&r.job, own);
     "Workers/ListEndpoints" | "Workers/ScanEndpoints" => View, |r: ListEndpointsRequest, own| job(&r.job, own);
@@ -210,6 +213,16 @@ fn opened(request: &pb::AppendRequest) -> Option<Object> {
         pb::append_request::Request::Open(open) => open.journal.as_ref().map(journal),
         pb::append_request::Request::Data(_) => None,
     }
+}
+
+fn bookmark(request: &pb::ChangeTimeline) -> Option<Object> {
+    use pb::change_timeline::Change;
+    let object = worker(request.worker.as_ref()?);
+    Some(match &request.change {
+        Some(Change::AddBookmark(it)) => object.and(format!(" adds {:.64}", it.name)),
+        Some(Change::RemoveBookmark(it)) => object.and(format!(" removes {:.64}", it.name)),
+        _ => object,
+    })
 }
 
 fn fold(request: &pb::BeginFold) -> Option<Object> {

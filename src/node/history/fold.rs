@@ -1,4 +1,4 @@
-//! Makes the new beginnings of folds and rewinds, from this member's copy of the journal.
+//! Makes the bases of folds, rewinds and whole states, from this member's copy of the journal.
 //!
 //! The leader takes them up, and goes on with them if it loses its lead. The next leader makes the same bytes, and sends only those that
 //! are missing. So no election undoes any of the work.
@@ -10,7 +10,7 @@ use futures::{TryStreamExt, stream::FuturesOrdered};
 
 use super::{Keeper, ROUND_EVERY, source::Stop};
 use crate::{
-    codec::ops::fold::{Bounds, Folder, Progress},
+    codec::ops::fold::{Bounds, Compactor, Progress},
     domain::{Journal, JournalId, Offset, Rejected, history::Pending, limits::PADDING_BYTES_MIN},
     env::{
         net::Flight,
@@ -18,7 +18,7 @@ use crate::{
         time::{self, Duration, Instant},
     },
     node::status::NodeError,
-    pb::tend_history::{Extend, Finish, Step},
+    pb::tend_history::{Extend, Finish, Report, Step},
 };
 
 /// A long fold keeps no short one waiting, and the memory of all stays bounded.
@@ -64,6 +64,7 @@ pub(super) async fn run(keeper: Keeper) {
                 has_standbys: state
                     .lease(journal.owner)
                     .is_some_and(|it| !it.standbys.is_empty()),
+                is_state: history.timeline.making.is_some(),
                 end: 0,
                 crc32c: 0,
                 flight: Flight::new(Duration::ZERO),
@@ -81,14 +82,16 @@ pub(super) async fn run(keeper: Keeper) {
     }
 }
 
-/// One new beginning.
+/// One new base.
 #[derive(Debug)]
 struct Fold {
     keeper: Keeper,
-    /// The journal, with the beginning that the fold reads.
+    /// The journal, with the base that the fold reads.
     view: Journal,
     pending: Pending,
     has_standbys: bool,
+    /// Whether it becomes a whole state, and replaces nothing.
+    is_state: bool,
     /// The length and the checksum of what is made so far.
     end: u64,
     crc32c: u32,
@@ -102,8 +105,21 @@ impl Fold {
             Err(End::Useless) => String::new(),
             Err(End::Failed(why)) => why,
         };
-        let base = Some(self.pending.base);
-        self.keeper.report(self.view.id, problem, base).await;
+        let (id, base) = (self.view.id, self.pending.base);
+        if self.pending.rewind.is_some() {
+            tracing::info!(journal = %id, "a rewind is refused: {problem}");
+            self.keeper
+                .try_tend(
+                    id,
+                    Step::Report(Report {
+                        problem,
+                        base: base.0,
+                    }),
+                )
+                .await;
+        } else {
+            self.keeper.report(id, problem, Some(base)).await;
+        }
     }
 
     async fn make(&mut self) -> Result<(), End> {
@@ -113,13 +129,21 @@ impl Fold {
         }
         let began = Instant::now();
         self.keeper.view().stored().await.map_err(|_| End::Left)?;
-        let mut folder = Folder::new(self.view.padding(), self.pending.at, Bounds::DEFAULT);
+        if self.pending.rewind.is_some() && self.stored()?.0 == 0 {
+            self.keeper
+                .check_rewind(self.view.id, self.pending.at)
+                .map_err(End::Failed)?;
+        }
+        let mut compactor = Compactor::new(self.view.padding(), self.pending.at, Bounds::DEFAULT);
         let mut failed_reads = 0;
         let own_from = loop {
             self.stored()?;
             let step_began = Instant::now();
             let progress;
-            (folder, progress) = self.keeper.read(&self.view, folder, Folder::step).await;
+            (compactor, progress) = self
+                .keeper
+                .read(&self.view, compactor, Compactor::step)
+                .await;
             match progress {
                 Ok(Progress::Scanned) => {}
                 Ok(Progress::Records(records)) => self.send(records).await?,
@@ -139,7 +163,12 @@ impl Fold {
                 .yield_to_commits(&self.view, step_began, rests)
                 .await;
         };
-        if self.pending.rewind.is_none() {
+        if self.pending.rewind.is_some() {
+            self.keeper
+                .check_restart(self.view.id, self.end)
+                .await
+                .map_err(End::Failed)?;
+        } else if !self.is_state {
             if own_from <= self.view.own_from() || own_from.0 < self.end + PADDING_BYTES_MIN {
                 return Err(End::Useless);
             }
@@ -155,7 +184,7 @@ impl Fold {
         self.pending.rewind.is_some() || self.keeper.space().is_some_and(|it| it.lacks(0) > 0)
     }
 
-    /// The length and the checksum of what the cluster has of the new beginning, as far as this member knows.
+    /// The length and the checksum of what the cluster has of the new base, as far as this member knows.
     fn stored(&self) -> Result<(u64, u32), End> {
         if !self.keeper.context.is_still_active(&self.keeper.active) {
             return Err(End::Left);

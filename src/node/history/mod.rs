@@ -3,16 +3,20 @@
 //! | file | job |
 //! | --- | --- |
 //! | `measure.rs` | follows the journals of `run`, and begins a fold when one has outgrown its files |
-//! | `fold.rs` | makes the new beginnings of folds and rewinds |
+//! | `fold.rs` | makes the bases of folds, rewinds and whole states |
+//! | `rewind.rs` | refuses a rewind after which the program could not run |
+//! | `dates.rs` | notes which changes were dated while the clocks disagreed |
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
-//! | `readers.rs` | which beginnings are being read at this member |
+//! | `readers.rs` | which bases are being read at this member |
 //! | `source.rs` | reads a journal from this member's store |
 //! | `space.rs` | how much free space a majority has |
 //! | `stat.rs` | what clients and the status are told |
 
+mod dates;
 mod fold;
 mod measure;
 mod readers;
+mod rewind;
 mod source;
 mod space;
 pub(super) mod stat;
@@ -21,18 +25,22 @@ mod trim;
 use std::sync::Arc;
 
 pub(super) use readers::Readers;
+pub(super) use space::{check_bookmark, check_not_full};
 
 use super::{
     context::{ActiveNode, NodeContext},
     status::NodeError,
 };
 use crate::{
-    domain::{Command, Journal, JournalId, State, TendHistory, history::History},
+    domain::{ChangeTimeline, Command, Journal, JournalId, State, TendHistory, history::History},
     env::{
         task,
         time::{self, Duration, Instant},
     },
-    pb::tend_history::{Report, Step},
+    pb::{
+        change_timeline::Change,
+        tend_history::{Report, Step},
+    },
     raft::{Group, Role, StateView},
 };
 
@@ -49,6 +57,7 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     };
     task::spawn(measure::run(keeper.clone()));
     task::spawn(fold::run(keeper.clone()));
+    task::spawn(dates::run(keeper.clone()));
     task::spawn(trim::run(keeper));
 }
 
@@ -71,6 +80,10 @@ impl Keeper {
     /// Waits for so long; false when the node has stopped.
     async fn rest(&self, pause: Duration) -> bool {
         self.context.stays_active(&self.active, pause).await
+    }
+
+    fn space(&self) -> Option<space::Space> {
+        space::Space::of(&self.active)
     }
 
     fn leads(&self) -> bool {
@@ -110,7 +123,7 @@ impl Keeper {
         self.propose(Command::TendHistory(tend)).await
     }
 
-    /// Records what keeps a history from being folded or dropped, and gives up the new beginning `base`, if any.
+    /// Records what keeps a history from being folded or dropped, and gives up the new base `base`, if any.
     async fn report(&self, journal: JournalId, problem: String, base: Option<JournalId>) {
         let (name, is_new) = {
             let state = self.view().read();
@@ -127,6 +140,28 @@ impl Keeper {
             let report = Step::Report(Report { problem, base });
             self.try_tend(journal, report).await;
         }
+    }
+
+    /// Like [`Keeper::try_tend`].
+    async fn try_change(&self, journal: JournalId, change: Change) -> bool {
+        let name = {
+            let state = self.view().read();
+            state
+                .journal_by_id(journal)
+                .and_then(|it| state.journal_ref(it))
+        };
+        let Some(name) = name else { return false };
+        let command = ChangeTimeline {
+            worker: name.owner,
+            at_unix_ms: time::unix_millis(),
+            change,
+        };
+        let changed = self.propose(Command::ChangeTimeline(command)).await;
+        changed
+            .inspect_err(
+                |error| tracing::debug!(%journal, %error, "a change of a timeline is put off"),
+            )
+            .is_ok()
     }
 
     /// For a step that the next round repeats if it is still needed. Returns whether it is done.

@@ -86,7 +86,7 @@ impl Keeper {
         let state = self.view().read();
         state.journal_by_id(view.id).is_some_and(|journal| {
             let now = state.view(journal, view.own_from()).journal;
-            (now.fold, now.cuts) == (view.fold, view.cuts)
+            (now.fold, now.cuts) == (view.fold, view.cuts) && now.tail >= view.tail
         })
     }
 }

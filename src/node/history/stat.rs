@@ -1,14 +1,14 @@
 //! What clients and the status are told of a history.
 
 use crate::{
-    domain::{ByteSize, Journal, State, Worker, history::History},
+    domain::{ByteSize, Journal, Offset, State, Worker, history::History},
     pb::{self, TrimCause},
 };
 
 /// For how long it is a finding that history was dropped for lack of space.
 const DROPPED_SHOWN_MS: u64 = 60 * 60 * 1000;
 
-/// The beginning that is being made.
+/// The base that is being made.
 pub(in crate::node) fn folding(state: &State, history: &History) -> Option<pb::Folding> {
     let pending = history.pending.as_ref()?;
     Some(pb::Folding {
@@ -19,7 +19,11 @@ pub(in crate::node) fn folding(state: &State, history: &History) -> Option<pb::F
 }
 
 /// The history of a worker of `run`.
-pub(in crate::node) fn of_worker(state: &State, worker: &Worker) -> Option<pb::HistoryStat> {
+pub(in crate::node) fn of_worker(
+    state: &State,
+    worker: &Worker,
+    now: u64,
+) -> Option<pb::HistoryStat> {
     let (journal, history) = state.volume_of(worker)?;
     let keep_bytes = state.keep_bytes(Some(&worker.name.job));
     Some(pb::HistoryStat {
@@ -28,10 +32,89 @@ pub(in crate::node) fn of_worker(state: &State, worker: &Worker) -> Option<pb::H
         old_bytes_max: history.old_bytes_max(journal, keep_bytes),
         reach_unix_ms: history.marks.first().map(|mark| mark.unix_ms),
         keep_for_ms: state.keep_for_ms(journal),
-        shortened: history.shortened,
+        shortened: falls_short(state, journal, history, now),
+        thinned_from_unix_ms: history
+            .reach()
+            .filter(|_| history.loose_states().next().is_some()),
         folding: folding(state, history),
         problem: problem_of(state, journal, history).unwrap_or_default(),
         rewound: history.rewound,
+    })
+}
+
+/// Why a history reaches less far back than its job asks for.
+pub(in crate::node) fn falls_short(
+    state: &State,
+    journal: &Journal,
+    history: &History,
+    now: u64,
+) -> Option<pb::Shortened> {
+    history.falls_short(now.saturating_sub(state.keep_for_ms(journal)))
+}
+
+/// The `--keep-bytes` with which a history that is too short would have a few whole states beside its newest records.
+pub(in crate::node) fn keep_bytes_needed(state: &State, worker: &Worker, now: u64) -> Option<u64> {
+    let (journal, history) = state.volume_of(worker)?;
+    falls_short(state, journal, history, now).filter(|it| it.cause() == TrimCause::Bytes)?;
+    let needed = (6 * history.size.peak_bytes)
+        .max(1)
+        .next_multiple_of(1 << 30);
+    (needed > history.old_bytes_max(journal, state.keep_bytes(Some(&worker.name.job))))
+        .then_some(needed)
+}
+
+/// What a worker of `run` had at a time, and all that it can go back to.
+pub(in crate::node) fn locate(
+    state: &State,
+    worker: &Worker,
+    unix_ms: u64,
+    now: u64,
+) -> Option<pb::LocateResponse> {
+    let (journal, history) = state.volume_of(worker)?;
+    let (kept_from, mark) = (history.kept_from(journal).0, history.marks.at(unix_ms));
+    let next = history
+        .marks
+        .reaching(Offset(mark.map_or(0, |it| it.offset.0 + 1)));
+    // Programs of 0.2.0 undo a rewind by its time, so that names the bookmark.
+    let named = history
+        .timeline
+        .bookmarks
+        .iter()
+        .rfind(|it| it.unix_ms == unix_ms)
+        .map(|it| {
+            let whole = history
+                .state_at(it.position)
+                .filter(|it| it.position < kept_from);
+            (unix_ms, whole.map_or(it.position, |it| it.own_from))
+        });
+    let found = named.or(mark.map(|it| (it.unix_ms, it.offset.0)));
+    let begins = [kept_from]
+        .into_iter()
+        .chain(history.gaps(journal).map(|it| it.to.0));
+    let ends = history
+        .gaps(journal)
+        .map(|it| it.from.0)
+        .chain([journal.tail.0]);
+    Some(pb::LocateResponse {
+        unix_ms: found.map(|it| it.0),
+        offset: found.map_or(0, |it| it.1),
+        cuts: journal.end_cuts(),
+        history: of_worker(state, worker, now),
+        next: next.map(|it| pb::Moment {
+            position: it.offset.0,
+            unix_ms: it.unix_ms,
+        }),
+        is_doubtful: named.is_none()
+            && history.doubts(
+                mark.map_or(Offset(kept_from), |it| it.offset),
+                next.map_or(journal.tail, |it| it.offset),
+            ),
+        timeline: state.has_bookmarks().then(|| history.timeline.clone()),
+        spans: begins
+            .zip(ends)
+            .map(|(from, to)| pb::Span { from, to })
+            .collect(),
+        ..pb::LocateResponse::default()
     })
 }
 

@@ -5,20 +5,24 @@ use std::collections::{BTreeMap, VecDeque};
 
 use futures::future::join_all;
 
-use super::{Keeper, ROUND_EVERY};
+use super::{Keeper, ROUND_EVERY, space::files_bytes};
 use crate::{
     domain::{
         Journal, JournalId, NodeId, Offset, State,
-        history::{Due, History},
+        history::{
+            Due, Generation, History,
+            plan::{self, Facts, Plan},
+        },
     },
     env::time::{self, Duration, Instant},
     pb::{
         self, TrimCause,
+        change_timeline::Change,
         tend_history::{Step, Trim},
     },
 };
 
-/// How long a replaced beginning stays in any case: its readers must have time to say so.
+/// How long a replaced base stays in any case: its readers must have time to say so.
 const GRACE: Duration = Duration::from_millis(500);
 /// How often marks are thinned out.
 const THIN_EVERY: Duration = Duration::from_secs(30);
@@ -27,26 +31,12 @@ const MEMBER_WITHIN: Duration = Duration::from_millis(500);
 const READERS_FOR: Duration = Duration::from_secs(60);
 /// How long it takes until dropped bytes are free space: two snapshots.
 const FREED_WITHIN: Duration = Duration::from_secs(12);
+const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const READERS: &str = "a slow restore, standby or reader keeps old history from being dropped";
 
 /// Whether a history's problem is the one that this task reports and clears.
 pub(super) fn is_about_readers(problem: &str) -> bool {
     problem == READERS
-}
-
-/// What could be dropped of one history.
-#[derive(Debug)]
-struct Old {
-    journal: Journal,
-    /// Without marks, which may be many.
-    history: History,
-    /// From where on the history stays for its age, and for its bytes.
-    by_age: Offset,
-    by_bytes: Offset,
-    /// Whether its marks need a look.
-    has_marks_due: bool,
-    /// What a fold that is due would write.
-    fold_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -56,6 +46,8 @@ struct Trimmer {
     thinned_at: Option<Instant>,
     /// Since when readers have kept the oldest generation of a journal, and where that begins.
     kept_since: BTreeMap<JournalId, (Offset, Instant)>,
+    /// The position of the whole state that was last begun of a journal, and when it was last under way.
+    begun: BTreeMap<JournalId, (u64, Instant)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -76,57 +68,48 @@ pub(super) async fn run(keeper: Keeper) {
     }
 }
 
-impl Old {
-    fn of(state: &State, journal: &Journal, history: &History, now: u64, thins: bool) -> Self {
-        let since = now.saturating_sub(state.keep_for_ms(journal));
-        let needed = history.marks.at(since).or(history.marks.first());
-        let is_volume = state.is_volume(journal);
-        let job = state.worker_by_id(journal.owner).map(|it| &it.name.job);
-        let is_whole_again = || needed.is_some_and(|mark| mark.unix_ms <= since);
-        let has_marks_due = needed.is_none()
-            || history.shortened.is_some() && is_whole_again()
-            || thins && !state.expired_marks(journal, now).is_empty();
-        let is_due = is_volume && Due::of(journal, history.size).is_due(false);
-        Self {
-            journal: journal.clone(),
-            history: History {
-                earlier: history.earlier.clone(),
-                pending: history.pending.clone(),
-                problem: history.problem.clone(),
-                ..History::default()
-            },
-            by_age: match needed {
-                Some(mark) => mark.offset,
-                None if is_volume => Offset::ZERO,
-                None => journal.own_from(),
-            },
-            by_bytes: history.within_bytes_from(journal, state.keep_bytes(job)),
-            has_marks_due: is_volume && has_marks_due,
-            fold_bytes: match &history.pending {
-                Some(pending) => {
-                    let written = state.journal_by_id(pending.base).map_or(0, |it| it.tail.0);
-                    pending.files_bytes.saturating_sub(written)
-                }
-                None if is_due => history.size.bytes,
-                None => 0,
-            },
+/// The facts about a history if nobody reads it and the disks have space.
+fn facts(state: &State, journal: &Journal, now: u64) -> Facts {
+    Facts {
+        now,
+        keep_for_ms: state.keep_for_ms(journal),
+        keep_bytes: state.keep_bytes(state.worker_by_id(journal.owner).map(|it| &it.name.job)),
+        is_volume: state.is_volume(journal),
+        makes_states: false,
+        read_from: Offset(u64::MAX),
+        by_space: Offset::ZERO,
+    }
+}
+
+/// Whether the marks of a volume need a look.
+fn has_marks_due(
+    state: &State,
+    journal: &Journal,
+    history: &History,
+    (now, thins): (u64, bool),
+) -> bool {
+    let is_whole = history
+        .marks
+        .at(now.saturating_sub(state.keep_for_ms(journal)))
+        .is_some();
+    history.marks.first().is_none()
+        || history.shortened.is_some() && is_whole
+        || thins && !state.expired_marks(journal, now).is_empty()
+}
+
+/// What the next base of a history will write.
+fn coming_bytes(state: &State, journal: &Journal, history: &History) -> u64 {
+    match &history.pending {
+        Some(pending) => pending
+            .files_bytes
+            .saturating_sub(state.journal_by_id(pending.base).map_or(0, |it| it.tail.0)),
+        None if state.is_volume(journal) && Due::of(journal, history.size).is_due(false) => {
+            history.size.bytes
         }
-    }
-
-    /// The bytes that go if the history stays from this offset on.
-    fn bytes_before(&self, keep_from: Offset) -> u64 {
-        let pending = self.history.pending.as_ref();
-        let keep_from = pending.map_or(keep_from, |pending| pending.at.min(keep_from));
-        let all = self.history.with_next(&self.journal);
-        let gone = all.filter(|(_, next)| *next <= keep_from);
-        gone.map(|(generation, _)| generation.bytes()).sum()
-    }
-
-    /// Where the first generation begins that was replaced after a log index.
-    fn replaced_after(&self, log_index: u64) -> Offset {
-        let mut earlier = self.history.earlier.iter();
-        let found = earlier.find(|generation| generation.replaced_at > log_index);
-        found.map_or(self.journal.own_from(), |generation| generation.own_from())
+        None => history
+            .baseless_bookmarks(journal)
+            .next()
+            .map_or(0, |it| files_bytes(journal, history, Offset(it.position))),
     }
 }
 
@@ -137,9 +120,6 @@ impl Trimmer {
         if thins {
             self.thinned_at = Some(Instant::now());
         }
-        let all = keeper
-            .find(|state, journal, history| Some(Old::of(state, journal, history, now, thins)));
-        let all = all.await;
         let mut round = Round {
             at: Instant::now(),
             applied_index: keeper.view().applied_index(),
@@ -148,87 +128,181 @@ impl Trimmer {
         };
         self.rounds
             .retain(|round| round.at.elapsed() < FREED_WITHIN);
-        let settled = self
-            .rounds
-            .iter()
-            .rfind(|round| round.at.elapsed() >= GRACE);
-        let settled_index = settled.map_or(0, |round| round.applied_index);
-        let for_space = self.for_space(keeper, &all, round);
-        let has_surplus = |old: &Old| old.bytes_before(old.by_age.max(old.by_bytes)) > 0;
-        let read = match all.iter().any(has_surplus) {
-            true => readers(keeper).await,
-            false => BTreeMap::new(),
+        self.begun
+            .retain(|_, (_, at)| at.elapsed() < MAKE_AGAIN_AFTER);
+        let by_space = self.by_space(keeper, round).await;
+        let due = keeper.find(|state, journal, history| {
+            let mut facts = facts(state, journal, now);
+            facts.by_space = by_space.get(&journal.id).copied().unwrap_or_default();
+            let marks = facts.is_volume && has_marks_due(state, journal, history, (now, thins));
+            let has_work =
+                history.problem == READERS || history.plan(journal, &facts) != Plan::default();
+            (marks || has_work).then_some((journal.id, facts, marks))
+        });
+        let due = due.await;
+        let read = if due.is_empty() {
+            BTreeMap::new()
+        } else {
+            readers(keeper).await
         };
-        let mut kept_since = BTreeMap::new();
-        for (old, by_space) in all.iter().zip(for_space) {
-            let id = old.journal.id;
-            let unread = read.get(&id.0).map_or(Offset(u64::MAX), |at| Offset(*at));
-            let allowed = unread.min(old.replaced_after(settled_index));
-            let (mut keep_from, mut cause) = (old.by_age.min(allowed), TrimCause::Age);
-            for (from, why) in [
-                (old.by_bytes.min(allowed), TrimCause::Bytes),
-                (by_space, TrimCause::Space),
-            ] {
-                if old.bytes_before(from) > old.bytes_before(keep_from) {
-                    (keep_from, cause) = (from, why);
-                }
-            }
-            let bytes = old.bytes_before(keep_from);
-            let trim = Step::Trim(Trim {
-                keep_from: keep_from.0,
-                now_unix_ms: now,
-                cause: cause.into(),
-            });
-            if (bytes > 0 || old.has_marks_due) && keeper.try_tend(id, trim).await {
-                round.dropped_bytes += bytes;
-            }
-            if old.bytes_before(old.by_bytes) > bytes {
-                let known = self.kept_since.get(&id).filter(|(at, _)| *at == unread);
-                kept_since.insert(id, known.copied().unwrap_or((unread, round.at)));
-            }
-            let is_kept = kept_since
-                .get(&id)
-                .is_some_and(|(_, at)| at.elapsed() >= READERS_FOR);
-            match (is_kept, old.history.problem.as_str()) {
-                (true, "") => keeper.report(id, READERS.to_owned(), None).await,
-                (false, READERS) => keeper.report(id, String::new(), None).await,
-                _ => {}
-            }
+        self.kept_since
+            .retain(|id, _| due.binary_search_by_key(id, |it| it.0).is_ok());
+        for (id, mut facts, marks) in due {
+            facts.read_from = read.get(&id.0).map_or(facts.read_from, |at| Offset(*at));
+            let Some(plan) = self.plan(keeper, id, facts) else {
+                continue;
+            };
+            self.report_readers(
+                keeper,
+                id,
+                plan.waits_for_readers.then_some(facts.read_from),
+            )
+            .await;
+            let bytes = || {
+                keeper
+                    .view()
+                    .read()
+                    .history(id)
+                    .map_or(0, History::old_bytes)
+            };
+            let before = bytes();
+            self.carry_out(keeper, id, plan, (now, marks)).await;
+            round.dropped_bytes += before.saturating_sub(bytes());
         }
-        self.kept_since = kept_since;
         self.rounds.push_back(round);
     }
 
-    /// From where on each history stays so that appends and folds find room until the next bytes are freed. The oldest go first.
-    fn for_space(&self, keeper: &Keeper, all: &[Old], round: Round) -> Vec<Offset> {
-        let mut keep_from = vec![Offset::ZERO; all.len()];
-        let Some(space) = keeper.space() else {
-            return keep_from;
-        };
-        let first = self.rounds.front().unwrap_or(&round);
-        let appended = round.logged_bytes.saturating_sub(first.logged_bytes);
-        let folded = all.iter().map(|old| old.fold_bytes).max().unwrap_or(0);
-        let dropped = self.rounds.iter().map(|round| round.dropped_bytes).sum();
-        let mut lacking = space.lacks(appended + folded).saturating_sub(dropped);
-        if lacking == 0 {
-            return keep_from;
+    fn plan(&mut self, keeper: &Keeper, id: JournalId, mut facts: Facts) -> Option<Plan> {
+        let settled = self
+            .rounds
+            .iter()
+            .rfind(|round| round.at.elapsed() >= GRACE)
+            .map_or(0, |round| round.applied_index);
+        let state = keeper.view().read();
+        let (journal, history) = state.journal_by_id(id).zip(state.history(id))?;
+        let fresh = history.earlier.iter().find(|it| it.replaced_at > settled);
+        facts.read_from = facts
+            .read_from
+            .min(fresh.map_or(journal.own_from(), Generation::own_from));
+        let mut plan = history.plan(
+            journal,
+            &Facts {
+                makes_states: state.has_bookmarks(),
+                ..facts
+            },
+        );
+        // A state that has failed, or that a flood of writes keeps waiting, holds no records unless a bookmark needs it.
+        let wanted = plan.make.map(|it| it.position);
+        let has_failed = self
+            .begun
+            .get(&id)
+            .is_some_and(|(position, _)| Some(*position) == wanted)
+            && history.timeline.making.is_none();
+        if has_failed || history.is_ahead_of_folds(journal) {
+            plan = history.plan(journal, &facts);
+            plan.make
+                .take_if(|it| has_failed && Some(it.position) == wanted);
         }
-        let generations = all.iter().enumerate().flat_map(|(place, old)| {
-            let earlier = old.history.with_next(&old.journal);
-            earlier.map(move |(it, next)| (it.replaced_at, it.bytes(), place, next))
-        });
-        let mut generations: Vec<_> = generations.collect();
-        generations.sort_unstable();
-        for (_, bytes, place, next) in generations {
-            if lacking > 0 {
-                (keep_from[place], lacking) = (next, lacking.saturating_sub(bytes));
+        if let (Some((_, at)), Some(_)) = (self.begun.get_mut(&id), history.timeline.making) {
+            *at = Instant::now();
+        }
+        plan.make.take_if(|_| history.pending.is_some());
+        Some(plan)
+    }
+
+    async fn carry_out(
+        &mut self,
+        keeper: &Keeper,
+        id: JournalId,
+        plan: Plan,
+        (now_unix_ms, marks): (u64, bool),
+    ) {
+        if let Some((keep_from, cause)) = plan
+            .trim
+            .or(marks.then_some((Offset::ZERO, TrimCause::Age)))
+        {
+            keeper
+                .try_tend(
+                    id,
+                    Step::Trim(Trim {
+                        keep_from: keep_from.0,
+                        now_unix_ms,
+                        cause: cause.into(),
+                    }),
+                )
+                .await;
+        }
+        for state in plan.drop {
+            keeper.try_change(id, Change::DropState(state.base)).await;
+        }
+        for bookmark in plan.expired {
+            keeper
+                .try_change(id, Change::RemoveBookmark(bookmark))
+                .await;
+        }
+        if let Some(moment) = plan.make {
+            keeper.try_change(id, Change::MakeState(moment)).await;
+            if keeper
+                .view()
+                .read()
+                .history(id)
+                .is_some_and(|it| it.timeline.making.is_some())
+            {
+                self.begun.insert(id, (moment.position, Instant::now()));
             }
         }
-        keep_from
+    }
+
+    /// Makes it a problem when readers have kept a history beyond its limit for long, from the same offset on.
+    async fn report_readers(&mut self, keeper: &Keeper, id: JournalId, from: Option<Offset>) {
+        let known = self
+            .kept_since
+            .remove(&id)
+            .filter(|(at, _)| Some(*at) == from);
+        self.kept_since
+            .extend(from.map(|from| (id, known.unwrap_or((from, Instant::now())))));
+        let problem = keeper
+            .view()
+            .read()
+            .history(id)
+            .map(|it| it.problem.clone());
+        match (
+            known.is_some_and(|(_, at)| at.elapsed() >= READERS_FOR),
+            problem.as_deref(),
+        ) {
+            (true, Some("")) => keeper.report(id, READERS.to_owned(), None).await,
+            (false, Some(READERS)) => keeper.report(id, String::new(), None).await,
+            _ => {}
+        }
+    }
+
+    /// From where on histories stay so that appends and folds find free space until the next bytes are freed.
+    async fn by_space(&self, keeper: &Keeper, round: Round) -> BTreeMap<JournalId, Offset> {
+        let appended = round
+            .logged_bytes
+            .saturating_sub(self.rounds.front().unwrap_or(&round).logged_bytes);
+        let folded = keeper
+            .find(|state, journal, history| Some(coming_bytes(state, journal, history)))
+            .await;
+        let lacking = keeper.space().map_or(0, |it| {
+            it.lacks(appended + folded.into_iter().max().unwrap_or(0))
+        });
+        let lacking =
+            lacking.saturating_sub(self.rounds.iter().map(|round| round.dropped_bytes).sum());
+        if lacking == 0 {
+            return BTreeMap::new();
+        }
+        let all = keeper
+            .find(|_, journal, history| Some((journal.id, history.spare_parts(journal))))
+            .await;
+        let (ids, parts): (Vec<_>, Vec<_>) = all.into_iter().unzip();
+        ids.into_iter()
+            .zip(plan::by_space(&parts, lacking))
+            .collect()
     }
 }
 
-/// For each journal, where the oldest replaced beginning begins that is being read at any member that answers.
+/// For each journal, where the oldest replaced base begins that is being read at any member that answers.
 async fn readers(keeper: &Keeper) -> BTreeMap<u64, u64> {
     let (mut all, others): (_, Vec<NodeId>) = {
         let state = keeper.view().read();

@@ -5,16 +5,16 @@ use std::cmp::Reverse;
 use crate::{
     codec::wire::worker_to_pb,
     domain::{
-        Checkpoint, CheckpointId, JobName, State, Worker, WorkerName, lease::Lease,
-        recovery_line::JobCheckpoints,
+        Checkpoint, CheckpointId, JobName, State, Worker, WorkerName, history::History,
+        lease::Lease, recovery_line::JobCheckpoints,
     },
-    env::time,
     node::{context::NodeContext, history, tasks::all_workers},
     pb,
 };
 
 /// Most jobs that a status names for one kind of problem.
 pub(super) const JOBS_NAMED_MAX: usize = 8;
+const BOOKMARKS_NAMED_MAX: usize = 12;
 /// A holder is silent this long after its lease has run out: a standby would have taken over by then.
 const SILENT_AFTER_MS: u64 = 10_000;
 
@@ -27,6 +27,7 @@ pub(in crate::node) struct Aged {
 
 #[derive(Debug, Clone)]
 pub(in crate::node) struct WorkerSummary<'a> {
+    pub(in crate::node) now: u64,
     pub(in crate::node) bytes: u64,
     pub(in crate::node) newest: Option<Aged>,
     /// Its checkpoint on the recovery line.
@@ -36,8 +37,9 @@ pub(in crate::node) struct WorkerSummary<'a> {
     pub(in crate::node) lease: Option<&'a Lease>,
     /// How long the holder of the lease has not renewed it, if that is too long.
     pub(in crate::node) silent_ms: Option<u64>,
-    /// Of a worker of `run`: how far its history reaches back, and whether that is less than its job keeps.
-    pub(in crate::node) reach: Option<(u64, bool)>,
+    /// Of a worker of `run`: its history, and whether that reaches less far back than its job asks for.
+    pub(in crate::node) reach: Option<(&'a History, bool)>,
+    keep_bytes_needed: Option<u64>,
     /// Why its history is beyond its bound, or cannot be folded.
     pub(in crate::node) history_problem: Option<String>,
     /// Whether old history has lately been dropped for lack of space.
@@ -54,9 +56,11 @@ impl<'a> WorkerSummary<'a> {
             id: checkpoint.id,
             age_ms: now.saturating_sub(checkpoint.at_unix_ms),
         };
-        let reach = state.volume_of(worker).and_then(|(_, history)| {
-            let age_ms = now.saturating_sub(history.marks.first()?.unix_ms);
-            Some((age_ms, history.shortened.is_some()))
+        let reach = state.volume_of(worker).map(|(journal, it)| {
+            (
+                it,
+                history::stat::falls_short(state, journal, it, now).is_some(),
+            )
         });
         let made = state
             .job_checkpoints(&worker.name.job)
@@ -72,6 +76,7 @@ impl<'a> WorkerSummary<'a> {
             .and_then(|lease| lease.holder.as_ref())
             .filter(|_| worker.is_in_roster());
         Self {
+            now,
             lease,
             silent_ms: holder.and_then(|holder| {
                 let silent = now.saturating_sub(holder.seen_unix_ms);
@@ -79,6 +84,7 @@ impl<'a> WorkerSummary<'a> {
             }),
             bytes: state.kept_bytes(worker),
             reach,
+            keep_bytes_needed: history::stat::keep_bytes_needed(state, worker, now),
             history_problem: history::stat::problem(state, worker),
             was_dropped: history::stat::was_dropped(state, worker, now),
             has_lost_standby: holder.is_some() && lease.is_some_and(|it| it.has_lost_standby(now)),
@@ -132,6 +138,9 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) dropped: Option<pb::WorkerProblemStat>,
     pub(in crate::node) lost_standby: Option<pb::WorkerProblemStat>,
     pub(in crate::node) failing: Option<pb::WorkerProblemStat>,
+    pub(super) short: Option<pb::WorkerProblemStat>,
+    /// The largest workers with bookmarks, and their bytes.
+    pub(super) bookmarks: Vec<(u64, pb::WorkerProblemStat)>,
 }
 
 impl JobSummary {
@@ -147,6 +156,8 @@ impl JobSummary {
             dropped: None,
             lost_standby: None,
             failing: None,
+            short: None,
+            bookmarks: Vec::new(),
         }
     }
 
@@ -160,10 +171,36 @@ impl JobSummary {
             .min_by_key(|line| line.age_ms);
         self.late.add(worker, summary.late_ms);
         self.silent.add(worker, summary.silent_ms);
+        let bookmarks = summary
+            .reach
+            .iter()
+            .flat_map(|(it, _)| &it.timeline.bookmarks);
+        let mut names: Vec<_> = bookmarks
+            .map(|it| it.name.as_str())
+            .take(BOOKMARKS_NAMED_MAX + 1)
+            .collect();
+        if let Some(last) = names.get_mut(BOOKMARKS_NAMED_MAX) {
+            *last = "and more";
+        }
+        if !names.is_empty() {
+            let stat = pb::WorkerProblemStat {
+                worker: Some(worker_to_pb(&worker.name)),
+                workers: 1,
+                why: names.join(", "),
+            };
+            self.bookmarks.push((summary.bytes, stat));
+            keep_largest(&mut self.bookmarks);
+        }
         let dropped = summary.was_dropped.then(String::new);
         for (first, why) in [
             (&mut self.unbounded, summary.history_problem.clone()),
             (&mut self.dropped, dropped),
+            (
+                &mut self.short,
+                summary
+                    .keep_bytes_needed
+                    .map(|it| format!("{}GiB", it >> 30)),
+            ),
             (&mut self.failing, summary.failing.clone()),
             (
                 &mut self.lost_standby,
@@ -182,6 +219,11 @@ impl JobSummary {
     }
 }
 
+pub(super) fn keep_largest(workers: &mut Vec<(u64, pb::WorkerProblemStat)>) {
+    workers.sort_by_key(|(bytes, _)| Reverse(*bytes));
+    workers.truncate(JOBS_NAMED_MAX);
+}
+
 /// All jobs by name; `each` is shown every worker on the way.
 pub(in crate::node) async fn jobs(
     context: &NodeContext,
@@ -191,7 +233,7 @@ pub(in crate::node) async fn jobs(
     let Ok(active) = context.active() else {
         return jobs;
     };
-    let now = time::unix_millis();
+    let now = context.now();
     all_workers::for_each(active.router.group().view(), |state, worker| {
         let summary = WorkerSummary::of(context, state, worker, now);
         let job = jobs.pop_if(|job| job.name == worker.name.job);

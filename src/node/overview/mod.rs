@@ -78,6 +78,10 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     status.history_problems = named(|job| job.unbounded.clone());
     status.histories_dropped = named(|job| job.dropped.clone());
     status.lost_standbys = named(|job| job.lost_standby.clone());
+    status.short_histories = named(|job| job.short.clone());
+    let mut bookmarks = jobs.iter().flat_map(|job| job.bookmarks.clone()).collect();
+    jobs::keep_largest(&mut bookmarks);
+    status.bookmarks = bookmarks.into_iter().map(|(_, it)| it).collect();
     status.failing_programs = named(|job| job.failing.clone());
     context.metrics.appends().describe(&mut status);
     status

@@ -5,7 +5,6 @@ use crate::{
         checkpoint_id_to_pb, journal_to_pb, kind_to_pb, succession_to_pb, token_to_pb, worker_to_pb,
     },
     domain::{Checkpoint, Journal, State, Worker, history::View, recovery_line::JobCheckpoints},
-    env::time,
     node::history,
     pb,
 };
@@ -35,21 +34,21 @@ pub(super) fn view_stat(state: &State, view: &View) -> pb::JournalStat {
     }
 }
 
-pub(super) fn worker_stat(state: &State, worker: &Worker) -> pb::WorkerStat {
+pub(super) fn worker_stat(state: &State, worker: &Worker, now: u64) -> pb::WorkerStat {
     pb::WorkerStat {
         worker: Some(worker_to_pb(&worker.name)),
         epoch: worker.epoch.0,
         succession: Some(succession_to_pb(&worker.succession)),
         journals: u32::try_from(worker.journals.len()).unwrap_or(u32::MAX),
         bytes: state.kept_bytes(worker),
-        history: history::stat::of_worker(state, worker),
+        history: history::stat::of_worker(state, worker, now),
         newest_checkpoint: worker
             .newest_checkpoint()
             .map(|checkpoint| checkpoint_id_to_pb(checkpoint.id)),
         retired_at_unix_ms: worker.retired_at_unix_ms,
         went_back: worker.epoch.era() < state.counters().first_epoch.era(),
         lease: state.lease(worker.id).cloned().map(|mut lease| {
-            lease.drop_silent(time::unix_millis());
+            lease.drop_silent(now);
             lease.into()
         }),
     }

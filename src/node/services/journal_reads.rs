@@ -63,6 +63,14 @@ impl Wanted {
         let view = self.view(state, journal);
         let tail = view.journal.tail.0;
         let to = to.unwrap_or(tail);
+        // The base has stayed as a whole state, but the records after it are gone.
+        if from.max(to) > tail
+            && state
+                .history(journal.id)
+                .is_some_and(|it| view.journal.tail < it.kept_from(journal))
+        {
+            return Err(cut(name));
+        }
         if from > to || to > tail {
             return Err(NodeError::OutOfRange {
                 journal: name.to_string(),
@@ -119,7 +127,7 @@ pub(super) async fn send_range(
             let state = view.read();
             let now = state.journal_by_id(seen.id);
             let now = now.map(|now| view_stat(&state, &state.view(now, seen.own_from())));
-            now.is_some_and(|now| stat.goes_on(&now, from.0))
+            now.is_some_and(|now| stat.goes_on(&now, from.0) && now.tail >= range.to.0)
         };
         if !is_the_same || view.installs() != installs || !installs.is_multiple_of(2) {
             return Err(cut(journal));

@@ -197,7 +197,10 @@ impl pb::journals_server::Journals for Journals {
             (record.id, wanted.view(&state, record).journal.fold)
         };
         let writes = fold.map(|fold| view.outlines().writes(id, &fold));
-        Ok(Response::new(outline_to_pb(&writes.unwrap_or_default())))
+        Ok(Response::new(pb::OutlineResponse {
+            own_from: fold.map(|it| it.own_from.0),
+            ..outline_to_pb(&writes.unwrap_or_default())
+        }))
     }
 
     async fn list(

@@ -59,10 +59,11 @@ impl pb::worker_watches_server::WorkerWatches for WorkerWatches {
         })?;
         let id = view.read().worker(&worker).map_err(NodeError::from)?.id;
         let mut changes = view.worker_changes().subscribe(id);
+        let context = self.context.clone();
         let messages = async_stream::stream! {
             let _place = place;
             loop {
-                yield message(&view, &worker).map_err(|why| NodeError::from(why).into());
+                yield message(&view, &worker, context.now()).map_err(|why| NodeError::from(why).into());
                 time::sleep(MESSAGE_EVERY).await;
                 changes.changed().await;
             }
@@ -73,11 +74,15 @@ impl pb::worker_watches_server::WorkerWatches for WorkerWatches {
     }
 }
 
-fn message(view: &StateView, worker: &WorkerRef) -> Result<pb::WatchWorkerResponse, Rejected> {
+fn message(
+    view: &StateView,
+    worker: &WorkerRef,
+    now: u64,
+) -> Result<pb::WatchWorkerResponse, Rejected> {
     let state = view.read();
     let worker = state.worker(worker)?;
     Ok(pb::WatchWorkerResponse {
-        worker: Some(worker_stat(&state, worker)),
+        worker: Some(worker_stat(&state, worker, now)),
         volume: state
             .volume_of(worker)
             .map(|(journal, _)| pb::StatResponse {

@@ -14,11 +14,11 @@ use super::{
 };
 use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
-    domain::{ChangeLease, ClusterVersion, Command},
+    domain::{ChangeLease, ClusterVersion, Command, Offset, limits::POSITIONS_MAX},
     env::time,
     node::{context::NodeContext, history, status::NodeError},
     pb,
-    pb::outcome::Outcome,
+    pb::{change_timeline::Change, outcome::Outcome},
 };
 
 /// The service.
@@ -36,6 +36,24 @@ impl Workers {
         }
     }
 
+    async fn change_timeline(
+        &self,
+        request: Request<pb::ChangeTimeline>,
+        is_allowed: fn(&Change) -> bool,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        if !request.get_ref().change.as_ref().is_none_or(is_allowed) {
+            return Err(NodeError::Refused("this call cannot make that change".into()).into());
+        }
+        decide(
+            &self.context,
+            request,
+            Command::ChangeTimeline,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
+    }
+
     /// The list that a request asks for, and the other fields of its answer.
     async fn listed(
         &self,
@@ -44,8 +62,9 @@ impl Workers {
         let (call, caller, request) = request.into_parts();
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let scope = Scope::of(&caller, &view.read(), &request.job, "")?;
-        let list = List::new(&view, scope, |state, worker, stats| {
-            stats.push(worker_stat(state, worker));
+        let now = self.context.now();
+        let list = List::new(&view, scope, move |state, worker, stats| {
+            stats.push(worker_stat(state, worker, now));
             true
         });
         let empty = pb::ListWorkersResponse {
@@ -137,6 +156,17 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::ReportCopy>,
     ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        // The holder could not send its last changes, and nobody would have a mount in which to remove files.
+        if let Some(pb::report_copy::Report::Switchover(step)) = request.get_ref().report
+            && step.stage() != pb::SwitchoverStage::Cancelled
+        {
+            let takes_data = history::check_not_full(&*self.context.active()?);
+            takes_data.map_err(|why| {
+                NodeError::Refused(format!(
+                    "a switchover cannot finish, so nothing was stopped: {why}"
+                ))
+            })?;
+        }
         decide(
             &self.context,
             request,
@@ -154,9 +184,9 @@ impl pb::workers_server::Workers for Workers {
         let (call, _, worker) = request.into_parts();
         let worker = worker_from_pb(Some(worker)).map_err(NodeError::from)?;
         let (view, _) = reads::view(&self.context, &call, None).await?;
-        let state = view.read();
+        let (now, state) = (self.context.now(), view.read());
         let worker = state.worker(&worker).map_err(NodeError::from)?;
-        Ok(Response::new(worker_stat(&state, worker)))
+        Ok(Response::new(worker_stat(&state, worker, now)))
     }
 
     async fn locate(
@@ -166,17 +196,65 @@ impl pb::workers_server::Workers for Workers {
         let (call, _, request) = request.into_parts();
         let worker = worker_from_pb(request.worker).map_err(NodeError::from)?;
         let (view, _) = reads::view(&self.context, &call, None).await?;
+        let date = self.context.active()?.router.group().date();
         let state = view.read();
         let worker = state.worker(&worker).map_err(NodeError::from)?;
-        let store = state.volume_of(worker);
-        let mark = store.and_then(|(_, history)| history.marks.at(request.unix_ms));
+        let (now_unix_ms, clocks_differ_ms) = date.unwrap_or((time::unix_millis(), 0));
+        let found =
+            history::stat::locate(&state, worker, request.unix_ms, now_unix_ms).unwrap_or_default();
         Ok(Response::new(pb::LocateResponse {
-            unix_ms: mark.map(|mark| mark.unix_ms),
-            offset: mark.map_or(0, |mark| mark.offset.0),
-            cuts: store.map_or(0, |(journal, _)| journal.end_cuts()),
-            history: history::stat::of_worker(&state, worker),
-            now_unix_ms: time::unix_millis(),
+            now_unix_ms,
+            clocks_differ_ms,
+            ..found
         }))
+    }
+
+    async fn locate_times(
+        &self,
+        request: Request<pb::LocateTimesRequest>,
+    ) -> Result<Response<pb::LocateTimesResponse>, Status> {
+        let (call, _, request) = request.into_parts();
+        let worker = worker_from_pb(request.worker).map_err(NodeError::from)?;
+        if request.positions.len() > POSITIONS_MAX {
+            return Err(NodeError::Refused(format!(
+                "a call takes {POSITIONS_MAX} positions at most"
+            ))
+            .into());
+        }
+        let (view, _) = reads::view(&self.context, &call, None).await?;
+        let state = view.read();
+        let volume = state.volume_of(state.worker(&worker).map_err(NodeError::from)?);
+        let time = |at: &u64| Some(volume?.1.marks.reaching(Offset(*at))?.unix_ms);
+        let unix_ms = request
+            .positions
+            .iter()
+            .map(|at| time(at).unwrap_or(0))
+            .collect();
+        Ok(Response::new(pb::LocateTimesResponse { unix_ms }))
+    }
+
+    async fn bookmark(
+        &self,
+        request: Request<pb::ChangeTimeline>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        if let Some(Change::AddBookmark(_)) = request.get_ref().change {
+            let worker =
+                worker_from_pb(request.get_ref().worker.clone()).map_err(NodeError::from)?;
+            history::check_bookmark(&*self.context.active()?, &worker)
+                .map_err(NodeError::Refused)?;
+        }
+        self.change_timeline(request, |it| {
+            matches!(it, Change::AddBookmark(_) | Change::RemoveBookmark(_))
+        })
+        .await
+    }
+
+    async fn report_space(
+        &self,
+        request: Request<pb::ChangeTimeline>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        self.change_timeline(request, |it| matches!(it, Change::HostSpace(_)))
+            .await
     }
 
     async fn list(

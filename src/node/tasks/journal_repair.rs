@@ -95,19 +95,17 @@ async fn repair(
 }
 
 /// The journal as another member must read it to give these bytes of `record`, which may be one of its bases. `None` for a base that is
-/// still being made: the first read after its fold finds the damage again.
+/// not readable yet: the first read finds the damage again.
 fn stat_for(state: &State, record: &Journal, at: Offset) -> Option<pb::JournalStat> {
     let Some(whole) = record.base_of else {
         return Some(journal_stat(state, &state.view(record, at).journal));
     };
     let whole = state.journal_by_id(whole)?;
     let earlier = state.history(whole.id).into_iter();
-    let folds = earlier.flat_map(|it| &it.earlier).filter_map(|it| it.fold);
+    let folds = earlier.flat_map(|it| it.old_bases());
     let fold = folds.chain(whole.fold).find(|it| it.base == record.id)?;
-    Some(journal_stat(
-        state,
-        &state.view(whole, fold.own_from).journal,
-    ))
+    let view = state.view(whole, fold.own_from).journal;
+    (view.fold == Some(fold)).then(|| journal_stat(state, &view))
 }
 
 /// Reads a part of a journal at the first other member that gives it.

@@ -85,6 +85,7 @@ pub(crate) async fn supervise(
     let disk = Disk::watch(&directory, run.disk_timeout)
         .map_err(|e| ClientError::local("write to", &directory.path, e))?;
     held.iter().for_each(|held| held.depend_on(&disk));
+    let _reporting = super::space::report(host, directory.own());
     let mut supervisor = Supervisor {
         run,
         host,

@@ -55,7 +55,7 @@ fn picture(top: &Path) -> Picture {
 
 fn exported(volume: &Path) -> Picture {
     let to = tempfile::tempdir().unwrap();
-    export(volume, to.path(), Content::Copy).unwrap();
+    export(volume, to.path(), Content::Copy, &[]).unwrap();
     picture(to.path())
 }
 

@@ -252,7 +252,7 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
         |script: String| format!("$OLD run $DB --dir a --fold-from 200KiB -- sh -ec '{script}'");
     sh(
         &cluster,
-        &old_run(format!("echo tea > a/orders; {}", until_folded(1))),
+        &old_run(format!("echo water > a/orders; sync a; sleep 1; date -u +%FT%TZ > first; sleep 1; echo tea > a/orders; {}", until_folded(1))),
     )
     .await;
     sh(&cluster, "$OLD backup create backup").await;
@@ -288,5 +288,11 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
         $NEW backup restore backup $DB --to saved >&2; cat saved/orders
         $NEW worker rewind shop/db --at $(cat before) --yes >&2; $OLD run $DB --dir b -- cat b/orders";
     assert_eq!(sh(&cluster, read).await, "coffee\ncoffee\ntea\ntea\n");
+    if release_knows(ClusterVersion::HISTORY) {
+        phase("the release's history is there, and its rewinds can be undone by their time");
+        let back = "undo=$($OLD worker rewind shop/db --at $(cat first) --yes -o json | jq -r .undo); $NEW run $DB --dir a -- cat a/orders
+            $OLD ${undo#dos-cluster} --yes >&2; $NEW run $DB --dir a -- cat a/orders";
+        assert_eq!(sh(&cluster, back).await, "water\ntea\n");
+    }
     cluster.finish().await;
 }

@@ -16,7 +16,7 @@ pub(crate) async fn restore_backup(cluster: &mut TestCluster, backup: &Path) {
     grow_from(cluster, 0).await;
 }
 
-pub(super) async fn recover(cluster: &mut TestCluster, survivor: usize) {
+pub(crate) async fn recover(cluster: &mut TestCluster, survivor: usize) {
     cluster.kill9_all();
     let data = text(&cluster.nodes[survivor].data_dir);
     let _ = cluster

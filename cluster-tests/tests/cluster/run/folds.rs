@@ -107,10 +107,11 @@ async fn a_writer_that_never_pauses_is_folded_beside_a_standby_and_keeps_to_the_
         standby.said()
     );
     keeps_at_most(&cluster, (100 + 64) * MIB).await;
-    assert_eq!(
-        shown(&cluster).await["history"]["shortened_by"],
-        "keep_bytes"
-    );
+    a.sh("$BIN job set --defaults --keep-bytes 1B").await;
+    shows(&cluster, "no whole state fits", |it| {
+        it["history"]["shortened_by"] == "keep_bytes"
+    })
+    .await;
     assert!(
         a.sh("$BIN worker show shop/db")
             .await

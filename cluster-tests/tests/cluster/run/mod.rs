@@ -7,6 +7,7 @@ mod durable;
 mod file_system;
 mod folds;
 mod moments;
+mod operator;
 mod outages;
 mod parent;
 mod recipes;

@@ -1,9 +1,9 @@
 //! The way back from a mistake: copies of earlier files, and rewinds.
 
-use dos_cluster_tests::phase;
+use dos_cluster_tests::{TestCluster, phase};
 use rustix::process::Signal;
 
-use super::site::{next_second, shown, shows, two_hosts};
+use super::site::{Host, finds, is_possible, next_second, noise, shown, shows, two_hosts};
 
 const COPY: &str = "$BIN restore --job shop --worker db --copy";
 const LISTS: &str = "sh -c 'echo has $(ls /srv/shop) .; exec sleep 1000'";
@@ -131,5 +131,169 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     }
     let (_, page) = cluster.nodes[0].get("/").await.unwrap();
     assert!(page.contains("Reaches back"), "{page}");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn one_removed_file_is_found_and_copied() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- sh -ec 'cd /srv/shop; mkdir up; echo 1 > up/a; echo 2 > new; mv new up/a; touch up/b other; rm up/a; mv up down'").await;
+    let changes = "$BIN worker changes shop/db ./up/a -o json | jq -r";
+    let listed = a
+        .sh(&format!(
+            "{changes} '.changes[] | [.change, .path, .new_path // empty] | join(\" \")'"
+        ))
+        .await;
+    assert_eq!(
+        listed,
+        "created up/a\nrenamed new up/a\nremoved up/a\nrenamed up down\n"
+    );
+    let copies = format!(
+        "for at in $({changes} '.changes[1,2].before'); do {COPY} --at $at --path up/a --to out >&2; find out -type f; cat out/up/a; rm -r out; done"
+    );
+    assert_eq!(a.sh(&copies).await, "out/up/a\n1\nout/up/a\n2\n");
+    a.fails(
+        &format!("{COPY} --path up/a --to out"),
+        4,
+        &["no such path"],
+    )
+    .await;
+    a.fails(&format!("{COPY} --path ../a --to out"), 2, &["relative"])
+        .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let holder = a.hold("", "echo one > orders; sync orders", "").await;
+    next_second().await;
+    a.sh("cd /srv/shop; echo two > orders; sync orders; $BIN worker bookmark shop/db safe; echo three > orders; sync orders").await;
+    a.fails("$BIN worker bookmark shop/db safe", 4, &["taken"])
+        .await;
+    let three = next_second().await;
+    a.sh(&format!(
+        "$BIN job set shop --keep-bytes 20MiB; {}",
+        noise("table", 4, 18)
+    ))
+    .await;
+    shows(&cluster, "the records are gone", |it| {
+        (1..20 << 20).contains(&it["history"]["old_bytes"].as_u64().unwrap())
+    })
+    .await;
+    assert!(shown(&cluster).await["history"]["shortened_by"].is_null());
+    let copied = a
+        .sh(&format!(
+            "{COPY} --at {three} --to out 2>&1 | grep -c 'copy is earlier'; cat out/orders"
+        ))
+        .await;
+    assert_eq!(copied, "1\ntwo\n");
+    a.fails(
+        &format!("$BIN worker rewind shop/db --yes --at {three}"),
+        4,
+        &["thinned", "before it is pos:", "after it pos:"],
+    )
+    .await;
+    assert!(
+        cluster.nodes[0]
+            .get("/")
+            .await
+            .unwrap()
+            .1
+            .contains("whole states")
+    );
+
+    phase("without any space for states, the reach is short, but the bookmark stays");
+    a.sh("$BIN job set shop --keep-bytes 1B").await;
+    finds(&cluster, "history_short", true).await;
+    drop(holder);
+    let back = "$BIN backup create backup >&2; $BIN backup restore backup --job shop --worker db --at safe --to saved >&2; cat saved/*
+        $BIN worker rewind shop/db --yes --at safe >&2; $RUN -- cat /srv/shop/orders; $BIN worker bookmark shop/db --rm safe >&2";
+    assert_eq!(a.sh(back).await, "two\ntwo\n");
+    shows(&cluster, "its state is gone", |it| {
+        it["history"]["states"][0].is_null()
+    })
+    .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_rewind_needs_only_the_files_on_a_host_and_fails_if_the_program_does() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let steps = format!(
+        "cd /srv/shop; mark() {{ sync .; $BIN worker bookmark shop/db $1; }}
+        mark broken; touch good; {}; mark large; truncate -s 20M table; mark fits",
+        noise("table", 40, 1)
+    );
+    b.sh(&format!(
+        "$RUN -- sh -ec '{steps}'; $BIN worker rewind shop/db --yes --at fits"
+    ))
+    .await;
+    a.sh("mkdir /srv/shop; mount -t tmpfs -o size=30m none /srv/shop")
+        .await;
+    let mut holder =
+        a.start("$RUN -- sh -ec 'test -e /srv/shop/good; echo started; exec sleep 1000'");
+    holder.says("started").await;
+    b.sh("$BIN worker rewind shop/db --yes --at fits").await;
+    b.fails(
+        "$BIN worker rewind shop/db --yes --at large",
+        4,
+        &["host1", "cannot hold"],
+    )
+    .await;
+    assert_eq!(holder.said().matches("started\n").count(), 2);
+    b.fails(
+        "$BIN worker rewind shop/db --yes --at broken",
+        1,
+        &["exited with code 1", "--at undo-"],
+    )
+    .await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_is_refused_where_the_clocks_disagreed() {
+    if !is_possible() {
+        return;
+    }
+    let (mut cluster, _links) = TestCluster::preloaded(2).await;
+    cluster.init().await;
+    cluster.allow("clock");
+    let a = Host::new(&cluster, 1);
+    let write = async |word| {
+        a.sh(&format!("$RUN -- sh -c 'echo {word} > /srv/shop/f'"))
+            .await;
+        next_second().await
+    };
+    let agrees = async |shift, code| {
+        cluster.nodes[1].shift_clock(shift);
+        a.sh(&format!("until rm -rf out; {COPY} --to out --at now && c=0 || c=$?; [ $c = {code} ]; do sleep 0.1; done")).await;
+    };
+    let one = write("one").await;
+    write("two").await;
+    next_second().await;
+    agrees(3600, 4).await;
+    let three = write("three").await;
+    agrees(0, 0).await;
+    write("four").await;
+    a.fails(
+        &format!("$BIN worker rewind shop/db --yes --at {three}"),
+        4,
+        &["clocks disagreed"],
+    )
+    .await;
+    assert_eq!(
+        a.sh(&format!(
+            "$BIN worker rewind shop/db --yes --at {one} >&2; $RUN -- cat /srv/shop/f"
+        ))
+        .await,
+        "one\n"
+    );
     cluster.finish().await;
 }

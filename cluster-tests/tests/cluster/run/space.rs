@@ -153,7 +153,9 @@ async fn a_servers_disk_keeps_to_the_formula() {
         let said = String::from_utf8(said.unwrap().stdout).unwrap();
         peak = peak.max(said.split('\t').next().unwrap().parse().unwrap());
         let shown = shown(&cluster).await;
-        if !shown["history"]["shortened_by"].is_null() {
+        if !shown["history"]["shortened_by"].is_null()
+            || shown["history"]["reach_unix_ms"] != shown["history"]["exact_from_unix_ms"]
+        {
             let folds = folds(&cluster).await;
             if folds >= *dropped_at.get_or_insert(folds) + folds_more {
                 break;

@@ -2,10 +2,12 @@
 
 mod in_place;
 mod replay;
+mod stream;
 mod target;
 
 use std::path::PathBuf;
 
+use futures::future::OptionFuture;
 use tokio::sync::watch;
 
 use super::{
@@ -39,6 +41,10 @@ pub(super) struct Native {
     begin: Option<(JournalName, Beginning)>,
     /// Set for a copy, which gets no identity: the journals that it leaves out, because they only made its files.
     plain: Option<Segmented>,
+    /// The paths of a volume that a copy is limited to, if any.
+    pub(super) only: Vec<PathBuf>,
+    /// Whether the volume is [replayed while it arrives](stream).
+    pub(super) is_streamed: bool,
 }
 
 impl Native {
@@ -48,6 +54,8 @@ impl Native {
             reserved: Vec::new(),
             begin: None,
             plain: None,
+            only: Vec::new(),
+            is_streamed: false,
         })
     }
 
@@ -102,6 +110,16 @@ impl Native {
         folds: &Folds,
     ) -> Result<Option<Replayed>, ClientError> {
         let total = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
+        let streamed = taken
+            .journals
+            .first_key_value()
+            .filter(|_| self.is_streamed);
+        let source = streamed.map(|(name, (_, _, tail))| stream::Source {
+            client: restore.client,
+            journal: restore.options.worker.journal(name.clone()),
+            padding: folds.get(name).copied().unwrap_or_default(),
+            tail: *tail,
+        });
         let replay::Outcome {
             mut replayed,
             begin,
@@ -112,10 +130,17 @@ impl Native {
             let folded = folded.map(|(name, padding)| (name.clone(), *padding));
             let journals = taken.journals.clone();
             let (done, watched) = watch::channel(0);
-            let replaying =
-                task::blocking(move || replay::replay(map, &journals, folded, &staging, &done));
+            let (arriving, feed) = source.as_ref().map(stream::Source::stream).unzip();
+            let replaying = task::blocking(move || {
+                replay::replay(map, &journals, folded, (&staging, arriving), &done)
+            });
             let replayed_bytes = |done| restore.report(RestorePhase::Replaying, done, total);
-            watching(replaying, watched, replayed_bytes).await?
+            let (replayed, fed) = futures::join!(
+                watching(replaying, watched, replayed_bytes),
+                OptionFuture::from(feed.map(Box::pin))
+            );
+            fed.transpose()?;
+            replayed?
         };
         for (name, group) in open_groups {
             if restore.cut(taken, &name, group.from).await? {
@@ -123,15 +148,21 @@ impl Native {
                 return Ok(None);
             }
         }
+        if let Some((source, (_, begin))) = source.zip(begin.as_ref()) {
+            Box::pin(source.fetch_end(staging, begin.at)).await?;
+        }
         self.begin = begin;
         if taken.journals.keys().any(format::is_volume) {
-            let volume = staging.files();
-            let loaded = task::blocking(move || Tree::load(&volume).map(|tree| tree.files())).await;
+            let (volume, only) = (staging.files(), self.only.clone());
+            let loaded = task::blocking(move || {
+                Tree::load(&volume).map(|tree| tree.only(&only).map(|it| it.files()))
+            })
+            .await;
             replayed.files = loaded.map_err(|error| ClientError::NotStartable {
                 worker: restore.options.worker.clone(),
                 why: error.to_string(),
                 next: "export it from its last host, or restore it from a backup".into(),
-            })?;
+            })??;
         }
         restore.report(RestorePhase::Replaying, total, total);
         for torn in &mut replayed.torn {
@@ -158,7 +189,7 @@ impl Native {
             let moved =
                 fs::rename(&files, &volume).and_then(|()| fs::create_private_dir_all(&files));
             moved.map_err(|e| ClientError::local("move", &files, e))?;
-            format::export(&volume, &files, Content::Move)?;
+            format::export(&volume, &files, Content::Move, &self.only)?;
             // They would be synced with the files.
             fs::remove_dir_all(staging.journals().as_path()).ok();
         } else if let Some(left_out) = &self.plain {

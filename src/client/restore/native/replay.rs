@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::stream::Arriving;
 use crate::{
     client::{
         ClientError, identity,
@@ -44,7 +45,7 @@ pub(super) fn replay(
     map: PathMap,
     journals: &Journals,
     folded: Option<(JournalName, OffsetRange)>,
-    staging: &Staging,
+    (staging, arriving): (&Staging, Option<Arriving>),
     done: &watch::Sender<u64>,
 ) -> Result<Outcome, ClientError> {
     let mut replayed = Replayed::default();
@@ -75,7 +76,7 @@ pub(super) fn replay(
         };
         let padding = folded.as_ref().filter(|(folded, _)| folded == name);
         let padding = padding.map(|(_, padding)| *padding);
-        let ending = one.replay(staging, padding, *tail)?;
+        let ending = one.replay(staging, arriving.as_ref(), padding, *tail)?;
         let (counts, mut its_begin) = (one.counts, one.begin);
         if let Some(from) = one.group.0 {
             open_groups.push((name.clone(), OffsetRange { from, to: *tail }));
@@ -132,6 +133,7 @@ impl OneJournal<'_> {
     fn replay(
         &mut self,
         staging: &Staging,
+        arriving: Option<&Arriving>,
         padding: Option<OffsetRange>,
         tail: Offset,
     ) -> Result<Tail, ClientError> {
@@ -149,7 +151,11 @@ impl OneJournal<'_> {
         let (from, to) = (Offset::ZERO, Offset::ZERO);
         let mut ending = Tail::Clean;
         for part in around(padding.unwrap_or(OffsetRange { from, to }), tail) {
-            (ending, _) = read_records_in(&file, part, |record| self.record(record), failed)?;
+            let each = |record| self.record(record);
+            (ending, _) = match arriving {
+                Some(arriving) => read_records_in(arriving, part, each, failed)?,
+                None => read_records_in(&file, part, each, failed)?,
+            };
         }
         Ok(ending)
     }
@@ -294,7 +300,7 @@ mod tests {
         let folded = Some((name, gap));
         let Outcome {
             replayed, begin, ..
-        } = replay(map, &journals, folded, &staging, &done).unwrap();
+        } = replay(map, &journals, folded, (&staging, None), &done).unwrap();
         assert_eq!(replayed.files, 1);
         begin.map(|(_, begin)| begin.at)
     }

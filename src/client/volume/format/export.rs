@@ -29,8 +29,13 @@ pub(crate) enum Content {
 
 /// Creates the volume's files in the empty directory `to`, and returns their number; syncs nothing. Leaves out sockets, and what the
 /// mount gave no effect: devices, and the set-id bits of files.
-pub(crate) fn export(volume: &Path, to: &Path, content: Content) -> Result<u64, ClientError> {
-    let tree = Tree::load(volume)?;
+pub(crate) fn export(
+    volume: &Path,
+    to: &Path,
+    content: Content,
+    only: &[PathBuf],
+) -> Result<u64, ClientError> {
+    let tree = Tree::load(volume)?.only(only)?;
     if tree.origin.is_none() && tree.entries().next().is_some() {
         return Err(ClientError::Refused {
             what: "make the worker's files".into(),

@@ -25,6 +25,7 @@ use std::{
 pub(crate) use export::read_data;
 pub(crate) use export::{Content, export};
 pub(crate) use slots::Slot;
+pub(crate) use slots::body as slot_body;
 pub(crate) use slots::{Inode, Name};
 
 use crate::{
@@ -223,6 +224,33 @@ impl Tree {
             .entries
             .range([parent, 0, 0]..=[parent, u32::MAX, u32::MAX]);
         entries.map(|[_, _, slot]| self.name(*slot as usize))
+    }
+
+    /// Leaves only the entries at and below some paths, and the directories above them. Without paths all stay.
+    pub(crate) fn only(mut self, paths: &[PathBuf]) -> Result<Self, ClientError> {
+        let (mut kept, mut below) = (BTreeSet::new(), Vec::new());
+        for path in paths {
+            let mut inode = ROOT;
+            for name in path {
+                let slot = self.find(inode, name.as_encoded_bytes()).ok_or_else(|| ClientError::Refused {
+                    what: format!("copy {}", path.display()),
+                    why: "those files have no such path, and symbolic links are not followed; `dos-cluster worker changes` shows when it was there".into(),
+                })?;
+                kept.insert(short(slot));
+                inode = self.name(slot).inode;
+            }
+            below.push(inode);
+        }
+        let mut whole = BTreeSet::new();
+        while let Some(inode) = below.pop() {
+            if whole.insert(short(inode)) {
+                below.extend(self.children(inode).map(|it| it.inode));
+            }
+        }
+        self.entries.retain(|[parent, _, slot]| {
+            paths.is_empty() || whole.contains(parent) || kept.contains(slot)
+        });
+        Ok(self)
     }
 
     /// How many names are not those of directories.

@@ -171,7 +171,7 @@ pub(super) fn read<S: Slot>(volume: &Path) -> io::Result<Vec<Option<S>>> {
     Ok(table)
 }
 
-fn body(mut slot: &[u8]) -> Option<&[u8]> {
+pub(crate) fn body(mut slot: &[u8]) -> Option<&[u8]> {
     let (checksum, length) = (slot.try_get_u32().ok()?, slot.try_get_u16().ok()?);
     slot.get(..length.into())
         .filter(|body| crc32c::crc32c(body) == checksum)

@@ -16,7 +16,7 @@ pub(super) struct Facts {
     pub(super) continued: Option<CopyPosition>,
     /// A copy that some host is about to send.
     pub(super) offer: Option<CopyPosition>,
-    /// Whether the operator has consented to a new beginning, or one is under way.
+    /// Whether the operator has consented to a full upload, or one is under way.
     pub(super) begins_anew: bool,
 }
 
@@ -99,32 +99,46 @@ pub(super) fn decide(facts: &Facts) -> Verdict {
     let is_covered_by = |state: Option<CopyPosition>| state.is_some_and(|it| it.covers(position));
     let backup = Some(cluster).filter(|_| lineage == Lineage::Restored && bytes != Bytes::Differ);
     match lineage {
+        // A full upload was allowed or begun.
         _ if is_sound && facts.begins_anew => Verdict::Send,
-        // So it is just after it was restored, or was sent as a new beginning.
+        // So it is just after it was restored, or was uploaded in full.
         _ if is_sound
             && bytes == Bytes::NoneToCompare
             && (cluster.epoch, cluster.end) == (epoch, position.end) =>
         {
             Verdict::Follow
         }
+        // This may be the only copy of another worker.
         Lineage::Removed | Lineage::Other if position.end > 0 => Verdict::Refuse,
+        // Its journal is a prefix of the cluster's.
         _ if is_sound && (bytes == Bytes::Equal || bytes == Bytes::NoneToCompare && is_current) => {
             Verdict::Follow
         }
+        // It has nothing to lose.
         _ if position.end == 0 => Verdict::Replace,
+        // The cluster has lost what it had acknowledged, and a damaged copy cannot be sent.
         Lineage::Same if !is_sound && is_longer && was_durable && position.end != u64::MAX => {
             Verdict::Refuse
         }
+        // The cluster has all that was acknowledged.
         Lineage::Same if !is_sound => Verdict::Replace,
+        // Nobody has taken over since, so its last changes still count.
         Lineage::Same if is_longer && is_current => Verdict::Send,
+        // Another host has gone on without changes that were acknowledged.
         Lineage::Same if is_longer && was_durable => Verdict::Refuse,
+        // These bytes should be equal, and it is not known which side is wrong.
         Lineage::Same if bytes == Bytes::Differ && (is_current || was_durable) => Verdict::SetAside,
+        // It is merely old, or has changes that were fenced before they were acknowledged.
         Lineage::Same => Verdict::Replace,
+        // The cluster went back, but has all of this copy.
         _ if bytes == Bytes::Equal || is_covered_by(backup) || is_covered_by(facts.continued) => {
             Verdict::Replace
         }
+        // It has what the cluster has lost.
         _ if is_sound && went_back && is_longer => Verdict::Send,
+        // Another host has all of it, but has not sent that yet.
         _ if is_covered_by(facts.offer) => Verdict::Wait,
+        // It may have changes that are nowhere else.
         _ => Verdict::Refuse,
     }
 }

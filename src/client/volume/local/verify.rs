@@ -24,7 +24,7 @@ use crate::{
     },
     codec::ops::{
         Op, OpReader, Record,
-        fold::{Bounds, Folder, Progress, Unfoldable},
+        fold::{Bounds, Compactor, Progress, Unfoldable},
     },
     domain::{JournalRef, Offset, OffsetRange},
     env::{
@@ -128,7 +128,7 @@ async fn verify(
     let (_hold, runtime) = (client.hold(journal.clone()), Handle::current());
     let compare = move || {
         let from = Offset(seen.folded.unwrap_or_default().base_end);
-        let mut folder = Folder::new(
+        let mut folder = Compactor::new(
             OffsetRange {
                 from,
                 to: seen.own_from(),

@@ -69,7 +69,7 @@ pub(crate) enum Progress {
 
 /// One fold.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct Compactor {
     padding: OffsetRange,
     to: Offset,
     bounds: Bounds,
@@ -82,7 +82,7 @@ enum Phase {
     Copy(Plan),
 }
 
-impl Folder {
+impl Compactor {
     /// Folds a journal with this `padding` up to `to`, or to the last offset before it that is neither within a record nor within a group.
     pub(crate) fn new(padding: OffsetRange, to: Offset, bounds: Bounds) -> Self {
         let live = Live::exact(Key::default(), bounds.ranges);

@@ -19,7 +19,10 @@ pub(crate) fn fold_whole(
     bounds: Bounds,
     read_bytes: usize,
 ) -> Result<(Bytes, Offset), Unfoldable> {
-    let (mut folder, mut made) = (Folder::new(journal.padding(), to, bounds), BytesMut::new());
+    let (mut folder, mut made) = (
+        Compactor::new(journal.padding(), to, bounds),
+        BytesMut::new(),
+    );
     loop {
         match folder.step(&mut reader(whole, read_bytes))? {
             Progress::Scanned => {}

@@ -31,6 +31,10 @@ enum Step {
     Wait(u64),
     TakeOver,
     Checkpoint,
+    Bookmark,
+    /// Begins the whole state of the oldest bookmark that has none.
+    MakeState,
+    DropStates,
     BeginFold,
     BeginRewind(Index),
     /// The next half of the new beginning, or its end.
@@ -56,6 +60,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         6 => (1..4000_u64).prop_map(Step::Wait),
         3 => select(vec![Step::TakeOver, Step::Checkpoint, Step::WorkWrongly, Step::GiveUp]),
         3 => Just(Step::BeginFold),
+        4 => select(vec![Step::Bookmark, Step::MakeState, Step::MakeState, Step::DropStates]),
         1 => any::<Index>().prop_map(Step::BeginRewind),
         12 => Just(Step::Work),
         2 => (cause, any::<Index>()).prop_map(|(cause, at)| Step::Trim(cause, at)),
@@ -78,6 +83,8 @@ struct Model {
     /// Whether history was dropped for another cause than its age.
     is_shortened: bool,
     epoch: u64,
+    /// The files of each bookmark.
+    bookmarks: Vec<u64>,
 }
 
 impl Model {
@@ -98,8 +105,8 @@ struct Run {
     bytes: BTreeMap<(JournalId, u64), u8>,
     model: Model,
     last: Option<Command>,
-    /// Folds, rewinds, and times that were out of reach.
-    seen: [usize; 3],
+    /// Folds, rewinds, times that were out of reach, and bookmarks without their records.
+    seen: [usize; 4],
 }
 
 fn name() -> JournalRef {
@@ -227,6 +234,7 @@ impl Run {
                 self.model.pending.get_or_insert((files, 0, false));
             }
             Step::BeginFold => {}
+            Step::Bookmark | Step::MakeState | Step::DropStates => self.change_timeline(step),
             Step::BeginRewind(time) => {
                 let (at, _) = self.model.files[time.index(self.model.files.len())];
                 if let Some(mark) = self.history().marks.at(at).copied() {
@@ -256,6 +264,48 @@ impl Run {
                 self.model.is_shortened |= cause != TrimCause::Age;
             }
             Step::Again => drop(self.last.clone().map(|command| self.apply(&command))),
+        }
+    }
+
+    fn change_timeline(&mut self, step: &Step) {
+        use pb::change_timeline::Change::{AddBookmark, DropState, MakeState};
+        let changes: Vec<_> = match step {
+            Step::Bookmark => {
+                self.model.bookmarks.push(self.model.newest());
+                vec![AddBookmark(pb::Bookmark {
+                    name: format!("b{}", self.bench.index),
+                    ..Default::default()
+                })]
+            }
+            Step::MakeState => {
+                let baseless = self.history().baseless_bookmarks(self.journal());
+                baseless
+                    .map(|it| {
+                        MakeState(pb::Moment {
+                            position: it.position,
+                            unix_ms: 0,
+                        })
+                    })
+                    .collect()
+            }
+            _ => self
+                .history()
+                .timeline
+                .states
+                .iter()
+                .map(|it| DropState(it.base))
+                .collect(),
+        };
+        for change in changes {
+            self.accept(Command::ChangeTimeline(ChangeTimeline {
+                worker: name().owner,
+                at_unix_ms: self.model.now,
+                change,
+            }));
+        }
+        if let Some(moment) = self.history().timeline.making {
+            let files = self.files_at(Offset(moment.position));
+            self.model.pending.get_or_insert((files, 0, false));
         }
     }
 
@@ -313,6 +363,7 @@ impl Run {
         } else {
             assert!(self.model.is_shortened);
         }
+        self.model.bookmarks.push(self.model.newest());
         self.model.now = undo + 1;
         self.model.files.push((self.model.now, files));
         self.model.epoch += 1;
@@ -329,6 +380,19 @@ impl Run {
         for checkpoint in worker.checkpoints.values() {
             self.files_at(checkpoint.covered(self.journal().id));
         }
+        let positions = Vec::from_iter(
+            self.history()
+                .timeline
+                .bookmarks
+                .iter()
+                .map(|it| Offset(it.position)),
+        );
+        assert_eq!(
+            Vec::from_iter(positions.iter().map(|at| self.files_at(*at))),
+            model.bookmarks
+        );
+        self.seen[3] +=
+            positions.partition_point(|at| *at < self.history().kept_from(self.journal()));
         let mut out_of_reach = 0;
         let mut seconds: Vec<_> = model
             .files
@@ -358,7 +422,7 @@ fn every_second_in_reach_has_the_files_that_the_model_had() {
         failure_persistence: None,
         ..Config::default()
     };
-    let seen = RefCell::new([0; 3]);
+    let seen = RefCell::new([0; 4]);
     let outcome = TestRunner::new(config).run(&steps(), |steps| {
         let mut run = Run::new();
         for step in &steps {
@@ -370,4 +434,35 @@ fn every_second_in_reach_has_the_files_that_the_model_had() {
     });
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
     assert!(seen.borrow().iter().all(|times| *times > 20), "{seen:?}");
+}
+
+#[test]
+fn a_date_that_goes_back_deletes_no_mark_and_is_doubted() {
+    let mut run = Run::new();
+    for now in [1_002_000, 5, 1_005, 1_004_000, 1_006_000] {
+        run.model.now = now;
+        run.step(&Step::Append(1));
+    }
+    let history = run.history();
+    assert_eq!(
+        [1_000_000, 1_002_000].map(|at| history.marks.at(at).unwrap().offset.0),
+        [40, 80]
+    );
+    let doubted = [40, 80, 120, 160, 200].map(|at| history.doubts(Offset(at), Offset(at + 40)));
+    assert_eq!(doubted, [false, true, true, true, false]);
+}
+
+#[test]
+fn a_restored_cluster_finishes_no_rewind() {
+    let mut run = Run::new();
+    run.begin(Offset(20), Some(pb::Rewind::default()));
+    for (skip_epochs, goes_on) in [(0, true), (1, false)] {
+        let members = run.bench.state.members().map(|it| it.node).collect();
+        run.accept(Command::RaiseVersion(RaiseVersion {
+            to: ClusterVersion::NEWEST,
+            members,
+            skip_epochs,
+        }));
+        assert_eq!(run.history().pending.is_some(), goes_on);
+    }
 }

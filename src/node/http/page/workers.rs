@@ -6,9 +6,9 @@ use super::html::{Html, all, badge, grouped, html, or_dash, size, table};
 use crate::{
     domain::{
         JobName, Worker,
+        history::History,
         lease::{Lease, Runner},
     },
-    env::time,
     health::words::span,
     node::overview::{Aged, JobSummary, WorkerSummary},
 };
@@ -168,8 +168,33 @@ fn worker_row(worker: &Worker, summary: &WorkerSummary<'_>) -> [Html; 5] {
     )
 }
 
+fn reach((history, is_short): (&History, bool), now: u64) -> Option<Html> {
+    let age = |unix_ms: u64| span(now.saturating_sub(unix_ms) / 1000);
+    let exact = age(history.marks.first()?.unix_ms);
+    let states: Vec<_> = history
+        .timeline
+        .states
+        .iter()
+        .rev()
+        .map(|it| age(it.unix_ms))
+        .collect();
+    let thinned = (!states.is_empty()).then(|| {
+        html!(
+            "<div><small>exact for {}; whole states of {} ago</small></div>",
+            exact,
+            states.join(", ")
+        )
+    });
+    Some(html!(
+        "{}{}{}",
+        age(history.reach()?),
+        all(is_short.then(|| badge("", "shortened"))),
+        all(thinned)
+    ))
+}
+
 fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -> [Html; 6] {
-    lease.drop_silent(time::unix_millis());
+    lease.drop_silent(summary.now);
     let silent = summary
         .silent_ms
         .map(|ms| badge("warning", format!("silent for {}", span(ms / 1000))));
@@ -189,10 +214,7 @@ fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -
     let standbys = (!lease.standbys.is_empty())
         .then(|| all(lease.standbys.iter().map(standby)))
         .or(lost);
-    let reach = summary.reach.map(|(age_ms, is_shortened)| {
-        let shortened = is_shortened.then(|| badge("", "shortened"));
-        html!("{}{}", span(age_ms / 1000), all(shortened))
-    });
+    let reach = summary.reach.and_then(|it| reach(it, summary.now));
     let [name, size, epoch, holder, standbys] = row(worker, summary, holder, or_dash(standbys));
     [name, size, epoch, holder, standbys, or_dash(reach)]
 }

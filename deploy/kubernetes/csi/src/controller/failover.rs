@@ -197,22 +197,10 @@ impl Failover<'_> {
                 .is_some_and(|it| it.labels().contains_key(LOST));
             let found = mounted_claims(&pod).into_iter().filter_map(|claim| {
                 let (volume, holder) = claimed.get(&(namespace.clone(), claim.clone()))?;
-                if holder.as_ref().is_some_and(|it| it.node == node) || is_finished(&pod) {
-                    return None;
-                }
-                if is_lost && volume.settings.evicts {
-                    return Some((claim, Fault::NodeIsLost));
-                }
-                let (fault, after) = match &pod.metadata.deletion_timestamp {
-                    Some(due) if due.0 < Timestamp::now() && volume.settings.evicts => {
-                        (Fault::KubeletIsGone, OVERDUE_FOR)
-                    }
-                    None if has_mounted(&pod) && restarts_always(&pod) => {
-                        (Fault::MountHasEnded, UNMOUNTED_FOR)
-                    }
-                    None if has_mounted(&pod) => (Fault::MountHasEnded, JOB_UNMOUNTED_FOR),
-                    _ => return None,
-                };
+                let is_held = holder.as_ref().is_some_and(|it| it.node == node);
+                let (fault, after) =
+                    fault_of(&pod, is_lost, volume.settings.evicts, Timestamp::now())
+                        .filter(|_| !is_held)?;
                 let seen_for = self
                     .silences
                     .seen_for(format!("{:?} {claim} {fault:?}", pod.uid()));
@@ -409,6 +397,25 @@ impl Failover<'_> {
     }
 }
 
+/// What is wrong with a pod whose node does not hold the lease of a claim, and for how long that must be seen.
+fn fault_of(
+    pod: &Pod,
+    is_node_lost: bool,
+    evicts: bool,
+    now: Timestamp,
+) -> Option<(Fault, Duration)> {
+    match &pod.metadata.deletion_timestamp {
+        _ if is_finished(pod) => None,
+        _ if is_node_lost && evicts => Some((Fault::NodeIsLost, Duration::ZERO)),
+        Some(due) if due.0 < now && evicts => Some((Fault::KubeletIsGone, OVERDUE_FOR)),
+        None if has_mounted(pod) && restarts_always(pod) => {
+            Some((Fault::MountHasEnded, UNMOUNTED_FOR))
+        }
+        None if has_mounted(pod) => Some((Fault::MountHasEnded, JOB_UNMOUNTED_FOR)),
+        _ => None,
+    }
+}
+
 fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
@@ -473,6 +480,42 @@ fn trim(pod: &mut Pod) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn which_pods_are_deleted() {
+        use Fault::{KubeletIsGone, MountHasEnded, NodeIsLost};
+        let (past, future) = (Some("2026-01-01T00:00:00Z"), Some("2028-01-01T00:00:00Z"));
+        #[rustfmt::skip]
+        let rows = [
+            ("Pending", "Always", None, false, true, None),
+            ("Pending", "Always", None, true, true, Some((NodeIsLost, Duration::ZERO))),
+            ("Pending", "Always", None, true, false, None),
+            ("Succeeded", "Never", None, true, true, None),
+            ("Running", "Always", None, false, true, Some((MountHasEnded, UNMOUNTED_FOR))),
+            ("Running", "Never", None, false, true, Some((MountHasEnded, JOB_UNMOUNTED_FOR))),
+            ("Running", "Always", future, false, true, None),
+            ("Running", "Always", past, false, true, Some((KubeletIsGone, OVERDUE_FOR))),
+            ("Running", "Always", past, false, false, None),
+        ];
+        for row @ (phase, policy, due, is_lost, evicts, fault) in rows {
+            let started = if phase == "Pending" { "False" } else { "True" };
+            let pod = serde_json::from_value(json!({
+                "metadata": {"deletionTimestamp": due},
+                "spec": {"containers": [], "restartPolicy": policy},
+                "status": {"phase": phase, "conditions": [{"type": "PodReadyToStartContainers", "status": started}]},
+            }));
+            assert_eq!(
+                fault_of(
+                    &pod.unwrap(),
+                    is_lost,
+                    evicts,
+                    "2027-01-01T00:00:00Z".parse().unwrap()
+                ),
+                fault,
+                "{row:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_claim_that_no_container_uses_is_not_mounted() {

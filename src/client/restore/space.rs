@@ -1,4 +1,4 @@
-//! Checks that a restore has enough room, before anything is fenced.
+//! Checks that a restore has enough space, before anything is fenced.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -6,12 +6,15 @@ use bytes::Bytes;
 
 use super::{
     listed::{Listed, PlannedJournal},
+    overwritten::Folds,
     owner::nearest,
+    resume::noted_bytes,
+    staging::Staging,
 };
 use crate::{
-    client::{Client, ClientError, Floor},
+    client::{Client, ClientError, Floor, volume::format::is_volume},
     codec::ops::{Op, OpReader, Record},
-    domain::{JournalKind, JournalName, Offset, OffsetRange, WorkerRef},
+    domain::{JournalKind, JournalName, Offset, OffsetRange, TakenOver, WorkerRef},
     env::fs,
 };
 
@@ -24,9 +27,11 @@ const READ_BYTES: u64 = 64 << 20;
 /// Most files whose sizes are known; further ones are not counted.
 const FILES_MAX: usize = 1 << 20;
 
+/// What a volume needs beside its files: the last records of its journal.
+pub(super) const BUFFER_BYTES: u64 = 4 << 20;
 const MAKE_ROOM: &str = "make room, or choose a directory on a larger disk";
 
-/// A journal that needs room.
+/// A journal that needs space.
 #[derive(Debug, Clone)]
 pub(super) struct Needed {
     pub(super) name: JournalName,
@@ -54,7 +59,16 @@ impl Needed {
         planned.iter().map(needed).collect()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    /// The least of it that is on the disk at once. A volume can be replayed while it arrives.
+    pub(super) fn staged_bytes(&self) -> u64 {
+        self.bytes().min(if is_volume(&self.name) {
+            BUFFER_BYTES
+        } else {
+            u64::MAX
+        })
+    }
+
+    fn bytes(&self) -> u64 {
         self.end.0 - self.padding.to.since(self.padding.from)
     }
 }
@@ -70,25 +84,25 @@ pub(super) struct Need<'a> {
     pub(super) fetched: u64,
 }
 
-/// Refuses a restore below `directory` that cannot fit. The journals are needed whole, but for their padding. How much room their files
+/// Refuses a restore below `directory` that cannot fit. Journals other than a volume are needed whole, but for their padding. How much space their files
 /// take is only known from the operations, so those are read if it may matter.
 ///
 /// # Errors
-/// `LocalState` when there is not enough room; or as any call.
+/// `LocalState` when there is not enough space; or as any call.
 pub(super) async fn check(
     client: &Client,
     directory: &Path,
     needs: &[Need<'_>],
 ) -> Result<(), ClientError> {
     let there = nearest(directory);
-    let room = fs::available_bytes(&there).map_err(|e| ClientError::local("look at", &there, e))?;
-    let room = needs
+    let free = fs::available_bytes(&there).map_err(|e| ClientError::local("look at", &there, e))?;
+    let free = needs
         .iter()
-        .fold(room, |room, need| room.saturating_add(need.fetched));
+        .fold(free, |free, need| free.saturating_add(need.fetched));
     let (mut needed, mut ops) = (0, Vec::new());
     for need in needs {
         for journal in need.journals {
-            let bytes = journal.bytes();
+            let bytes = journal.staged_bytes();
             needed += bytes;
             match journal.kind {
                 JournalKind::Ops => ops.push((need.worker, journal)),
@@ -102,23 +116,35 @@ pub(super) async fn check(
         ..=READ_BYTES => written / RECORD_BYTES_MIN * BLOCK_BYTES,
         _ => written,
     };
-    if room >= needed.saturating_add(most) {
+    if free >= needed.saturating_add(most) {
         return Ok(());
     }
     for (worker, journal) in ops {
-        if room < needed {
+        if free < needed {
             break;
         }
         needed += files_bytes(client, worker, journal).await?;
     }
-    if room >= needed {
+    if free >= needed {
         return Ok(());
     }
-    Err(ClientError::unusable(
+    Err(refusal(directory, free, needed))
+}
+
+/// Whether the disk can hold the whole journals, and as many bytes of files.
+pub(super) fn fits_twice(staging: &Staging, taken: &TakenOver, folds: &Folds) -> bool {
+    let tails: u64 = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
+    let bytes = tails.saturating_sub(folds.values().map(|it| it.to.since(it.from)).sum());
+    let free = fs::available_bytes(&staging.files()).unwrap_or(u64::MAX);
+    free.saturating_add(noted_bytes(&staging.notes())) / 2 >= bytes + BUFFER_BYTES
+}
+
+pub(super) fn refusal(directory: &Path, free: u64, needed: u64) -> ClientError {
+    ClientError::unusable(
         directory,
-        format!("there is room for {room} bytes, and the restore needs at least {needed}"),
+        format!("there is room for {free} bytes, and the restore needs at least {needed}"),
         MAKE_ROOM,
-    ))
+    )
 }
 
 /// Whether this is the error of [`check`].
@@ -142,7 +168,7 @@ impl Size {
     }
 }
 
-/// How much room the files take that a journal makes.
+/// How much space the files take that a journal makes.
 async fn files_bytes(
     client: &Client,
     worker: &WorkerRef,

@@ -1,6 +1,15 @@
-//! The earlier files of a worker of `run`: finds them by their time, and makes them the newest again.
+//! The earlier files of a worker of `run`: names them, finds them, and makes them the newest again.
+
+mod bookmarks;
+mod changes;
+mod locate;
+#[cfg(sim)]
+mod simulated;
 
 use std::time::{Duration, UNIX_EPOCH};
+
+pub(crate) use changes::NameChange;
+pub(crate) use locate::{Located, POSITION, When};
 
 use super::{
     Client, ClientError, ErrorKind,
@@ -10,35 +19,12 @@ use super::{
 };
 use crate::{
     codec::wire::worker_to_pb,
-    domain::{BeginFold, JobName, Offset, Retention, SetKeepBytes, WorkerRef},
+    domain::{BeginFold, JobName, Retention, SetKeepBytes, WorkerRef, limits::POSITIONS_MAX},
     env::{rng, time},
     pb::{self, jobs_client::JobsClient, workers_client::WorkersClient},
 };
 
-/// A time that is no further in the future is taken for now: clocks differ.
-const SKEW_MS_MAX: u64 = 5_000;
 const POLL_EVERY: Duration = Duration::from_millis(100);
-
-/// A time, as it is asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum When {
-    /// In milliseconds since 1970.
-    At(u64),
-    /// By the servers' clocks, which date the changes.
-    Ago(Duration),
-}
-
-/// The files that a worker had at a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Located {
-    /// The time that was asked for.
-    pub(crate) asked_unix_ms: u64,
-    /// The time of their last change.
-    pub(crate) unix_ms: u64,
-    pub(super) offset: Offset,
-    /// The offset means these files only as long as the journal was cut this often.
-    pub(super) cuts: u64,
-}
 
 /// A time as `--at` takes it, with its milliseconds if it has any.
 pub(crate) fn exact_time(unix_ms: u64) -> String {
@@ -51,55 +37,30 @@ pub(crate) fn exact_time(unix_ms: u64) -> String {
 }
 
 impl Client {
-    /// Finds the files that a worker had at a time. `until_unix_ms` is the time of the backup that this client reads, if it does.
-    ///
-    /// # Errors
-    /// `Refused`, with the range that there is, if the time is out of reach; or as any call.
-    pub(crate) async fn locate(
+    /// For each position, a time by which it was reached.
+    pub(crate) async fn times_of(
         &self,
         worker: &WorkerRef,
-        when: When,
-        until_unix_ms: Option<u64>,
-    ) -> Result<Located, ClientError> {
-        let asked_unix_ms = match when {
-            When::At(unix_ms) => unix_ms,
-            When::Ago(ago) => {
-                let now = self.ask_for(worker, 0).await?.now_unix_ms;
-                now.saturating_sub(time::millis(ago))
-            }
-        };
-        let found = self.ask_for(worker, asked_unix_ms).await?;
-        let until = until_unix_ms.unwrap_or(found.now_unix_ms);
-        let refuse = |why| ClientError::Refused {
-            what: format!(
-                "find the files of worker {worker} at {}",
-                exact_time(asked_unix_ms)
-            ),
-            why,
-        };
-        let Some(from) = found.history.and_then(|history| history.reach_unix_ms) else {
-            return Err(refuse(
-                "it has no history by time. Only a worker of `dos-cluster run` has one, from its first change after all servers \
-                 were upgraded; others go back to a checkpoint (`dos-cluster checkpoint list`)"
-                    .into(),
-            ));
-        };
-        match found.unix_ms {
-            Some(unix_ms) if asked_unix_ms <= until.saturating_add(SKEW_MS_MAX) => Ok(Located {
-                asked_unix_ms,
-                unix_ms,
-                offset: Offset(found.offset),
-                cuts: found.cuts,
-            }),
-            _ => Err(refuse(format!(
-                "its history reaches from {} to {}",
-                exact_time(from),
-                exact_time(until)
-            ))),
+        positions: &[u64],
+    ) -> Result<Vec<u64>, ClientError> {
+        let mut times = Vec::new();
+        for some in positions.chunks(POSITIONS_MAX) {
+            let plan = self.plan(format!("read the history of worker {worker}"), true);
+            let request = pb::LocateTimesRequest {
+                worker: Some(worker_to_pb(worker)),
+                positions: some.into(),
+            };
+            times.extend(
+                unary!(self, plan, WorkersClient.locate_times(request))?
+                    .0
+                    .unix_ms,
+            );
         }
+        Ok(times)
     }
 
-    async fn ask_for(
+    /// What a worker had at a time, and all that it can go back to.
+    pub(crate) async fn ask_for(
         &self,
         worker: &WorkerRef,
         unix_ms: u64,
@@ -117,7 +78,7 @@ impl Client {
     pub(crate) async fn begin_rewind(
         &self,
         worker: &WorkerRef,
-        to: Located,
+        to: &Located,
         by: String,
     ) -> Result<u64, ClientError> {
         let (id, to_unix_ms) = (rng::u64(), to.unix_ms);
@@ -132,7 +93,7 @@ impl Client {
         Ok(id)
     }
 
-    /// Waits until a rewind is done, through elections. `on_bytes` is told how much is copied.
+    /// Waits until a rewind is done, through elections. `on_bytes` is told how much is copied. Also returns the `--at` that undoes it.
     ///
     /// # Errors
     /// `Refused` if the servers gave it up: then nothing has changed. Or as any call: then it goes on.
@@ -141,11 +102,14 @@ impl Client {
         worker: &WorkerRef,
         id: u64,
         on_bytes: impl Fn(u64),
-    ) -> Result<pb::Rewound, ClientError> {
+    ) -> Result<(pb::Rewound, When), ClientError> {
         let mut answered = time::Instant::now();
         loop {
-            let history = match self.ask_for(worker, 0).await {
-                Ok(found) => found.history.unwrap_or_default(),
+            let (history, timeline) = match self.ask_for(worker, 0).await {
+                Ok(found) => (
+                    found.history.unwrap_or_default(),
+                    found.timeline.unwrap_or_default(),
+                ),
                 Err(error)
                     if error.kind() != ErrorKind::Rejected
                         && answered.elapsed() < 3 * self.options().timeout =>
@@ -157,11 +121,16 @@ impl Client {
             };
             answered = time::Instant::now();
             if let Some(done) = history.rewound.filter(|done| done.id == id) {
-                return Ok(done);
+                let undo = timeline.bookmarks.into_iter().find(|it| it.id == id);
+                return Ok((
+                    done,
+                    undo.map_or(When::At(done.undo_unix_ms), |it| When::Bookmark(it.name)),
+                ));
             }
             let is_ours = |it: &pb::Folding| it.rewind.as_ref().is_some_and(|it| it.id == id);
             let Some(folding) = history.folding.filter(is_ours) else {
                 let why = match history.problem.as_str() {
+                    _ if timeline.refused_rewind == id => &timeline.refusal,
                     "" => "another rewind or a restore came in between",
                     problem => problem,
                 };

@@ -1,0 +1,111 @@
+//! `dos-cluster worker bookmark`.
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    cli::when,
+    client::history::{When, exact_time},
+    console::{Column, Context, Exit, Failure, fields, table},
+    domain::{WorkerRef, history::UNDO},
+    pb,
+};
+
+/// Name the files that a worker of `run` has now, and keep them until the name is removed
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  dos-cluster worker bookmark shop/db before-migration
+  dos-cluster worker rewind shop/db --at before-migration
+  dos-cluster worker bookmark shop/db --list
+  dos-cluster worker bookmark shop/db --rm before-migration
+
+A bookmark has exactly what is durable now, and every --at takes its name. It costs each server at most one copy of the files.
+
+Exit code 4 if the name is taken, the worker has 64 bookmarks, or the servers lack the space.")]
+pub(super) struct Bookmark {
+    /// The worker
+    #[arg(value_name = "JOB/WORKER")]
+    worker: WorkerRef,
+    /// The name: letters, digits, '.', '_' and '-'
+    #[arg(value_parser = when::bookmark, required_unless_present = "list")]
+    name: Option<String>,
+    /// Show the bookmarks
+    #[arg(long, conflicts_with_all = ["name", "rm"])]
+    list: bool,
+    /// Remove the bookmark
+    #[arg(long)]
+    rm: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Row {
+    pub(super) name: String,
+    at_unix_ms: u64,
+    /// As `--at` takes it.
+    position: String,
+    /// Whether a rewind has made it: then it lasts for the job's `--keep-for`.
+    undo: bool,
+}
+
+impl From<pb::Bookmark> for Row {
+    fn from(it: pb::Bookmark) -> Self {
+        Self {
+            name: it.name,
+            at_unix_ms: it.unix_ms,
+            position: When::Position(it.position).to_string(),
+            undo: it.is_undo,
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Listed {
+    bookmarks: Vec<Row>,
+}
+
+impl Bookmark {
+    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let (client, worker) = (context.client()?, &self.worker);
+        let (done, bookmark) = match &self.name {
+            Some(name) if self.rm => ("removed", client.remove_bookmark(worker, name).await?),
+            Some(name) if name.starts_with(UNDO) => {
+                return Err(Failure::usage(format!(
+                    "names that begin with {UNDO} are kept for rewinds; choose another"
+                )));
+            }
+            Some(name) => ("bookmark", client.add_bookmark(worker, name).await?),
+            None => {
+                let (timeline, _) = client
+                    .timeline(worker, &format!("list the bookmarks of worker {worker}"))
+                    .await?;
+                let columns: &[Column<Row>] = &[
+                    ("name", |it| it.name.clone()),
+                    ("as of", |it| exact_time(it.at_unix_ms)),
+                    ("kept", |it| {
+                        if it.undo {
+                            "for --keep-for"
+                        } else {
+                            "until it is removed"
+                        }
+                        .into()
+                    }),
+                ];
+                let listed = Listed {
+                    bookmarks: timeline.bookmarks.into_iter().map(Row::from).collect(),
+                };
+                context
+                    .output
+                    .show(&listed, |it| table(&it.bookmarks, columns))?;
+                return Ok(Exit::Done);
+            }
+        };
+        context.output.show(&Row::from(bookmark), |it| {
+            fields(&[
+                (done, it.name.clone()),
+                ("as of", exact_time(it.at_unix_ms)),
+            ])
+        })?;
+        Ok(Exit::Done)
+    }
+}

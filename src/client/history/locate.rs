@@ -1,0 +1,261 @@
+//! Finds the position that an `--at` means. A time only finds a position, and may find an earlier one than it asks for.
+
+use std::{fmt, time::Duration};
+
+use super::exact_time;
+use crate::{
+    client::{Client, ClientError, volume::format},
+    domain::{CheckpointId, Offset, RestorePoint, WorkerRef},
+    env::time,
+    pb::{self, Moment},
+};
+
+/// A time that is no further in the future is taken for now: clocks differ.
+const SKEW_MS_MAX: u64 = 5_000;
+/// How a position begins in `--at`.
+pub(crate) const POSITION: &str = "pos:";
+pub(super) const NO_HISTORY: &str = "it has no history by time. Only a worker of `dos-cluster run` has one, from its first change after all servers \
+     were upgraded; others go back to a checkpoint (`dos-cluster checkpoint list`)";
+pub(super) const NO_TIMELINE: &str = "bookmarks and positions need release 0.3.0 on all servers";
+
+/// An earlier state, as it is asked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum When {
+    /// In milliseconds since 1970.
+    At(u64),
+    /// By the servers' clocks, which date the changes.
+    Ago(Duration),
+    Bookmark(String),
+    Position(u64),
+    Checkpoint(CheckpointId),
+}
+
+impl fmt::Display for When {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::At(unix_ms) => f.write_str(&exact_time(*unix_ms)),
+            Self::Ago(ago) => write!(f, "{} ago", humantime::format_duration(*ago)),
+            Self::Bookmark(name) => f.write_str(name),
+            Self::Position(position) => write!(f, "{POSITION}{position}"),
+            Self::Checkpoint(id) => write!(f, "checkpoint {id}"),
+        }
+    }
+}
+
+/// The files that an `--at` means.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Located {
+    /// What was asked for, in a form that means the same later.
+    pub(crate) asked: When,
+    /// The time of their last change.
+    pub(crate) unix_ms: u64,
+    /// Set if the worker may have had later files at the time that was asked for: why, and the nearest states.
+    pub(crate) inexact: Option<String>,
+    pub(in crate::client) offset: Offset,
+    /// The offset means these files only as long as the journal was cut this often.
+    pub(in crate::client) cuts: u64,
+}
+
+impl Located {
+    /// What somebody must be told who gets a copy of these files.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.inexact
+            .as_ref()
+            .map(|why| format!("warning: the copy is earlier than {}: {why}", self.asked))
+    }
+}
+
+impl Client {
+    async fn position_of(
+        &self,
+        worker: &WorkerRef,
+        id: CheckpointId,
+    ) -> Result<Option<u64>, ClientError> {
+        let checkpoint = self
+            .checkpoint_now(worker, RestorePoint::Checkpoint(id))
+            .await?;
+        let mut offsets = checkpoint.into_iter().flat_map(|it| it.offsets);
+        Ok(offsets
+            .find(|it| it.journal == format::JOURNAL)
+            .map(|it| it.offset))
+    }
+
+    /// Finds earlier files of a worker. `until_unix_ms` is the time of the backup that this client reads, if it does.
+    ///
+    /// # Errors
+    /// `Refused`, with what there is, if they are not kept; or as any call.
+    pub(crate) async fn locate(
+        &self,
+        worker: &WorkerRef,
+        when: &When,
+        until_unix_ms: Option<u64>,
+    ) -> Result<Located, ClientError> {
+        let refuse = |why| ClientError::Refused {
+            what: format!("find the files of worker {worker} at {when}"),
+            why,
+        };
+        let mut found = self
+            .ask_for(
+                worker,
+                if let When::At(unix_ms) = when {
+                    *unix_ms
+                } else {
+                    0
+                },
+            )
+            .await?;
+        if found
+            .history
+            .as_ref()
+            .is_none_or(|it| it.reach_unix_ms.is_none())
+        {
+            return Err(refuse(NO_HISTORY.into()));
+        }
+        let position = match when {
+            When::At(unix_ms) => return by_time(&found, *unix_ms, until_unix_ms).map_err(refuse),
+            When::Ago(_) if found.clocks_differ_ms > 0 => {
+                return Err(refuse("the servers' clocks disagree, as `dos-cluster status` shows; give a time of day, or a bookmark".into()));
+            }
+            When::Ago(ago) => {
+                let unix_ms = found.now_unix_ms.saturating_sub(time::millis(*ago));
+                found = self.ask_for(worker, unix_ms).await?;
+                return by_time(&found, unix_ms, until_unix_ms).map_err(refuse);
+            }
+            _ if found.timeline.is_none() => return Err(refuse(NO_TIMELINE.into())),
+            When::Position(position) => Ok(*position),
+            When::Bookmark(name) => {
+                let bookmark = found
+                    .timeline
+                    .iter()
+                    .flat_map(|it| &it.bookmarks)
+                    .find(|it| it.name == *name);
+                bookmark.map(|it| it.position).ok_or("it has no such bookmark (`dos-cluster worker bookmark --list`), and that is no time")
+            }
+            When::Checkpoint(id) => self
+                .position_of(worker, *id)
+                .await?
+                .ok_or("that checkpoint does not cover its files"),
+        };
+        let position = position.map_err(|why| refuse(why.into()))?;
+        let gone = || {
+            refuse(
+                "that position is not kept; `dos-cluster worker show` lists the earlier states"
+                    .into(),
+            )
+        };
+        let offset = found.offset_of(position).ok_or_else(gone)?;
+        let unix_ms = match found.moments().find(|it| it.position == position) {
+            Some(moment) => moment.unix_ms,
+            None => self.times_of(worker, &[position]).await?.pop().unwrap_or(0),
+        };
+        Ok(Located {
+            asked: when.clone(),
+            unix_ms,
+            inexact: None,
+            offset,
+            cuts: found.cuts,
+        })
+    }
+}
+
+impl pb::LocateResponse {
+    /// Those of its bookmarks and whole states.
+    fn moments(&self) -> impl Iterator<Item = Moment> {
+        let all = self.timeline.iter().flat_map(|it| {
+            let bookmarks = it.bookmarks.iter().map(|it| (it.position, it.unix_ms));
+            bookmarks.chain(it.states.iter().map(|it| (it.position, it.unix_ms)))
+        });
+        all.map(|(position, unix_ms)| Moment { position, unix_ms })
+    }
+
+    /// The offset by which the files at a position are read, if they are kept.
+    fn offset_of(&self, position: u64) -> Option<Offset> {
+        if self
+            .spans
+            .iter()
+            .any(|it| (it.from..=it.to).contains(&position))
+        {
+            return Some(Offset(position));
+        }
+        let state = self
+            .timeline
+            .as_ref()?
+            .states
+            .iter()
+            .find(|it| it.position == position)?;
+        Some(Offset(state.own_from))
+    }
+}
+
+/// The newest state that is not later than the time `asked`, which the server has answered for.
+fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result<Located, String> {
+    let until = until.unwrap_or(found.now_unix_ms);
+    let exact = found.unix_ms.map(|unix_ms| {
+        (
+            Moment {
+                position: found.offset,
+                unix_ms,
+            },
+            Offset(found.offset),
+        )
+    });
+    let before = exact.or_else(|| {
+        let before = found
+            .moments()
+            .filter(|it| it.unix_ms <= asked)
+            .max_by_key(|it| (it.position, it.unix_ms))?;
+        Some((before, found.offset_of(before.position)?))
+    });
+    let Some((before, offset)) =
+        before.filter(|(it, _)| it.unix_ms == asked || asked <= until.saturating_add(SKEW_MS_MAX))
+    else {
+        let from = found
+            .history
+            .as_ref()
+            .and_then(|it| it.thinned_from_unix_ms.or(it.reach_unix_ms));
+        let clocks = if found.is_doubtful {
+            ", by clocks that disagreed"
+        } else {
+            ""
+        };
+        return Err(format!(
+            "its history reaches from {} to {}{clocks}",
+            exact_time(from.unwrap_or(0)),
+            exact_time(until)
+        ));
+    };
+    let why = match exact {
+        Some(_) => found.is_doubtful.then_some(
+            "the servers' clocks disagreed then, so the state at that time is not known",
+        ),
+        None => (before.unix_ms != asked).then_some("the history of that time is thinned"),
+    };
+    let inexact = why.map(|why| {
+        let later = found
+            .moments()
+            .chain(found.next)
+            .filter(|it| it.position > before.position && it.unix_ms > asked);
+        let named = |it: Moment| {
+            format!(
+                "{} ({})",
+                When::Position(it.position),
+                exact_time(it.unix_ms)
+            )
+        };
+        let after = later
+            .min_by_key(|it| it.position)
+            .map(|it| format!(", and after it {}", named(it)));
+        format!(
+            "{why}; the nearest state before it is {}{}",
+            named(before),
+            after.unwrap_or_default()
+        )
+    });
+    Ok(Located {
+        asked: When::At(asked),
+        unix_ms: before.unix_ms,
+        inexact,
+        offset,
+        cuts: found.cuts,
+    })
+}

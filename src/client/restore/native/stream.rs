@@ -1,0 +1,94 @@
+//! Replays a volume while its journal arrives, for a disk that cannot hold both. Such a restore reads from one member at a time, and
+//! begins anew after an interruption.
+
+use std::io;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::{
+    client::{
+        Client, ClientError,
+        local_journal::{ReadAt, Segments},
+        restore::staging::{Staging, around},
+    },
+    domain::{JournalRef, Offset, OffsetRange},
+    env::sync::Mutex,
+};
+
+/// Most answers of a read that wait for the replay.
+const PIECES_MAX: usize = 8;
+
+type Piece = (Offset, Bytes);
+
+/// A journal that can be read once, from front to back.
+pub(super) struct Arriving(Mutex<(mpsc::Receiver<Piece>, Piece)>);
+
+impl ReadAt for Arriving {
+    fn fill(&self, mut buffer: &mut [u8], mut at: u64) -> io::Result<()> {
+        let (pieces, piece) = &mut *self.0.lock();
+        while !buffer.is_empty() {
+            let within = at
+                .checked_sub(piece.0.0)
+                .ok_or(io::ErrorKind::NotSeekable)?;
+            match usize::try_from(within)
+                .ok()
+                .and_then(|it| piece.1.get(it..))
+            {
+                None | Some([]) => {
+                    *piece = pieces.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)?
+                }
+                Some(data) => at += io::Write::write(&mut buffer, data)? as u64,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The journal of a volume in the cluster.
+pub(super) struct Source<'a> {
+    pub(super) client: &'a Client,
+    pub(super) journal: JournalRef,
+    pub(super) padding: OffsetRange,
+    pub(super) tail: Offset,
+}
+
+impl Source<'_> {
+    /// Its bytes, which arrive while the future is awaited.
+    pub(super) fn stream(&self) -> (Arriving, impl Future<Output = Result<(), ClientError>>) {
+        let (sender, pieces) = mpsc::channel(PIECES_MAX);
+        let feed = async move {
+            for part in around(self.padding, self.tail) {
+                let mut read = self
+                    .client
+                    .read_with_base(&self.journal, self.padding.to, (part.from, part.to))
+                    .await?;
+                while let Some(piece) = read.next().await? {
+                    if sender.send(piece).await.is_err() {
+                        return Ok(()); // the replay says why it has ended
+                    }
+                }
+            }
+            Ok(())
+        };
+        (Arriving(Mutex::new((pieces, Piece::default()))), feed)
+    }
+
+    /// Fetches its last records, with which the local journal begins.
+    pub(super) async fn fetch_end(
+        &self,
+        staging: &Staging,
+        from: Offset,
+    ) -> Result<(), ClientError> {
+        let failed = |e| ClientError::local("write", staging.journal(&self.journal.journal), e);
+        let file = Segments::open(&staging.journals(), &self.journal.journal).map_err(failed)?;
+        let mut read = self
+            .client
+            .read_with_base(&self.journal, self.padding.to, (from, self.tail))
+            .await?;
+        while let Some((at, data)) = read.next().await? {
+            file.write_all_at(&data, at).map_err(failed)?;
+        }
+        Ok(())
+    }
+}

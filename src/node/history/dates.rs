@@ -1,0 +1,37 @@
+//! Keeps the times in histories honest while this member leads. Without a majority of clocks, changes get the later of two times. So
+//! they are noted as doubtful, and once the clocks agree again, no date stays in the future.
+
+use super::{Keeper, ROUND_EVERY};
+use crate::pb::change_timeline::Change;
+
+pub(super) async fn run(keeper: Keeper) {
+    let mut agreed_at = None;
+    while keeper.rest(ROUND_EVERY).await {
+        let Some((now, differ_ms)) = keeper.group().date() else {
+            continue;
+        };
+        if differ_ms == 0 {
+            agreed_at = Some(now);
+        }
+        if !keeper.leads() {
+            continue;
+        }
+        let due = keeper.find(|state, journal, history| {
+            let last = history.marks.last().filter(|_| state.has_bookmarks())?;
+            if differ_ms == 0 {
+                return last
+                    .is_after(now)
+                    .then_some((journal.id, Change::Redate(now)));
+            }
+            let known = history
+                .marks
+                .at(agreed_at.unwrap_or(now - differ_ms))
+                .map_or(0, |it| it.offset.0);
+            let noted = history.timeline.doubts.last().map_or(0, |it| it.to);
+            (known.max(noted) < journal.tail.0).then_some((journal.id, Change::DoubtFrom(known)))
+        });
+        for (journal, change) in due.await {
+            keeper.try_change(journal, change).await;
+        }
+    }
+}
