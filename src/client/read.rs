@@ -307,10 +307,8 @@ impl JournalReader {
             (Some(begun), Some(now)) => begun.goes_on(now, self.range.from.0),
             _ => false,
         };
-        let cluster = self.client.choice().cluster();
-        let has_moved = self.cluster.is_some() && self.cluster != cluster;
         match &self.header {
-            Some(begun) if has_moved || !is_the_same(begun) => {
+            Some(begun) if self.has_moved() || !is_the_same(begun) => {
                 return Err(ClientError::JournalCut {
                     journal: self.range.journal.clone(),
                 });
@@ -318,7 +316,7 @@ impl JournalReader {
             Some(_) => {}
             None => {
                 // From now on the read has a fixed range, so that any node that has applied enough can continue it.
-                self.cluster = cluster;
+                self.cluster = self.client.choice().cluster();
                 self.range.to = Some(read.to);
                 let stat = read.header.stat.as_ref();
                 let own_from = stat.map_or(Offset::ZERO, pb::JournalStat::own_from);
@@ -355,7 +353,17 @@ impl JournalReader {
         Ok(())
     }
 
+    fn has_moved(&self) -> bool {
+        self.cluster.is_some() && self.cluster != self.client.choice().cluster()
+    }
+
     fn give_up(&mut self) -> ClientError {
+        // A restored cluster may not even have the range.
+        if self.has_moved() {
+            return ClientError::JournalCut {
+                journal: self.range.journal.clone(),
+            };
+        }
         let what = format!(
             "read journal {} from {}",
             self.range.journal, self.range.from

@@ -77,6 +77,7 @@ impl Standby<'_> {
         let (standing, _reporting) = (candidate.standing.clone(), self.start_reports(candidate));
         self.host.status.tell(Event::Ready("standing by"));
         loop {
+            let cluster = self.host.client.cluster_id();
             let round = async {
                 copy.reconsider();
                 self.host.refresh(copy).await?;
@@ -99,6 +100,10 @@ impl Standby<'_> {
                         self.host.note(format!("waiting for the cluster: {error}"));
                     }
                     time::sleep(AFTER_ERROR).await;
+                }
+                // What was asked of one cluster may make no sense to the restored one. The next round examines the copy anew.
+                Err(error) if self.host.client.cluster_id() != cluster => {
+                    tracing::debug!(%error, "another cluster has answered")
                 }
                 Err(error) => return Err(error),
             }

@@ -34,6 +34,9 @@ use crate::pb;
 
 /// The journal of a worker of `run`.
 pub(crate) const VOLUME_JOURNAL: &str = "dos-run.store";
+/// Two files of a volume: its table of names, and the one that is written last when it is created.
+pub(crate) const NAMES_FILE: &str = "names";
+pub(crate) const FORMAT_FILE: &str = "format";
 
 /// A base that a fold has replaced, with the records that followed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -108,3 +108,23 @@ fn next_limit(limit: Option<u32>, rate: u32, is_queued: bool) -> Option<u32> {
     };
     (next < RATE_MAX).then_some(next)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_slow_line_with_a_queue_gets_a_limit_which_grows_until_it_is_lifted() {
+        for (limit, rate, is_queued, next) in [
+            (None, 120_000, false, None),
+            (None, 100_000_000, true, None),
+            (None, 100, true, None),
+            (None, 120_000, true, Some(90_000)),
+            (Some(80_000), 80_000, false, Some(90_000)),
+            (Some(80_000), 10_000, false, Some(80_000)),
+            (Some(4_000_000), 4_000_000, false, None),
+        ] {
+            assert_eq!(next_limit(limit, rate, is_queued), next, "{limit:?} {rate}");
+        }
+    }
+}

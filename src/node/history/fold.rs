@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::FuturesOrdered};
 
-use super::{Keeper, ROUND_EVERY, source::Stop};
+use super::{Keeper, ROUND_EVERY, rewind::Creation, source::Stop};
 use crate::{
     codec::ops::fold::{Bounds, Compactor, Progress},
     domain::{Journal, JournalId, Offset, Rejected, history::Pending, limits::PADDING_BYTES_MIN},
@@ -135,7 +135,7 @@ impl Fold {
                 .map_err(End::Failed)?;
         }
         let mut compactor = Compactor::new(self.view.padding(), self.pending.at, Bounds::DEFAULT);
-        let mut failed_reads = 0;
+        let (mut failed_reads, mut creation) = (0, Creation::default());
         let own_from = loop {
             self.stored()?;
             let step_began = Instant::now();
@@ -146,7 +146,12 @@ impl Fold {
                 .await;
             match progress {
                 Ok(Progress::Scanned) => {}
-                Ok(Progress::Records(records)) => self.send(records).await?,
+                Ok(Progress::Records(records)) => {
+                    if self.pending.rewind.is_some() {
+                        creation.note(records.clone());
+                    }
+                    self.send(records).await?;
+                }
                 Ok(Progress::Done(at)) => break at,
                 Err(Stop::Changed) => return Err(End::Left),
                 Err(Stop::Unreadable(_)) if failed_reads < READS_MAX => {
@@ -164,6 +169,7 @@ impl Fold {
                 .await;
         };
         if self.pending.rewind.is_some() {
+            creation.check().map_err(End::Failed)?;
             self.keeper
                 .check_restart(self.view.id, self.end)
                 .await

@@ -1,8 +1,14 @@
 //! Refuses a rewind whose failure can be foreseen. The program is stopped only when the rewind is finished.
 
+use bytes::Bytes;
+
 use super::{Keeper, ROUND_EVERY, space};
 use crate::{
-    domain::{ByteSize, JournalId, Offset},
+    codec::ops::{OpReader, Record},
+    domain::{
+        ByteSize, JournalId, Offset,
+        history::{FORMAT_FILE, NAMES_FILE},
+    },
     env::time::{self, Duration, Instant},
 };
 
@@ -10,6 +16,32 @@ use crate::{
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 /// What a host needs beside the files.
 const BUFFER_BYTES: u64 = 8 << 20;
+
+/// Finds out from its base whether a volume was still being imported: then it has names, but no format yet.
+#[derive(Debug, Default)]
+pub(super) struct Creation {
+    has_names: bool,
+    has_format: bool,
+}
+
+impl Creation {
+    /// Takes some whole records.
+    pub(super) fn note(&mut self, records: Bytes) {
+        let mut reader = OpReader::new(0);
+        reader.push(records);
+        while let Ok(Some(Record::Op { record, .. })) = reader.next_record() {
+            self.has_names |= record.op.path() == NAMES_FILE;
+            self.has_format |= record.op.path() == FORMAT_FILE;
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        match self.has_names && !self.has_format {
+            true => Err("its import was not finished then; choose a later state".into()),
+            false => Ok(()),
+        }
+    }
+}
 
 impl Keeper {
     /// Whether the servers have space for the files at an offset, and for the rewind that would undo this one.

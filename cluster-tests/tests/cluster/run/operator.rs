@@ -95,10 +95,10 @@ impl Shop {
     async fn offered(&mut self) -> (String, String) {
         self.serving()
             .await
-            .sh("cd /srv/shop; mv orders old; mv old orders; sync .")
+            .sh("cd /srv/shop; touch .draft; rm .draft; sync .")
             .await;
         let changes = self.hosts[0]
-            .sh("$BIN worker changes shop/db old -o json | jq -r .changes[].before")
+            .sh("$BIN worker changes shop/db .draft -o json | jq -r .changes[].before")
             .await;
         let mut all: Vec<_> = changes.lines().map(str::to_owned).collect();
         all.extend(self.bookmarks.iter().map(|it| it.0.clone()));

@@ -106,6 +106,10 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     );
     assert_eq!(b.sh(&fork).await, "old\nnew\n");
 
+    b.sh("mkdir /srv/two; touch /srv/two/a /srv/two/b; $BIN run --job shop --worker two --dir /srv/two --import -- true").await;
+    let half = "$BIN worker rewind shop/two --yes --at $($BIN worker changes shop/two -o json | jq -r .changes[1].before)";
+    b.fails(half, 4, &["import was not finished"]).await;
+
     phase("another kind of worker has copies, but no times");
     let other = "$BIN restore --job shop --worker log --copy --to";
     let copied = format!(

@@ -109,3 +109,26 @@ async fn servers_that_do_not_answer_get_few_new_connections() {
     drop(holder);
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn between_slow_servers_neither_an_append_nor_a_fold_starves_a_lease() {
+    let Some((mut cluster, [a, b, _])) = super::clients::three_hosts().await else {
+        return;
+    };
+    cluster.allow("slow");
+    b.sh(&format!("$RUN -- sh -c '{}'", site::noise("f", 1, 1)))
+        .await;
+    let mut beside = a.start("$BIN run --job shop --worker beside --dir /srv/beside --standby --lease 5s -- sh -c 'echo started; cat'");
+    beside.says("started").await;
+    // The members share this line, so each follower gets 1 Mbit/s.
+    site::network("ip", "link set lo mtu 1500");
+    site::network(
+        "tc",
+        "qdisc add dev lo root tbf rate 2mbit burst 16kb limit 4mb",
+    );
+    b.sh("head -c 1M /dev/urandom | $BIN journal append logs/w/log; $BIN worker rewind shop/db --at now --yes").await;
+    assert!(!beside.said().contains("frozen"));
+    site::network("tc", "qdisc del dev lo root");
+    drop(beside);
+    cluster.finish().await;
+}

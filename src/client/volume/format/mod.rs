@@ -41,7 +41,7 @@ pub(crate) const RUN_DIR: &str = ".dos";
 /// The volume in that.
 pub(crate) const VOLUME_DIR: &str = "store";
 pub(crate) const DATA_DIR: &str = "data";
-pub(crate) const FORMAT_FILE: &str = "format";
+pub(crate) const FORMAT_FILE: &str = crate::domain::history::FORMAT_FILE;
 /// The first line of that file.
 pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
 /// The inode of the top directory.

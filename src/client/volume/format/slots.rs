@@ -124,7 +124,7 @@ impl Name {
 }
 
 impl Slot for Name {
-    const FILE: &str = "names";
+    const FILE: &str = crate::domain::history::NAMES_FILE;
     const BYTES: usize = 512;
 
     fn decode(mut body: &[u8]) -> Option<Self> {
