@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{
     domain::{
-        Addresses, Append, AppendBatch, BeginFold, ChangeLease, ChangeLeases, Checkpoint,
-        CheckpointId, ClusterVersion, Command, CommitCheckpoint, Endpoint, Epoch, Expire,
-        FencingToken, FoldJournal, GroupId, JobId, JobRecord, Journal, JournalId, JournalKind,
-        JournalRef, Member, NodeId, Offset, OpenJournal, OpenWorker, PruneJournal, RaiseVersion,
-        RecordBackup, RemoveWorker, ReportCopy, RestorePoint, Retention, RevokeCertificate,
-        SetEndpoint, SetKeepBytes, SetRetention, State, Takeover, TakeoverInfo, TendHistory,
-        Truncate, Worker, WorkerId, WorkerRef, Writer,
+        Addresses, Append, AppendBatch, BeginFold, ChangeLease, ChangeLeases, ChangeTimeline,
+        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, Endpoint, Epoch,
+        Expire, FencingToken, FoldJournal, GroupId, JobId, JobRecord, Journal, JournalId,
+        JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal, OpenWorker, PruneJournal,
+        RaiseVersion, RecordBackup, RemoveWorker, ReportCopy, RestorePoint, Retention,
+        RevokeCertificate, SetEndpoint, SetKeepBytes, SetRetention, State, Takeover, TakeoverInfo,
+        TendHistory, Truncate, Worker, WorkerId, WorkerRef, Writer,
         history::{self, Generation, History, Mark, Marks, Pending},
         journal::Fold,
         lease::Runner,
@@ -100,6 +100,46 @@ fn tend(step: Step) -> Command {
         at_unix_ms: 6,
         step,
     })
+}
+
+fn bookmark() -> pb::Bookmark {
+    pb::Bookmark {
+        name: "b".into(),
+        id: 2,
+        position: 3,
+        unix_ms: 4,
+        is_undo: true,
+    }
+}
+
+fn with_timeline(history: History) -> History {
+    let timeline = pb::Timeline {
+        bookmarks: vec![bookmark()],
+        states: vec![pb::WholeState {
+            position: 1,
+            unix_ms: 2,
+            base: 3,
+            bytes: 4,
+            own_from: 5,
+            folds: 6,
+        }],
+        making: Some(pb::Moment {
+            position: 1,
+            unix_ms: 2,
+        }),
+        doubts: vec![pb::Span { from: 1, to: 2 }],
+        first_unix_ms: 5,
+        hosts: vec![pb::HostSpace {
+            host: "h".into(),
+            free_bytes: 2,
+        }],
+        refused_rewind: 7,
+        refusal: "r".into(),
+    };
+    History {
+        timeline,
+        ..history
+    }
 }
 
 fn history(fold: Option<Fold>) -> History {
@@ -364,6 +404,14 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "change-timeline",
+            Command::ChangeTimeline(ChangeTimeline {
+                worker: worker(),
+                at_unix_ms: 6,
+                change: pb::change_timeline::Change::AddBookmark(bookmark()),
+            }),
+        ),
+        (
             "report-copy",
             Command::ReportCopy(ReportCopy {
                 worker: worker(),
@@ -553,6 +601,10 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         ("key-segment", key(Key::Segment(0xfeed))),
         ("job-bounded", value::encode_bounded_job(&job, Some(1000))),
         ("history", of_history(0)),
+        (
+            "history-timeline",
+            value::history::encode(journal.id, &with_timeline(history(folded.fold)), 0).unwrap(),
+        ),
         ("history-mark", of_history(1)),
         (
             "key-history-mark",

@@ -184,6 +184,11 @@ async fn await_restart(
     revision: u64,
 ) -> Result<(), Failure> {
     let _progress = Progress::spinner("restarting the program");
+    // It only spares the wait for a holder that is long gone.
+    let now = client
+        .ask_for(worker, 0)
+        .await
+        .map_or(0, |it| it.now_unix_ms.saturating_sub(it.clocks_differ_ms));
     let (mut renewed, mut serves_since) = ((revision, Instant::now()), None);
     loop {
         time::sleep(POLL_EVERY).await;
@@ -211,10 +216,10 @@ async fn await_restart(
         if lease.revision != renewed.0 {
             renewed = (lease.revision, Instant::now());
         }
-        let is_held = lease
-            .holder
-            .as_ref()
-            .is_some_and(|it| time::millis(renewed.1.elapsed()) <= it.lease_ms);
+        let is_held = lease.holder.as_ref().is_some_and(|it| {
+            time::millis(renewed.1.elapsed()) <= it.lease_ms
+                && it.seen_unix_ms.saturating_add(it.lease_ms) >= now
+        });
         if !is_held && lease.standbys.is_empty() {
             // A program may also do its work, and exit.
             let last = lease

@@ -2,10 +2,16 @@
 //! they are noted as doubtful, and once the clocks agree again, no date stays in the future.
 
 use super::{Keeper, ROUND_EVERY};
-use crate::pb::change_timeline::Change;
+use crate::{
+    env::time::{Duration, Instant},
+    pb::change_timeline::Change,
+};
+
+/// A single server may start before its time service has set the clock. History that it dated back would expire afterwards.
+const TRUSTED_ALONE_AFTER: Duration = Duration::from_hours(1);
 
 pub(super) async fn run(keeper: Keeper) {
-    let mut agreed_at = None;
+    let (began, mut agreed_at) = (Instant::now(), None);
     while keeper.rest(ROUND_EVERY).await {
         let Some((now, differ_ms)) = keeper.group().date() else {
             continue;
@@ -19,8 +25,9 @@ pub(super) async fn run(keeper: Keeper) {
         let due = keeper.find(|state, journal, history| {
             let last = history.marks.last().filter(|_| state.has_bookmarks())?;
             if differ_ms == 0 {
-                return last
-                    .is_after(now)
+                let is_trusted =
+                    state.members().nth(1).is_some() || began.elapsed() >= TRUSTED_ALONE_AFTER;
+                return (is_trusted && last.is_after(now))
                     .then_some((journal.id, Change::Redate(now)));
             }
             let known = history
