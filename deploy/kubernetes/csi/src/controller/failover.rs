@@ -506,10 +506,10 @@ mod tests {
             }));
             assert_eq!(
                 fault_of(
-                    &pod.unwrap(),
+                    &pod.expect("a pod"),
                     is_lost,
                     evicts,
-                    "2027-01-01T00:00:00Z".parse().unwrap()
+                    "2027-01-01T00:00:00Z".parse().expect("a time")
                 ),
                 fault,
                 "{row:?}"
