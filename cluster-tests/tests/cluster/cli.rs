@@ -8,7 +8,7 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 16] = [
+const NO_JSON: [(&str, &str); 18] = [
     ("run", "its output is the program's"),
     ("export", "needs FUSE: see run/file_system.rs"),
     ("serve", "a node: it prints nothing"),
@@ -23,6 +23,8 @@ const NO_JSON: [(&str, &str); 16] = [
     ("backup list", "needs S3: see backup/s3.rs"),
     ("backup prune", "needs S3: see backup/s3.rs"),
     ("man-pages", "files for a package"),
+    ("worker bookmark", "needs a mount: see run/rewinds.rs"),
+    ("worker changes", "needs a mount: see run/rewinds.rs"),
     ("worker rewind", "needs a mount: see run/rewinds.rs"),
     ("worker switchover", "needs mounts: see run/clients.rs"),
     ("journal read", "the bytes of a journal"),

@@ -179,6 +179,8 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
     a.sh("cd /srv/shop; echo two > orders; sync orders; $BIN worker bookmark shop/db safe; echo three > orders; sync orders").await;
     a.fails("$BIN worker bookmark shop/db safe", 4, &["taken"])
         .await;
+    a.sh("$BIN worker bookmark shop/db --list -o json | jq -e '[.bookmarks[].name] == [\"safe\"]'")
+        .await;
     let three = next_second().await;
     a.sh(&format!(
         "$BIN job set shop --keep-bytes 20MiB; {}",
