@@ -103,7 +103,7 @@ async fn a_stale_copy_gives_its_space_to_the_restore() {
     };
     a.sh("$RUN -- sh -c 'head -c 40M /dev/urandom > /srv/shop/f'")
         .await;
-    b.add_disk(140).await;
+    b.add_disk(80).await;
     drop(b.hold("--lease 2s", "", "").await);
     b.sh(&format!(
         "umount -l /srv/shop; sed -i 's/^in-use .*/in-use earlier/' {STORE}/.dos-worker"
