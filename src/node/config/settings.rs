@@ -90,7 +90,7 @@ settings! {
     /// Address of health and metrics to give to others, if it differs from --http-listen
     ADVERTISE_HTTP = "advertise_http" "HOST:PORT" => http_advertise: Option<String> = unset,
         "HOST:PORT that others can dial, such as n1.example.org:7422", |text| value::dialable(text).map(Some);
-    /// Compactor with this node's tls.crt, tls.key and ca.crt, which are read again when they change; without it there is no TLS
+    /// Folder with this node's tls.crt, tls.key and ca.crt, which are read again when they change; without it there is no TLS
     CERTS = "certs" "DIR" => certs: Option<PathBuf> = unset,
         "a path, such as /etc/dos-cluster/certs", |text| value::path(text).map(Some);
     /// For a running cluster that changes over to --certs: `accept` TLS beside plaintext, then also `dial` it, then `require` it
