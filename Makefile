@@ -107,10 +107,10 @@ test: story-programs
 
 # The cheap checks come first.
 test-long: python
-	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster kubernetes-test jepsen-short
+	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test kubernetes-test jepsen-short
 
 test-release: python
-	@$(RUNNER) parts features $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test
+	@$(RUNNER) parts features $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -129,17 +129,18 @@ doc: packages
 
 lint-shell:
 	@.ci/packages shellcheck=shellcheck
-	shellcheck --severity=warning $$(grep -rlE '^#!/bin/(ba)?sh' .ci cluster-tests deploy --exclude='*.rs' --exclude-dir=target)
+	shellcheck --severity=warning $$(grep -rlE '^#!/bin/(ba)?sh' .ci cluster-tests deploy src --exclude='*.rs' --exclude-dir=target)
 
 lint-c: packages
 	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src jepsen-style -name '*.c')
 
-PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/python
+PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/python
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
 	$(PYTHON)/bin/ruff check --no-cache $(PYTHON_SOURCES)
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
+	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
 	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
 		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \
@@ -218,6 +219,18 @@ csi: csi-program runner
 
 csi-program: packages
 	cargo build --locked --package dos-csi --bins --tests
+
+# `init --ssh` and `deploy` on machines with a real systemd and sshd, as root.
+machines-test: build
+	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster first_weeks
+
+MACHINES_STORIES = obstacles upgrades deploys
+machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
+machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
+machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB)
+	@.ci/packages dpkg-shlibdeps=dpkg-dev
+	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/debug/dos-cluster $(DOS_TEST_PACKAGE) --fast
+	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster $(MACHINES_STORIES)
 
 # On three real nodes, as root: the manual's installation, and one round of each fault under SQLite and PostgreSQL.
 KUBERNETES_PROGRAM = $(CARGO_TARGET_DIR)/debug/dos-cluster

@@ -6,11 +6,12 @@ use clap::{CommandFactory, FromArgMatches};
 use super::Cli;
 
 const GROUPS: [(&str, &[&str]); 4] = [
-    ("Start", &["demo", "dev"]),
+    ("Start", &["demo", "dev", "init", "deploy"]),
     (
         "Use",
         &[
             "run",
+            "exec",
             "worker",
             "restore",
             "export",
@@ -25,8 +26,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
     (
         "Operate",
         &[
-            "serve", "init", "join", "status", "member", "leader", "certs", "backup", "recover",
-            "bench",
+            "serve", "join", "status", "member", "leader", "certs", "backup", "recover", "bench",
         ],
     ),
     ("Reference", &["completions", "man-pages"]),

@@ -1,35 +1,55 @@
 //! `dos-cluster init`: forms a cluster, once.
 
+use std::path::Path;
+
 use clap::Args;
 use serde::Serialize;
 
-use super::member::MemberRow;
-use crate::console::{Context, Exit, Failure, Progress, fields};
+use super::{member::MemberRow, ssh};
+use crate::{
+    console::{Context, Exit, Failure, Progress, fields},
+    pb,
+};
 
-/// Form a cluster from waiting servers
-///
-/// This is done once, from any machine.
+/// Form a cluster from empty machines, or from waiting servers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
+  dos-cluster init --ssh root@n1,root@n2,root@n3
+  dos-cluster init --ssh root@n1,root@n2,root@n3 --upgrade
   dos-cluster init --nodes n1:7420,n2:7420,n3:7420
   dos-cluster --endpoints n1:7420,n2:7420,n3:7420 init
 
-Clusters usually have three or five nodes: three survive the loss of one node, five the loss of two.")]
+Clusters usually have three or five nodes: three survive the loss of one node, five the loss of two.
+
+With --ssh, all machines are checked first. Then each gets this program, a user, a certificate, settings and a systemd unit. The CA's key
+stays in --ca-dir, beside the file `env` with the variables that other commands need. The command can be repeated, and then continues. It
+overwrites no data, no other cluster and no edited setting.")]
 pub(super) struct Init {
     /// Client addresses of all waiting nodes [default: those of --endpoints]
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...", conflicts_with_all = ["ssh", "ca_dir", "dry_run"])]
     nodes: Vec<String>,
+    #[command(flatten)]
+    targets: ssh::Targets,
+    /// Install this version and renew the certificates, one server at a time
+    #[arg(long, requires = "ssh", conflicts_with = "nodes")]
+    upgrade: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct Formed {
     cluster_id: String,
     members: Vec<MemberRow>,
+    /// The file that `--ssh` leaves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    variables: Option<String>,
 }
 
 impl Init {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        if self.targets.are_given() {
+            return Box::pin(ssh::cluster::init(context, &self.targets, self.upgrade)).await;
+        }
         let nodes = if self.nodes.is_empty() {
             &context.endpoints
         } else {
@@ -41,16 +61,38 @@ impl Init {
         let answer = client.init(nodes).await;
         drop(progress);
         let formed = answer?;
-        let formed = Formed {
+        Formed {
             cluster_id: formed.cluster_id,
             members: formed.members.iter().map(MemberRow::voter).collect(),
-        };
-        context.output.show(&formed, |formed| {
-            let header = fields(&[("cluster", formed.cluster_id.clone())]);
-            format!("{header}\n{}", MemberRow::table(&formed.members))
-        })?;
+            variables: None,
+        }
+        .show(context)?;
         Ok(Exit::Done)
     }
+}
+
+impl Formed {
+    fn show(&self, context: &Context) -> Result<(), Failure> {
+        let mut header = vec![("cluster", self.cluster_id.clone())];
+        header.extend(self.variables.clone().map(|it| ("variables", it)));
+        context.output.show(self, |it| {
+            format!("{}\n{}", fields(&header), MemberRow::table(&it.members))
+        })
+    }
+}
+
+/// Shows a cluster that was set up through ssh.
+pub(super) fn show(
+    context: &Context,
+    status: &pb::StatusResponse,
+    variables: &Path,
+) -> Result<(), Failure> {
+    let formed = Formed {
+        cluster_id: status.cluster_id.clone(),
+        members: status.members.iter().filter_map(MemberRow::of).collect(),
+        variables: Some(variables.display().to_string()),
+    };
+    formed.show(context)
 }
 
 /// Refuses a node that is named twice, because it cannot be two members.

@@ -66,7 +66,7 @@ impl MemberRow {
         }
     }
 
-    fn of(status: &pb::MemberStatus) -> Option<Self> {
+    pub(super) fn of(status: &pb::MemberStatus) -> Option<Self> {
         Some(Self {
             role: if status.voter { "voter" } else { "learner" },
             leader: status.leader,
@@ -113,7 +113,7 @@ pub(super) async fn check_member(client: &Client, node: NodeId) -> Result<pb::Me
 /// How to revoke the certificate of a removed member, whose serial number is not known if it has been silent for long.
 fn revocation(member: &pb::Member, serial: &str) -> String {
     let which = match serial {
-        "" => format!("--dir certs --name {}", tls::host_of(&member.peer_address)),
+        "" => format!("--name {}", tls::host_of(&member.peer_address)),
         serial => format!("--serial {serial}"),
     };
     format!(

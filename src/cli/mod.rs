@@ -37,11 +37,13 @@ mod run;
 mod serve;
 mod service_manager;
 mod setting_flags;
+mod ssh;
 
 mod status;
 mod usage;
 mod when;
 mod worker;
+mod worker_name;
 
 use crate::{
     client::IDENTITY_VARIABLE,
@@ -67,7 +69,7 @@ Exit codes:
   6  verification failed
   8  timeout: the outcome is unknown
 
-`run` exits with the code of its program.";
+`run` and `exec` exit with the code of their program.";
 
 /// Replicated files for any program: what it has fsynced survives the loss of its host
 #[derive(Debug, Parser)]
@@ -138,6 +140,8 @@ enum Command {
     Serve(Box<serve::Serve>),
     Init(init::Init),
     Join(join::Join),
+    Deploy(Box<ssh::Deploy>),
+    SshHelper(ssh::SshHelper),
     Status(status::Status),
     Member(member::Member),
     Leader(leader::Leader),
@@ -151,6 +155,7 @@ enum Command {
     Endpoint(endpoint::Endpoint),
     Run(Box<run::Run>),
     RunGuard(run::RunGuard),
+    Exec(run::Exec),
     Export(run::Export),
     Restore(restore::Restore),
     Gateway(gateway::GatewayCommand),
@@ -194,10 +199,11 @@ pub fn main() -> ExitCode {
         log::set_format(format);
         output.report_panics();
     }
-    // These two exit with the code of another program, and handle signals and children themselves.
+    // These three exit with the code of another program, and handle signals and children themselves.
     let ended = match cli.command {
         Command::Run(command) => command.run(&context),
         Command::RunGuard(command) => command.run(&context),
+        Command::Exec(command) => command.run(&context),
         command => run(context, command).map(|exit| exit as u8),
     };
     let exit = ended.unwrap_or_else(|failure| {
@@ -255,10 +261,16 @@ fn threads_of_node() -> usize {
 
 async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure> {
     signals::survive_file_size_limit()?;
-    // These three wait for their children themselves.
+    // These wait for their children themselves.
     if !matches!(
         command,
-        Command::Dev(_) | Command::Demo(_) | Command::Bench(_)
+        Command::Dev(_)
+            | Command::Demo(_)
+            | Command::Bench(_)
+            | Command::Init(_)
+            | Command::Join(_)
+            | Command::Deploy(_)
+            | Command::SshHelper(_)
     ) {
         children::reap()?;
     }
@@ -266,6 +278,8 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Serve(command) => command.run().await,
         Command::Init(command) => command.run(context).await,
         Command::Join(command) => command.run(context).await,
+        Command::Deploy(command) => Box::pin(command.run(context)).await,
+        Command::SshHelper(command) => command.run(context).await,
         Command::Status(command) => command.run(context).await,
         Command::Member(command) => command.run(context).await,
         Command::Leader(command) => command.run(context).await,
@@ -281,7 +295,9 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Worker(command) => command.run(context).await,
         Command::Checkpoint(command) => command.run(context).await,
         Command::Endpoint(command) => command.run(context).await,
-        Command::Run(_) | Command::RunGuard(_) => unreachable!("`main` runs them"),
+        Command::Run(_) | Command::RunGuard(_) | Command::Exec(_) => {
+            unreachable!("`main` runs them")
+        }
         Command::Export(command) => command.run(context).await,
         Command::Restore(command) => command.run(context).await,
         Command::Gateway(command) => command.run(context).await,

@@ -15,12 +15,12 @@ use super::{
 use crate::{
     domain::{
         Addresses, Append, AppendBatch, BeginFold, ChangeLease, ChangeLeases, ChangeTimeline,
-        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, Endpoint, Epoch,
-        Expire, FencingToken, FoldJournal, GroupId, JobId, JobRecord, Journal, JournalId,
-        JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal, OpenWorker, PruneJournal,
-        RaiseVersion, RecordBackup, RemoveWorker, ReportCopy, RestorePoint, Retention,
-        RevokeCertificate, SetEndpoint, SetKeepBytes, SetRetention, State, Takeover, TakeoverInfo,
-        TendHistory, Truncate, Worker, WorkerId, WorkerRef, Writer,
+        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, ControlProgram,
+        Endpoint, Epoch, Expire, FencingToken, FoldJournal, GroupId, JobId, JobRecord, Journal,
+        JournalId, JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal, OpenWorker,
+        PruneJournal, RaiseVersion, RecordBackup, RemoveWorker, ReportCopy, RestorePoint,
+        Retention, RevokeCertificate, SetEndpoint, SetKeepBytes, SetRetention, State, Takeover,
+        TakeoverInfo, TendHistory, Truncate, Worker, WorkerId, WorkerRef, Writer,
         history::{self, Generation, History, Mark, Marks, Pending},
         journal::Fold,
         lease::Runner,
@@ -109,6 +109,7 @@ fn bookmark() -> pb::Bookmark {
         position: 3,
         unix_ms: 4,
         is_undo: true,
+        expires: false,
     }
 }
 
@@ -409,6 +410,16 @@ fn commands() -> Vec<(&'static str, Command)> {
                 worker: worker(),
                 at_unix_ms: 6,
                 change: pb::change_timeline::Change::AddBookmark(bookmark()),
+            }),
+        ),
+        (
+            "control-program",
+            Command::ControlProgram(ControlProgram {
+                worker: worker(),
+                stopped: true,
+                restart_epoch: 3,
+                by: "b".into(),
+                at_unix_ms: 5,
             }),
         ),
         (

@@ -40,9 +40,14 @@ pub(crate) struct Lease {
     pub(crate) revision: u64,
     pub(crate) standbys: Vec<Runner>,
     pub(crate) copies: Option<pb::Copies>,
+    pub(crate) control: Option<pb::Control>,
 }
 
 impl Lease {
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.control.as_ref().is_some_and(|it| it.stopped)
+    }
+
     /// Drops the standbys and the offer of hosts that have stopped reporting.
     pub(crate) fn drop_silent(&mut self, now_unix_ms: u64) {
         let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
@@ -69,13 +74,18 @@ impl Lease {
 impl Lease {
     /// The last failure of its program, if more than one program has failed since one was stable, and that is less than an hour ago.
     pub(crate) fn repeated_failure(&self, now_unix_ms: u64) -> Option<&pb::ProgramFailure> {
-        let failure = self.copies.as_ref()?.failure.as_ref()?;
+        let failure = self
+            .copies
+            .as_ref()?
+            .failure
+            .as_ref()
+            .filter(|_| !self.is_stopped())?;
         (failure.count > 1 && now_unix_ms.saturating_sub(failure.at_unix_ms) < 3_600_000)
             .then_some(failure)
     }
 }
 
-#[cfg(feature = "cli")]
+#[cfg(feature = "server")]
 impl pb::Lease {
     /// What the present holder has reported of its program.
     pub(crate) fn program(&self) -> Option<&pb::ProgramState> {
@@ -83,6 +93,25 @@ impl pb::Lease {
         (self.holder.as_ref()?.id == program.runner).then_some(program)
     }
 
+    /// Whether the holder has last reported that its program serves.
+    pub(crate) fn serves(&self) -> bool {
+        self.program()
+            .is_some_and(|it| it.stage() >= pb::ProgramStage::Serving)
+    }
+
+    /// The holder, unless its lease has run out by this clock. That is good enough for people, and for nothing else.
+    pub(crate) fn live_holder(&self, now_unix_ms: u64) -> Option<&pb::Runner> {
+        self.holder
+            .as_ref()
+            .filter(|it| it.seen_unix_ms.saturating_add(it.lease_ms) >= now_unix_ms)
+    }
+
+    /// Who has stopped the worker, if it is stopped.
+    pub(crate) fn stop(&self) -> Option<&pb::Control> {
+        self.control.as_ref().filter(|it| it.stopped)
+    }
+
+    #[cfg(feature = "cli")]
     pub(crate) fn switchover(&self) -> Option<pb::Switchover> {
         self.copies.as_ref()?.switchover
     }
@@ -166,7 +195,7 @@ impl State {
 }
 
 message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
-message! { Lease = pb::Lease { holder, revision, standbys, copies } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

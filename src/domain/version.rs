@@ -28,8 +28,10 @@ impl ClusterVersion {
     pub const HISTORY: Self = Self(8);
     /// Histories have [bookmarks and whole states](super::ChangeTimeline), and a restored cluster finishes no rewind.
     pub const BOOKMARKS: Self = Self(9);
+    /// Programs can be [stopped](super::ControlProgram), and any bookmark can expire.
+    pub const CONTROL: Self = Self(10);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::BOOKMARKS;
+    pub const NEWEST: Self = Self::CONTROL;
 }
 
 impl Default for ClusterVersion {

@@ -4,6 +4,7 @@
 mod checks;
 mod finding;
 mod job_view;
+pub(crate) mod program;
 pub(crate) mod report;
 mod rows;
 pub(crate) mod words;

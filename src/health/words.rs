@@ -35,7 +35,15 @@ pub(crate) fn quoted(word: &str) -> String {
 }
 
 /// A name as the last argument of a command: neither the shell nor the command takes it for anything else.
-pub(super) fn argument(name: &str) -> String {
+pub(crate) fn argument(name: &str) -> String {
     let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
     format!("{end_of_flags}{}", quoted(name))
+}
+
+/// The items with commas between them; `None` if there is none.
+pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+    items
+        .into_iter()
+        .map(|it| it.to_string())
+        .reduce(|all, next| format!("{all}, {next}"))
 }

@@ -17,6 +17,7 @@ use crate::{
         lease::{Claim, HolderSilence, RENEW_EVERY, WorkerWatch},
     },
     env::time::uptime,
+    health::words::argument,
     pb::{self, change_lease::Action},
 };
 
@@ -112,6 +113,7 @@ impl<'a> Candidate<'a> {
                 Some(it) if wait == Chance::AfterLease => {
                     wait_for(it.lease_ms).saturating_sub(it.silent_for)
                 }
+                _ if wait == Chance::AfterStart => RENEW_EVERY,
                 _ => DECIDE_EVERY,
             };
             if self.stands_by && wait == Chance::AfterLease {
@@ -187,6 +189,7 @@ impl<'a> Candidate<'a> {
             stands_by: self.stands_by,
             seizes: self.seizes,
             is_removed,
+            is_stopped: self.is_stopped(),
             holder: holder.map(|holder| Holder {
                 lease_ms: holder.lease_ms,
                 silent_for: self.silence.so_far(),
@@ -202,7 +205,13 @@ impl<'a> Candidate<'a> {
         }
     }
 
+    /// Whether the worker was stopped when it was last heard of.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.seen.0.stop().is_some()
+    }
+
     fn hear(&mut self, lease: pb::Lease) {
+        self.host.status.hear(&lease);
         self.silence.hear(lease.revision);
         if lease.revision != self.seen.0.revision {
             self.announce(lease.holder.as_ref());
@@ -224,6 +233,13 @@ impl<'a> Candidate<'a> {
                 "the cluster went back; waiting for {}, whose copy is newer",
                 copies.offered_by
             )),
+            (Chance::AfterStart, _) => {
+                let worker = argument(&self.host.worker.to_string());
+                self.host.note(format!(
+                    "the worker is stopped; waiting for `dos-cluster worker start {worker}`"
+                ));
+                self.host.status.stand_by();
+            }
             _ => {}
         }
     }
@@ -277,7 +293,8 @@ impl<'a> Candidate<'a> {
         Ok(holds.then(|| {
             let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
             held.was_released = lease.holder.is_none();
-            held.reports_success = lease.copies.as_ref().is_some_and(|it| it.failure.is_some());
+            held.reports_success = lease.control.is_some()
+                || lease.copies.as_ref().is_some_and(|it| it.failure.is_some());
             held
         }))
     }

@@ -17,6 +17,7 @@ pub(super) struct Facts {
     pub(super) seizes: bool,
     /// Whether this process has seen the worker go out of its job.
     pub(super) is_removed: bool,
+    pub(super) is_stopped: bool,
     /// `None`: the lease is free, or this process has it.
     pub(super) holder: Option<Holder>,
     /// `None`: the cluster has not gone back, or the worker has gone on since.
@@ -60,6 +61,8 @@ pub(super) enum Chance {
     AfterOthers(Duration),
     /// Another host goes first, if it can.
     AfterPause,
+    /// The operator has stopped the worker.
+    AfterStart,
     Held,
     Removed,
 }
@@ -82,6 +85,7 @@ pub(super) fn decide(facts: &Facts) -> Chance {
     });
     match (holder, head_start) {
         _ if facts.is_removed => Chance::Removed,
+        _ if facts.is_stopped => Chance::AfterStart,
         _ if facts.seizes => Chance::Now,
         (Some(holder), _) if holder.is_alive && !facts.stands_by => Chance::Held,
         _ if is_outdone => Chance::AfterOffer,
@@ -122,6 +126,7 @@ mod tests {
             ("a holder that may be dead", Facts { holder: holder(2_501, false), ..alone }, AfterLease),
             ("a dead holder", Facts { holder: holder(2_502, false), ..alone }, Now),
             ("a holder that has died", Facts { holder: holder(2_502, true), ..standby }, Now),
+            ("a stopped worker", Facts { is_stopped: true, ..seizing }, AfterStart),
             ("a removed worker", Facts { is_removed: true, ..seizing }, Removed),
             ("the last holder lets the others speak", Facts { went_back: back(2_999, false), ..standby }, AfterOthers(ms(3_000))),
             ("and then goes", Facts { went_back: back(3_000, false), own: at(5, 9), offer: at(5, 9), ..standby }, Now),

@@ -7,6 +7,7 @@
 //! DIR/.dos/kill-pending   not empty until `--kill-command` has ended the last program
 //! DIR/.dos/importing      the id of an import that is not finished
 //! DIR/.dos/imported       the originals of imported files
+//! DIR/.dos/stray-TIME     files that were put into DIR while nothing was mounted
 //! ```
 
 use std::{

@@ -29,7 +29,11 @@ pub(crate) struct Host {
 pub(crate) fn whoami(host: Option<&str>) -> String {
     let system = rustix::system::uname();
     let host = host.map_or_else(|| system.nodename().to_string_lossy(), Into::into);
-    format!("{host} (pid {})", std::process::id())
+    runner_name(&host, std::process::id())
+}
+
+pub(crate) fn runner_name(host: &str, pid: u32) -> String {
+    format!("{host} (pid {pid})")
 }
 
 impl Host {

@@ -58,7 +58,10 @@ impl Creation<'_> {
             }
             return Ok(());
         };
-        if (has_data || directory.volume().exists()) && !directory.own().join(IMPORTING).exists() {
+        if self.is_settled() {
+            return Ok(());
+        }
+        if (has_data || directory.volume().exists()) && !self.is_importing() {
             return Err(self.on_both_sides(&name));
         }
         if !self.run.import {
@@ -122,6 +125,10 @@ impl Creation<'_> {
              To go on with the cluster's files instead, move that file away",
             own.display()
         ))
+    }
+
+    pub(super) fn is_importing(&self) -> bool {
+        self.directory.own().join(IMPORTING).exists()
     }
 
     /// The id of this host's unfinished import.
@@ -190,12 +197,8 @@ impl Creation<'_> {
     ) -> Result<Volume, ClientError> {
         let (mut names, id) = (self.directory.plain_files()?, self.id());
         // They have appeared while this host stood by, which must not keep it from taking over.
-        if let Some(name) = names.first().filter(|_| id.is_none()) {
-            let stray = self.run.dir.join(name);
-            self.host.note(format!(
-                "the mount hides files that are not the worker's, such as {}",
-                stray.display()
-            ));
+        if id.is_none() {
+            self.move_strays(seal)?;
             names.clear();
         }
         // The seal would change the mode that is copied, and keep the originals in place.

@@ -70,6 +70,14 @@ impl Claim {
     }
 }
 
+/// Why a program that works is stopped, while `run` goes on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    Switchover,
+    Stop,
+    Restart,
+}
+
 /// A lease that is renewed while the disk works, until this is dropped.
 #[derive(Debug)]
 pub(super) struct Held {
@@ -81,7 +89,7 @@ pub(super) struct Held {
     epoch: Arc<OnceLock<Epoch>>,
     /// Whether the previous holder has handed over in order.
     pub(super) was_released: bool,
-    /// Whether the cluster knew of a failed program when this was acquired, or a rewind waits for the new start.
+    /// Whether the cluster knew of a failed program when this was acquired, or an operator may wait for the new start.
     pub(super) reports_success: bool,
     renewing: JoinSet<()>,
 }
@@ -218,7 +226,7 @@ impl Held {
                 )
         };
         while heard.changed().await {
-            let Some(mut step) = heard.switchover().filter(is_due) else {
+            let Some(mut step) = heard.answer().switchover.filter(is_due) else {
                 continue;
             };
             step.set_stage(SwitchoverStage::Stopping);
@@ -233,6 +241,25 @@ impl Held {
             {
                 let to = lease.standbys.into_iter().find(|it| it.id == step.to);
                 return to.map_or_else(|| "a standby".into(), |it| it.host);
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Returns once the operator wants the program stopped or restarted.
+    pub(super) async fn await_order(&self) -> Handover {
+        let mut heard = self.tenure.clone();
+        while heard.changed().await {
+            let answer = heard.answer();
+            if answer.stopped {
+                return Handover::Stop;
+            }
+            if self
+                .epoch
+                .get()
+                .is_some_and(|it| it.0 <= answer.restart_epoch)
+            {
+                return Handover::Restart;
             }
         }
         std::future::pending().await

@@ -16,6 +16,7 @@
 //! ports        forwards clients to the program         gate     holds its answers back until they are durable
 //! intake       the writes that are on their way here   stall    says when changes wait
 //! status       what the user and `--http-listen` see   idle     many workers without programs, for `bench`
+//! exec         commands beside the program             strays   moves other files aside
 //! ```
 //!
 //! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
@@ -27,6 +28,7 @@ mod chance;
 mod check;
 mod directory;
 mod disk;
+pub(crate) mod exec;
 mod fuse;
 mod gate;
 pub(crate) mod guard;
@@ -50,6 +52,7 @@ mod space;
 mod stall;
 mod standby;
 mod status;
+mod strays;
 mod supervisor;
 mod volume;
 
@@ -66,18 +69,19 @@ use crate::{
 };
 pub(crate) use check::Check;
 pub(crate) use directory::export;
-pub(crate) use host::{Host, whoami};
+pub(crate) use host::{Host, runner_name, whoami};
 pub(crate) use idle::Idlers;
 pub(crate) use kill::{KillCommand, PendingKill};
 pub(crate) use ports::{Ports, Publish};
 pub(crate) use signals::Signals;
-pub(crate) use status::{Event, Status};
+pub(crate) use status::{Condition, Event, Status};
 pub(crate) use supervisor::supervise;
 
 /// What to run, and how. `dos-cluster run --help` explains the options.
 #[derive(Debug, Default)]
 pub(crate) struct Run {
     pub(crate) dir: PathBuf,
+    pub(crate) workdir: Option<PathBuf>,
     pub(crate) command: Vec<OsString>,
     pub(crate) addresses: Option<Addresses>,
     pub(crate) import: bool,

@@ -8,7 +8,7 @@ use std::{
 
 use rustix::process::{self, Pid, Signal, WaitOptions};
 
-use crate::env::fs;
+use crate::env::{fs, time};
 
 /// Most processes that a message names.
 const NAMED_MAX: usize = 8;
@@ -160,7 +160,7 @@ fn handles(pid: Pid, signal: Signal) -> bool {
 /// The descendants that must get a request to stop: all but those below a process that handles it. Adds such processes to the
 /// known `handlers`.
 pub(super) fn recipients(signal: Signal, handlers: &mut HashSet<Pid>) -> Vec<Pid> {
-    walk(&[], |pid| {
+    walk(process::getpid(), &[], |pid| {
         handlers.extend(handles(pid, signal).then_some(pid));
         !handlers.contains(&pid)
     })
@@ -168,10 +168,10 @@ pub(super) fn recipients(signal: Signal, handlers: &mut HashSet<Pid>) -> Vec<Pid
 
 /// All descendants of this process, parents first, but for `spared` and theirs.
 pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
-    walk(spared, |_| true)
+    walk(process::getpid(), spared, |_| true)
 }
 
-fn walk(spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pid> {
+fn walk(top: Pid, spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pid> {
     let mut children = HashMap::<_, Vec<_>>::new();
     for pid in all().filter(|pid| !spared.contains(pid)) {
         children
@@ -179,7 +179,7 @@ fn walk(spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pid> {
             .or_default()
             .push(pid);
     }
-    let (mut found, mut next) = (vec![process::getpid()], 0);
+    let (mut found, mut next) = (vec![top], 0);
     while let Some(&parent) = found.get(next) {
         if next == 0 || enters(parent) {
             found.extend(children.remove(&Some(parent)).unwrap_or_default());
@@ -197,6 +197,38 @@ pub(super) fn kill_descendants(spared: &[Pid]) -> Vec<Pid> {
         process::waitpid(Some(*pid), WaitOptions::NOHANG).ok();
     }
     found
+}
+
+/// Kills the [`descendants`], and waits until they are gone.
+pub(super) async fn end_descendants(spared: &[Pid]) {
+    while !kill_descendants(spared).is_empty() {
+        time::sleep(time::Duration::from_millis(5)).await;
+    }
+}
+
+/// The user and group of a guard's program: of its first process that does not merely start it. `None` while there is none.
+pub(super) fn user_of_program(guard: Pid) -> Option<(u32, u32)> {
+    // The guard's child is called `exe` until it has become the program.
+    const WRAPPERS: [&str; 8] = [
+        "exe",
+        "dos-guard",
+        "env",
+        "gosu",
+        "runuser",
+        "setpriv",
+        "su",
+        "sudo",
+    ];
+    let mut all = walk(guard, &[], |_| true).into_iter();
+    let program = all.find(|pid| name(*pid).is_some_and(|it| !WRAPPERS.contains(&&*it)))?;
+    let effective = |field| {
+        status_of(program.as_raw_pid().cast_unsigned(), field)?
+            .split('\t')
+            .nth(1)?
+            .parse()
+            .ok()
+    };
+    effective("Uid:").zip(effective("Gid:"))
 }
 
 /// Whether this process has a PID namespace of its own.

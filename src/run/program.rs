@@ -1,15 +1,14 @@
 //! The program as `run` sees it: through its [guard](super::guard).
 
 use std::{
-    io::{self, PipeWriter, Write},
-    os::{fd::AsRawFd, unix::process::ExitStatusExt},
+    io,
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use rustix::{
-    io::{FdFlags, fcntl_setfd, ioctl_fionbio},
+    io::{FdFlags, fcntl_setfd},
     process::{self, Pid},
 };
 use tokio::process::{Child, Command};
@@ -17,20 +16,18 @@ use tokio::process::{Child, Command};
 use super::{
     Host, PendingKill, Run,
     directory::is_inside,
-    guard::{self, EXPIRED, Message},
+    guard::{self, GuardPipe},
     lease::Held,
     processes,
-    signals::exit_code,
 };
-use crate::env::{fs, task::JoinSet, time};
+use crate::env::{fs, time};
 
 #[derive(Debug)]
 pub(super) struct Program {
     guard: Child,
-    pipe: Arc<PipeWriter>,
+    pipe: GuardPipe,
     /// Processes that are not the program's: a shell that became `run` may have left children.
     others: Vec<Pid>,
-    deadlines: JoinSet<()>,
     /// How long the guard may take for `--kill-command`.
     kill_timeout: Option<Duration>,
 }
@@ -72,24 +69,12 @@ impl Program {
         directory: Option<&Path>,
     ) -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
-        let (inherited, pipe) = io::pipe()?;
+        let (pipe, inherited) =
+            GuardPipe::open(run.standby.then(|| held.tenure.clone()), &host.renewals.1)?;
         fcntl_setfd(&inherited, FdFlags::empty())?;
-        ioctl_fionbio(&pipe, true)?;
-        let (pipe, mut deadlines) = (Arc::new(pipe), JoinSet::new());
-        if run.standby {
-            let (pipe, mut tenure) = (pipe.clone(), held.tenure.clone());
-            send(&pipe, Message::Deadline(tenure.deadline()));
-            let passing = async move {
-                while tenure.changed().await {
-                    send(&pipe, Message::Deadline(tenure.deadline()));
-                }
-            };
-            deadlines.spawn_on(passing, &host.renewals.1);
-        } else {
-            send(&pipe, Message::Deadline(Duration::MAX));
-        }
         let mut flags = [
             &run.guard_flags[..],
+            &guard::time_flags(run),
             &[
                 format!("--pipe={}", inherited.as_raw_fd()),
                 guard::worker_flag(&host.worker),
@@ -112,7 +97,6 @@ impl Program {
             others: processes::descendants(&[]),
             guard: command.spawn()?,
             pipe,
-            deadlines,
             kill_timeout: run.kill.as_ref().map(|it| it.timeout),
         })
     }
@@ -122,7 +106,7 @@ impl Program {
         self.others.iter().copied().chain(self.guard()).collect()
     }
 
-    fn guard(&self) -> Option<Pid> {
+    pub(super) fn guard(&self) -> Option<Pid> {
         Pid::from_raw(self.guard.id()?.cast_signed())
     }
 
@@ -137,25 +121,19 @@ impl Program {
     }
 
     pub(super) fn signal(&self, number: i32) {
-        send(&self.pipe, Message::Signal(number));
+        self.pipe.signal(number);
     }
 
     /// The program's exit code; `None` if the guard has ended it. Cancelling this loses nothing.
     pub(super) async fn wait(&mut self) -> Option<u8> {
-        let status = self.guard.wait().await.ok()?;
-        let signal = status.signal().filter(|signal| *signal != EXPIRED.as_raw());
-        status
-            .code()
-            .and_then(|code| code.try_into().ok())
-            .or(signal.map(exit_code))
+        guard::code_of(self.guard.wait().await.ok()?)
     }
 
     /// Kills what is left of the program, without relying on the guard, and waits until it is gone.
     pub(super) async fn end(mut self) {
         // The guard may be running `--kill-command` already, which must not be cut short.
         if let Some(timeout) = self.kill_timeout {
-            self.deadlines.abort_all();
-            send(&self.pipe, Message::Deadline(Duration::ZERO));
+            self.pipe.expire();
             if self.is_guarded() {
                 time::timeout(timeout, self.wait()).await.ok();
             }
@@ -165,13 +143,6 @@ impl Program {
             process::kill_process(pid, process::Signal::KILL).ok();
         }
         self.wait().await;
-        while !processes::kill_descendants(&self.others).is_empty() {
-            time::sleep(Duration::from_millis(5)).await;
-        }
+        processes::end_descendants(&self.others).await;
     }
-}
-
-/// A guard that does not read is gone or stopped, which the supervisor handles.
-fn send(mut pipe: &PipeWriter, message: Message) {
-    pipe.write_all(&message.encode()).ok();
 }

@@ -122,6 +122,13 @@ impl Signals {
             .expect("the sending thread never ends")
     }
 
+    /// Like [`Signals::stop`], but ignores what arrives at once: that is the Ctrl-C which has just ended the program.
+    pub(super) async fn insist(&mut self) -> u8 {
+        crate::env::time::sleep(std::time::Duration::from_millis(100)).await;
+        while self.received.try_recv().is_ok() {}
+        self.stop().await
+    }
+
     /// Waits for a signal that ends `run` while there is no program; returns its exit code. SIGHUP does so only at a terminal:
     /// elsewhere it asks a service to reload.
     pub(super) async fn stop(&mut self) -> u8 {

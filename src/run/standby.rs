@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::{
-    Event, Host, Run, candidate::Candidate, disk::Disk, import::Creation, is_transient,
-    lease::Held, status::Role,
+    Host, Run, candidate::Candidate, disk::Disk, import::Creation, is_transient, lease::Held,
+    status::Role,
 };
 use crate::{
     client::{ClientError, lease::Claim, volume::VolumeCopy},
@@ -64,7 +64,15 @@ impl Standby<'_> {
     ) -> Result<Held, ClientError> {
         publish(&candidate.standing, copy, false);
         let _reporting = self.start_reports(candidate);
-        candidate.acquire().await
+        loop {
+            match candidate.acquire().await {
+                // A stop may last for weeks.
+                Err(error) if is_transient(&error) && candidate.is_stopped() => {
+                    time::sleep(RETRY_AFTER).await
+                }
+                acquired => return acquired,
+            }
+        }
     }
 
     /// Gets the lease, through outages, and keeps the copy up to date until then.
@@ -75,7 +83,7 @@ impl Standby<'_> {
     ) -> Result<Held, ClientError> {
         candidate.stands_by = true;
         let (standing, _reporting) = (candidate.standing.clone(), self.start_reports(candidate));
-        self.host.status.tell(Event::Ready("standing by"));
+        self.host.status.stand_by();
         loop {
             let cluster = self.host.client.cluster_id();
             let round = async {

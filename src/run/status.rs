@@ -21,7 +21,7 @@ use crate::{
     },
     domain::WorkerRef,
     env::{sync::Mutex, time::Instant},
-    pb::ProgramStage,
+    pb::{self, ProgramStage},
 };
 
 /// A standby whose copy was last complete longer ago than this is not ready.
@@ -31,10 +31,28 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) enum Event {
     Note(String),
-    /// The program runs, or this process stands by.
-    Ready(&'static str),
+    /// This process is up.
+    Ready(Condition),
     /// `None`: the restore is over.
     Restoring(Option<RestoreProgress>),
+}
+
+/// What `systemctl status` shows. `deploy` reads it there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Running,
+    StandingBy,
+    Blocked,
+}
+
+impl Condition {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running the program",
+            Self::StandingBy => "standing by",
+            Self::Blocked => "standing by, but unable to start the program",
+        }
+    }
 }
 
 pub(crate) struct Status {
@@ -44,6 +62,8 @@ pub(crate) struct Status {
     /// `Starting` also while there is no program, or it is being stopped.
     pub(super) stage: watch::Sender<ProgramStage>,
     role: Mutex<Role>,
+    /// Where the program was last heard to be, in words.
+    place: Mutex<String>,
     pub(super) waits: Histogram,
     pub(super) restarts: Counter,
     pub(super) freezes: Counter,
@@ -70,6 +90,7 @@ impl Status {
             is_blocked: watch::Sender::default(),
             stage: watch::Sender::default(),
             role: Mutex::new(Role::Standby(None)),
+            place: Mutex::new("it has not heard from the cluster yet".into()),
             waits: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
             restarts: Counter::default(),
             freezes: Counter::default(),
@@ -84,13 +105,38 @@ impl Status {
         (self.tell)(event);
     }
 
-    pub(super) fn set_blocked(&self, is_blocked: bool) {
+    /// Returns whether that is a change.
+    pub(super) fn set_blocked(&self, is_blocked: bool) -> bool {
         self.is_blocked
-            .send_if_modified(|was| std::mem::replace(was, is_blocked) != is_blocked);
+            .send_if_modified(|was| std::mem::replace(was, is_blocked) != is_blocked)
     }
 
     pub(super) fn set(&self, role: Role) {
         *self.role.lock() = role;
+    }
+
+    pub(super) fn hear(&self, lease: &pb::Lease) {
+        *self.place.lock() = match (lease.stop(), &lease.holder) {
+            (Some(_), _) => "the worker is stopped".into(),
+            (_, Some(holder)) => format!("the holder is {}", holder.host),
+            _ => "there is no holder at the moment".into(),
+        };
+    }
+
+    /// Says where the program is, unless this host is the holder.
+    pub(super) fn elsewhere(&self) -> Option<String> {
+        matches!(*self.role.lock(), Role::Standby(_))
+            .then(|| format!("this host stands by, and {}", self.place.lock()))
+    }
+
+    /// Tells the service manager that this host waits for the lease.
+    pub(super) fn stand_by(&self) {
+        let is_blocked = *self.is_blocked.borrow();
+        self.tell(Event::Ready(if is_blocked {
+            Condition::Blocked
+        } else {
+            Condition::StandingBy
+        }));
     }
 
     /// A stable program stays so through a failed check.

@@ -8,8 +8,10 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 18] = [
+const NO_JSON: [(&str, &str); 23] = [
     ("run", "its output is the program's"),
+    ("deploy", "needs machines: see cluster-tests/machines"),
+    ("exec", "its output is its command's: see run/exec.rs"),
     ("export", "needs FUSE: see run/file_system.rs"),
     ("serve", "a node: it prints nothing"),
     ("gateway", "it runs until a signal: see gateway.rs"),
@@ -23,6 +25,9 @@ const NO_JSON: [(&str, &str); 18] = [
     ("backup list", "needs S3: see backup/s3.rs"),
     ("backup prune", "needs S3: see backup/s3.rs"),
     ("man-pages", "files for a package"),
+    ("worker stop", "needs a mount: see run/control.rs"),
+    ("worker start", "needs a mount: see run/control.rs"),
+    ("worker restart", "needs a mount: see run/control.rs"),
     ("worker bookmark", "needs a mount: see run/rewinds.rs"),
     ("worker changes", "needs a mount: see run/rewinds.rs"),
     ("worker rewind", "needs a mount: see run/rewinds.rs"),

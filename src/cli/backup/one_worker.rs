@@ -23,13 +23,16 @@ use crate::{
 
 /// The worker to restore.
 #[derive(Debug, Args)]
-#[group(conflicts_with_all = ["data_dir", "retire_old_cluster"], requires_all = ["job", "worker", "to"])]
+#[group(conflicts_with_all = ["data_dir", "retire_old_cluster"], requires = "to")]
 pub(super) struct OneWorker {
+    /// The worker whose files are wanted, in place of --job and --worker
+    #[arg(value_name = "JOB/WORKER", conflicts_with_all = ["job", "worker"])]
+    name: Option<WorkerRef>,
     /// Job of the worker whose files are wanted
-    #[arg(long)]
+    #[arg(long, required_unless_present_any = ["name", "data_dir"])]
     job: Option<JobName>,
     /// Name of that worker
-    #[arg(long)]
+    #[arg(long, required_unless_present_any = ["name", "data_dir"])]
     worker: Option<WorkerName>,
     /// Directory for its files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
@@ -58,10 +61,13 @@ impl OneWorker {
         source: &Source,
         scratch: &Path,
     ) -> Result<WorkerRow, Failure> {
-        let (Some(job), Some(worker), Some(to)) = (self.job, self.worker, self.to) else {
+        let of_flags = self
+            .job
+            .zip(self.worker)
+            .map(|(job, worker)| WorkerRef { job, worker });
+        let (Some(worker), Some(to)) = (self.name.or(of_flags), self.to) else {
             return Err(Failure::usage("--job, --worker and --to belong together"));
         };
-        let worker = WorkerRef { job, worker };
         let options = RestoreOptions {
             map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
             prefix: self.prefix,

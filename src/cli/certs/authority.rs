@@ -152,7 +152,7 @@ impl Authority {
         der: &CertificateDer<'_>,
         serial: &str,
     ) -> Result<(), Failure> {
-        if certificates(&self.record(serial)).is_ok_and(|recorded| recorded[0] == *der) {
+        if has_issued(&self.dir, der, serial) {
             return Ok(());
         }
         let message = format!(
@@ -163,34 +163,41 @@ impl Authority {
         Err(Failure::refused(message).try_next("dos-cluster certs issue --help"))
     }
 
-    fn record(&self, serial: &str) -> PathBuf {
-        self.dir.join(ISSUED).join(format!("{serial}.crt"))
-    }
-
     /// Makes a new key and its certificate, and writes them with the trusted CAs.
     pub(super) fn issue(
         &mut self,
         order: &Order,
         valid_for: Duration,
     ) -> Result<Certificate, Failure> {
+        let (certificate, [signed, bundle, key]) = self.issue_texts(order, valid_for)?;
+        let path = &order.path;
+        if order.is_folder {
+            fs::create_dir_all_synced(path).map_err(|error| cannot("create", path, &error))?;
+            replace(&path.join(CA_FILE), bundle.as_bytes())?;
+            replace_secret(&path.join(KEY_FILE), key.as_bytes())?;
+            replace(&path.join(CERTIFICATE_FILE), signed.as_bytes())?;
+        } else {
+            replace_secret(path, [signed, bundle, key].concat().as_bytes())?;
+        }
+        Ok(certificate)
+    }
+
+    /// Makes a new key and its certificate. Returns the texts of the certificate, the trusted CAs and the key.
+    pub(super) fn issue_texts(
+        &mut self,
+        order: &Order,
+        valid_for: Duration,
+    ) -> Result<(Certificate, [String; 3]), Failure> {
         self.outlast(valid_for)?;
         let (key, signed) = self
             .sign(order, valid_for)
             .with_context(|| format!("cannot issue {}", order.path.display()))?;
         let certificate = Certificate::parse(signed.der()).map_err(Failure::error)?;
-        let (path, key, signed) = (&order.path, key.serialize_pem(), signed.pem());
+        let (key, signed) = (key.serialize_pem(), signed.pem());
         // IMPORTANT: recorded first, or there could be a certificate that nobody can revoke.
-        let record = self.record(&certificate.serial);
+        let record = record(&self.dir, &certificate.serial);
         replace(&record, signed.as_bytes())?;
-        if order.is_folder {
-            fs::create_dir_all_synced(path).map_err(|error| cannot("create", path, &error))?;
-            replace(&path.join(CA_FILE), self.bundle().as_bytes())?;
-            replace_secret(&path.join(KEY_FILE), key.as_bytes())?;
-            replace(&path.join(CERTIFICATE_FILE), signed.as_bytes())?;
-        } else {
-            replace_secret(path, [signed, self.bundle(), key].concat().as_bytes())?;
-        }
-        Ok(certificate)
+        Ok((certificate, [signed, self.bundle(), key]))
     }
 
     fn sign(
@@ -283,6 +290,14 @@ pub(super) fn issued(dir: &Path) -> Result<Vec<Certificate>, Failure> {
         .collect::<Result<Vec<_>, Failure>>()?;
     all.sort_by_cached_key(|one| (one.name.clone(), one.expires_unix_s));
     Ok(all)
+}
+
+fn record(dir: &Path, serial: &str) -> PathBuf {
+    dir.join(ISSUED).join(format!("{serial}.crt"))
+}
+
+pub(super) fn has_issued(dir: &Path, der: &CertificateDer<'_>, serial: &str) -> bool {
+    certificates(&record(dir, serial)).is_ok_and(|recorded| recorded[0] == *der)
 }
 
 pub(super) fn revoked_mark(dir: &Path, serial: &str) -> PathBuf {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     console::{Failure, Output, arguments, cannot},
-    domain::{JobName, WorkerName},
+    domain::{JobName, WorkerName, WorkerRef},
     env::{
         fs, time,
         tls::{self, CERTIFICATE_FILE, KEY_FILE, Role},
@@ -23,8 +23,8 @@ use crate::{
 };
 
 /// Every node has these names, so that other programs reach it on its machine and through a forwarded port.
-const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-const ADMIN_FILE: &str = "admin.pem";
+pub(super) const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+pub(super) const ADMIN_FILE: &str = "admin.pem";
 
 type Written = Result<(Vec<Row>, String), Failure>;
 
@@ -58,7 +58,7 @@ impl Terms {
     }
 }
 
-fn host(text: &str) -> Result<String, String> {
+pub(in crate::cli) fn host(text: &str) -> Result<String, String> {
     let text = text.trim_matches(['[', ']']).trim_end_matches('.');
     match ServerName::try_from(text.strip_prefix("*.").unwrap_or(text)) {
         Ok(_) => Ok(text.to_owned()),
@@ -68,7 +68,7 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-fn node(host: &str, path: PathBuf) -> Order {
+pub(super) fn node(host: &str, path: PathBuf) -> Order {
     Order {
         role: Role::Node,
         name: host.to_owned(),
@@ -78,7 +78,7 @@ fn node(host: &str, path: PathBuf) -> Order {
     }
 }
 
-fn client(role: Role, path: PathBuf) -> Order {
+pub(super) fn client(role: Role, path: PathBuf) -> Order {
     let name = match &role {
         Role::Writer(job, Some(worker)) => format!("{job}/{worker}"),
         Role::Writer(job, None) => job.to_string(),
@@ -192,9 +192,9 @@ pub(super) struct Issue {
     /// What the certificate allows
     #[arg(long, value_enum)]
     role: RoleName,
-    /// For a node: the DNS name or IP address that it advertises
-    #[arg(value_name = "HOST", value_parser = host)]
-    host: Option<String>,
+    /// For a node: the DNS name or IP address that it advertises. For a writer: its only worker, in place of --job and --worker
+    #[arg(value_name = "HOST|JOB/WORKER", value_parser = holder)]
+    holder: Option<Holder>,
     /// For a writer: its job
     #[arg(long)]
     job: Option<JobName>,
@@ -211,8 +211,32 @@ pub(super) struct Issue {
     terms: Terms,
 }
 
+#[derive(Debug, Clone)]
+enum Holder {
+    Host(String),
+    Worker(WorkerRef),
+}
+
+fn holder(text: &str) -> Result<Holder, String> {
+    match text.parse() {
+        Ok(worker) => Ok(Holder::Worker(worker)),
+        Err(_) => host(text).map(Holder::Host),
+    }
+}
+
 impl Issue {
-    pub(super) fn run(self, dir: &Path) -> Written {
+    pub(super) fn run(mut self, dir: &Path) -> Written {
+        let mut host = None;
+        match self.holder {
+            Some(Holder::Worker(it)) if self.job.is_none() => {
+                (self.job, self.worker) = (Some(it.job), Some(it.worker))
+            }
+            Some(Holder::Worker(_)) => {
+                return Err(Failure::usage("give either JOB/WORKER or --job"));
+            }
+            Some(Holder::Host(it)) => host = Some(it),
+            None => {}
+        }
         let role = match (self.role, self.job) {
             (RoleName::Writer, Some(job)) => Role::Writer(job, self.worker),
             (RoleName::Writer, None) => return Err(Failure::usage("a writer needs --job")),
@@ -226,7 +250,7 @@ impl Issue {
             (RoleName::Backup, _) => Role::Backup,
             (RoleName::Viewer, _) => Role::Viewer,
         };
-        let mut order = match (role, self.host, self.out) {
+        let mut order = match (role, host, self.out) {
             (Role::Node, Some(host), out) => node(&host, out.unwrap_or_else(|| dir.join(&host))),
             (Role::Node, None, _) => {
                 return Err(Failure::usage(
@@ -260,7 +284,7 @@ impl Issue {
 }
 
 /// The names that all nodes in `dir` have besides their own.
-fn shared_names(dir: &Path) -> Result<Vec<String>, Failure> {
+pub(super) fn shared_names(dir: &Path) -> Result<Vec<String>, Failure> {
     let all = within(dir)?
         .into_iter()
         .flat_map(|path| authority::read(&path));

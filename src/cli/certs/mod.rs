@@ -2,6 +2,7 @@
 
 mod authority;
 mod issue;
+mod keyring;
 mod revoke;
 
 use std::path::PathBuf;
@@ -13,7 +14,8 @@ use crate::{
     console::{Column, Context, Exit, Failure, table},
     env::tls::{self, Certificate},
 };
-pub(super) use issue::for_loopback;
+pub(super) use issue::{for_loopback, host};
+pub(super) use keyring::Keyring;
 
 /// Create, renew and revoke certificates for mutual TLS
 #[derive(Debug, Args)]
@@ -24,9 +26,10 @@ Examples:
   dos-cluster certs issue --dir certs --role writer --job orders --worker w1 --out w1.pem
   dos-cluster --identity w1.pem journal append orders/w1/log")]
 pub(super) struct Certs {
-    /// Directory of the CA. Keep it off the nodes: whoever has it can issue any certificate
-    #[arg(long, global = true, value_name = "DIR", default_value = "certs")]
-    dir: PathBuf,
+    /// Directory of the CA. Keep it off the nodes: whoever has it can issue any certificate [default: ./certs; if that has no CA, the
+    /// directory of --identity]
+    #[arg(long, global = true, value_name = "DIR")]
+    dir: Option<PathBuf>,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -87,7 +90,18 @@ impl From<Certificate> for Row {
 
 impl Certs {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let (dir, output) = (&self.dir, &context.output);
+        let usual = Keyring {
+            dir: "certs".into(),
+        };
+        let identity = context
+            .identity
+            .as_deref()
+            .filter(|_| !usual.exists() && !matches!(self.verb, Verb::Create(_)));
+        let dir = self
+            .dir
+            .or_else(|| Keyring::beside(identity?))
+            .unwrap_or(usual.dir);
+        let (dir, output) = (&dir, &context.output);
         let (certificates, next) = match self.verb {
             Verb::Create(verb) => verb.run(dir)?,
             Verb::Issue(verb) => verb.run(dir)?,

@@ -9,6 +9,7 @@ use clap::Args;
 
 use super::metrics::MetricsListen;
 use crate::{
+    cli::worker_name::Named,
     client::mirror_dir::{
         DirMirror, IN_USE_PATIENCE, MirrorError, MirrorOptions, MirrorSettings, NamePattern, Step,
         preview,
@@ -19,7 +20,7 @@ use crate::{
         output,
         signals::Signals,
     },
-    domain::{JobName, WorkerName, WorkerRef},
+    domain::WorkerRef,
     env::time,
 };
 use report::Reporter;
@@ -52,13 +53,10 @@ no file to mirror, nothing is removed.
 
 If several workers share a directory, run one mirror for each, with a pattern such as --journal '*-worker2*.journal'. \
 The journals of files *.evlog.journal have the kind raw, those of other files *.journal the kind ops, and all others raw.")]
+#[command(allow_missing_positional = true)]
 pub(super) struct Mirror {
-    /// Job of the worker
-    #[arg(long)]
-    job: JobName,
-    /// Name of the worker, which is registered if it is new
-    #[arg(long)]
-    worker: WorkerName,
+    #[command(flatten)]
+    named: Named,
     /// Directory of the files
     #[arg(value_name = "DIR")]
     directory: PathBuf,
@@ -93,10 +91,7 @@ pub(super) struct Mirror {
 impl Mirror {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
-        let worker = WorkerRef {
-            job: self.job.clone(),
-            worker: self.worker.clone(),
-        };
+        let worker = self.named.worker();
         let options = self.options(&worker);
         let settings = MirrorSettings {
             delete: self.delete,

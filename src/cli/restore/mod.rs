@@ -13,6 +13,7 @@ use legacy::Legacy;
 
 use super::when::{self, At};
 use crate::{
+    cli::worker_name::Named,
     client::{
         Client, Floor,
         history::exact_time,
@@ -41,12 +42,13 @@ use crate::{
 ///
 /// Takes the worker over, or all workers of a job, unless --copy is given. The files are verified, and appear all at once or not at all.
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("who").required(true).args(["worker", "all"])))]
+#[command(group(ArgGroup::new("who").required(true).args(["name", "worker", "all"])))]
+#[command(mut_arg("worker", |it| it.required_unless_present("all")))]
 #[command(after_help = "\
 Examples:
   dos-cluster restore --job wordcount --worker w1 --to /var/lib/w1
   dos-cluster restore --job wordcount --worker w1 --to /var/lib/w1 --at line
-  dos-cluster restore --job shop --worker db --copy --at '10m ago' --to ./then
+  dos-cluster restore shop/db --copy --at '10m ago' --to ./then
   dos-cluster restore --job tour --worker w1 --to ./w1 --map /tmp/w1=state
   dos-cluster restore --job wallaroo --worker worker2 --to /tmp \\
     --control 10.0.0.7:3131 --data 10.0.0.7:3132
@@ -74,12 +76,8 @@ recovery line. If the whole job is lost, use --all.
 What root restores gets the owner of the directory, or of its nearest existing parent if it is new. A directory that cannot be replaced
 itself, such as a volume, stays, and gets the new content.")]
 pub(super) struct Restore {
-    /// Job of the worker
-    #[arg(long)]
-    job: JobName,
-    /// Name of the worker
-    #[arg(long)]
-    worker: Option<WorkerName>,
+    #[command(flatten)]
+    named: Named,
     /// Restore all workers of the job
     #[arg(long, conflicts_with_all = ["control", "data"])]
     all: bool,
@@ -189,7 +187,7 @@ impl Restore {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
         let (is_dry, by) = (self.dry_run, whoami("dos-cluster restore"));
-        let Some(worker) = self.worker.clone() else {
+        let Some(worker) = self.named.worker_if_any().map(|it| it.worker) else {
             let options = self.job_options(by)?;
             say_left_out(context, &client, &options.job).await;
             if is_dry {
@@ -230,7 +228,7 @@ impl Restore {
     ) -> Result<Exit, Failure> {
         let (is_dry, is_copy, only) = (self.dry_run, self.copy, self.path.clone());
         let worker = WorkerRef {
-            job: self.job.clone(),
+            job: self.named.job(),
             worker,
         };
         let (point, when) = At::resolve(self.at.clone(), client, &worker, is_copy).await?;
@@ -304,7 +302,7 @@ impl Restore {
     }
 
     fn job_options(self, by: String) -> Result<JobRestoreOptions, Failure> {
-        let mut options = JobRestoreOptions::new(self.job, self.to, by);
+        let mut options = JobRestoreOptions::new(self.named.job(), self.to, by);
         options.point = match self.at {
             Some(At::Point(point) | At::Either(point, _)) => point,
             Some(At::Time(_)) => return Err(needs_copy()),

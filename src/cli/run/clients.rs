@@ -46,14 +46,14 @@ pub(super) struct Clients {
     check_start: Duration,
     /// Address to serve /primary, /readyz and /metrics at [default: not served]
     #[arg(long, value_name = "HOST:PORT")]
-    http_listen: Option<SocketAddr>,
+    pub(super) http_listen: Option<SocketAddr>,
     /// `none` serves these beyond loopback although there is an --identity: in plaintext, to everybody
     #[arg(long, value_name = "none", requires = "http_listen", value_parser = HttpAuth::parse)]
     http_auth: Option<HttpAuth>,
 }
 
 /// Parses a host without a port; returns it as it stands before one.
-fn host(text: &str) -> Result<String, String> {
+pub(super) fn host(text: &str) -> Result<String, String> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     match text.trim_matches(['[', ']']).parse::<std::net::Ipv6Addr>() {
         _ if text
@@ -82,14 +82,12 @@ impl Clients {
         })
     }
 
-    /// Binds the published ports, before anything is asked of the cluster.
-    pub(super) async fn publish(&self, status: &Arc<Status>) -> Result<Ports, Failure> {
+    pub(super) fn check_ports(&self) -> Result<(), Failure> {
         if self.publish.len() > PUBLISHED_PORTS_MAX {
             return Err(Failure::usage(format!(
                 "at most {PUBLISHED_PORTS_MAX} ports can be published"
             )));
         }
-        let mut listeners = Vec::new();
         for publish in &self.publish {
             let public = publish.public;
             if self.publish.iter().any(|other| other.leads_to(publish)) {
@@ -98,6 +96,16 @@ impl Clients {
                 return Err(Failure::usage(message)
                     .try_next("another port for the program, as in --publish 5432=15432"));
             }
+        }
+        Ok(())
+    }
+
+    /// Binds the published ports, before anything is asked of the cluster.
+    pub(super) async fn publish(&self, status: &Arc<Status>) -> Result<Ports, Failure> {
+        self.check_ports()?;
+        let mut listeners = Vec::new();
+        for publish in &self.publish {
+            let public = publish.public;
             let cannot = |error| {
                 Failure::error(format!("cannot publish {public}: {error}"))
                     .try_next("another address, or the right to use this one")

@@ -1,6 +1,8 @@
 //! `dos-cluster run` and `export`, and the hidden command of the guard.
 
 mod clients;
+mod exec;
+pub(super) mod line;
 mod max_size;
 
 use std::{ffi::OsString, io, path::PathBuf, sync::Arc, time::Duration};
@@ -10,7 +12,7 @@ use clap::Args;
 use glob::Pattern;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::{restore::Drawn, service_manager, threads_of_node};
+use super::{restore::Drawn, service_manager, threads_of_node, worker_name::Named};
 use crate::{
     client::FoldOptions,
     console::{
@@ -18,10 +20,11 @@ use crate::{
         log::{self, LogFormat, LogFormatArgument},
         signals,
     },
-    domain::{JobName, WorkerName, WorkerRef},
+    domain::WorkerRef,
     env::{limits, sync::Mutex},
     run::{self, Event, Host, KillCommand, PendingKill, Signals, Status, guard, seal},
 };
+pub(super) use exec::Exec;
 
 /// Run a program on a directory that the cluster keeps
 ///
@@ -30,7 +33,7 @@ use crate::{
 #[command(after_help = "\
 Examples:
   dos-cluster run --job shop --worker db --dir /srv/shop -- python app.py
-  dos-cluster run --job shop --worker db --dir /srv/shop --import -- python app.py
+  dos-cluster run shop/db --dir /srv/shop --import -- python app.py
   dos-cluster run --job shop --worker db --dir /srv/shop --standby \\
     --publish 80=3000,from=host -- ./app
 
@@ -40,15 +43,14 @@ SIGTERM, and `run` exits with its code once all is durable.
 
 Exit code 4 if the worker has a live holder, the directory is refused, or another host has taken over.")]
 pub(super) struct Run {
-    /// Job of the worker
-    #[arg(long)]
-    job: JobName,
-    /// Name of the worker
-    #[arg(long)]
-    worker: WorkerName,
+    #[command(flatten)]
+    named: Named,
     /// Directory to mount; the local copy is kept below the mount
     #[arg(long, value_parser = arguments::local_path())]
     dir: PathBuf,
+    /// Working directory of the program, which may be in the mount [default: the current one]
+    #[arg(long, value_name = "DIR")]
+    workdir: Option<PathBuf>,
     /// Take in the files that are in the directory, if the worker is new
     #[arg(long)]
     import: bool,
@@ -86,7 +88,7 @@ pub(super) struct Run {
     verify_every: Duration,
     #[command(flatten)]
     clients: clients::Clients,
-    /// Signal with which `run` stops the program, for a switchover or after failed checks; if given, also at SIGTERM [default: TERM]
+    /// Signal with which `run` stops the program, as for a switchover or after failed checks; if given, also at SIGTERM [default: TERM]
     #[arg(long, value_name = "SIGNAL", value_parser = stop_signal)]
     stop_signal: Option<i32>,
     /// How long the program gets to stop after --stop-signal, and its other processes after its exit, before they are killed
@@ -153,7 +155,7 @@ fn reporter(context: &Context, worker: WorkerRef) -> impl Fn(Event) + use<> {
         let mut drawn = drawn.lock();
         match event {
             Event::Note(text) => output.talk(&format!("note: {text}")),
-            Event::Ready(status) => service_manager::ready(status),
+            Event::Ready(condition) => service_manager::ready(condition.as_str()),
             Event::Restoring(Some(progress)) => drawn
                 .get_or_insert_with(|| Drawn::new(&worker))
                 .draw(progress),
@@ -207,16 +209,7 @@ fn pattern(text: &str) -> Result<Pattern, String> {
 impl Run {
     /// The guard writes its notes in the same format, and gives the program the limits that `run` was started with.
     fn guard_flags(&self, context: &Context) -> Vec<String> {
-        let mut flags = vec![
-            format!(
-                "--stop-timeout={}",
-                humantime::format_duration(self.stop_timeout)
-            ),
-            format!(
-                "--freeze-for={}",
-                humantime::format_duration(self.freeze_for)
-            ),
-        ];
+        let mut flags = Vec::new();
         if !self.clients.publish.is_empty() {
             // Each connection takes two descriptors. The program keeps the limit that it would have had.
             flags.push(format!("--open-files={}", limits::open_files()));
@@ -260,10 +253,7 @@ impl Run {
                 .context("cannot start the runtime")
         };
         let (runtime, renewals) = (start(threads_of_node().min(2))?, start(1)?);
-        let worker = WorkerRef {
-            job: self.job,
-            worker: self.worker,
-        };
+        let worker = self.named.worker();
         let fold = self.fold_from.map(|bytes_min| FoldOptions {
             times: 1,
             bytes_min,
@@ -287,6 +277,7 @@ impl Run {
                 stop_timeout: self.stop_timeout,
                 kill: self.kill.command(),
                 dir: self.dir,
+                workdir: self.workdir,
                 command: self.command,
                 addresses: addresses.map(arguments::addresses).transpose()?,
                 import: self.import,

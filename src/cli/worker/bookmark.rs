@@ -44,8 +44,10 @@ pub(super) struct Row {
     at_unix_ms: u64,
     /// As `--at` takes it.
     position: String,
-    /// Whether a rewind has made it: then it lasts for the job's `--keep-for`.
+    /// Whether a rewind has made it.
     undo: bool,
+    /// Whether it lasts for the job's `--keep-for`.
+    expires: bool,
 }
 
 impl From<pb::Bookmark> for Row {
@@ -55,6 +57,7 @@ impl From<pb::Bookmark> for Row {
             at_unix_ms: it.unix_ms,
             position: When::Position(it.position).to_string(),
             undo: it.is_undo,
+            expires: it.is_undo || it.expires,
         }
     }
 }
@@ -74,7 +77,7 @@ impl Bookmark {
                     "names that begin with {UNDO} are kept for rewinds; choose another"
                 )));
             }
-            Some(name) => ("bookmark", client.add_bookmark(worker, name).await?),
+            Some(name) => ("bookmark", client.add_bookmark(worker, name, false).await?),
             None => {
                 let (timeline, _) = client
                     .timeline(worker, &format!("list the bookmarks of worker {worker}"))
@@ -83,7 +86,7 @@ impl Bookmark {
                     ("name", |it| it.name.clone()),
                     ("as of", |it| exact_time(it.at_unix_ms)),
                     ("kept", |it| {
-                        if it.undo {
+                        if it.expires {
                             "for --keep-for"
                         } else {
                             "until it is removed"

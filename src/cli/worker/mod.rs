@@ -2,9 +2,12 @@
 
 mod bookmark;
 mod changes;
+mod control;
+mod list;
 mod rewind;
+mod serving;
 mod show;
-mod switchover;
+pub(super) mod switchover;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
@@ -18,15 +21,16 @@ use crate::{
         arguments::{self, FloorArguments, checkpoint_name, worker_name},
         counted,
         exit::or_what_is_there,
-        fields, moment, or_dash,
+        fields, or_dash,
         output::whoami,
         table,
     },
     domain::{Epoch, JobName, RestorePoint, WorkerRef},
     pb,
 };
+use control::{Action, Control};
 
-/// Show, rewind, switch over, take over or remove workers
+/// Show, stop, rewind, switch over, take over or remove workers
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -35,6 +39,7 @@ Examples:
   dos-cluster worker list wordcount
   dos-cluster worker takeover wordcount/w1 --at line
   dos-cluster worker show shop/db
+  dos-cluster worker restart shop/db
   dos-cluster worker bookmark shop/db before-migration
   dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker switchover shop/db
@@ -58,7 +63,7 @@ once another incarnation has taken over.")]
         #[arg(value_name = "JOB/WORKER")]
         worker: WorkerRef,
     },
-    /// Show workers with their epochs, sizes and newest checkpoints
+    /// Show the programs with their states and hosts, and all workers with their epochs, sizes and newest checkpoints
     #[command(after_help = "Example:\n  dos-cluster worker list wordcount")]
     List {
         /// Only workers of this job
@@ -73,6 +78,22 @@ once another incarnation has taken over.")]
         #[arg(value_name = "JOB/WORKER")]
         worker: WorkerRef,
     },
+    /// Stop the program of a worker of `run`, and let no host start it
+    #[command(after_help = "\
+Example:
+  dos-cluster worker stop shop/db
+
+Returns when the program is gone, and all that it wrote is durable. The hosts' `run` keep waiting, through reboots too, until
+`worker start`. A stopped worker raises no alert, and can be rewound.")]
+    Stop(Control),
+    /// Start the program of a stopped worker, and wait until it serves
+    #[command(after_help = "Example:\n  dos-cluster worker start shop/db")]
+    Start(Control),
+    /// Stop the program in order, start it again on the same host, and wait until it serves
+    #[command(
+        after_help = "Example:\n  dos-cluster worker restart shop/db\n\nA stopped worker is started."
+    )]
+    Restart(Control),
     Bookmark(bookmark::Bookmark),
     Changes(changes::Changes),
     Rewind(rewind::Rewind),
@@ -127,48 +148,6 @@ struct Opened {
 }
 
 #[derive(Debug, Serialize)]
-struct WorkerRow {
-    worker: String,
-    epoch: u64,
-    journals: u32,
-    bytes: u64,
-    newest_checkpoint: Option<String>,
-    taken_over_by: Option<String>,
-    taken_over_at_unix_ms: Option<u64>,
-    retired_at_unix_ms: Option<u64>,
-}
-
-const COLUMNS: &[Column<WorkerRow>] = &[
-    ("worker", |row| row.worker.clone()),
-    ("epoch", |row| row.epoch.to_string()),
-    ("journals", |row| row.journals.to_string()),
-    ("bytes", |row| row.bytes.to_string()),
-    ("checkpoint", |row| or_dash(row.newest_checkpoint.as_ref())),
-    ("taken over", |row| {
-        or_dash(row.taken_over_at_unix_ms.map(moment))
-    }),
-    ("by", |row| or_dash(row.taken_over_by.as_ref())),
-    ("retired", |row| or_dash(row.retired_at_unix_ms.map(moment))),
-];
-
-impl WorkerRow {
-    fn of(stat: &pb::WorkerStat) -> Self {
-        // Epoch 1 is the first: nobody was taken over.
-        let succession = stat.succession.as_ref().filter(|_| stat.epoch > 1);
-        Self {
-            worker: worker_name(stat.worker.as_ref()),
-            epoch: stat.epoch,
-            journals: stat.journals,
-            bytes: stat.bytes,
-            newest_checkpoint: stat.newest_checkpoint.map(checkpoint_name),
-            taken_over_by: succession.map(|succession| succession.by.clone()),
-            taken_over_at_unix_ms: succession.map(|succession| succession.at_unix_ms),
-            retired_at_unix_ms: stat.retired_at_unix_ms,
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
 struct TakenOver {
     worker: String,
     epoch: u64,
@@ -190,7 +169,7 @@ impl Worker {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         match self.verb {
             Verb::Open { worker } => open(context, &worker).await,
-            Verb::List { job, floor } => list(context, job.as_ref(), floor).await,
+            Verb::List { job, floor } => list::list(context, job.as_ref(), floor.floor()).await,
             Verb::Takeover {
                 worker,
                 at,
@@ -212,6 +191,9 @@ impl Worker {
                 takeover(context, &worker, options).await
             }
             Verb::Show { worker } => show::show(context, &worker).await,
+            Verb::Stop(control) => control.run(context, Action::Stop).await,
+            Verb::Start(control) => control.run(context, Action::Start).await,
+            Verb::Restart(control) => control.run(context, Action::Restart).await,
             Verb::Bookmark(bookmark) => bookmark.run(context).await,
             Verb::Changes(changes) => changes.run(context).await,
             Verb::Rewind(rewind) => rewind.run(context).await,
@@ -243,19 +225,6 @@ pub(super) fn say_if_new(context: &Context, worker: &WorkerRef, is_new: bool) {
             worker.job
         ));
     }
-}
-
-async fn list(
-    context: &Context,
-    job: Option<&JobName>,
-    floor: FloorArguments,
-) -> Result<Exit, Failure> {
-    let listed = context.client()?.list_workers(job, floor.floor()).await?;
-    let rows = listed.workers.iter().map(WorkerRow::of);
-    context
-        .output
-        .list("workers", rows, COLUMNS, listed.stale, listed.applied_index)?;
-    Ok(Exit::Done)
 }
 
 async fn takeover(

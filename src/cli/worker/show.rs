@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{WorkerRow, bookmark};
+use super::{
+    bookmark,
+    list::{Standby, WorkerRow},
+};
 use crate::{
     cli::job::kept_for,
     client::history::{When, exact_time},
     console::{Context, Exit, Failure, fields, moment, or_dash},
     domain::{ByteSize, Retention, WorkerRef},
     env::time,
+    health::words::listed,
     pb::{self, TrimCause},
 };
 
@@ -23,6 +27,7 @@ struct Shown {
     /// `null`: nobody runs it.
     holder: Option<String>,
     standbys: Vec<Standby>,
+    stopped: Option<Stopped>,
     /// The last time that a host found its copy damaged, and restored it.
     last_repair: Option<Repair>,
     /// `null` for other workers.
@@ -30,9 +35,9 @@ struct Shown {
 }
 
 #[derive(Debug, Serialize)]
-struct Standby {
-    host: String,
-    caught_up: bool,
+struct Stopped {
+    by: String,
+    at_unix_ms: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -137,11 +142,7 @@ impl History {
                 format!("{}, --at {}", aged(it.at_unix_ms), it.position),
             )
         }));
-        let bookmarks = self
-            .bookmarks
-            .iter()
-            .map(|it| it.name.clone())
-            .reduce(|all, next| format!("{all}, {next}"));
+        let bookmarks = listed(self.bookmarks.iter().map(|it| &it.name));
         let shortened = self.shortened_by.map(|by| match by {
             "disk_space" => "because the servers' disks ran short of space",
             _ => "by the job's --keep-bytes; `dos-cluster job set` raises it",
@@ -177,21 +178,27 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         Some(_) => client.ask_for(worker, 0).await?,
         None => pb::LocateResponse::default(),
     };
-    let (row, run) = (WorkerRow::of(&stat), stat.lease.is_some());
+    let now = client.status().await?.now_unix_ms;
+    let (row, run) = (WorkerRow::of(&stat, now), stat.lease.is_some());
     let lease = stat.lease.unwrap_or_default();
-    let standby = |it: pb::Runner| Standby {
-        host: it.host,
-        caught_up: it.caught_up,
-    };
-    let silent = lease.holder.as_ref().and_then(|holder| {
-        let has_run_out = holder.seen_unix_ms.saturating_add(holder.lease_ms) < time::unix_millis();
-        has_run_out.then(|| format!(", silent since {}", moment(holder.seen_unix_ms)))
-    });
+    let silent = lease
+        .holder
+        .as_ref()
+        .filter(|_| lease.live_holder(now).is_none());
+    let silent = silent.map(|holder| format!(", silent since {}", moment(holder.seen_unix_ms)));
     let shown = Shown {
+        standbys: row
+            .program
+            .iter()
+            .flat_map(|it| it.standbys.clone())
+            .collect(),
         row,
         run,
+        stopped: lease.stop().map(|it| Stopped {
+            by: it.by.clone(),
+            at_unix_ms: it.at_unix_ms,
+        }),
         holder: lease.holder.map(|holder| holder.host),
-        standbys: lease.standbys.into_iter().map(standby).collect(),
         history: past
             .history
             .map(|it| History::of(it, past.timeline.unwrap_or_default())),
@@ -217,7 +224,15 @@ fn text(shown: &Shown, silent: &str) -> String {
         ("epoch", row.epoch.to_string()),
     ];
     lines.extend(row.retired_at_unix_ms.map(|at| ("retired", moment(at))));
-    if shown.run {
+    if let Some(program) = &row.program {
+        let by = shown
+            .stopped
+            .as_ref()
+            .map(|it| format!(" at {} by {}", moment(it.at_unix_ms), it.by));
+        lines.push((
+            "state",
+            format!("{}{}", program.state, by.unwrap_or_default()),
+        ));
         let standbys = shown.standbys.iter().map(|it| {
             let state = if it.caught_up {
                 "caught up"
@@ -229,6 +244,7 @@ fn text(shown: &Shown, silent: &str) -> String {
         let standbys = standbys.reduce(|all, next| format!("{all}; {next}"));
         lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
         lines.push(("standbys", or_dash(standbys)));
+        lines.extend(listed(&program.ports).map(|it| ("ports", it)));
         lines.extend(shown.last_repair.iter().map(|it| {
             (
                 "last repair",

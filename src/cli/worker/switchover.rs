@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
+use super::serving::POLL_EVERY;
 use crate::{
     client::{Client, Effect},
     console::{
@@ -18,10 +19,9 @@ use crate::{
         time::{self, Instant},
     },
     health::words::quoted,
-    pb::{self, ProgramStage, SwitchoverStage, report_copy::Report},
+    pb::{self, SwitchoverStage, report_copy::Report},
 };
 
-const POLL_EVERY: Duration = Duration::from_millis(20);
 /// How long the two hosts get to agree. The holder hears of it with its next renewal.
 const AGREE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -57,21 +57,27 @@ struct Switched {
     took_ms: u64,
 }
 
+/// Begins a switchover for a caller that waits for the program itself.
+pub(in crate::cli) async fn begin(
+    client: &Client,
+    worker: &WorkerRef,
+    lease: pb::Lease,
+    to: Option<String>,
+) -> Result<(), Failure> {
+    let switchover = Switchover {
+        worker: worker.clone(),
+        to,
+        wait: Duration::ZERO,
+    };
+    switchover.begin(client, Some(lease)).await.map(drop)
+}
+
 impl Switchover {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
         let stat = super::find(&client, &self.worker, "switch over").await?;
-        let (from, to) =
-            choose(stat.lease, self.to.as_deref()).map_err(|why| self.refusal(&why))?;
-        let progress = Progress::spinner(format!("asking {} and {}", from.host, to.host));
-        let step = pb::Switchover {
-            id: rng::u64(),
-            from: from.id,
-            to: to.id,
-            ..Default::default()
-        };
-        self.agree(&client, step, (&from.host, &to.host)).await?;
-        progress.say(format!("moving the program to {}", to.host));
+        let (step, from, to) = self.begin(&client, stat.lease).await?;
+        let progress = Progress::spinner(format!("moving the program to {}", to.host));
         let began = Instant::now();
         let moved = time::timeout(self.wait, self.await_serving(&client, step, &to.host)).await;
         moved.unwrap_or_else(|_| {
@@ -98,6 +104,24 @@ impl Switchover {
             ])
         })?;
         Ok(Exit::Done)
+    }
+
+    /// Returns once the holder is stopping; with it and its successor.
+    async fn begin(
+        &self,
+        client: &Client,
+        lease: Option<pb::Lease>,
+    ) -> Result<(pb::Switchover, pb::Runner, pb::Runner), Failure> {
+        let (from, to) = choose(lease, self.to.as_deref()).map_err(|why| self.refusal(&why))?;
+        let _progress = Progress::spinner(format!("asking {} and {}", from.host, to.host));
+        let step = pb::Switchover {
+            id: rng::u64(),
+            from: from.id,
+            to: to.id,
+            ..Default::default()
+        };
+        self.agree(client, step, (&from.host, &to.host)).await?;
+        Ok((step, from, to))
     }
 
     /// Asks for the switchover, and returns once the holder is stopping. Otherwise cancels it.
@@ -154,11 +178,8 @@ impl Switchover {
                 Err(failure) if failure.is_outage => continue,
                 lease => lease?,
             };
-            let is_serving = lease
-                .program()
-                .is_some_and(|it| it.stage() >= ProgramStage::Serving);
             match &lease.holder {
-                Some(holder) if holder.id == step.to && is_serving => return Ok(()),
+                Some(holder) if holder.id == step.to && lease.serves() => return Ok(()),
                 Some(holder) if holder.id == step.to => has_arrived = true,
                 Some(holder) if holder.id != step.from => {
                     let message = format!(
@@ -214,6 +235,9 @@ fn choose(
     wanted: Option<&str>,
 ) -> Result<(pb::Runner, pb::Runner), String> {
     let lease = lease.ok_or("it is no worker of `dos-cluster run`")?;
+    if lease.stop().is_some() {
+        return Err("it is stopped".into());
+    }
     let holder = lease.holder.ok_or("no host runs its program")?;
     let is_wanted = |it: &pb::Runner| {
         wanted.is_none_or(|wanted| it.host == wanted || it.host.split(" (").next() == Some(wanted))

@@ -41,17 +41,19 @@ impl Client {
         Ok((timeline, found))
     }
 
-    /// Names what is durable now.
+    /// Names what is durable now. A bookmark that `expires` lasts for the job's retention.
     pub(crate) async fn add_bookmark(
         &self,
         worker: &WorkerRef,
         name: &str,
+        expires: bool,
     ) -> Result<Bookmark, ClientError> {
         let (what, id) = (format!("bookmark worker {worker} as {name}"), rng::u64());
         if self.find_bookmark(worker, name, &what).await?.is_none() {
             let new = Bookmark {
                 name: name.into(),
                 id,
+                expires,
                 ..Bookmark::default()
             };
             self.change_bookmark(request(worker, Change::AddBookmark(new)), &what)

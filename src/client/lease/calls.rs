@@ -12,7 +12,7 @@ use crate::{
         retry::Backoff,
     },
     codec::wire::worker_to_pb,
-    domain::{ChangeLease, Rejected, WorkerRef, lease::Runner},
+    domain::{ChangeLease, ControlProgram, Rejected, WorkerRef, lease::Runner},
     env::{rng, time},
     pb::{self, change_lease::Action, workers_client::WorkersClient},
 };
@@ -100,6 +100,17 @@ impl Client {
         self.hedged(self.plan(format!("report on worker {worker}"), true), call)
             .await
             .map(drop)
+    }
+
+    /// Stops, starts or restarts a program. This is not hedged, because a late copy would undo the operator's next step.
+    pub(crate) async fn control_program(
+        &self,
+        control: ControlProgram,
+        verb: &str,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan(format!("{verb} worker {}", control.worker), true);
+        let request = pb::ControlProgram::from(control);
+        unary!(self, plan, WorkersClient.control_program(request)).map(drop)
     }
 
     /// A worker with its lease; `None` if it is not known.

@@ -95,7 +95,7 @@ fn slowness(took: Duration) -> String {
 struct Renewed {
     deadline: Duration,
     pace: Pace,
-    switchover: Option<pb::Switchover>,
+    answer: pb::ChangeLeaseResponse,
     /// The last failure since a success.
     failure: Option<RenewalFailure>,
     is_outlived: bool,
@@ -126,8 +126,9 @@ impl Tenure {
         self.0.borrow().is_outlived
     }
 
-    pub(crate) fn switchover(&self) -> Option<pb::Switchover> {
-        self.0.borrow().switchover
+    /// The answer to the last renewal, which says what the operator wants.
+    pub(crate) fn answer(&self) -> pb::ChangeLeaseResponse {
+        self.0.borrow().answer
     }
 
     pub(crate) fn failure(&self) -> Option<RenewalFailure> {
@@ -226,7 +227,7 @@ impl Claim {
                 let failure = tokio::select! {
                     biased;
                     Some((sent, until, answer)) = open.next() => match answer {
-                        Ok(pb::ChangeLeaseResponse { holds: true, switchover, .. }) => {
+                        Ok(answer @ pb::ChangeLeaseResponse { holds: true, .. }) => {
                             // IMPORTANT: another cluster may have forgotten a holder that has come in between.
                             let has_moved = std::mem::replace(&mut cluster, self.client.cluster_id()) != cluster;
                             if has_moved && self.runner.guarded && state.borrow().deadline <= uptime() {
@@ -234,7 +235,7 @@ impl Claim {
                             }
                             state.send_modify(|it| {
                                 it.pace.note(sent, uptime());
-                                (it.deadline, it.switchover, it.failure) = (it.deadline.max(until), switchover, None);
+                                (it.deadline, it.answer, it.failure) = (it.deadline.max(until), answer, None);
                             });
                             if until > uptime() {
                                 failures = 0;

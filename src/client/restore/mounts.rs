@@ -32,14 +32,30 @@ pub(in crate::client) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
 
 /// The source of the topmost mount at a directory, given without links.
 pub(crate) fn source_at(directory: &Path) -> Option<String> {
+    mount_at(directory).map(|(source, _)| source)
+}
+
+/// The user whose `run` has mounted a directory, given without links.
+#[cfg(feature = "cli")]
+pub(crate) fn user_of_run_at(directory: &Path) -> Option<u32> {
+    let (_, options) = mount_at(directory).filter(|(source, _)| source.starts_with(RUN_SOURCE))?;
+    options
+        .split(',')
+        .find_map(|it| it.strip_prefix("user_id=")?.parse().ok())
+}
+
+/// The source, and the options of the file system.
+fn mount_at(directory: &Path) -> Option<(String, String)> {
     let listed = fs::read(Path::new("/proc/self/mountinfo")).ok()?;
     listed.rsplit(|byte| *byte == b'\n').find_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ');
         fields
             .nth(4)
             .filter(|point| unescaped(point) == directory)?;
-        let source = fields.skip_while(|field| *field != b"-").nth(2)?;
-        Some(String::from_utf8_lossy(source).into_owned())
+        let mut rest = fields
+            .skip_while(|field| *field != b"-")
+            .map(|it| String::from_utf8_lossy(it).into_owned());
+        Some((rest.nth(2)?, rest.next()?))
     })
 }
 

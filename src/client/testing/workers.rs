@@ -69,6 +69,13 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn control_program(
+        &self,
+        _: Request<pb::ControlProgram>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn report_space(
         &self,
         _: Request<pb::ChangeTimeline>,

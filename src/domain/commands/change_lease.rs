@@ -106,6 +106,8 @@ impl ChangeLease {
             holder.is_some_and(|it| it.id == seen.holder && it.lease_ms <= seen.lease_ms)
         };
         let takes = match self.action {
+            // A lease without a duration runs no program: it only frees that of a lost holder.
+            _ if lease.is_stopped() && runner.lease_ms > 0 => false,
             Action::Acquire(seen) => seen == lease.revision,
             Action::Seize(seen) => is_as_seen(seen),
             _ => false,

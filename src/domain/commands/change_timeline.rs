@@ -3,7 +3,7 @@
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, JournalId, JournalName, Offset, Rejected, State, WorkerRef,
+        Change, ClusterVersion, JournalId, JournalName, Offset, Rejected, State, WorkerRef,
         history::{UNDO, VOLUME_JOURNAL, changed, is_bookmark_name},
         limits::{BOOKMARKS_MAX, UNDOS_MAX},
         rejected::what,
@@ -50,6 +50,7 @@ impl State {
                     position: tail.0,
                     unix_ms: it.at_unix_ms,
                     is_undo: false,
+                    expires: new.expires && self.version() >= ClusterVersion::CONTROL,
                     ..new.clone()
                 };
                 self.history_mut(id, changes).timeline.bookmarks.push(new);

@@ -12,6 +12,7 @@ mod change_leases;
 mod change_timeline;
 mod close_writers;
 mod commit_checkpoint;
+mod control_program;
 mod delete_journal;
 mod expire;
 mod fold_journal;
@@ -42,6 +43,7 @@ pub use change_lease::ChangeLease;
 pub use change_leases::ChangeLeases;
 pub use change_timeline::ChangeTimeline;
 pub use commit_checkpoint::CommitCheckpoint;
+pub use control_program::ControlProgram;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
 pub use open_journal::{OpenJournal, OpenedJournal};
@@ -174,6 +176,8 @@ commands! { |state, log_index, it, changes|
     ChangeLeases(ChangeLeases) since HISTORY => Ok(state.change_leases(log_index, it, changes));
     /// Changes the bookmarks and whole states of a worker of `run`.
     ChangeTimeline(ChangeTimeline) since BOOKMARKS => state.change_timeline(it, changes);
+    /// Stops, starts or restarts the program of a worker of `run`.
+    ControlProgram(ControlProgram) since CONTROL => state.control_program(it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -189,6 +193,7 @@ impl Command {
             | Self::RecordBackup(RecordBackup { at_unix_ms, .. })
             | Self::TendHistory(TendHistory { at_unix_ms, .. })
             | Self::ChangeTimeline(ChangeTimeline { at_unix_ms, .. })
+            | Self::ControlProgram(ControlProgram { at_unix_ms, .. })
             | Self::ReportCopy(ReportCopy { at_unix_ms, .. })
             | Self::ChangeLeases(ChangeLeases { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),

@@ -39,7 +39,7 @@ impl Outcome {
         let lease = |carried: Appended| crate::pb::ChangeLeaseResponse {
             holds: carried.range.to > Offset::ZERO,
             epoch: carried.tail.0,
-            switchover: None,
+            ..Default::default()
         };
         Some(answers.into_iter().map(|it| it.map(lease)).collect())
     }
@@ -58,7 +58,7 @@ impl crate::pb::outcome::Outcome {
         Some(crate::pb::ChangeLeaseResponse {
             holds: answer.created,
             epoch: answer.epoch,
-            switchover: None,
+            ..Default::default()
         })
     }
 }

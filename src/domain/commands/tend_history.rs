@@ -264,6 +264,7 @@ impl State {
                 position,
                 unix_ms: mark.unix_ms.saturating_sub(1),
                 is_undo: true,
+                expires: false,
             }));
         history.rewound = Some(pb::Rewound {
             id: rewind.id,

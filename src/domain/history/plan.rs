@@ -59,7 +59,7 @@ impl History {
         let goes = |it: &&WholeState| {
             it.own_from < facts.by_space.0 || !kept.contains(it) && it.own_from < facts.read_from.0
         };
-        let has_expired = |it: &&Bookmark| it.is_undo && it.unix_ms < facts.since();
+        let has_expired = |it: &&Bookmark| (it.is_undo || it.expires) && it.unix_ms < facts.since();
         let by_age = match self.marks.at(facts.since()).or(self.marks.first()) {
             Some(mark) => mark.offset,
             None if facts.is_volume => Offset::ZERO,

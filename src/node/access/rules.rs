@@ -78,6 +78,7 @@ rules! {
     "Workers/Takeover" => Write audited, |r: Takeover| worker(r.worker.as_ref()?);
     "Workers/ChangeLease" => Write audited, |r: ChangeLease| lease(r)?;
     "Workers/ReportCopy" => Write, |r: ReportCopy| worker(r.worker.as_ref()?);
+    "Workers/ControlProgram" => Write audited, |r: ControlProgram| worker(r.worker.as_ref()?).and(if r.stopped { " stops" } else { " starts" });
     "Workers/SetEndpoint" => Write, |r: SetEndpoint| worker(r.worker.as_ref()?);
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" | "WorkerWatches/Watch" => View, |r: WorkerRef| worker(r);

@@ -73,6 +73,7 @@ impl<'a> WorkerSummary<'a> {
         let limit = context.config.worker_late_after;
         let lease = state.lease(worker.id);
         let holder = lease
+            .filter(|it| !it.is_stopped())
             .and_then(|lease| lease.holder.as_ref())
             .filter(|_| worker.is_in_roster());
         Self {

@@ -18,8 +18,11 @@ use crate::{
     env::time,
     node::{context::NodeContext, history, status::NodeError},
     pb,
-    pb::{change_timeline::Change, outcome::Outcome},
+    pb::{change_lease::Action, change_timeline::Change, outcome::Outcome},
 };
+
+/// Hosts before 0.3.0 know no stopped workers, and ask for the lease again as soon as it is refused.
+const REFUSE_STOPPED_AFTER: time::Duration = time::Duration::from_secs(1);
 
 /// The service.
 #[derive(Debug)]
@@ -139,17 +142,41 @@ impl pb::workers_server::Workers for Workers {
         let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
         let version = active.router.group().view().read().version();
+        let takes = matches!(change.action, Action::Acquire(_) | Action::Seize(_));
         let mut answer = if change.is_routine() && version >= ClusterVersion::HISTORY {
             Response::new(active.renewals.change(change, until).await?)
         } else {
             let command = Command::ChangeLease(change);
             decide_until(&self.context, command, until, Outcome::into_lease).await?
         };
-        // So a holder hears of a switchover without asking.
-        let state = active.router.group().view().read();
-        let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
-        answer.get_mut().switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
+        // So a holder hears of a switchover or a stop without asking.
+        let told = answer.get_mut();
+        {
+            let state = active.router.group().view().read();
+            let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
+            told.switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
+            if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
+                (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);
+            }
+        }
+        if takes && told.stopped && !told.holds {
+            time::sleep(REFUSE_STOPPED_AFTER).await;
+        }
         Ok(answer)
+    }
+
+    async fn control_program(
+        &self,
+        request: Request<pb::ControlProgram>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        decide(
+            &self.context,
+            request,
+            Command::ControlProgram,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
     async fn report_copy(

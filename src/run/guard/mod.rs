@@ -7,13 +7,17 @@
 
 mod family;
 mod freezer;
+mod pipe;
 
 use std::{
     ffi::OsString,
     io::{self, Read},
-    os::unix::{net::UnixStream, process::CommandExt},
+    os::unix::{
+        net::UnixStream,
+        process::{CommandExt, ExitStatusExt},
+    },
     path::Path,
-    process::Command,
+    process::{Command, ExitStatus},
     time::Duration,
 };
 
@@ -25,6 +29,7 @@ use rustix_libc_wrappers::process::SignalExt;
 use signal_hook::consts::SIGCHLD;
 
 use super::{
+    Run,
     kill::PendingKill,
     processes::{self, kill_descendants},
     signals::{exit_code, passed_on},
@@ -38,42 +43,15 @@ use crate::{
     planted::{self, Bug},
 };
 use family::Family;
+pub(super) use pipe::GuardPipe;
+use pipe::Message;
 
 /// The signal by which the guard ends itself when the lease has run out: every exit code may be the program's.
-pub(super) const EXPIRED: Signal = Signal::ALARM;
+const EXPIRED: Signal = Signal::ALARM;
 /// The clock of `poll` stops while the host sleeps, so the guard wakes this often.
 const WAKE_EVERY: Duration = Duration::from_millis(100);
 /// How soon it is noticed that somebody has continued a frozen process. Of the main one the kernel tells at once.
 const CHECK_FROZEN_EVERY: Duration = Duration::from_millis(20);
-
-/// What `run` writes to the pipe. The first one is a deadline.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Message {
-    /// The uptime at which the lease runs out.
-    Deadline(Duration),
-    /// A signal for the program.
-    Signal(i32),
-}
-
-impl Message {
-    /// Milliseconds, or a negated signal.
-    pub(super) fn encode(self) -> [u8; 8] {
-        match self {
-            Self::Deadline(at) => at.as_millis().try_into().unwrap_or(i64::MAX),
-            Self::Signal(number) => -i64::from(number),
-        }
-        .to_ne_bytes()
-    }
-
-    fn read(mut pipe: &File) -> io::Result<Self> {
-        let mut bytes = [0; 8];
-        pipe.read_exact(&mut bytes)?;
-        Ok(match i64::from_ne_bytes(bytes) {
-            at @ 0.. => Self::Deadline(Duration::from_millis(at.unsigned_abs())),
-            number => Self::Signal(number.unsigned_abs().try_into().unwrap_or(0)),
-        })
-    }
-}
 
 /// This program as `run-guard FLAGS -- COMMAND`, even if its file was replaced since.
 pub(super) fn command(flags: &[String], program: &[OsString]) -> Command {
@@ -90,6 +68,24 @@ pub(super) fn command(flags: &[String], program: &[OsString]) -> Command {
 /// The argument by which `ps`, and other hosts on this machine, see whose guard it is.
 pub(super) fn worker_flag(worker: &WorkerRef) -> String {
     format!("--worker={worker}")
+}
+
+/// The limits that hold for the program and for the commands of `exec` alike.
+pub(super) fn time_flags(run: &Run) -> [String; 2] {
+    [
+        ("stop-timeout", run.stop_timeout),
+        ("freeze-for", run.freeze_for),
+    ]
+    .map(|(flag, time)| format!("--{flag}={}", humantime::format_duration(time)))
+}
+
+/// The exit code of the program whose guard has exited so; `None` if the guard has killed it.
+pub(super) fn code_of(status: ExitStatus) -> Option<u8> {
+    let signal = status.signal().filter(|signal| *signal != EXPIRED.as_raw());
+    status
+        .code()
+        .and_then(|code| code.try_into().ok())
+        .or(signal.map(exit_code))
 }
 
 /// Runs the program, and returns its exit code once all its processes are gone. `pipe` is an inherited descriptor.
@@ -189,6 +185,7 @@ fn watch(
             woken.read_exact(&mut [0])?;
         }
         match has_message.then(|| Message::read(pipe)).transpose()? {
+            Some(Message::Deadline(Duration::ZERO)) => return Ok(None),
             Some(Message::Deadline(at)) => deadline = at,
             Some(Message::Signal(number)) => Signal::from_raw(number)
                 .into_iter()

@@ -9,7 +9,7 @@ use std::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Publish {
     pub(crate) public: SocketAddr,
-    pub(super) local: SocketAddr,
+    pub(crate) local: SocketAddr,
     pub(super) is_gated: bool,
     pub(super) from: Option<Source>,
     /// Whether each connection to the program begins with a header of the PROXY protocol.

@@ -23,8 +23,10 @@ use super::{
     Host, PendingKill, Ports, Run, Signals,
     directory::Directory,
     disk::Disk,
+    exec::Commands,
+    import::Creation,
     is_transient, kill,
-    lease::Held,
+    lease::{Handover, Held},
     live::Volume,
     mount::{self, Mounted},
     program::Program,
@@ -56,11 +58,12 @@ struct Supervisor<'a> {
     ports: &'a Ports,
     /// Dropped before the directory, which is removed if it is empty.
     seal: Seal,
+    commands: Commands,
     mounted: Option<Mounted>,
     disk: Disk,
     directory: Directory,
-    /// The working directory, if the mount hides it.
-    hidden: Option<PathBuf>,
+    /// The program's working directory, if it cannot inherit that: it is another, or the mount hides it.
+    workdir: Option<PathBuf>,
     signals: Signals,
     /// Whether the program was asked to stop, and so must not be started again.
     is_stopping: bool,
@@ -91,10 +94,11 @@ pub(crate) async fn supervise(
         host,
         ports,
         seal: Seal::new(&directory)?,
+        commands: Commands::listen(run, host, &directory.path),
         mounted: None,
         disk,
         directory,
-        hidden,
+        workdir: run.workdir.clone().or(hidden),
         signals,
         is_stopping: false,
         held_in: None,
@@ -108,7 +112,12 @@ pub(crate) async fn supervise(
 }
 
 fn check_program(run: &Run, mount: &Path) -> Result<(), ClientError> {
-    Program::check(Path::new(&run.command[0]), mount)
+    let name = Path::new(&run.command[0]);
+    let base = run
+        .workdir
+        .clone()
+        .filter(|_| name.components().count() > 1);
+    Program::check(&base.unwrap_or_default().join(name), mount)
         .map_err(|e| ClientError::local("start", &run.command[0], e))
 }
 
@@ -132,12 +141,7 @@ impl Supervisor<'_> {
             held.report_program(host, self.ports);
             let ended = Box::pin(self.hold(copy, &held)).await;
             self.complete_kill().await?;
-            if let Err(Ended::Fenced) = ended
-                && !self.is_stopping
-                && let Some(to) = host.rewound_to().await
-            {
-                let (worker, to) = (&host.worker, exact_time(to));
-                host.note(format!("worker {worker} was rewound to {to}; the program was ended, and starts again on those files"));
+            if self.starts_again(ended.as_ref().err()).await {
                 host.status.restarts.inc();
                 (self.mounted, seized) = (None, held.resume(host).await);
                 continue;
@@ -167,10 +171,24 @@ impl Supervisor<'_> {
             match error {
                 Some(error) if !run.standby || self.is_stopping => return Err(error),
                 Some(error) => host.note(format!("{error}; standing by")),
+                None if tenure.answer().stopped => {}
                 None => host.note("the lease was handed over; standing by".into()),
             }
             host.status.restarts.inc();
         }
+    }
+
+    /// Whether this host keeps the lease, and starts the program again at once.
+    async fn starts_again(&self, ended: Option<&Ended>) -> bool {
+        if let Some(Ended::Fenced) = ended
+            && !self.is_stopping
+            && let Some(to) = self.host.rewound_to().await
+        {
+            let (worker, to) = (&self.host.worker, exact_time(to));
+            self.host.note(format!("worker {worker} was rewound to {to}; the program was ended, and starts again on those files"));
+            return true;
+        }
+        matches!(ended, Some(Ended::HandedOver(Handover::Restart)))
     }
 
     /// What has gone wrong in a turn, if anything. Fails with an error after which a standby cannot go on either.
@@ -181,7 +199,7 @@ impl Supervisor<'_> {
     ) -> Result<Option<ClientError>, ClientError> {
         let host = self.host;
         Ok(match ended {
-            Ended::Stopped(_) | Ended::Unhealthy | Ended::SwitchedOver => None,
+            Ended::Stopped(_) | Ended::Unhealthy | Ended::HandedOver(_) => None,
             Ended::Failed(_) | Ended::Fenced
                 if tenure.is_outlived() || host.is_restored_since(self.held_in.as_ref()).await =>
             {
@@ -252,11 +270,17 @@ impl Supervisor<'_> {
             kill::warn_of_engine(client);
         }
         // Files that are not to be imported may be in use: they are refused later, without being hidden first.
-        let has_files = !self.directory.plain_files()?.is_empty();
+        let creation = Creation {
+            run: self.run,
+            host: self.host,
+            directory: &self.directory,
+        };
+        let has_files = !self.directory.plain_files()?.is_empty() && !creation.is_settled();
         if self.run.import || !has_files {
             mount::try_out(&self.host.worker, &self.directory.path)?;
         }
         if !has_files {
+            creation.move_strays(&mut self.seal)?;
             self.seal.set();
         }
         Ok(())

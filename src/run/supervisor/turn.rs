@@ -21,18 +21,20 @@ use crate::{
     },
     domain::Offset,
     env::{
+        fs,
         sync::Mutex,
         task,
         time::{self, Instant},
     },
     pb::ProgramStage,
     run::{
-        Event, PendingKill, Ports,
+        Condition, Event, PendingKill, Ports,
+        exec::Turn,
         fuse::Requests,
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
-        lease::Held,
+        lease::{Handover, Held},
         live::{LiveVolume, Volume},
         mount::{self, Mounted},
         ports::Ownership,
@@ -52,8 +54,8 @@ pub(super) enum Ended {
     Stopped(u8),
     /// The program could not start, or was ended because of its check, and all that it wrote is durable.
     Unhealthy,
-    /// The same for a switchover.
-    SwitchedOver,
+    /// The same, because the operator has asked for it.
+    HandedOver(Handover),
     Fenced,
     Expired,
     Failed(ClientError),
@@ -78,7 +80,7 @@ enum Exit {
     /// `run` has got SIGTERM, and the program has not exited.
     Terminated,
     Unhealthy(String),
-    SwitchedOver,
+    HandedOver(Handover),
 }
 
 /// The mounted volume.
@@ -97,20 +99,11 @@ impl Supervisor<'_> {
     ) -> Result<(u8, Volume), Ended> {
         let (run, host) = (self.run, self.host);
         let volume = self.prepare(copy, held).await?;
-        let kill = run
-            .kill
-            .as_ref()
-            .map(|kill| PendingKill::begin(kill, &self.directory));
-        let kill = kill
-            .transpose()
-            .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
-        let serving = self.mount(volume, held)?;
-        let program = Program::start(run, host, held, kill, self.hidden.as_deref());
-        let mut program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
+        let (serving, mut program) = self.start(volume, held)?;
         let connections = self.ports.lead_to_program(serving.gate.clone());
         host.status
             .set(Role::Holder(serving.gate.clone(), held.tenure.clone()));
-        host.status.tell(Event::Ready("running the program"));
+        host.status.tell(Event::Ready(Condition::Running));
         let mut stall = Stall::new(host, serving.live.mirror());
         let exit = self.serve(&mut program, held, &serving, &mut stall).await;
         let was_stable = self.stop_serving();
@@ -121,7 +114,11 @@ impl Supervisor<'_> {
         }
         // The kill comes first. A process that is exiting may wait for the volume.
         let live = serving.live.clone();
-        let ((), volume) = futures::join!(program.end(), task::blocking(move || live.stop()));
+        let ((), (), volume) = futures::join!(
+            self.commands.end(),
+            program.end(),
+            task::blocking(move || live.stop())
+        );
 
         let mut volume = volume.expect("a volume is stopped once");
         self.held_in = volume
@@ -149,12 +146,36 @@ impl Supervisor<'_> {
             }
             Exit::Terminated => Ok((exit_code(SIGKILL), volume)),
             _ if self.is_stopping => Ok((0, volume)),
-            Exit::SwitchedOver => Err(Ended::SwitchedOver),
+            Exit::HandedOver(why) => Err(Ended::HandedOver(why)),
             Exit::Unhealthy(why) => {
                 held.report_failure(why).await;
                 Err(Ended::Unhealthy)
             }
         }
+    }
+
+    /// Mounts the volume, and starts the program.
+    fn start(&mut self, volume: Volume, held: &Held) -> Result<(Serving, Program), ClientError> {
+        let (run, host) = (self.run, self.host);
+        let kill = run
+            .kill
+            .as_ref()
+            .map(|kill| PendingKill::begin(kill, &self.directory));
+        let kill = kill
+            .transpose()
+            .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
+        let serving = self.mount(volume, held)?;
+        if let Some(path) = &run.workdir {
+            fs::metadata(path).map_err(|e| ClientError::local("enter", path, e))?;
+        }
+        let program = Program::start(run, host, held, kill, self.workdir.as_deref());
+        let program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
+        self.commands.admit(Turn {
+            guard: program.guard(),
+            gate: serving.gate.clone(),
+            tenure: run.standby.then(|| held.tenure.clone()),
+        });
+        Ok((serving, program))
     }
 
     /// Promotes the copy, and waits until the program may start.
@@ -175,10 +196,11 @@ impl Supervisor<'_> {
             }
             let volume = creation.complete(&mut self.seal, volume).await?;
             await_ports(self.ports, held, run.standby).await?;
-            held.await_start(host)
-                .await
-                .then_some(volume)
-                .ok_or(Ended::Fenced)
+            match held.await_start(host).await {
+                true if held.tenure.answer().stopped => Err(Ended::HandedOver(Handover::Stop)),
+                true => Ok(volume),
+                false => Err(Ended::Fenced),
+            }
         };
         tokio::select! {
             volume = prepare => volume,
@@ -389,6 +411,7 @@ async fn await_ports(ports: &Ports, held: &Held, may_give_way: bool) -> Result<(
     let (began, mut obstacle) = (Instant::now(), Obstacle::default());
     while let Some(why) = ports.find_obstacle(None).await
         && !held.tenure.is_lost()
+        && !held.tenure.answer().stopped
     {
         if may_give_way && began.elapsed() >= SAY_AFTER {
             held.report_failure(why).await;
@@ -420,7 +443,13 @@ async fn reason_to_stop(
         }
         to = held.await_switchover(), if run.standby => {
             host.note(format!("stopping the program for a switchover to {to}"));
-            (Exit::SwitchedOver, run.stop_timeout)
+            (Exit::HandedOver(Handover::Switchover), run.stop_timeout)
+        }
+        order = held.await_order() => {
+            let verb = if order == Handover::Stop { "stop" } else { "restart" };
+            host.note(format!("stopping the program for `worker {verb}`"));
+            host.status.stop_serving();
+            (Exit::HandedOver(order), run.stop_timeout)
         }
         () = terminated.notified() => {
             host.status.stop_serving();

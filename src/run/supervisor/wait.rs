@@ -82,7 +82,9 @@ impl Supervisor<'_> {
                 Ok(()) => self.ports.find_obstacle(Some(&host.worker)).await,
                 Err(error) => Some(error.to_string()),
             };
-            host.status.set_blocked(why.is_some());
+            if host.status.set_blocked(why.is_some()) {
+                host.status.stand_by();
+            }
             obstacle.note(
                 why.map(|why| format!("this host cannot take the program over: {why}")),
                 Duration::ZERO,
@@ -90,6 +92,8 @@ impl Supervisor<'_> {
         };
         if run.standby {
             look().await;
+        } else {
+            host.status.set_blocked(false);
         }
         let looking = async {
             loop {

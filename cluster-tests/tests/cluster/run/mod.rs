@@ -2,8 +2,10 @@
 
 mod clients;
 mod command;
+mod control;
 mod copies;
 mod durable;
+mod exec;
 mod file_system;
 mod folds;
 mod moments;

@@ -85,6 +85,7 @@ async fn page(
     );
     let sections = [
         cluster::findings(&report, &findings),
+        listing.take_programs(),
         cluster::members(&report),
         charts::appends(answers(&asked).filter(|status| status.cluster_id == own.cluster_id)),
         listing.render(jobs, own.leader_id == 0 || report.leader.is_none()),

@@ -4,13 +4,13 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use super::html::{Html, all, badge, grouped, html, or_dash, size, table};
 use crate::{
-    domain::{
-        JobName, Worker,
-        history::History,
-        lease::{Lease, Runner},
+    domain::{JobName, Worker, history::History, lease::Lease},
+    health::{
+        program::{ProgramState, ports},
+        words::{listed, span},
     },
-    health::words::span,
     node::overview::{Aged, JobSummary, WorkerSummary},
+    pb,
 };
 
 const ROWS_MAX: usize = 25;
@@ -54,7 +54,7 @@ pub(super) struct Listing {
     find: String,
     jobs: BTreeSet<JobName>,
     workers: Rows<5>,
-    programs: Rows<6>,
+    programs: Rows<7>,
 }
 
 impl Listing {
@@ -72,13 +72,37 @@ impl Listing {
         self.jobs.insert(worker.name.job.clone());
         match summary.lease {
             Some(lease) => self.programs.add(
-                summary.silent_ms.is_some() || summary.history_problem.is_some(),
+                summary.silent_ms.is_some()
+                    || summary.has_lost_standby
+                    || lease.repeated_failure(summary.now).is_some()
+                    || summary.history_problem.is_some(),
                 || program_row(worker, summary, lease.clone()),
             ),
             None => self
                 .workers
                 .add(summary.late_ms.is_some(), || worker_row(worker, summary)),
         }
+    }
+
+    /// The section of the programs under `run`, which leads the page.
+    pub(super) fn take_programs(&mut self) -> Html {
+        let rows = std::mem::take(&mut self.programs);
+        let headers = [
+            "Program",
+            "State",
+            "Holder",
+            "Standbys",
+            "Ports",
+            "Reaches back",
+            "Size",
+        ];
+        let section = (rows.count > 0).then(|| {
+            html!(
+                "<section><h2>Programs</h2>{}</section>",
+                rows.render(headers)
+            )
+        });
+        html!(r#"<div id="programs">{}</div>"#, all(section))
     }
 
     pub(super) fn render(self, mut jobs: Vec<JobSummary>, is_stale: bool) -> Html {
@@ -106,18 +130,10 @@ impl Listing {
         html!(
             r##"<section id="jobs"><form id="search" action="#jobs"><h2>Jobs and workers</h2>
 <input type="search" name="find" value="{}" placeholder="Search" aria-label="Search jobs and workers"></form>
-<form id="choose" action="#jobs">{}{}</form><div id="programs">{}</div><div id="workers">{}</div></section>"##,
+<form id="choose" action="#jobs">{}{}</form><div id="workers">{}</div></section>"##,
             self.find,
             remark,
             rows.render(["Job", "Size", "Workers", "Late", "Recovery line"]),
-            self.programs.render([
-                "Worker under run",
-                "Size",
-                "Epoch",
-                "Holder",
-                "Standbys",
-                "Reaches back"
-            ]),
             self.workers
                 .render(["Worker", "Size", "Epoch", "Journals", "Newest checkpoint"]),
         )
@@ -145,27 +161,22 @@ fn job_row(job: &JobSummary) -> [Html; 5] {
     ]
 }
 
-fn row(worker: &Worker, summary: &WorkerSummary<'_>, fourth: Html, fifth: Html) -> [Html; 5] {
+fn name(worker: &Worker, summary: &WorkerSummary<'_>) -> Html {
     let removed = worker.retired_at_unix_ms.map(|_| badge("", "removed"));
     let late = summary
         .late_ms
         .map(|ms| badge("warning", format!("{} late", span(ms / 1000))));
-    [
-        html!("<bdi>{}</bdi>{}", worker.name, all(removed.or(late))),
-        size(summary.bytes),
-        html!("{}", worker.epoch),
-        fourth,
-        fifth,
-    ]
+    html!("<bdi>{}</bdi>{}", worker.name, all(removed.or(late)))
 }
 
 fn worker_row(worker: &Worker, summary: &WorkerSummary<'_>) -> [Html; 5] {
-    row(
-        worker,
-        summary,
+    [
+        name(worker, summary),
+        size(summary.bytes),
+        html!("{}", worker.epoch),
         html!("{}", worker.journals.len()),
         checkpoint(summary.newest),
-    )
+    ]
 }
 
 fn reach((history, is_short): (&History, bool), now: u64) -> Option<Html> {
@@ -193,16 +204,22 @@ fn reach((history, is_short): (&History, bool), now: u64) -> Option<Html> {
     ))
 }
 
-fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -> [Html; 6] {
+fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -> [Html; 7] {
     lease.drop_silent(summary.now);
+    let lease = pb::Lease::from(lease);
+    let (state, published) = (ProgramState::of(&lease, summary.now), listed(ports(&lease)));
+    let tone = match state {
+        ProgramState::Serving => "well",
+        ProgramState::Failing | ProgramState::Silent => "warning",
+        _ => "",
+    };
     let silent = summary
         .silent_ms
         .map(|ms| badge("warning", format!("silent for {}", span(ms / 1000))));
-    let holder = lease.holder.map_or_else(
-        || badge("", "not running"),
-        |holder| html!("<bdi>{}</bdi>{}", holder.host, all(silent)),
-    );
-    let standby = |standby: &Runner| {
+    let holder = lease
+        .holder
+        .map(|it| html!("<bdi>{}</bdi>{}", it.host, all(silent)));
+    let standby = |standby: &pb::Runner| {
         let state = if standby.caught_up {
             badge("well", "caught up")
         } else {
@@ -215,6 +232,13 @@ fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -
         .then(|| all(lease.standbys.iter().map(standby)))
         .or(lost);
     let reach = summary.reach.and_then(|it| reach(it, summary.now));
-    let [name, size, epoch, holder, standbys] = row(worker, summary, holder, or_dash(standbys));
-    [name, size, epoch, holder, standbys, or_dash(reach)]
+    [
+        name(worker, summary),
+        badge(tone, state.as_str()),
+        or_dash(holder),
+        or_dash(standbys),
+        or_dash(published),
+        or_dash(reach),
+        size(summary.bytes),
+    ]
 }

@@ -20,7 +20,7 @@ impl ToldLease {
             holder,
             revision,
             standbys: self.standbys.values().cloned().collect(),
-            copies: None,
+            ..Lease::default()
         }
     }
 

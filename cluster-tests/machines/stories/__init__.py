@@ -1,0 +1,1 @@
+"""Each story has a `play`, and gets machines of its own. `first_weeks` is the short round of `make test-long`."""

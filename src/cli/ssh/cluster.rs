@@ -1,0 +1,345 @@
+//! Forms, grows and upgrades a cluster through ssh.
+
+use futures::future::join_all;
+
+use super::{
+    Plan, Targets,
+    checks::Problems,
+    helper, machine,
+    program::VERSION,
+    server::{self, Server},
+    site::{self, Site},
+};
+use crate::{
+    cli::{init, join},
+    client::Client,
+    console::{Context, Exit, Failure, Progress},
+    domain::{NodeId, limits::MEMBERS_MAX},
+    env::time::{self, Duration, Instant},
+    pb::{self, NodeState},
+};
+
+/// How long a server that has started may make no progress.
+const BACK_WITHIN: Duration = Duration::from_secs(60);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+pub(in crate::cli) async fn init(
+    context: &Context,
+    targets: &Targets,
+    upgrades: bool,
+) -> Result<Exit, Failure> {
+    let site = Site::find(context, targets)?;
+    let (mut servers, mut problems) = survey(context, targets, &site, upgrades).await?;
+    for Server { machine, .. } in servers.iter().filter(|it| !it.has_data) {
+        if !site.endpoints.is_empty() {
+            problems.add(&machine.name, format!(
+                "it is no member of the cluster that {} names; add it with `dos-cluster join --ssh`, or give another --ca-dir for a new cluster",
+                site.file().display()
+            ));
+        } else if upgrades {
+            problems.add(
+                &machine.name,
+                "it has no server to upgrade; leave --upgrade out",
+            );
+        }
+    }
+    problems.refuse()?;
+    if targets.dry_run {
+        let is_formed = servers.iter().all(|it| it.has_data);
+        return plan(
+            &site,
+            &servers,
+            if is_formed {
+                "check that all servers have caught up"
+            } else {
+                "form the cluster"
+            },
+        )?
+        .show(context);
+    }
+    site.keyring.prepare(upgrades)?;
+    let addresses: Vec<_> = servers.iter().map(|it| it.addresses[0].clone()).collect();
+    let client = site.admin(context, addresses.clone()).client()?;
+    if upgrades {
+        upgrade(&site, &client, &mut servers).await?;
+    } else {
+        set_up(&site, &servers).await?;
+        form(&client, &addresses).await?;
+    }
+    let status = client.status().await?;
+    site.remember(&status)?;
+    for server in &servers {
+        if !site::endpoints(&status).contains(&server.addresses[0]) {
+            return Err(server
+                .machine
+                .failure("the cluster was formed without it")
+                .try_next("dos-cluster join --ssh, for this machine"));
+        }
+        await_caught_up(&client, server).await?;
+    }
+    init::show(context, &status, &site.file())?;
+    if status.members.len() < 3 {
+        context.output.warn("warning: fewer than three servers survive the loss of none; add more with `dos-cluster join --ssh`");
+    }
+    context.output.talk(&match upgrades {
+        true => "the hosts of `run` get this version and new certificates with their next `dos-cluster deploy`".into(),
+        false => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
+    });
+    Ok(Exit::Done)
+}
+
+pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result<Exit, Failure> {
+    let site = Site::find(context, targets)?;
+    let admin = site.cluster(context)?;
+    let client = admin.client()?;
+    let (servers, mut problems) = survey(context, targets, &site, false).await?;
+    client.find_leader().await;
+    let status = client.status().await?;
+    let member = |server: &Server| {
+        status.members.iter().find_map(|it| {
+            Some((
+                NodeId(
+                    it.member
+                        .as_ref()
+                        .filter(|it| it.client_address == server.addresses[0])?
+                        .node_id,
+                ),
+                it.voter,
+            ))
+        })
+    };
+    for server in servers.iter().filter(|it| !it.has_data) {
+        if let Some((node, _)) = member(server) {
+            problems.add(&server.machine.name, format!("member {node} has its address; if this machine replaces that, run: {} && dos-cluster member remove {node}", site.source()));
+        }
+    }
+    let peers: Vec<_> = site::live_members(&status)
+        .map(|it| it.peer_address.clone())
+        .collect();
+    problems
+        .check_links(servers.iter().map(|it| &it.machine), &peers)
+        .await?;
+    problems.refuse()?;
+    if targets.dry_run {
+        return plan(&site, &servers, "admit each server, and wait for its vote")?.show(context);
+    }
+    set_up(&site, &servers).await?;
+    for server in servers
+        .iter()
+        .filter(|it| !member(it).is_some_and(|(_, votes)| votes))
+    {
+        let asked = format!("the member that has tried it is {}", status.client_address);
+        join::admit(&admin, &client, &server.addresses[0])
+            .await
+            .map_err(|it| it.after(&asked))?;
+    }
+    let status = client.status().await?;
+    site.remember(&status)?;
+    init::show(context, &status, &site.file())?;
+    Ok(Exit::Done)
+}
+
+async fn survey(
+    context: &Context,
+    targets: &Targets,
+    site: &Site,
+    upgrades: bool,
+) -> Result<(Vec<Server>, Problems), Failure> {
+    if targets.ssh.len() > MEMBERS_MAX {
+        return Err(Failure::usage(format!(
+            "a cluster has at most {MEMBERS_MAX} servers; three or five are usual"
+        )));
+    }
+    let (mut servers, mut problems) = (Vec::new(), Problems::default());
+    for machine in machine::connect_all(context, &targets.ssh, &mut problems).await? {
+        servers.push(Server::survey(machine, &site.keyring, upgrades, &mut problems).await?);
+    }
+    check_links(&servers, |it| &it.listening, &mut problems).await?;
+    Ok((servers, problems))
+}
+
+/// The servers must reach each other, and this machine their client ports.
+async fn check_links(
+    servers: &[Server],
+    open: fn(&Server) -> &[String],
+    problems: &mut Problems,
+) -> Result<(), Failure> {
+    let _progress = Progress::spinner("checking the ports");
+    let addresses: Vec<_> = servers.iter().flat_map(open).cloned().collect();
+    let for_clients = servers
+        .iter()
+        .map(|it| &it.addresses[0])
+        .filter(|it| addresses.contains(it));
+    for (address, reached) in
+        join_all(for_clients.map(async |it| (it, helper::connect(it, true).await))).await
+    {
+        if let Err(why) = reached {
+            problems.add(Plan::HERE, format!("cannot reach {address}: {why}"));
+        }
+    }
+    problems
+        .check_links(servers.iter().map(|it| &it.machine), &addresses)
+        .await
+}
+
+fn plan(site: &Site, servers: &[Server], then: &str) -> Result<Plan, Failure> {
+    let (mut plan, dir) = (Plan::default(), site.keyring.dir.display());
+    plan.add(
+        Plan::HERE,
+        (!site.keyring.exists()).then(|| format!("create a CA in {dir}")),
+    );
+    plan.add(
+        Plan::HERE,
+        [format!("issue the certificates that are due in {dir}")],
+    );
+    for server in servers {
+        plan.add(&server.machine.name, server.steps(None)?);
+    }
+    plan.add(
+        Plan::HERE,
+        [then.into(), format!("write {}", site.file().display())],
+    );
+    Ok(plan)
+}
+
+async fn set_up(site: &Site, servers: &[Server]) -> Result<(), Failure> {
+    for server in servers {
+        server
+            .set_up(&site.keyring, false)
+            .await
+            .map_err(|it| it.after("\nthe same command continues from here"))?;
+        server.machine.say("the server runs");
+    }
+    let mut problems = Problems::default();
+    check_links(servers, |it| &it.addresses, &mut problems).await?;
+    problems.refuse_after("the servers are installed, and the same command continues")
+}
+
+/// Forms the cluster, unless an earlier command has done so or is just finishing that.
+async fn form(client: &Client, addresses: &[String]) -> Result<(), Failure> {
+    let _progress = Progress::spinner(format!("forming a cluster of {}", addresses.len()));
+    let is_formed = async || {
+        let answers = join_all(addresses.iter().map(|it| client.status_of(it))).await;
+        answers.iter().flatten().any(|it| !it.members.is_empty())
+    };
+    if !is_formed().await
+        && let Err(error) = client.init(addresses).await
+        && !is_formed().await
+    {
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+async fn upgrade(site: &Site, client: &Client, servers: &mut [Server]) -> Result<(), Failure> {
+    // Certificates expire together, and no server would come back alone.
+    let lapsed = servers.iter().filter(|it| {
+        !it.certificate
+            .as_ref()
+            .is_some_and(|it| site.keyring.is_valid(it))
+    });
+    for server in lapsed {
+        let folder = site.keyring.server(&server.machine.name, true)?;
+        let mut steps = server::certificate_steps(Some(&folder))?;
+        steps.push(super::unit::Unit::server().step("restart"));
+        server.machine.apply(steps).await?;
+    }
+    let mut up = Vec::new();
+    for server in &*servers {
+        up.extend(client.status_of(&server.addresses[0]).await.ok());
+    }
+    let leads = |server: &Server| {
+        up.iter()
+            .find(|it| it.client_address == server.addresses[0])
+            .map(|it| it.state() == NodeState::Leader)
+    };
+    // A server that is down comes first, and the leader last.
+    servers.sort_by_key(leads);
+    for server in &*servers {
+        let upgraded = async {
+            if server.restarts && leads(server).is_some() {
+                check_others(client, server).await?;
+            }
+            server.set_up(&site.keyring, true).await?;
+            await_caught_up(client, server).await
+        };
+        upgraded.await.map_err(|it| {
+            it.after("\nthe upgrade has stopped here, and the same command continues it")
+        })?;
+        server
+            .machine
+            .say(&format!("runs version {VERSION}, with a new certificate"));
+    }
+    Ok(())
+}
+
+/// A restart must not cost the cluster its majority.
+async fn check_others(client: &Client, server: &Server) -> Result<(), Failure> {
+    for address in site::endpoints(&client.status().await?)
+        .iter()
+        .filter(|it| **it != server.addresses[0])
+    {
+        if let Err(why) = catch_up(client, address, client.options().timeout).await {
+            let message = format!(
+                "{} is not restarted, because the member at {address} is not well: {why}",
+                server.machine.name
+            );
+            return Err(
+                Failure::new(Exit::Unhealthy, message).try_next("start or remove that member")
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn await_caught_up(client: &Client, server: &Server) -> Result<(), Failure> {
+    let Err(why) = catch_up(client, &server.addresses[0], BACK_WITHIN).await else {
+        return Ok(());
+    };
+    let message = format!(
+        "{}: the server does not come back: {why}",
+        server.machine.name
+    );
+    Err(server
+        .with_output(Failure::new(Exit::Unhealthy, message))
+        .await)
+}
+
+/// Waits until a member serves, and has what the leader has now. Gives up after so long without progress.
+async fn catch_up(client: &Client, address: &str, patience: Duration) -> Result<(), String> {
+    let _progress = Progress::spinner(format!("waiting for {address}"));
+    let (mut deadline, mut applied, mut goal) = (time::deadline(patience), 0, None);
+    loop {
+        let why = match client.status_of(address).await {
+            Ok(pb::StatusResponse {
+                problem,
+                leader_address,
+                applied_index,
+                ..
+            }) => {
+                if std::mem::replace(&mut applied, applied_index) < applied_index
+                    && problem.is_empty()
+                {
+                    deadline = time::deadline(patience);
+                }
+                if goal.is_none() && !leader_address.is_empty() {
+                    let leader = client.status_of(&leader_address).await.ok();
+                    goal = leader
+                        .filter(|it| it.quorum_acknowledged_ms.is_some())
+                        .map(|it| it.applied_index);
+                }
+                match goal {
+                    _ if !problem.is_empty() => problem,
+                    Some(goal) if applied >= goal => return Ok(()),
+                    Some(_) => "it is behind the leader".into(),
+                    None => "no leader answers".into(),
+                }
+            }
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() >= deadline {
+            return Err(why);
+        }
+        time::sleep(POLL_EVERY).await;
+    }
+}

@@ -1,0 +1,284 @@
+//! What a machine has of a worker, and whether it can run a line.
+
+use std::path::Path;
+
+use super::service::Service;
+use crate::{
+    cli::{
+        certs::Keyring,
+        run::line::Line,
+        ssh::{
+            checks::Problems,
+            helper::Step,
+            machine::Machine,
+            program::Installed,
+            unit::{self, Unit, UnitState},
+        },
+    },
+    client::{restore::mounts, volume::format::RUN_DIR},
+    console::Failure,
+    health::words::quoted,
+};
+
+/// The commands that install a package, by distribution.
+const INSTALLERS: [(&str, &str); 3] = [
+    (
+        "apt-get",
+        "apt-get install -y --no-remove fuse3 || { apt-get update; apt-get install -y --no-remove -o DPkg::Lock::Timeout=120 fuse3; }",
+    ),
+    ("dnf", "dnf install -y fuse3"),
+    ("zypper", "zypper --non-interactive install fuse3"),
+];
+
+pub(super) struct Host {
+    pub(super) machine: Machine,
+    pub(super) state: UnitState,
+    /// The name of its `run` in the lease.
+    pub(super) runner: Option<String>,
+    /// The unit that it had at first.
+    pub(super) unit: Option<String>,
+    /// Whether its directory has files to import.
+    pub(super) has_files: bool,
+    /// What it needs before its unit can start.
+    pub(super) steps: Vec<Step>,
+}
+
+impl Host {
+    pub(super) async fn survey(
+        machine: Machine,
+        service: &Service,
+        keyring: &Keyring,
+        problems: &mut Problems,
+    ) -> Result<Self, Failure> {
+        let path = service.unit.path();
+        let unit = machine.read(&path).await?;
+        if unit.as_ref().is_some_and(|it| !unit::is_unedited(it)) {
+            problems.add(&machine.name, format!("{path} was edited; move the changes into `systemctl edit {}`, and delete that file", service.unit.0));
+        }
+        let certificate = machine
+            .output(&["sed", "/END CERTIFICATE/q", &service.identity])
+            .await?;
+        if certificate.is_ok_and(|it| keyring.own(&it).is_none()) {
+            problems.add(
+                &machine.name,
+                format!(
+                    "{} belongs to another cluster; give that one's --ca-dir, or delete the file",
+                    service.identity
+                ),
+            );
+        }
+        let mut host = Self {
+            machine,
+            state: UnitState::default(),
+            runner: None,
+            unit,
+            has_files: false,
+            steps: Vec::new(),
+        };
+        host.look(service).await?;
+        if host.state.is_masked {
+            problems.add(
+                &host.machine.name,
+                format!(
+                    "its unit is masked; run `systemctl unmask {}` there",
+                    service.unit.0
+                ),
+            );
+        }
+        Ok(host)
+    }
+
+    /// Finds out which `run` it has now.
+    pub(super) async fn look(&mut self, service: &Service) -> Result<(), Failure> {
+        (self.state, self.runner) = (service.unit.state(&self.machine).await?, None);
+        if let Some(pid) = self.state.pid
+            && let Ok(words) = self
+                .machine
+                .output(&["cat", &format!("/proc/{pid}/cmdline")])
+                .await?
+        {
+            let name = words
+                .split('\0')
+                .find_map(|it| it.strip_prefix("--host-name="));
+            self.runner = name.map(|name| crate::run::runner_name(name, pid));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is(&self, runner: &str) -> bool {
+        self.runner.as_deref() == Some(runner)
+    }
+
+    /// Plans this program and FUSE. The program of a server is changed only by `init --upgrade`, one server at a time.
+    pub(super) async fn plan_tools(
+        &mut self,
+        user: &str,
+        problems: &mut Problems,
+    ) -> Result<(), Failure> {
+        let machine = &self.machine;
+        match Installed::find(machine).await? {
+            Some(it) if it.is_same || it.is_newer() => {}
+            Some(it) if it.is_packaged() || Unit::server().state(machine).await?.exists => {
+                let upgrade = || {
+                    format!(
+                        "its server has version {}; run `dos-cluster init --ssh ... --upgrade` first",
+                        it.version
+                    )
+                };
+                if it.is_older() {
+                    problems.add(&machine.name, it.outdated_package().unwrap_or_else(upgrade));
+                }
+            }
+            _ => self.steps.push(Step::InstallProgram),
+        }
+        if !machine.has("/dev/fuse").await? {
+            problems.add(
+                &machine.name,
+                "it has no /dev/fuse; run `modprobe fuse` there, or give the container that device",
+            );
+        }
+        if user != "root" && !machine.has_command("fusermount3").await? {
+            for (tool, script) in INSTALLERS {
+                if machine.has_command(tool).await? {
+                    self.steps.push(Step::run(&["sh", "-c", script]));
+                    return Ok(());
+                }
+            }
+            problems.add(
+                &machine.name,
+                "it lacks fusermount3; install the package fuse3 there, as by `pacman -S fuse3`",
+            );
+        }
+        Ok(())
+    }
+
+    /// The directory must be the user's, or else empty.
+    pub(super) async fn plan_directory(
+        &mut self,
+        service: &Service,
+        line: &Line,
+        (user, uid): (&str, u32),
+        problems: &mut Problems,
+    ) -> Result<(), Failure> {
+        let (machine, dir) = (&self.machine, line.dir.as_str());
+        let mut problem = |why: String| problems.add(&machine.name, why);
+        let had_user = self
+            .unit
+            .as_ref()
+            .and_then(|it| it.lines().find_map(|it| it.strip_prefix("User=")));
+        if let Some(other) = had_user.filter(|it| *it != user) {
+            problem(format!(
+                "the worker's files belong to the user {other}; give --user {other}"
+            ));
+            return Ok(());
+        }
+        // Not even root can look into another user's mount.
+        let sources = machine
+            .output(&[
+                "findmnt",
+                "--noheadings",
+                "--output=SOURCE",
+                "--mountpoint",
+                dir,
+            ])
+            .await?
+            .unwrap_or_default();
+        if let Some(source) = sources
+            .lines()
+            .find(|it| it.starts_with(mounts::RUN_SOURCE))
+        {
+            if !self.state.exists {
+                problem(format!(
+                    "{dir} is mounted by another `run` ({source}); stop that, or choose another --dir"
+                ));
+            }
+            return Ok(());
+        }
+        let give = Step::run(&["chown", &format!("{user}:"), dir]);
+        let Ok(found) = machine
+            .output(&["stat", "-L", "--format=%u %F", dir])
+            .await?
+        else {
+            self.steps
+                .extend([Step::run(&["mkdir", "-p", "-m", "700", dir]), give]);
+            return Ok(());
+        };
+        let script =
+            r#"find -H "$0" -mindepth 1 -maxdepth 1 ! -name "$1" ! -name lost+found -print -quit"#;
+        let first = ["sh", "-c", script, dir, RUN_DIR];
+        self.has_files = machine.output(&first).await?.is_ok_and(|it| !it.is_empty());
+        let has_copy = machine.has(&format!("{dir}/{RUN_DIR}")).await?;
+        match found.strip_suffix(" directory") {
+            None => problem(format!("{dir} is no directory")),
+            _ if self.has_files && !has_copy && !line.imports => problem(format!(
+                "{dir} has files; take them into {} with --import, or choose an empty --dir",
+                service.worker
+            )),
+            Some(owner) if uid == 0 || owner == uid.to_string() => {}
+            _ if self.has_files || has_copy => problem(format!(
+                "{dir} belongs to another user; give that one as --user, or run there: chown -R {uid}:{uid} {}",
+                quoted(dir)
+            )),
+            _ => self.steps.push(give),
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check_application(
+        &self,
+        line: &Line,
+        user: &str,
+        problems: &mut Problems,
+    ) -> Result<(), Failure> {
+        let (machine, name) = (&self.machine, Path::new(&line.command[0]));
+        let path = if name.components().count() > 1 {
+            &line.workdir.join(name)
+        } else {
+            name
+        };
+        let Some(text) = path.to_str().filter(|_| !path.starts_with(&line.dir)) else {
+            return Ok(());
+        };
+        // A user that is still to be made may do what everybody may.
+        let tester = if machine.succeeds(&["id", user]).await? {
+            user
+        } else {
+            "nobody"
+        };
+        let script = r#"IFS=:; case $0 in /*) set -- '' ;; *) set -- $PATH ;; esac; for it; do [ -f "$it/$0" ] && [ -x "$it/$0" ] && exit; done"#;
+        if !machine
+            .succeeds(&["runuser", "-u", tester, "--", "sh", "-c", script, text])
+            .await?
+        {
+            problems.add(&machine.name, format!("{text} is missing, or the user {user} may not run it; `deploy` does not copy the application"));
+        }
+        Ok(())
+    }
+
+    /// Returns the published addresses at which other hosts must reach this one. A `run` that is there already has its ports itself.
+    pub(super) async fn check_ports(
+        &self,
+        line: &Line,
+        problems: &mut Problems,
+    ) -> Result<Vec<String>, Failure> {
+        let (mut open, mut tried) = (Vec::new(), std::collections::BTreeSet::new());
+        for address in line
+            .published
+            .iter()
+            .chain(&line.other_ports)
+            .filter(|_| self.unit.is_none() && self.state.pid.is_none())
+        {
+            let is_public = line.published.contains(address) && address.ip().is_unspecified();
+            // The program may listen at an address that its container gets later.
+            let is_here = address.ip().is_unspecified() || address.ip().is_loopback();
+            if is_here
+                && tried.insert(address.port())
+                && problems.check_port(&self.machine, *address).await?
+                && is_public
+            {
+                open.push(self.machine.address(address.port()));
+            }
+        }
+        Ok(open)
+    }
+}

@@ -1,0 +1,260 @@
+//! Brings a unit to all hosts while the program goes on, or else puts the previous one back.
+
+use super::{host::Host, service::Service};
+use crate::{
+    cli::{ssh::helper::Step, worker::switchover},
+    client::Client,
+    console::{Exit, Failure, Progress},
+    env::time::{self, Duration, Instant},
+    pb,
+    run::Condition,
+};
+
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Many programs listen first, and fail a moment later.
+const SERVES_FOR: Duration = Duration::from_secs(3);
+/// The previous program may still have a port for a moment.
+const BLOCKED_FOR: Duration = Duration::from_secs(5);
+
+pub(super) struct Rollout<'a> {
+    client: &'a Client,
+    service: &'a Service,
+    /// The holder is the last.
+    pub(super) hosts: Vec<Host>,
+    /// So many hosts, from the first on, have got the new unit.
+    changed: usize,
+    /// How long a program that was started may take to serve.
+    wait: Duration,
+    /// The host whose output explains a failure best.
+    suspect: usize,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        service: &'a Service,
+        hosts: Vec<Host>,
+        wait: Duration,
+    ) -> Self {
+        Self {
+            client,
+            service,
+            hosts,
+            changed: 0,
+            wait,
+            suspect: 0,
+        }
+    }
+
+    /// The lease, through an election or a short outage.
+    pub(super) async fn lease(&self) -> Result<pb::Lease, Failure> {
+        let deadline = time::deadline(self.wait);
+        loop {
+            match self.client.stat_worker(&self.service.worker).await {
+                Err(error) if error.kind().is_outage() && Instant::now() < deadline => {
+                    time::sleep(POLL_EVERY).await
+                }
+                stat => return Ok(stat?.and_then(|it| it.lease).unwrap_or_default()),
+            }
+        }
+    }
+
+    /// Changes hosts until the new line serves. If the old one `serves` on the last host, that stays as it is, unless it is the only one.
+    pub(super) async fn begin(&mut self, text: &str, serves: bool) -> Result<(), Failure> {
+        let last = self.hosts.len() - 1;
+        if serves && last > 0 {
+            // One after the other, so that the others can take over meanwhile.
+            while self.changed < last {
+                self.change_next(text).await?;
+                self.await_standbys().await?;
+            }
+            let lease = self.lease().await?;
+            let to = self.hosts[0].runner.clone();
+            if lease
+                .holder
+                .as_ref()
+                .is_some_and(|it| self.hosts[last].is(&it.host))
+            {
+                self.hosts[0].machine.say("switching over to this host");
+                switchover::begin(self.client, &self.service.worker, lease, to).await?;
+            }
+        } else {
+            // No old line may start in between, and the host with the files must be the first to start.
+            for host in self.hosts.iter().filter(|it| it.state.exists && last > 0) {
+                host.machine
+                    .apply(vec![self.service.unit.step("stop")])
+                    .await?;
+            }
+            self.change_next(text).await?;
+        }
+        self.await_serving().await
+    }
+
+    /// Changes the other hosts.
+    pub(super) async fn finish(&mut self, text: &str) -> Result<(), Failure> {
+        if self.lease().await?.serves() {
+            for host in &self.hosts {
+                host.machine
+                    .apply(vec![Step::write(&self.service.served, text, None)])
+                    .await?;
+            }
+        }
+        while self.changed < self.hosts.len() {
+            self.change_next(text).await?;
+        }
+        self.await_standbys().await
+    }
+
+    /// Gives all hosts the `old` unit, or none. A host that fails does not keep it from the others.
+    pub(super) async fn undo(&mut self, old: Option<&str>) -> Result<(), Failure> {
+        let (service, mut first_failure) = (self.service, None);
+        let holder = self
+            .client
+            .stat_worker(&service.worker)
+            .await
+            .ok()
+            .flatten()
+            .and_then(|it| it.lease?.holder);
+        let mut order: Vec<_> = self.hosts.iter_mut().enumerate().collect();
+        order.sort_by_key(|(_, host)| holder.as_ref().is_some_and(|it| host.is(&it.host)));
+        for (place, host) in order {
+            let undone = async {
+                host.look(service).await?;
+                let steps = match old {
+                    Some(_) if place >= self.changed && host.unit.as_deref() == old => {
+                        vec![service.unit.step("start")]
+                    }
+                    Some(text) => service.start(text),
+                    None => service.remove(host.state.exists),
+                };
+                host.machine.apply(steps).await?;
+                host.look(service).await
+            };
+            first_failure = first_failure.or(undone.await.err());
+        }
+        first_failure.map_or(Ok(()), Err)?;
+        if old.is_some() {
+            self.changed = self.hosts.len();
+            self.await_serving().await?;
+            self.await_standbys().await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn last_output(&self) -> String {
+        self.service
+            .unit
+            .last_output(&self.hosts[self.suspect].machine)
+            .await
+    }
+
+    async fn change_next(&mut self, text: &str) -> Result<(), Failure> {
+        let host = &mut self.hosts[self.changed];
+        (self.suspect, self.changed) = (self.changed, self.changed + 1);
+        host.machine
+            .say(&format!("starting {}", self.service.unit.0));
+        host.machine.apply(self.service.start(text)).await?;
+        host.look(self.service).await
+    }
+
+    /// Reads the lease and the changed hosts' states. Fails if one of those has failed, or has been `blocked` for too long.
+    async fn poll(&mut self, blocked: &mut Option<Instant>) -> Result<pb::Lease, Failure> {
+        time::sleep(POLL_EVERY).await;
+        let (lease, blocked_since) = (
+            self.lease().await?,
+            blocked.take().unwrap_or_else(Instant::now),
+        );
+        let failure = lease.copies.as_ref().and_then(|it| it.failure.as_ref());
+        for (place, host) in self.hosts[..self.changed].iter_mut().enumerate() {
+            let now = self.service.unit.state(&host.machine).await?;
+            let is_blocked = now.status == Condition::Blocked.as_str();
+            *blocked = blocked.or(is_blocked.then_some(blocked_since));
+            let why = match failure.filter(|it| host.is(&it.host)) {
+                Some(it) => format!("the program has failed: {}", it.why),
+                None if now.pid.is_none() || now.pid != host.state.pid => {
+                    "the program or its `run` has exited".into()
+                }
+                None if is_blocked && blocked_since.elapsed() >= BLOCKED_FOR => {
+                    "it cannot start the program".into()
+                }
+                None => {
+                    host.state = now;
+                    continue;
+                }
+            };
+            self.suspect = place;
+            return Err(host.machine.failure(why));
+        }
+        Ok(lease)
+    }
+
+    /// Waits until each changed host holds the lease or has caught up. A restore may take any time.
+    async fn await_standbys(&mut self) -> Result<(), Failure> {
+        let (progress, mut blocked) = (Progress::spinner("waiting for the standbys"), None);
+        loop {
+            let lease = self.poll(&mut blocked).await?;
+            let ready: Vec<_> = lease
+                .standbys
+                .iter()
+                .filter(|it| it.caught_up)
+                .chain(&lease.holder)
+                .collect();
+            match self.hosts[..self.changed]
+                .iter()
+                .find(|host| !ready.iter().any(|it| host.is(&it.host)))
+            {
+                Some(host) => progress.say(format!("{} catches up", host.machine.name)),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Waits until the program serves on a changed host, unless the worker is stopped. Only the program's own start has a time limit.
+    async fn await_serving(&mut self) -> Result<(), Failure> {
+        let _progress = Progress::spinner("waiting until the program serves");
+        let (mut blocked, mut started, mut serves_since) = (None, None, None);
+        let leaving = self.lease().await?.holder.map(|it| it.id);
+        loop {
+            let lease = self.poll(&mut blocked).await?;
+            if lease.stop().is_some() {
+                return Ok(());
+            }
+            let Some(holder) = &lease.holder else {
+                continue;
+            };
+            let Some(place) = self.hosts[..self.changed]
+                .iter()
+                .position(|it| it.is(&holder.host))
+            else {
+                if Some(holder.id) != leaving {
+                    self.poll(&mut blocked).await?;
+                    return Err(Failure::error(format!(
+                        "{} has taken the program",
+                        holder.host
+                    )));
+                }
+                continue;
+            };
+            self.suspect = place;
+            let host = &self.hosts[place];
+            serves_since = lease
+                .serves()
+                .then(|| serves_since.unwrap_or_else(Instant::now));
+            started = (host.state.status == Condition::Running.as_str())
+                .then(|| started.unwrap_or_else(Instant::now));
+            match serves_since {
+                Some(since) if since.elapsed() >= SERVES_FOR => return Ok(()),
+                None if started.is_some_and(|it| it.elapsed() >= self.wait) => {
+                    let why = format!(
+                        "{}: the program does not serve after {}",
+                        host.machine.name,
+                        humantime::format_duration(self.wait)
+                    );
+                    return Err(Failure::new(Exit::Error, why)
+                        .try_next("a longer --wait, if it is only slow to start"));
+                }
+                _ => {}
+            }
+        }
+    }
+}

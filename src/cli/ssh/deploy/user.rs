@@ -1,0 +1,109 @@
+//! Gives the program's user one uid on all hosts: the cluster stores the owners of files by number.
+
+use std::ops::Range;
+
+use super::host::Host;
+use crate::{
+    cli::ssh::{checks::Problems, helper::Step, machine::Machine},
+    console::Failure,
+    health::words::listed,
+};
+
+/// Neither `useradd` nor systemd hands these out, so they are free on a replacement too.
+const UIDS: Range<u32> = 60_706..61_184;
+
+pub(super) fn name(text: &str) -> Result<String, String> {
+    let is_plain = text.len() < 32
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+    let is_name = is_plain && text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    is_name
+        .then(|| text.into())
+        .ok_or_else(|| "expected the name of a user, such as shop".into())
+}
+
+/// The name and the number of a user or a group.
+async fn find(
+    machine: &Machine,
+    database: &str,
+    key: impl ToString,
+) -> Result<Option<(String, u32)>, Failure> {
+    let entry = machine
+        .output(&["getent", database, &key.to_string()])
+        .await?
+        .unwrap_or_default();
+    let mut fields = entry.split(':');
+    Ok(fields
+        .next()
+        .map(String::from)
+        .zip(fields.nth(1).and_then(|it| it.parse().ok())))
+}
+
+/// Plans the user for the hosts that lack it, and returns its uid.
+pub(super) async fn plan(
+    hosts: &mut [Host],
+    user: &str,
+    problems: &mut Problems,
+) -> Result<u32, Failure> {
+    let mut known = Vec::new();
+    for Host { machine, .. } in &*hosts {
+        known.extend(
+            find(machine, "passwd", user)
+                .await?
+                .map(|(_, uid)| (machine.name.clone(), uid)),
+        );
+    }
+    let uid = match known.first() {
+        Some((_, uid)) => *uid,
+        None => free_uid(hosts, user).await?,
+    };
+    let number = &uid.to_string();
+    let like = listed(known.iter().filter(|it| it.1 == uid).map(|it| &it.0)).unwrap_or_default();
+    for Host { machine, steps, .. } in hosts {
+        if let Some((_, own)) = known.iter().find(|it| it.0 == machine.name) {
+            if *own != uid {
+                problems.add(&machine.name, format!("the user {user} has uid {own}, but {uid} on {like}; change it with `usermod --uid`, or choose a new --user"));
+            }
+        } else if let Some((other, _)) = find(machine, "passwd", uid).await? {
+            problems.add(&machine.name, format!("uid {uid} is {other}, but {user} on {like}; change one with `usermod --uid`, or choose a new --user"));
+        } else {
+            // With --force, an existing group stays, and a gid that is taken is replaced by a free one.
+            steps.push(Step::run(&["groupadd", "--force", "--gid", number, user]));
+            steps.push(Step::run(&[
+                "useradd",
+                "--system",
+                "--uid",
+                number,
+                "--gid",
+                user,
+                "--home-dir",
+                "/nonexistent",
+                "--shell",
+                "/usr/sbin/nologin",
+                user,
+            ]));
+        }
+    }
+    Ok(uid)
+}
+
+/// The search begins at a number that follows from the name, so that it has the same result after the loss of all hosts.
+async fn free_uid(hosts: &[Host], user: &str) -> Result<u32, Failure> {
+    let first = UIDS.start + crc32c::crc32c(user.as_bytes()) % (UIDS.end - UIDS.start);
+    for uid in (first..UIDS.end).chain(UIDS.start..first) {
+        let mut is_free = true;
+        for Host { machine, .. } in hosts {
+            is_free &= find(machine, "passwd", uid).await?.is_none()
+                && find(machine, "group", uid)
+                    .await?
+                    .is_none_or(|it| it.0 == user);
+        }
+        if is_free {
+            return Ok(uid);
+        }
+    }
+    Err(Failure::refused(format!(
+        "no uid is free on all hosts; create the user {user} yourself"
+    )))
+}

@@ -1,0 +1,253 @@
+//! This program at the other end of ssh. It answers requests, each a line of JSON, until its input ends. So no name, argument or key
+//! passes a shell, and a list of steps is finished even if the connection is lost.
+
+use std::{
+    fmt,
+    io::{self, Read},
+    net::SocketAddr,
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+};
+
+use super::program;
+use crate::{
+    cli::replace::{replace, replace_secret},
+    console::{Context, Exit, Failure},
+    env::{fs, net, time, tls},
+    health::words::quoted,
+};
+
+/// The helper's first line. A login script may print others before it.
+pub(super) const READY: &str = "dos-cluster: ready";
+/// Written when the helper begins.
+pub(super) const LOCK: &str = "/run/dos-cluster-ssh.lock";
+/// The helper of an interrupted command may still be finishing its steps.
+const LOCK_WITHIN: Duration = Duration::from_secs(15);
+const CONNECT_WITHIN: Duration = Duration::from_secs(4);
+const RESOLVE_WITHIN: Duration = Duration::from_secs(15);
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Answers with the stdout of a command that has succeeded.
+    Run(Vec<String>),
+    /// Answers with a file's text, which is empty if the file is missing.
+    Read(String),
+    /// Listens at an address until the next `Apply`.
+    Listen(SocketAddr),
+    Connect {
+        address: String,
+        is_own: bool,
+    },
+    Apply(Vec<Step>),
+}
+
+pub(super) type Reply = Result<String, String>;
+
+/// A change of a machine. Each is safe to repeat.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Step {
+    InstallProgram,
+    /// Only the `owner` can read the file, if it has one.
+    Write {
+        path: String,
+        text: String,
+        owner: Option<String>,
+    },
+    Run(Vec<String>),
+}
+
+impl Step {
+    pub(super) fn run(words: &[&str]) -> Self {
+        Self::Run(words.iter().map(|&it| it.into()).collect())
+    }
+
+    pub(super) fn write(path: &str, text: &str, owner: Option<&str>) -> Self {
+        Self::Write {
+            path: path.into(),
+            text: text.into(),
+            owner: owner.map(Into::into),
+        }
+    }
+
+    async fn take(&self) -> anyhow::Result<()> {
+        match self {
+            Self::InstallProgram => Ok(program::install()?),
+            Self::Run(words) => run(words).await.map(drop),
+            Self::Write { path, text, owner } => {
+                let file = Path::new(path);
+                fs::create_dir_all_synced(file.parent().unwrap_or(file))?;
+                let failed = |it: Failure| anyhow::Error::msg(it.message);
+                let Some(owner) = owner else {
+                    return replace(file, text.as_bytes()).map(drop).map_err(failed);
+                };
+                let user = nix::unistd::User::from_name(owner)?.context("there is no such user")?;
+                replace_secret(file, text.as_bytes()).map_err(failed)?;
+                fs::give_to(file, user.uid.as_raw(), user.gid.as_raw())?;
+                Ok(fs::open(file)?.sync_all()?)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InstallProgram => write!(f, "install {}", program::INSTALLED),
+            Self::Write {
+                path, owner: None, ..
+            } => write!(f, "write {path}"),
+            Self::Write {
+                path,
+                owner: Some(owner),
+                ..
+            } => write!(f, "write {path} for {owner}"),
+            Self::Run(words) => write!(
+                f,
+                "run {}",
+                words
+                    .iter()
+                    .map(|it| quoted(it))
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            ),
+        }
+    }
+}
+
+/// The other end of --ssh
+#[derive(Debug, Args)]
+#[command(hide = true)]
+pub(in crate::cli) struct SshHelper;
+
+impl SshHelper {
+    pub(in crate::cli) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let _lock = lock().await?;
+        context.output.raw(format!("\n{READY}\n").as_bytes())?;
+        let (mut lines, mut listeners) = (BufReader::new(tokio::io::stdin()).lines(), Vec::new());
+        while let Some(line) = lines.next_line().await.context("cannot read a request")? {
+            let request = serde_json::from_str(&line).context("a request is incomplete")?;
+            let reply: Reply = answer(request, &mut listeners)
+                .await
+                .map_err(|it| format!("{it:#}"));
+            context
+                .output
+                .raw(format!("{}\n", serde_json::json!(reply)).as_bytes())?;
+        }
+        Ok(Exit::Done)
+    }
+}
+
+async fn lock() -> anyhow::Result<fs::File> {
+    let file = fs::OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(LOCK)
+        .context(LOCK)?;
+    let deadline = time::deadline(LOCK_WITHIN);
+    while !fs::lock_exclusive(&file)? {
+        if time::Instant::now() >= deadline {
+            bail!(
+                "another command with --ssh is at work there (pid {}), or the machine is named twice",
+                read(LOCK)?.trim()
+            );
+        }
+        time::sleep(Duration::from_millis(100)).await;
+    }
+    fs::write_all_at(&file, format!("{:10}", std::process::id()).as_bytes(), 0)?;
+    Ok(file)
+}
+
+async fn answer(request: Request, listeners: &mut Vec<net::TcpListener>) -> anyhow::Result<String> {
+    match request {
+        Request::Run(words) => return run(&words).await,
+        Request::Read(path) => return Ok(read(&path)?),
+        Request::Listen(address) => listeners.push(net::bind_families(address, true).await?),
+        Request::Connect { address, is_own } => connect(&address, is_own).await?,
+        Request::Apply(steps) => {
+            listeners.clear();
+            for step in steps {
+                step.take()
+                    .await
+                    .with_context(|| format!("cannot {step}"))?;
+            }
+        }
+    }
+    Ok(String::new())
+}
+
+/// A file's text, which is empty if the file is missing.
+pub(super) fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    let mut text = String::new();
+    match fs::open(path.as_ref()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Ok(file) if file.metadata()?.len() > FILE_BYTES_MAX => {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        file => drop(file?.take(FILE_BYTES_MAX).read_to_string(&mut text)?),
+    }
+    Ok(text)
+}
+
+pub(super) async fn run(words: &[String]) -> anyhow::Result<String> {
+    let (name, arguments) = words.split_first().context("the command is empty")?;
+    let mut command = Command::new(name);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .env("DEBIAN_FRONTEND", "noninteractive");
+    let output = command
+        .output()
+        .await
+        .with_context(|| format!("cannot start {name}"))?;
+    if !output.status.success() {
+        bail!(last_words(&output.stderr).unwrap_or_else(|| output.status.to_string()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim_end().into())
+}
+
+/// The last lines of what a command has written, as one.
+pub(super) fn last_words(said: &[u8]) -> Option<String> {
+    let said = String::from_utf8_lossy(said);
+    let lines = said
+        .lines()
+        .map(|it| it.trim().trim_start_matches("error: "))
+        .filter(|it| !it.is_empty());
+    lines
+        .rev()
+        .take(3)
+        .map(String::from)
+        .reduce(|later, line| format!("{line}; {later}"))
+}
+
+/// `is_own`: whether the address may be this machine's.
+pub(super) async fn connect(address: &str, is_own: bool) -> anyhow::Result<()> {
+    let name = tls::host_of(address);
+    let found = net::resolve(address, RESOLVE_WITHIN)
+        .await
+        .ok()
+        .and_then(|it| Some(it.first()?.ip()));
+    let Some(ip) = found else {
+        bail!("the name {name} is unknown there; add it to DNS or /etc/hosts, or use IP addresses");
+    };
+    if ip.is_loopback() && !is_own {
+        bail!("{name} means {ip} there; use a name that leads to that machine");
+    }
+    match time::timeout(CONNECT_WITHIN, net::connect(address)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => bail!("{error}; check the firewalls, and that {ip} is that machine"),
+        Err(_) => bail!("{ip} does not answer; open that port in the firewalls"),
+    }
+}

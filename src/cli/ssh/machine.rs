@@ -1,0 +1,267 @@
+//! One connection through the system's `ssh` to the [helper](super::helper) on a machine.
+
+use std::{io, process::Stdio, time::Duration};
+
+use anyhow::{Context as _, anyhow, bail};
+use ring::digest::{SHA256, digest};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    process::{Child, ChildStdin, ChildStdout, Command},
+    sync::{Mutex, watch},
+};
+
+use super::{
+    checks::Problems,
+    helper::{self, READY, Reply, Request, Step},
+    program,
+};
+use crate::{
+    cli::certs,
+    console::{Context, Exit, Failure, Output, Progress},
+    env::{fs, task, time},
+    health::words::quoted,
+};
+
+/// The line with which `connect.sh` asks for the program.
+const UPLOAD: &str = "dos-cluster: upload";
+const LINE_BYTES_MAX: u64 = 16 << 20;
+const SAID_BYTES_MAX: usize = 2048;
+
+pub(super) struct Machine {
+    /// The name or address that ssh connects to. The cluster uses it, too.
+    pub(super) name: String,
+    link: Mutex<Link>,
+    output: Output,
+}
+
+struct Link {
+    _ssh: Child,
+    requests: ChildStdin,
+    replies: BufReader<ChildStdout>,
+    /// The end of ssh's stderr.
+    said: watch::Receiver<Vec<u8>>,
+}
+
+/// Returns the machines that have systemd, and on which this program runs as root. They are connected in turn, because ssh may ask questions.
+pub(super) async fn connect_all(
+    context: &Context,
+    destinations: &[String],
+    problems: &mut Problems,
+) -> Result<Vec<Machine>, Failure> {
+    let program = fs::read(program::RUNNING).context("cannot read this program")?;
+    let (script, mut machines) = (script(&program), Vec::<Machine>::new());
+    for destination in destinations {
+        context.output.talk(&format!("checking {destination}"));
+        let connected = async {
+            let (name, ssh) = configure(destination).await?;
+            if machines.iter().any(|it| it.name == name) {
+                bail!("{name} is named twice");
+            }
+            let mut link = Link::open(ssh).context("cannot start ssh")?;
+            if let Err(error) = link.start_helper(&name, &script, &program).await {
+                bail!(link.explain(&error).await);
+            }
+            Ok(Machine {
+                name,
+                link: Mutex::new(link),
+                output: context.output.clone(),
+            })
+        };
+        match connected.await {
+            Ok(machine) if machine.has("/run/systemd/system").await? => machines.push(machine),
+            Ok(_) => problems.add(
+                destination,
+                "it does not run systemd; the manual has the steps by hand",
+            ),
+            Err(error) => problems.add(destination, format!("{error:#}")),
+        }
+    }
+    Ok(machines)
+}
+
+/// The input of the remote `sh`. It is one command, so that the shell reads no further. The login shell, which may be any, sees none of it.
+fn script(program: &[u8]) -> String {
+    let sum = digest(&SHA256, program)
+        .as_ref()
+        .iter()
+        .map(|it| format!("{it:02x}"))
+        .collect::<Vec<_>>()
+        .concat();
+    format!(
+        "{{ set -- sh -c {} sh {sum} {} {}; [ $(id -u) != 0 ] || exec \"$@\"; sudo -n true </dev/null && exec sudo -n \"$@\"; \
+         echo 'log in as root, or as a user who may use sudo without a password' >&2; exit 1; }}\n",
+        quoted(include_str!("connect.sh")),
+        program.len(),
+        program::VERSION
+    )
+}
+
+/// The name of a machine, and the command that connects to it. Adds the time limits that the user's configuration lacks.
+async fn configure(destination: &str) -> anyhow::Result<(String, Command)> {
+    let settings = helper::run(&["ssh", "-G", "-T", "--", destination].map(String::from)).await?;
+    let name = settings
+        .lines()
+        .find_map(|it| it.strip_prefix("hostname "))
+        .unwrap_or_default();
+    let name =
+        certs::host(name).map_err(|why| anyhow!("{name:?} cannot be a machine's name: {why}"))?;
+    let mut ssh = Command::new("ssh");
+    ssh.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes"]);
+    for (unset, option) in [
+        ("connecttimeout none", "-oConnectTimeout=15"),
+        ("serveraliveinterval 0", "-oServerAliveInterval=10"),
+    ] {
+        ssh.args(settings.lines().any(|it| it == unset).then_some(option));
+    }
+    ssh.args(["--", destination, "sh"]);
+    Ok((name, ssh))
+}
+
+impl Link {
+    fn open(mut ssh: Command) -> io::Result<Self> {
+        let mut ssh = ssh
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let (mut stderr, (saying, said)) = (
+            ssh.stderr.take().expect("it is piped"),
+            watch::channel(Vec::new()),
+        );
+        task::spawn(async move {
+            let mut more = Vec::new();
+            while let Ok(1..) = stderr.read_buf(&mut more).await {
+                saying.send_modify(|all| {
+                    all.append(&mut more);
+                    all.drain(..all.len().saturating_sub(SAID_BYTES_MAX));
+                });
+            }
+        });
+        Ok(Self {
+            requests: ssh.stdin.take().expect("it is piped"),
+            replies: BufReader::new(ssh.stdout.take().expect("it is piped")),
+            said,
+            _ssh: ssh,
+        })
+    }
+
+    async fn start_helper(&mut self, name: &str, script: &str, program: &[u8]) -> io::Result<()> {
+        self.requests.write_all(script.as_bytes()).await?;
+        loop {
+            match self.line().await?.trim_end() {
+                READY => return Ok(()),
+                UPLOAD => {
+                    let (progress, mut sent) = (
+                        Progress::bytes(program.len() as u64, format!("copy to {name}")),
+                        0,
+                    );
+                    for part in program.chunks(1 << 18) {
+                        self.requests.write_all(part).await?;
+                        sent += part.len() as u64;
+                        progress.set(sent);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn line(&mut self) -> io::Result<String> {
+        let mut line = Vec::new();
+        match (&mut self.replies)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .await?
+        {
+            0 => Err(io::Error::other("the connection was closed")),
+            _ => Ok(String::from_utf8_lossy(&line).into()),
+        }
+    }
+
+    async fn exchange(&mut self, request: &Request) -> io::Result<Reply> {
+        self.requests
+            .write_all((serde_json::to_string(request)? + "\n").as_bytes())
+            .await?;
+        Ok(serde_json::from_str(&self.line().await?)?)
+    }
+
+    /// Why the connection has ended, in the words of ssh or of the machine.
+    async fn explain(&mut self, error: &io::Error) -> String {
+        // The master of a shared connection may keep stderr open.
+        time::timeout(Duration::from_secs(1), self.said.wait_for(|_| false))
+            .await
+            .ok();
+        helper::last_words(&self.said.borrow()).unwrap_or_else(|| error.to_string())
+    }
+}
+
+impl Machine {
+    /// Fails only if the connection is lost. Must not be cancelled.
+    pub(super) async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+        let mut link = self.link.lock().await;
+        match link.exchange(&request).await {
+            Ok(reply) => Ok(reply),
+            Err(error) => {
+                let message = format!(
+                    "the connection to {} is lost: {}",
+                    self.name,
+                    link.explain(&error).await
+                );
+                Err(Failure::new(Exit::CannotConnect, message)
+                    .try_next("the same command, which continues"))
+            }
+        }
+    }
+
+    /// Runs a command that changes nothing.
+    pub(super) async fn output(&self, words: &[&str]) -> Result<Reply, Failure> {
+        self.ask(Request::Run(words.iter().map(|&it| it.into()).collect()))
+            .await
+    }
+
+    pub(super) async fn succeeds(&self, words: &[&str]) -> Result<bool, Failure> {
+        Ok(self.output(words).await?.is_ok())
+    }
+
+    pub(super) async fn has(&self, path: &str) -> Result<bool, Failure> {
+        self.succeeds(&["test", "-e", path]).await
+    }
+
+    pub(super) async fn has_command(&self, name: &str) -> Result<bool, Failure> {
+        self.succeeds(&["sh", "-c", r#"command -v "$0""#, name])
+            .await
+    }
+
+    /// A file's text; `None` if it is missing or empty.
+    pub(super) async fn read(&self, path: &str) -> Result<Option<String>, Failure> {
+        let text = self.ask(Request::Read(path.into())).await?;
+        Ok(
+            Some(text.map_err(|why| self.failure(format!("cannot read {path}: {why}")))?)
+                .filter(|it| !it.is_empty()),
+        )
+    }
+
+    /// Takes the steps, up to the first that fails.
+    pub(super) async fn apply(&self, steps: Vec<Step>) -> Result<(), Failure> {
+        let _progress = Progress::spinner(format!("working on {}", self.name));
+        self.ask(Request::Apply(steps))
+            .await?
+            .map(drop)
+            .map_err(|why| self.failure(why))
+    }
+
+    pub(super) fn say(&self, text: &str) {
+        self.output.talk(&format!("{}: {text}", self.name));
+    }
+
+    pub(super) fn failure(&self, why: impl std::fmt::Display) -> Failure {
+        Failure::error(format!("{}: {why}", self.name))
+    }
+
+    pub(super) fn address(&self, port: u16) -> String {
+        match self.name.contains(':') {
+            true => format!("[{}]:{port}", self.name),
+            false => format!("{}:{port}", self.name),
+        }
+    }
+}

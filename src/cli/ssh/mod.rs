@@ -1,0 +1,118 @@
+//! `init --ssh`, `join --ssh` and `deploy`. Each looks at all machines, reports all problems, and only then takes its steps.
+//!
+//! ```text
+//! machine   one connection by the system's ssh      helper    this program at its other end
+//! checks    problems, ports and names               unit      systemd's units and their states
+//! site      what the user's machine keeps           program   this program on a machine
+//! server    what one server has, and lacks          cluster   forms, grows and upgrades a cluster
+//! deploy    puts a program under `run`
+//! ```
+
+mod checks;
+pub(super) mod cluster;
+mod deploy;
+mod helper;
+mod machine;
+mod program;
+mod server;
+mod site;
+mod unit;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::console::{Column, Context, Exit, Failure, table};
+pub(super) use deploy::Deploy;
+pub(super) use helper::SshHelper;
+
+/// The machines that a command works on.
+#[derive(Debug, Args)]
+pub(super) struct Targets {
+    /// Machines to set up through ssh, as root or as a user with `sudo -n`
+    #[arg(long, value_delimiter = ',', value_name = "[USER@]HOST,...", value_parser = destination)]
+    ssh: Vec<String>,
+    /// This machine's directory for the cluster's CA and variables [default: that of --identity, or ~/.config/dos-cluster]
+    #[arg(long, value_name = "DIR", requires = "ssh")]
+    ca_dir: Option<PathBuf>,
+    /// Check the machines and print the steps, but change nothing
+    #[arg(long, requires = "ssh")]
+    dry_run: bool,
+}
+
+impl Targets {
+    pub(super) fn are_given(&self) -> bool {
+        !self.ssh.is_empty()
+    }
+}
+
+/// Ssh may put a destination into the shell commands of its configuration.
+fn destination(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let is_plain = text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "@.-_:/[]".contains(c));
+    let has_bare_port = !text.starts_with("ssh://") && text.matches(':').count() == 1;
+    if !is_plain
+        || has_bare_port
+        || text
+            .split('@')
+            .any(|part| part.is_empty() || part.starts_with('-'))
+    {
+        return Err("expected HOST, USER@HOST or ssh://USER@HOST:PORT".into());
+    }
+    Ok(text.into())
+}
+
+/// What `--dry-run` prints.
+#[derive(Debug, Default, Serialize)]
+struct Plan {
+    steps: Vec<Planned>,
+}
+
+#[derive(Debug, Serialize)]
+struct Planned {
+    on: String,
+    step: String,
+}
+
+impl Plan {
+    const HERE: &str = "this machine";
+
+    fn add(&mut self, on: &str, steps: impl IntoIterator<Item = impl ToString>) {
+        self.steps.extend(steps.into_iter().map(|step| Planned {
+            on: on.into(),
+            step: step.to_string(),
+        }));
+    }
+
+    fn show(&self, context: &Context) -> Result<Exit, Failure> {
+        let columns: &[Column<Planned>] =
+            &[("on", |it| it.on.clone()), ("step", |it| it.step.clone())];
+        context.output.show(self, |it| table(&it.steps, columns))?;
+        Ok(Exit::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_destination_is_neither_an_option_nor_a_command() {
+        for good in ["n1", " root@n1.example", "ssh://a@n1:2222", "root@fd00::1"] {
+            assert_eq!(super::destination(good).unwrap(), good.trim());
+        }
+        for bad in [
+            "",
+            "-oProxyCommand",
+            "a@-b",
+            "root@",
+            "n1;id",
+            "$(id)",
+            "n1:22",
+            "a b",
+        ] {
+            assert!(super::destination(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! What the user's machine keeps of a cluster: the directory of its CA, which also has the file `env` once the cluster is formed.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+
+use super::{Targets, helper};
+use crate::{
+    cli::{DEFAULT_ENDPOINT, certs::Keyring, replace::update},
+    client::IDENTITY_VARIABLE,
+    console::{Context, Failure, cannot},
+    health::words::quoted,
+    pb,
+};
+
+const ENDPOINTS: &str = "export DOS_CLUSTER_ENDPOINTS=";
+
+pub(super) struct Site {
+    pub(super) keyring: Keyring,
+    /// Empty until the cluster is formed.
+    pub(super) endpoints: Vec<String>,
+}
+
+impl Site {
+    pub(super) fn find(context: &Context, targets: &Targets) -> Result<Self, Failure> {
+        let dir = match (&targets.ca_dir, &context.identity) {
+            (Some(dir), _) => dir.clone(),
+            // The default directory may well be that of another cluster.
+            (None, Some(identity)) => Keyring::beside(identity).ok_or_else(|| {
+                Failure::usage(format!(
+                    "there is no CA beside the identity {}",
+                    identity.display()
+                ))
+                .try_next(format!("--ca-dir DIR, or unset {IDENTITY_VARIABLE}"))
+            })?,
+            (None, None) => {
+                let given = std::env::var_os("XDG_CONFIG_HOME")
+                    .map(PathBuf::from)
+                    .filter(|it| it.is_absolute());
+                let base = given.or_else(|| Some(std::env::home_dir()?.join(".config")));
+                base.context("this user has no home directory; give --ca-dir")?
+                    .join("dos-cluster")
+            }
+        };
+        let dir = std::path::absolute(&dir).map_err(|error| cannot("use", &dir, &error))?;
+        let mut site = Self {
+            keyring: Keyring { dir },
+            endpoints: Vec::new(),
+        };
+        let text =
+            helper::read(site.file()).map_err(|error| cannot("read", &site.file(), &error))?;
+        if let Some(list) = text.lines().find_map(|it| it.strip_prefix(ENDPOINTS)) {
+            site.endpoints = list
+                .trim()
+                .trim_matches(['\'', '"'])
+                .split(',')
+                .map(String::from)
+                .collect();
+        }
+        Ok(site)
+    }
+
+    pub(super) fn file(&self) -> PathBuf {
+        self.keyring.dir.join("env")
+    }
+
+    /// The shell command that sets the variables.
+    pub(super) fn source(&self) -> String {
+        format!(". {}", quoted(&self.file().to_string_lossy()))
+    }
+
+    /// The context of the cluster's admin.
+    pub(super) fn admin(&self, context: &Context, endpoints: Vec<String>) -> Context {
+        let mut admin = context.with_identity(Some(self.keyring.admin()));
+        admin.endpoints = endpoints;
+        admin
+    }
+
+    /// The same for a cluster that must exist. `--endpoints` counts only for one that was formed by hand: a shell may still have those of `dev`.
+    pub(super) fn cluster(&self, context: &Context) -> Result<Context, Failure> {
+        let endpoints = if self.endpoints.is_empty() {
+            &context.endpoints
+        } else {
+            &self.endpoints
+        };
+        if !self.keyring.exists() || *endpoints == [DEFAULT_ENDPOINT] {
+            return Err(Failure::usage(format!(
+                "no cluster is known in {}",
+                self.keyring.dir.display()
+            ))
+            .try_next("dos-cluster init --ssh HOST,HOST,HOST")
+            .try_next("--ca-dir DIR and --endpoints, for a cluster that was formed by hand"));
+        }
+        Ok(self.admin(context, endpoints.clone()))
+    }
+
+    /// Writes the two variables, and keeps any other line.
+    pub(super) fn remember(&self, status: &pb::StatusResponse) -> Result<(), Failure> {
+        let identity = format!("export {IDENTITY_VARIABLE}=");
+        let own = format!(
+            "{ENDPOINTS}{}\n{identity}{}\n",
+            quoted(&endpoints(status).join(",")),
+            quoted(&self.keyring.admin().to_string_lossy())
+        );
+        let merge = |old: Vec<u8>| {
+            let old = String::from_utf8_lossy(&old);
+            let others = old
+                .split_inclusive('\n')
+                .filter(|it| !it.starts_with(ENDPOINTS) && !it.starts_with(&identity));
+            others.fold(own, |all, line| all + line).into_bytes()
+        };
+        update(&self.file(), |old| old.map(merge)).map(drop)
+    }
+}
+
+pub(super) fn members(status: &pb::StatusResponse) -> impl Iterator<Item = &pb::Member> {
+    status.members.iter().filter_map(|it| it.member.as_ref())
+}
+
+pub(super) fn endpoints(status: &pb::StatusResponse) -> Vec<String> {
+    members(status)
+        .map(|it| it.client_address.clone())
+        .collect()
+}
+
+/// The members that answer the leader. The ports of the others cannot be checked.
+pub(super) fn live_members(status: &pb::StatusResponse) -> impl Iterator<Item = &pb::Member> {
+    let live = status
+        .members
+        .iter()
+        .filter(|it| it.leader || it.last_answer_ms.is_some_and(|ms| ms < 1000));
+    live.filter_map(|it| it.member.as_ref())
+}

@@ -1,0 +1,112 @@
+//! Units of systemd: their files, their states and their output.
+
+use std::fmt::Write;
+
+use super::{
+    helper::{LOCK, Step},
+    machine::Machine,
+};
+use crate::console::Failure;
+
+const STAMP: &str =
+    "# dos-cluster has written this file. To change the unit, use `systemctl edit`. Checksum: ";
+
+/// The name of a service.
+#[derive(Debug, Clone)]
+pub(super) struct Unit(pub(super) String);
+
+#[derive(Debug, Default)]
+pub(super) struct UnitState {
+    pub(super) exists: bool,
+    pub(super) is_masked: bool,
+    /// `None`: it does not run.
+    pub(super) pid: Option<u32>,
+    /// What its process has last said of itself.
+    pub(super) status: String,
+}
+
+impl Unit {
+    pub(super) fn server() -> Self {
+        Self("dos-cluster.service".into())
+    }
+
+    pub(super) fn path(&self) -> String {
+        format!("/etc/systemd/system/{}", self.0)
+    }
+
+    pub(super) fn step(&self, verb: &str) -> Step {
+        Step::run(&["systemctl", verb, &self.0])
+    }
+
+    /// Makes it start with the machine, even after a loss of power, and has systemd read its file.
+    pub(super) fn enable(&self) -> [Step; 2] {
+        [
+            self.step("enable"),
+            Step::run(&["sync", "/etc/systemd/system/multi-user.target.wants"]),
+        ]
+    }
+
+    pub(super) async fn state(&self, machine: &Machine) -> Result<UnitState, Failure> {
+        let shown = machine
+            .output(&[
+                "systemctl",
+                "show",
+                "--property=LoadState,MainPID,StatusText",
+                &self.0,
+            ])
+            .await?;
+        let shown =
+            shown.map_err(|why| machine.failure(format!("systemd does not answer: {why}")))?;
+        let field = |name| {
+            shown
+                .lines()
+                .find_map(|it| it.strip_prefix(name))
+                .unwrap_or_default()
+        };
+        Ok(UnitState {
+            exists: field("LoadState=") != "not-found",
+            is_masked: field("LoadState=") == "masked",
+            pid: field("MainPID=").parse().ok().filter(|it| *it != 0),
+            status: field("StatusText=").into(),
+        })
+    }
+
+    /// Its last output since this command began, as lines to add to a message.
+    pub(super) async fn last_output(&self, machine: &Machine) -> String {
+        let script = r#"journalctl --sync; journalctl --unit "$0" --since "@$(stat -c %Y "$1")" --lines 30 --output cat --no-pager | cut -c -500"#;
+        let read = machine
+            .output(&["sh", "-c", script, &self.0, LOCK])
+            .await
+            .unwrap_or_else(|it| Err(it.message));
+        let lines = read.unwrap_or_else(|why| format!("(it cannot be read: {why})"));
+        format!(
+            "\nthe last output on {}:\n  | {}",
+            machine.name,
+            lines.replace('\t', "    ").replace('\n', "\n  | ")
+        )
+    }
+}
+
+/// A unit's text with a first line by which edits are recognised.
+pub(super) fn stamped(text: &str) -> String {
+    format!("{STAMP}{:08x}\n{text}", crc32c::crc32c(text.as_bytes()))
+}
+
+pub(super) fn is_unedited(file: &str) -> bool {
+    file.split_once('\n')
+        .is_some_and(|(_, text)| stamped(text) == file)
+}
+
+/// One argument of `ExecStart`, in which systemd expands nothing.
+pub(super) fn argument(word: &[u8]) -> String {
+    let mut text = String::from('"');
+    for &byte in word {
+        match byte {
+            b'%' | b'$' | b'\\' => text.extend([char::from(byte); 2]),
+            b'"' => text.push_str("\\\""),
+            b' '..=b'~' => text.push(byte.into()),
+            _ => write!(text, "\\x{byte:02x}").expect("a string takes all"),
+        }
+    }
+    text + "\""
+}

@@ -1,0 +1,200 @@
+//! `dos-cluster worker stop`, `start` and `restart`.
+
+use clap::Args;
+use serde::Serialize;
+
+use super::serving::{self, POLL_EVERY};
+use crate::{
+    client::{Client, Effect, Silences, lease::HolderSilence},
+    console::{
+        Context, Exit, Failure, Progress, arguments::positive_duration, fields, or_dash,
+        output::whoami,
+    },
+    domain::{ControlProgram, WorkerRef},
+    env::time::{self, Duration, Instant},
+    health::{program::ProgramState, words::argument},
+    pb,
+};
+
+/// A holder of this release stops serving sooner, and a host that waits takes the lease sooner.
+const REACTS_WITHIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Args)]
+pub(super) struct Control {
+    /// The worker
+    #[arg(value_name = "JOB/WORKER")]
+    worker: WorkerRef,
+    /// How long to wait for the program
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "10m")]
+    wait: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Stop,
+    Start,
+    Restart,
+}
+
+#[derive(Debug, Serialize)]
+struct Controlled {
+    worker: String,
+    state: &'static str,
+    holder: Option<String>,
+}
+
+impl Control {
+    pub(super) async fn run(self, context: &Context, action: Action) -> Result<Exit, Failure> {
+        let (client, worker) = (context.client()?, &self.worker);
+        let verb = match action {
+            Action::Stop => "stop",
+            Action::Start => "start",
+            Action::Restart => "restart",
+        };
+        let stat = super::find(&client, worker, verb).await?;
+        let Some(before) = stat.lease else {
+            return Err(Failure::refused(format!(
+                "cannot {verb} worker {worker}: it is no worker of `dos-cluster run`"
+            )));
+        };
+        // A holder may or may not have heard of the stop that this start takes back.
+        let restarts =
+            action == Action::Restart || action == Action::Start && before.stop().is_some();
+        let control = ControlProgram {
+            worker: worker.clone(),
+            stopped: action == Action::Stop,
+            restart_epoch: if restarts { stat.epoch } else { 0 },
+            by: whoami(&format!("dos-cluster worker {verb}")),
+            at_unix_ms: 0,
+        };
+        client.control_program(control, verb).await?;
+        let followed = async {
+            if action == Action::Stop {
+                return self.await_stop(context, &client).await;
+            }
+            self.await_host(&client, &before).await?;
+            let goes_on = !restarts && before.holder.is_some();
+            serving::await_restart(
+                &client,
+                worker,
+                stat.epoch - u64::from(goes_on),
+                before.revision,
+            )
+            .await
+        };
+        let followed = time::timeout(self.wait, followed)
+            .await
+            .unwrap_or_else(|_| {
+                Err(Failure::new(
+                    Exit::Timeout,
+                    format!(
+                        "that is not done after {}",
+                        humantime::format_duration(self.wait)
+                    ),
+                ))
+            });
+        followed.map_err(|failure| Failure {
+            message: format!("worker {worker} is told to {verb}, but {}", failure.message),
+            effect: Some(Effect::Unknown),
+            ..failure
+                .try_next(format!(
+                    "dos-cluster worker show {}",
+                    argument(&worker.to_string())
+                ))
+                .try_next("read the output of `run` on its hosts")
+        })?;
+        self.show(context, &client).await
+    }
+
+    async fn show(&self, context: &Context, client: &Client) -> Result<Exit, Failure> {
+        let lease = self.lease(client).await?;
+        let controlled = Controlled {
+            worker: self.worker.to_string(),
+            state: ProgramState::of(&lease, client.status().await?.now_unix_ms).as_str(),
+            holder: lease.holder.map(|it| it.host),
+        };
+        context.output.show(&controlled, |it| {
+            fields(&[
+                ("worker", it.worker.clone()),
+                ("state", it.state.into()),
+                ("holder", or_dash(it.holder.as_ref())),
+            ])
+        })?;
+        Ok(Exit::Done)
+    }
+
+    /// Waits through outages.
+    async fn lease(&self, client: &Client) -> Result<pb::Lease, Failure> {
+        loop {
+            time::sleep(POLL_EVERY).await;
+            match client.stat_worker(&self.worker).await {
+                Err(error) if error.kind().is_outage() => {}
+                stat => {
+                    return stat?
+                        .and_then(|it| it.lease)
+                        .ok_or_else(|| Failure::error("it was removed"));
+                }
+            }
+        }
+    }
+
+    /// Waits for a sign that some host has a `run` of the worker.
+    async fn await_host(&self, client: &Client, before: &pb::Lease) -> Result<(), Failure> {
+        let (_progress, deadline) = (
+            Progress::spinner("waiting for a host"),
+            time::deadline(REACTS_WITHIN),
+        );
+        loop {
+            let lease = self.lease(client).await?;
+            if lease.revision != before.revision {
+                return Ok(());
+            }
+            if lease.standbys.is_empty() && Instant::now() >= deadline {
+                return Err(Failure::error(
+                    "no host has a `run` of it; the next one starts the program",
+                ));
+            }
+        }
+    }
+
+    /// Waits until the holder has released its lease. Frees that of a lost one.
+    async fn await_stop(&self, context: &Context, client: &Client) -> Result<(), Failure> {
+        let progress = Progress::spinner("stopping the program");
+        let (mut silence, mut doubt_from) = (
+            HolderSilence::default(),
+            Some(time::deadline(REACTS_WITHIN)),
+        );
+        let warn = |text: String| progress.aside(|| context.output.warn(&text));
+        loop {
+            let lease = self.lease(client).await?;
+            if lease.stop().is_none() {
+                return Err(Failure::error("somebody has started it again"));
+            }
+            let Some(pb::Runner {
+                host,
+                lease_ms,
+                guarded,
+                ..
+            }) = &lease.holder
+            else {
+                return Ok(());
+            };
+            silence.hear(lease.revision);
+            if silence.so_far() >= Silences::lost_after(Duration::from_millis(*lease_ms)) {
+                if client
+                    .free_lease(&self.worker, lease.revision, "dos-cluster worker stop")
+                    .await?
+                    && !guarded
+                {
+                    warn(format!(
+                        "warning: {host} is silent, and has no --standby: if it is only cut off, its program runs until it reaches the cluster"
+                    ));
+                }
+            } else if lease.serves() && doubt_from.take_if(|it| Instant::now() >= *it).is_some() {
+                warn(format!(
+                    "note: {host} has not reacted yet; a `run` before 0.3.0 must be stopped by hand"
+                ));
+            }
+        }
+    }
+}
