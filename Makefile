@@ -9,7 +9,7 @@ export ROCKSDB_LIB_DIR = $(shell .ci/rocksdb --where $(ROCKSDB_OPT))
 SIM_TARGET_DIR = $(CARGO_TARGET_DIR)-sim
 IN_SIM = cd cluster-tests/sim && CARGO_TARGET_DIR=$(SIM_TARGET_DIR)
 FUZZ_TARGET_DIR = $(CARGO_TARGET_DIR)-fuzz
-FUZZ_TARGETS = legacy ops event_log scan
+FUZZ_TARGETS = legacy ops event_log scan archive
 FUZZ_SECONDS ?= 60
 TOOLS = $(HOME)/.cache/dos-cluster/tools
 INSTALL_TOOL = .ci/cargo-tool $@
@@ -224,7 +224,7 @@ csi-program: packages
 machines-test: build
 	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster first_weeks
 
-MACHINES_STORIES = obstacles upgrades deploys
+MACHINES_STORIES = obstacles upgrades deploys archive
 machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
 machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB)

@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.ArchiveUploadStat", "#[derive(serde::Serialize)]")
         .compile_fds_with_config(descriptors, config)?;
     #[cfg(feature = "rocksdb")]
     link_checksum();

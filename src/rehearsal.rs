@@ -4,15 +4,16 @@
 use std::{path::PathBuf, time::Duration};
 
 use crate::{
+    backup::archive::Archive,
     client::{
         Client, ClientError, ClientOptions, ErrorKind, Floor,
         restore::{RestoreOptions, is_unmapped, refusal},
     },
     codec::wire,
-    console::nodes::ask_all,
+    console::{Failure, nodes::ask_all},
     domain::{ByteSize, NodeId, WorkerRef},
-    env::{fs, net::Dialer, task, time},
-    node::Rehearsals,
+    env::{fs, net::Dialer, rng, task, time},
+    node::{ArchiveFeed, Rehearsals},
     pb::{self, DiskBand, NodeState},
     storage::crashsafe,
 };
@@ -21,13 +22,14 @@ use crate::{
 const BEGIN_AFTER: Duration = Duration::from_mins(5);
 /// How often it is looked for workers that are due.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
+/// How soon a restore from the archive is tried again after a failure.
+const AGAIN_AFTER: Duration = Duration::from_hours(1);
 /// The server rests this many times as long as a rehearsal took.
 const REST: u32 = 9;
 /// How often the free space is checked during a rehearsal.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Where and how often.
-#[derive(Debug)]
 pub(crate) struct Rehearse {
     /// The address of this process's own node.
     pub(crate) endpoint: String,
@@ -37,6 +39,8 @@ pub(crate) struct Rehearse {
     pub(crate) failures: PathBuf,
     /// How often each worker is tried.
     pub(crate) every: Duration,
+    /// One worker is restored from it as often.
+    pub(crate) archive: Option<(Archive, ArchiveFeed)>,
 }
 
 /// Begins to rehearse, until the process ends.
@@ -79,6 +83,17 @@ async fn round(
         .filter(|node| node.cluster_id == own.cluster_id);
     let turn = chosen(nodes.clone());
     let has_turn = turn == Some(NodeId(own.node_id));
+    if let Some((archive, feed)) = &rehearse.archive {
+        let trial = Box::pin(try_archive(archive, &own, rehearse, results));
+        if !has_turn {
+            feed.report(|it| (it.rehearsed_unix_ms, it.rehearsal_failure) = (None, String::new()));
+        } else if let Some(tried) = trial.await.transpose() {
+            let why = tried.err().map(|it| it.message).unwrap_or_default();
+            feed.report(|it| {
+                (it.rehearsed_unix_ms, it.rehearsal_failure) = (Some(time::unix_millis()), why)
+            });
+        }
+    }
     if !has_turn {
         let other = nodes
             .into_iter()
@@ -125,6 +140,39 @@ async fn round(
     // A replay that was stopped may have written its last files since.
     clean_up(rehearse).await;
     Ok(())
+}
+
+/// Restores one worker from the archive, chosen at random, if that is due. `None` if it is not.
+async fn try_archive(
+    archive: &Archive,
+    own: &pb::StatusResponse,
+    rehearse: &Rehearse,
+    results: &Rehearsals,
+) -> Result<Option<()>, Failure> {
+    let last = own.archive.clone().unwrap_or_default();
+    let every = if last.rehearsal_failure.is_empty() {
+        rehearse.every
+    } else {
+        rehearse.every.min(AGAIN_AFTER)
+    };
+    if last
+        .rehearsed_unix_ms
+        .is_some_and(|at| time::unix_millis().abs_diff(at) < time::millis(every))
+    {
+        return Ok(None);
+    }
+    let Some(heads) = archive.any_worker(&own.cluster_id, rng::u64()).await? else {
+        return Ok(Some(()));
+    };
+    fs::create_private_dir_all(&rehearse.dir)
+        .map_err(|error| ClientError::local("create", &rehearse.dir, error))?;
+    tokio::select! {
+        verified = archive.verify(&heads, &rehearse.dir) => verified.map(|_| Some(())),
+        why = out_of_room(results) => {
+            tracing::warn!(worker = %heads[0].worker, "the rehearsal of a restore from the archive was stopped, because {why}");
+            Ok(Some(()))
+        }
+    }
 }
 
 /// Writes the failures, if they have changed.

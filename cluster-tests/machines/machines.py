@@ -30,7 +30,7 @@ def prepare() -> None:
     sh(f"""mount -t tmpfs none /run; mount --bind hosts /etc/hosts
         ip link set lo up; ip link add switch up address 02:00:00:00:00:fe type bridge; ip addr add {SUBNET}.254/24 dev switch
         ssh-keygen -q -t ed25519 -N '' -f key; echo "* $(cat $DOS_TEST_IMAGE/etc/ssh/ssh_host_ed25519_key.pub)" >known_hosts
-        mkdir bin; for it in ssh scp; do
+        mkdir -m 755 bin share; for it in ssh scp; do
             printf '#!/bin/sh\\nexec %s -F %s "$@"\\n' $(command -v $it) $PWD/ssh_config | install /dev/stdin bin/$it
         done""")
     os.environ["PATH"] = f"{Path.cwd()}/bin:{os.environ['PATH']}"
@@ -58,7 +58,7 @@ class Machine:
             ip link set {self.name} master switch; mkdir -p /run/systemd; mount -t tmpfs none /run/systemd
             exec systemd-nspawn --quiet --settings=no --directory={self.root} --machine={self.name} --boot --register=no --keep-unit \
                 --network-namespace-path=/run/netns/{self.name} --resolv-conf=off --timezone=off --link-journal=no \
-                --bind={self.disk}/srv:/srv >{self.disk}/console 2>&1"""
+                --bind={self.disk}/srv:/srv --bind=$PWD/share:/mnt >{self.disk}/console 2>&1"""
         self.process = subprocess.Popen(["unshare", "--mount", "sh", "-ec", script], stdin=subprocess.DEVNULL)
         RUNNING[self.name] = self
 

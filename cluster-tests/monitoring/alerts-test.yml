@@ -362,3 +362,40 @@ tests:
             exp_annotations:
               summary: "The certificate of a client needs renewal"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates
+  - interval: 1m
+    input_series:
+      - { series: 'dos_archive_lag_seconds{job="dos-cluster", instance="n1"}', values: 9x60 61x60 }
+      - { series: 'dos_archive_every_seconds{job="dos-cluster", instance="n1"}', values: 10x121 }
+    alert_rule_test:
+      - { alertname: DosArchiveBehind, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosArchiveBehind
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning }
+            exp_annotations:
+              summary: "The archive is behind, or no leader writes it"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
+  - interval: 1m
+    input_series:
+      - { series: 'dos_archive_gap_workers{job="dos-cluster", instance="n1"}', values: 0x60 1x60 }
+    alert_rule_test:
+      - { alertname: DosArchiveGap, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosArchiveGap
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning }
+            exp_annotations:
+              summary: "The archive has a gap"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
+  - interval: 1m
+    input_series:
+      - { series: 'dos_archive_restore_failed{job="dos-cluster", instance="n1"}', values: 0x60 1x60 }
+    alert_rule_test:
+      - { alertname: DosArchiveUnreadable, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosArchiveUnreadable
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: critical }
+            exp_annotations:
+              summary: "A worker cannot be restored from the archive"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap

@@ -1,6 +1,7 @@
 //! One node: a process, its data directory, its ports, its log.
 
 use std::{
+    ffi::OsString,
     fs::{File, OpenOptions},
     path::{Path, PathBuf},
     process::{Child, Stdio},
@@ -53,6 +54,8 @@ pub struct TestNode {
     pub addresses: Addresses,
     /// The program that its next start runs.
     pub program: PathBuf,
+    /// Variables that its next start gets, or with `None` lacks.
+    pub variables: Vec<(OsString, Option<OsString>)>,
     log: PathBuf,
     flags: Vec<String>,
     process: Option<Child>,
@@ -69,6 +72,7 @@ impl TestNode {
             program: cli::binary().to_owned(),
             log: dir.join(format!("{name}.log")),
             flags: flags.to_vec(),
+            variables: Vec::new(),
             process: None,
         }
     }
@@ -106,6 +110,12 @@ impl TestNode {
             .args(["--http-listen", &self.addresses.http])
             .args(["--legacy-listen", &self.addresses.legacy])
             .args(&self.flags);
+        for (name, value) in &self.variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
         command
     }
 

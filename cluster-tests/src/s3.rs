@@ -33,6 +33,8 @@ pub enum Fault {
     Checksum(bool),
     /// Passes it on, and says that all listed objects are in an archive.
     Archived,
+    /// Passes it on, and lists the objects in the opposite order.
+    Reversed,
     /// Passes it on after a while.
     Slow(Duration),
     /// Keeps it until the rule says something else.
@@ -47,6 +49,8 @@ struct Proxy {
     rule: Box<dyn FnMut(&str) -> Fault + Send>,
     /// The first line and the length of each request.
     requests: Vec<(String, u64)>,
+    /// The first line and the first bytes of every upload, whatever the rule.
+    written: Vec<(String, Vec<u8>)>,
 }
 
 /// The server, which is killed when this is dropped.
@@ -55,7 +59,7 @@ pub struct S3 {
     port: u16,
     endpoint: String,
     proxy: Arc<Mutex<Proxy>>,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl fmt::Debug for S3 {
@@ -83,13 +87,14 @@ impl S3 {
         let proxy = Arc::new(Mutex::new(Proxy {
             rule: Box::new(|_| Fault::None),
             requests: Vec::new(),
+            written: Vec::new(),
         }));
         let s3 = Self {
             server: server.spawn().unwrap(),
             port,
             endpoint: format!("http://{}", listener.local_addr().unwrap()),
             proxy: proxy.clone(),
-            _dir: dir,
+            dir,
         };
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -173,10 +178,37 @@ impl S3 {
         cli::run(curl, body).await
     }
 
+    /// Checks that no object that was ever sent has one of these words in its name or content, or begins like compressed data.
+    pub async fn assert_encrypted(&self, words: &[&str]) {
+        let written = self.proxy.lock().unwrap().written.clone();
+        assert!(!written.is_empty());
+        for (line, start) in written {
+            assert!(
+                !start.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]),
+                "{line} is plain zstd"
+            );
+            let text = line.clone() + &String::from_utf8_lossy(&start);
+            assert!(
+                words.iter().all(|word| !text.contains(word)),
+                "{line} has plain text"
+            );
+        }
+        for word in words {
+            let mut grep = Command::new("grep");
+            grep.args(["-rlF", word]).arg(self.dir.path());
+            assert_eq!(
+                cli::run(grep, &[]).await.stdout,
+                "",
+                "{word} is in the server's files"
+            );
+        }
+    }
+
     /// From now on `rule` decides about each request, by its first line. Forgets the requests so far.
     pub fn set_rule(&self, rule: impl FnMut(&str) -> Fault + Send + 'static) {
-        let (rule, requests) = (Box::new(rule), Vec::new());
-        *self.proxy.lock().unwrap() = Proxy { rule, requests };
+        let mut proxy = self.proxy.lock().unwrap();
+        proxy.rule = Box::new(rule);
+        proxy.requests.clear();
     }
 
     /// From now on requests pass, except those with `words` in their first line.
@@ -229,7 +261,14 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
         .unwrap()
         .requests
         .push((line.to_owned(), body.len() as u64));
-    let mut is_archived = false;
+    if line.starts_with("PUT") {
+        proxy
+            .lock()
+            .unwrap()
+            .written
+            .push((line.to_owned(), body[..body.len().min(4096)].to_vec()));
+    }
+    let mut change = Fault::None;
     let cut = loop {
         let fault = (proxy.lock().unwrap().rule)(line);
         match fault {
@@ -241,8 +280,8 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
                 tokio::time::sleep(wait).await;
                 break 0;
             }
-            Fault::Archived => {
-                is_archived = true;
+            Fault::Archived | Fault::Reversed => {
+                change = fault;
                 break 0;
             }
             Fault::Checksum(is_wanted) if head.contains("x-amz-checksum-sha256:") == is_wanted => {
@@ -267,15 +306,29 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
     server.write_all(&[head.as_bytes(), &body].concat()).await?;
     let mut answer = Vec::new();
     server.read_to_end(&mut answer).await?;
-    if is_archived {
-        // The length stays the same.
-        answer = String::from_utf8_lossy(&answer)
-            .replace("STANDARD</StorageClass>", "GLACIER</StorageClass> ")
-            .into();
-    }
+    let answer = changed(answer, change);
     client
         .write_all(&answer[..answer.len().saturating_sub(cut)])
         .await
+}
+
+/// Changes a listing. Its length stays the same.
+fn changed(answer: Vec<u8>, fault: Fault) -> Vec<u8> {
+    if fault == Fault::None {
+        return answer;
+    }
+    let mut text = String::from_utf8_lossy(&answer).into_owned();
+    if fault == Fault::Archived {
+        text = text.replace("STANDARD</StorageClass>", "GLACIER</StorageClass> ");
+    } else if let Some((from, to)) = text.find("<Key>").zip(text.rfind("</Contents>")) {
+        const BETWEEN: &str = "</Contents><Contents>";
+        let reversed = text[from..to]
+            .rsplit(BETWEEN)
+            .collect::<Vec<_>>()
+            .join(BETWEEN);
+        text.replace_range(from..to, &reversed);
+    }
+    text.into()
 }
 
 async fn refuse(

@@ -150,6 +150,27 @@ groups:
         annotations:
           summary: "The restore of a worker is not rehearsed"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
+      - alert: DosArchiveBehind
+        expr: max by (job) (dos_archive_every_seconds) unless max by (job) (dos_archive_lag_seconds) <= 6 * max by (job) (dos_archive_every_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive is behind, or no leader writes it"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
+      - alert: DosArchiveGap
+        expr: max by (job) (last_over_time(dos_archive_gap_workers[10m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive has a gap"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
+      - alert: DosArchiveUnreadable
+        expr: max by (job) (last_over_time(dos_archive_restore_failed[10m])) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A worker cannot be restored from the archive"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
       - alert: DosBackupOld
         expr: min by (job) (dos_backup_age_seconds - dos_backup_old_after_seconds) > 0
         for: 5m

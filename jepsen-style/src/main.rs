@@ -19,6 +19,7 @@
     reason = "a program for real time, files and processes, which prints"
 )]
 
+mod archive;
 mod clients;
 mod cluster;
 mod faults;

@@ -26,6 +26,7 @@ use tokio::{
 };
 
 use crate::{
+    archive,
     clients::{self, Clients},
     cluster::Cluster,
     faults::{self, Kind, Site},
@@ -130,6 +131,7 @@ pub fn run(options: Options) -> Result<Verdict> {
     // Declared first, and so dropped last: everything below is removed then.
     let clean_up = CleanUp::prepare()?;
     let (mut hosts, clients) = hosts::make(options.nodes, &program, &dir)?;
+    archive::create(&program, &dir)?;
     if !options.plaintext {
         hosts::certs::create(&program, &hosts)?;
     }
@@ -307,8 +309,19 @@ impl Run {
         for held in held_by_all(&nodes, &jobs, AGREED_WITHIN).await? {
             recorder.push(Event::Final(held));
         }
+        self.check_archive(cluster.clone(), job).await?;
         recorder.push(Entry::Done {});
         Ok(nemesis)
+    }
+
+    async fn check_archive(&self, cluster: Cluster, job: String) -> Result<()> {
+        let (program, dir) = (self.program.clone(), self.dir.clone());
+        let checked =
+            blocking(move || archive::check(&program, &dir, &cluster, &clients::programs(&job)))
+                .await;
+        checked.or_else(|error| {
+            self.broken(format!("the archive lacks the cluster's files: {error:#}"))
+        })
     }
 
     /// Ends the run with a promise that the cluster has not kept.

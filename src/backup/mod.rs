@@ -1,8 +1,14 @@
 //! Makes, checks and restores backups, in a [directory] or in [a bucket](s3). The format of their image is in [`crate::node::backup`].
+//! The [archive] shares their buckets and keys.
 
+pub(crate) mod archive;
+mod compression;
 pub(crate) mod directory;
+mod place;
 pub(crate) mod s3;
 mod scratch;
+mod sealing;
+mod shared_dir;
 mod source;
 pub(crate) mod workers;
 
@@ -13,6 +19,8 @@ use crate::{
     node::backup::BackupError,
     storage::StorageError,
 };
+pub(crate) use place::{Kind, Location, Place};
+pub(crate) use sealing::Key;
 pub(crate) use source::Source;
 
 impl From<BackupError> for Failure {

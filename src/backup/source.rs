@@ -15,7 +15,7 @@ use crate::{
 
 pub(crate) enum Source {
     Directory(PathBuf, Manifest),
-    Bucket(Bucket, Stored),
+    Bucket(Box<Bucket>, Stored),
 }
 
 impl Source {

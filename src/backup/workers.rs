@@ -27,6 +27,9 @@ pub(crate) struct WorkerRow {
     /// Of files at a time: when they were last changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) at_unix_ms: Option<u64>,
+    /// Why the worker may have had later files at the time that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) inexact: Option<String>,
     pub(crate) files: u64,
     /// Of its journals.
     pub(crate) bytes: u64,
@@ -43,6 +46,7 @@ impl WorkerRow {
             worker: worker.to_string(),
             checkpoint: report.checkpoint.map(|id| id.to_string()),
             at_unix_ms: None,
+            inexact: None,
             files: report.files + raw.count() as u64,
             bytes: journals().map(|journal| journal.bytes).sum(),
             problem: first.map(|first| refusal(report.refused.len(), &first.path, &first.why)),
@@ -78,6 +82,19 @@ async fn with_client<T>(
     result
 }
 
+/// To be asked before anything is fetched, which may take hours.
+pub(crate) fn require_empty(to: &Path) -> Result<(), Failure> {
+    match fs::list_content(to) {
+        Ok(names) if !names.is_empty() => {
+            Err(Failure::refused(format!("{} is not empty", to.display())).try_next("another --to"))
+        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(cannot("restore into", to, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Restores one worker into `options.to`. `resolve` asks the opened backup which state is meant.
 pub(crate) async fn restore_one(
     context: &Context,
@@ -86,17 +103,7 @@ pub(crate) async fn restore_one(
     resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
 ) -> Result<WorkerRow, Failure> {
     let (worker, to) = (options.worker.clone(), &options.to);
-    // Before the backup is fetched, which may take hours.
-    match fs::list_content(to) {
-        Ok(names) if !names.is_empty() => {
-            let message = format!("{} is not empty", to.display());
-            return Err(Failure::refused(message).try_next("another --to"));
-        }
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(cannot("restore into", to, &error));
-        }
-        _ => {}
-    }
+    require_empty(to)?;
     let fetch = async |image: &Path| source.fetch(context, image).await;
     let restore = async |client: &Client, _: &Path| {
         let (point, when) = resolve(client).await?;
@@ -115,7 +122,8 @@ pub(crate) async fn restore_one(
                     context.output.warn(&warning);
                 }
                 Ok(WorkerRow {
-                    at_unix_ms: located.map(|it| it.unix_ms),
+                    at_unix_ms: located.as_ref().map(|it| it.unix_ms),
+                    inexact: located.and_then(|it| it.inexact),
                     ..WorkerRow::of(&worker, &report)
                 })
             }

@@ -34,6 +34,8 @@ pub(super) struct Init {
     /// Install this version and renew the certificates, one server at a time
     #[arg(long, requires = "ssh", conflicts_with = "nodes")]
     upgrade: bool,
+    #[command(flatten)]
+    archive: ssh::ArchiveFlags,
 }
 
 #[derive(Debug, Serialize)]
@@ -48,7 +50,13 @@ struct Formed {
 impl Init {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         if self.targets.are_given() {
-            return Box::pin(ssh::cluster::init(context, &self.targets, self.upgrade)).await;
+            return Box::pin(ssh::cluster::init(
+                context,
+                &self.targets,
+                &self.archive,
+                self.upgrade,
+            ))
+            .await;
         }
         let nodes = if self.nodes.is_empty() {
             &context.endpoints

@@ -8,6 +8,7 @@ use clap::Args;
 
 use super::{gateway, service_manager, setting_flags::SettingFlags};
 use crate::{
+    backup::archive,
     console::{
         Exit, Failure, exit,
         lifeline::{Lifeline, UntilStdinCloses},
@@ -72,6 +73,7 @@ impl Serve {
             ))
         });
         let config = self.node_config(ConfigLayer::from_environment(variables))?;
+        let (archive, archive_every) = (archive::upload::open(&config)?, config.archive_every);
         log::start(&self.log)?;
         abort_on_panic();
         task::waits::report();
@@ -89,12 +91,16 @@ impl Serve {
             () = stop.next() => return Ok(Exit::Done),
         };
         let endpoint = own_endpoint(&listen, node.client_address());
+        if let Some(archive) = &archive {
+            archive::upload::start(archive.clone(), archive_every, node.archive_feed());
+        }
         if let Some(every) = rehearse_every {
             let rehearse = Rehearse {
                 endpoint: endpoint.clone(),
                 dir: data_dir.join("rehearsal"),
                 failures: data_dir.join("rehearsal-failures"),
                 every,
+                archive: archive.map(|it| (it, node.archive_feed())),
             };
             rehearsal::start(rehearse, node.own_dialer(), node.rehearsals())?;
         }

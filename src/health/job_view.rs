@@ -53,6 +53,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
             ..tls
         }),
         backups: all.backups,
+        archive: None,
         backup_old_after_s: all.backup_old_after_s,
         settled_index: all.settled_index,
 

@@ -1,6 +1,7 @@
 //! Whether a cluster is well, and what to do if not, as a pure function of its nodes' statuses: they are combined into a [`Report`],
 //! and one list of checks makes [`findings`] of that, for `dos-cluster status` and the status page alike.
 
+mod archive;
 mod checks;
 mod finding;
 mod job_view;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
+use super::archive::Archive;
 use super::rows::{NodeRow, answered_row, node_name, silent_row, text};
 use crate::pb;
 
@@ -47,6 +48,8 @@ pub(crate) struct Report {
     pub(crate) restores: Option<Restores>,
     /// `null` if the cluster does not tell.
     pub(crate) backups: Option<Backups>,
+    /// `null` if no member has one.
+    pub(crate) archive: Option<Archive>,
     /// The jobs whose recovery line has waited longest.
     #[serde(skip)]
     pub(crate) late_workers: Vec<pb::OverdueStat>,
@@ -185,15 +188,11 @@ impl Report {
                 nodes.push(other_row(address, answer, cluster_id.as_deref()));
             }
         }
-        let mut clocks = best
-            .into_iter()
-            .chain(answers(asked))
-            .map(|status| status.now_unix_ms);
+        let all = best.into_iter().chain(answers(asked));
+        let mut clocks = all.map(|status| status.now_unix_ms);
         let mut report = Self {
             cluster_id,
-            leader: witness
-                .as_ref()
-                .and_then(|witness| node_name(witness.leader())),
+            leader: witness.as_ref().and_then(|it| node_name(it.leader())),
             term: best.map(|status| status.term),
             healthy: false,
             problem: None,
@@ -207,6 +206,7 @@ impl Report {
             nodes,
             restores: Restores::of(asked),
             backups: best.and_then(Backups::of),
+            archive: best.and_then(|best| Archive::of(answers(asked), best)),
             late_workers: best.map_or_else(Vec::new, |it| it.late_workers.clone()),
             silent_holders: best.map_or_else(Vec::new, |it| it.silent_holders.clone()),
             short_histories: best.map_or_else(Vec::new, |it| it.short_histories.clone()),

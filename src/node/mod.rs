@@ -34,6 +34,11 @@ use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
 pub use config::NodeConfig;
 use context::{ActiveNode, NodeContext, Phase};
 pub use disk::DiskLimits;
+#[cfg(feature = "cli")]
+pub(crate) use history::{
+    feed::{ArchiveFeed, Stamp, Volumes},
+    readers::Reading,
+};
 pub use metrics::METRICS_CONTENT_TYPE;
 use prometheus_client::registry::Registry;
 pub use rehearsals::Rehearsals;
@@ -150,6 +155,11 @@ impl Node {
         let addresses = &self.context.addresses;
         let dialer = crate::env::net::Dialer::from(self.context.security.credentials.clone());
         dialer.trusting(&[addresses.client.clone(), addresses.peer.clone()])
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn archive_feed(&self) -> ArchiveFeed {
+        ArchiveFeed(self.context.clone())
     }
 
     /// Where to note which workers could be restored: this node tells it in its status and metrics.

@@ -35,3 +35,13 @@ pub fn end_of_image(mark: Option<Bytes>) -> io::Result<LogId> {
     let last = mark.log_id.as_ref().map(log_id_to_wal);
     last.ok_or_else(|| io::Error::other("nothing was applied before the image was made"))
 }
+
+/// The applied mark of an image that no cluster has made, and that has no members.
+#[cfg(feature = "cli")]
+pub(crate) fn mark_of_image(last: LogId) -> Bytes {
+    let mark = AppliedMark {
+        log_id: Some(super::types::log_id_from_wal(last)),
+        ..AppliedMark::default()
+    };
+    mark.with_history().encode()
+}

@@ -56,6 +56,8 @@ mod worker_changes;
 pub use connection::{FIRST_BYTE, Handshake};
 pub use disks::{Disks, NoNewData};
 pub use group::{Group, GroupOptions, ProposeError, Proposed, StartError, StatusChanges};
+#[cfg(feature = "cli")]
+pub(crate) use image::mark_of_image;
 pub use image::{end_of_image, make_image};
 pub use peers::{PeerBook, PeerIdentity, replaced};
 pub use promises::LostPromise;

@@ -5,6 +5,7 @@
 //! ops        records of an ops journal
 //! event_log  entries of an event log
 //! scan       what a scan finds in either, against the readers
+//! archive    names, headers and compressed content of an archive's objects
 //! input      how a fuzzer's input is cut into slices
 //! memory     what a reader holds, measured at the allocator
 //! ```
@@ -13,6 +14,7 @@
 //! may hold more than was pushed. The corpus of a target is packed in `corpus/TARGET.tar.gz`: what the legacy
 //! protocol's test vectors say, and what fuzzing found, minimised (`make corpus`).
 
+pub mod archive;
 pub mod event_log;
 pub mod input;
 pub mod legacy;
@@ -46,5 +48,6 @@ mod tests {
         replay("ops", super::ops::check);
         replay("event_log", super::event_log::check);
         replay("scan", super::scan::check);
+        replay("archive", super::archive::check);
     }
 }

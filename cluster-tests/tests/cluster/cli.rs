@@ -319,6 +319,7 @@ async fn every_command_answers_in_json() {
     for (name, arguments) in [
         ("backup create", &[backup][..]),
         ("backup verify", &[backup]),
+        ("backup keygen", &[&format!("{backup}.key")]),
         ("backup restore", &[backup, "--data-dir", new]),
         ("recover", &["--data-dir", new, "--dry-run"]),
     ] {

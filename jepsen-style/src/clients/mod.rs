@@ -56,6 +56,11 @@ pub fn jobs(round: &str) -> Vec<String> {
     std::iter::once(round.to_owned()).chain(of_files).collect()
 }
 
+/// A round's workers of `run`, as `JOB/WORKER`.
+pub fn programs(round: &str) -> [String; 2] {
+    [mounted::NAME, standbys::NAME].map(|name| format!("{}/{name}", files::job(round, name)))
+}
+
 /// The surroundings of a round's clients.
 #[derive(Debug)]
 pub struct Clients {

@@ -209,6 +209,7 @@ impl Host {
             "4MiB",
         ]);
         command
+            .args(crate::archive::flags(&node.log))
             .envs(node.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
             .envs(super::certs::folder_of(&self.name).map(|folder| ("DOS_CLUSTER_CERTS", folder)))
             .stdin(Stdio::null())

@@ -12,19 +12,20 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
-    GetOptions, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
+    GetOptions, GetResult, ListResult, ObjectStore, ObjectStoreExt, RetryConfig,
     aws::{AmazonS3, Checksum},
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
 use tokio::sync::Semaphore;
 
-use super::{Address, answers::Archived, refusal::Refusal, settings::Settings};
+use super::{Address, Hash, answers::Archived, refusal::Refusal, settings::Settings};
 use crate::{
+    backup::{Key, Kind, sealing},
     client::retry::Backoff,
     console::{Exit, Failure},
     env::{
-        net,
+        net, task,
         time::{self, Instant},
         tls,
     },
@@ -37,37 +38,56 @@ const TRANSFER_TIMEOUTS: u32 = 6;
 /// A download that has brought less counts as failed.
 const RESUMED_BYTES_MIN: usize = 16 << 10;
 const FAST_BYTES_PER_S: u64 = 512 << 10;
+/// A server gives a slower transfer up.
+const SLOW_BYTES_PER_S: u64 = 32 << 10;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The folders below the prefix: see [the layout](super).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Folder {
+pub(in crate::backup) enum Folder {
     Backups,
     Data,
     Checks,
     Locks,
+    /// These are the folders of an [archive](crate::backup::archive).
+    Segments,
+    Bases,
+    Parts,
+    Notes,
 }
 
 impl Folder {
-    fn name(self) -> &'static str {
+    pub(in crate::backup) fn name(self) -> &'static str {
         match self {
             Self::Backups => "backups",
             Self::Data => "sha256",
             Self::Checks => "checks",
             Self::Locks => "locks",
+            Self::Segments => "segments",
+            Self::Bases => "bases",
+            Self::Parts => "parts",
+            Self::Notes => "notes",
         }
     }
 }
 
 /// An entry of a listing.
 #[derive(Debug)]
-pub(super) struct Object {
-    pub(super) name: String,
-    pub(super) bytes: u64,
+pub(in crate::backup) struct Object {
+    pub(in crate::backup) name: String,
+    pub(in crate::backup) bytes: u64,
     /// By the store's clock.
-    pub(super) written_unix_s: i64,
-    pub(super) is_archived: bool,
+    pub(in crate::backup) written_unix_s: i64,
+    pub(in crate::backup) is_archived: bool,
+}
+
+impl Object {
+    pub(in crate::backup) fn written_ms(&self) -> u64 {
+        u64::try_from(self.written_unix_s)
+            .unwrap_or(0)
+            .saturating_mul(1000)
+    }
 }
 
 /// The objects below a prefix. Cheap to clone.
@@ -81,6 +101,12 @@ pub(crate) struct Bucket {
     /// Held by a large transfer until one has been fast, and closed then.
     line: Arc<Semaphore>,
     pub(crate) address: Address,
+    /// Where the folders are: the prefix, or a folder below it.
+    root: Path,
+    /// Seals the pieces and manifests of backups.
+    pub(in crate::backup) key: Option<Key>,
+    /// A command watches and paces all sockets of its process, which a server must not do to those of Raft.
+    pub(in crate::backup) is_in_server: bool,
     timeout: Duration,
 }
 
@@ -114,28 +140,64 @@ impl Bucket {
             lacks_checksums: Arc::default(),
             lacks_bulk_removal: Arc::default(),
             line: Arc::new(Semaphore::new(1)),
+            root: address.prefix.clone(),
+            key: None,
+            is_in_server: false,
             address,
             timeout,
         })
     }
 
-    pub(super) fn url(&self, folder: Folder, name: &str) -> String {
-        format!("{}/{}/{name}", self.address, folder.name())
+    pub(in crate::backup) fn below(&self, folder: &str) -> Self {
+        Self {
+            root: self.root.parts().chain([folder.into()]).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// The backups of this prefix that have this key, or none.
+    pub(crate) fn with_key(self, key: Option<Key>) -> Self {
+        match &key {
+            Some(it) => Self {
+                key: key.clone(),
+                ..self.below(&Kind::Backups.folder(Some(it)))
+            },
+            None => self,
+        }
+    }
+
+    pub(in crate::backup) fn hash(&self, piece: &[u8]) -> Hash {
+        sealing::name_of(self.key.as_ref(), piece)
+    }
+
+    pub(in crate::backup) fn url(&self, folder: Folder, name: &str) -> String {
+        format!(
+            "s3://{}/{}/{name}",
+            self.address.bucket,
+            self.path(folder, "")
+        )
     }
 
     fn path(&self, folder: Folder, name: &str) -> Path {
-        let parts = self.address.prefix.parts();
+        let parts = self.root.parts();
         parts.chain([folder.name().into(), name.into()]).collect()
     }
 
     fn time_for(&self, folder: Folder) -> Duration {
         match folder {
-            Folder::Backups | Folder::Data => self.timeout * TRANSFER_TIMEOUTS,
-            Folder::Checks | Folder::Locks => self.timeout,
+            Folder::Backups | Folder::Data | Folder::Segments | Folder::Parts => {
+                self.timeout * TRANSFER_TIMEOUTS
+            }
+            Folder::Checks | Folder::Locks | Folder::Bases | Folder::Notes => self.timeout,
         }
     }
 
-    pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Failure> {
+    pub(in crate::backup) async fn put(
+        &self,
+        folder: Folder,
+        name: &str,
+        data: Bytes,
+    ) -> Result<(), Failure> {
         let path = self.path(folder, name);
         let put = || async {
             if !self.lacks_checksums.load(Ordering::Relaxed) {
@@ -162,7 +224,7 @@ impl Bucket {
     }
 
     /// Reads an object; `None` if it is missing. One that is longer than `bytes_max` is returned empty, which no checksum accepts.
-    async fn get(
+    pub(in crate::backup) async fn get(
         &self,
         folder: Folder,
         name: &str,
@@ -205,14 +267,45 @@ impl Bucket {
         }
     }
 
-    /// Reads and checks an object; `None` if it is missing. One wrong answer proves no loss, so it is asked for again then.
-    pub(super) async fn read<T, E>(
+    /// Stores a piece or a manifest, and returns the length of its object.
+    pub(in crate::backup) async fn write(
+        &self,
+        folder: Folder,
+        name: &str,
+        mut data: Bytes,
+    ) -> Result<u64, Failure> {
+        if let Some(key) = self.key.clone() {
+            let name = format!("{}/{name}", folder.name());
+            data = task::blocking(move || sealing::seal(Some(&key), &name, &data)).await;
+        }
+        let bytes = data.len() as u64;
+        self.put(folder, name, data).await.map(|()| bytes)
+    }
+
+    /// Reads and checks a piece or a manifest; `None` if it is missing. One wrong answer proves no loss, so it is asked for again then.
+    pub(in crate::backup) async fn read<T, E>(
         &self,
         folder: Folder,
         name: &str,
         bytes_max: u64,
         check: impl Fn(Bytes) -> Result<T, E>,
     ) -> Result<Option<Result<T, E>>, Failure> {
+        let check = |object| {
+            check(match &self.key {
+                Some(key) => sealing::open(
+                    Some(key),
+                    &format!("{}/{name}", folder.name()),
+                    object,
+                    bytes_max,
+                )
+                .unwrap_or_default(),
+                None => object,
+            })
+        };
+        let bytes_max = self
+            .key
+            .as_ref()
+            .map_or(bytes_max, |_| sealing::sealed_max(bytes_max));
         if let Some(Ok(whole)) = self.get(folder, name, bytes_max).await?.map(&check) {
             return Ok(Some(Ok(whole)));
         }
@@ -221,7 +314,7 @@ impl Bucket {
     }
 
     /// Whether a piece is there, and in no archive. A listing does not show all archives.
-    pub(super) async fn can_read(&self, piece: &str) -> Result<bool, Failure> {
+    pub(in crate::backup) async fn can_read(&self, piece: &str) -> Result<bool, Failure> {
         let path = self.path(Folder::Data, piece);
         let probe = || async {
             match self
@@ -242,24 +335,23 @@ impl Bucket {
     }
 
     /// Lists a folder without its subfolders, which may be the prefixes of others.
-    pub(super) async fn list(&self, folder: Folder) -> Result<Vec<Object>, Failure> {
-        let prefix = format!("{}/", self.path(folder, ""));
-        let mut options = PaginatedListOptions {
-            delimiter: Some("/".into()),
-            ..PaginatedListOptions::default()
-        };
-        let mut objects = Vec::new();
-        loop {
-            let list = || async {
-                Ok(self
-                    .store
-                    .list_paginated(Some(&prefix), options.clone())
-                    .await?)
-            };
-            let what = format!("list {}", self.url(folder, ""));
-            let page = self.retry(what, self.timeout, list).await?;
-            let archived = page.result.extensions.get::<Archived>();
-            objects.extend(page.result.objects.iter().filter_map(|object| {
+    pub(in crate::backup) async fn list(&self, folder: Folder) -> Result<Vec<Object>, Failure> {
+        self.list_until(folder, "", |_| false).await
+    }
+
+    /// The same for the names that begin with `start`, at least up to the one that `is_last`.
+    pub(in crate::backup) async fn list_until(
+        &self,
+        folder: Folder,
+        start: &str,
+        mut is_last: impl FnMut(&str) -> bool,
+    ) -> Result<Vec<Object>, Failure> {
+        let (prefix, mut objects) = (format!("{}/", self.path(folder, "")), Vec::new());
+        let mut is_sorted = true;
+        self.pages(format!("{prefix}{start}"), self.url(folder, ""), |page| {
+            let archived = page.extensions.get::<Archived>();
+            let before = objects.len();
+            objects.extend(page.objects.iter().filter_map(|object| {
                 Some(Object {
                     name: object.location.as_ref().strip_prefix(&prefix)?.to_owned(),
                     bytes: object.size,
@@ -267,14 +359,70 @@ impl Bucket {
                     is_archived: archived.is_some_and(|it| it.0.contains(object.location.as_ref())),
                 })
             }));
+            // Some stores list in no order, so that any page may have the first name.
+            is_sorted &= objects[before.saturating_sub(1)..].is_sorted_by_key(|it| &it.name);
+            let last = objects[before..]
+                .iter()
+                .position(|it| is_sorted && is_last(&it.name));
+            last.inspect(|it| objects.truncate(before + it + 1))
+                .is_some()
+        })
+        .await?;
+        objects.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(objects)
+    }
+
+    pub(in crate::backup) async fn folders(&self, start: &str) -> Result<Vec<String>, Failure> {
+        let (prefix, mut names) = (format!("{}/{start}", self.root), Vec::new());
+        self.pages(
+            prefix.trim_start_matches('/').into(),
+            self.address.to_string(),
+            |page| {
+                names.extend(
+                    page.common_prefixes
+                        .iter()
+                        .filter_map(|it| it.filename().map(String::from)),
+                );
+                false
+            },
+        )
+        .await?;
+        Ok(names)
+    }
+
+    /// Gives each page of a listing to `take`, until that has enough.
+    async fn pages(
+        &self,
+        prefix: String,
+        url: String,
+        mut take: impl FnMut(&ListResult) -> bool,
+    ) -> Result<(), Failure> {
+        let mut options = PaginatedListOptions {
+            delimiter: Some("/".into()),
+            ..PaginatedListOptions::default()
+        };
+        loop {
+            let list = || async {
+                Ok(self
+                    .store
+                    .list_paginated(Some(&prefix), options.clone())
+                    .await?)
+            };
+            let page = self
+                .retry(format!("list {url}"), self.timeout, list)
+                .await?;
             options.page_token = page.page_token.filter(|token| !token.is_empty());
-            if options.page_token.is_none() {
-                return Ok(objects);
+            if take(&page.result) || options.page_token.is_none() {
+                return Ok(());
             }
         }
     }
 
-    pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Failure> {
+    pub(in crate::backup) async fn remove(
+        &self,
+        folder: Folder,
+        names: &[String],
+    ) -> Result<(), Failure> {
         let what = || format!("remove objects from {}", self.url(folder, ""));
         let paths: Vec<_> = names.iter().map(|name| self.path(folder, name)).collect();
         let all = || async {
@@ -305,7 +453,11 @@ impl Bucket {
     }
 
     /// Ends a lock or a check. These are empty, so keys that may not delete can do it by writing into them.
-    pub(super) async fn withdraw(&self, folder: Folder, name: &str) -> Result<(), Failure> {
+    pub(in crate::backup) async fn withdraw(
+        &self,
+        folder: Folder,
+        name: &str,
+    ) -> Result<(), Failure> {
         match self.remove(folder, &[name.to_owned()]).await {
             Err(failure) if failure.exit == Exit::Refused => {
                 self.put(folder, name, "withdrawn\n".into()).await
@@ -323,12 +475,17 @@ impl Bucket {
         bytes: u64,
         request: impl Fn() -> F,
     ) -> Result<T, Failure> {
-        let turn = match folder == Folder::Data && bytes >= FAST_BYTES_PER_S {
+        let turn = match matches!(folder, Folder::Data | Folder::Parts) && bytes >= FAST_BYTES_PER_S
+        {
             true => self.line.acquire().await.ok(),
             false => None,
         };
         let began = Instant::now();
-        let answer = self.retry(what, self.time_for(folder), request).await;
+        let within = match self.is_in_server {
+            true => self.timeout + Duration::from_secs(bytes / SLOW_BYTES_PER_S),
+            false => self.time_for(folder),
+        };
+        let answer = self.retry(what, within, request).await;
         if turn.is_some() && began.elapsed().as_secs() < bytes / FAST_BYTES_PER_S {
             self.line.close();
         }
@@ -345,7 +502,7 @@ impl Bucket {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut failing_since = None;
         loop {
-            let is_transfer = within > self.timeout;
+            let is_transfer = within > self.timeout && !self.is_in_server;
             let answer = tokio::select! {
                 answer = request() => Some(answer),
                 () = net::watch_transfer(within, self.timeout), if is_transfer => None,

@@ -58,11 +58,16 @@ pub(crate) struct Inventory {
     pub(crate) pieces: BTreeMap<Hash, u64>,
     pub(crate) archived: BTreeSet<Hash>,
     pub(crate) checks: BTreeSet<String>,
+    /// Whether pieces are compressed, so that their lengths are not known.
+    is_sealed: bool,
 }
 
 impl Inventory {
     pub(crate) async fn read(bucket: &Bucket) -> Result<Self, Failure> {
-        let mut inventory = Self::default();
+        let mut inventory = Self {
+            is_sealed: bucket.key.is_some(),
+            ..Self::default()
+        };
         for piece in bucket.list(Folder::Data).await? {
             if let Some(hash) = Hash::parse(&piece.name) {
                 inventory.pieces.insert(hash, piece.bytes);
@@ -83,7 +88,9 @@ impl Inventory {
     }
 
     pub(crate) fn has(&self, hash: Hash, bytes: u64) -> bool {
-        self.pieces.get(&hash) == Some(&bytes)
+        self.pieces
+            .get(&hash)
+            .is_some_and(|it| *it == bytes || self.is_sealed && *it > 0)
             && !self.checks.contains(&Condition::Damaged.of(&hash))
     }
 

@@ -9,7 +9,7 @@ use super::{
     TRANSFERS_MAX,
     bucket::{Bucket, Folder},
     catalog::{Condition, Inventory, note},
-    stored::{Hash, Piece, Stored},
+    stored::{Piece, Stored},
 };
 use crate::{
     console::{Context, Exit, Failure, Progress, cannot, counted},
@@ -23,7 +23,7 @@ pub(super) fn read<'a>(
 ) -> impl Stream<Item = Result<(Piece<'a>, Option<Bytes>), Failure>> {
     let reads = stream::iter(pieces).map(move |piece| async move {
         let name = piece.hash.to_string();
-        let check = |data: Bytes| (Hash::of(&data) == piece.hash).then_some(data).ok_or(());
+        let check = |data: Bytes| (bucket.hash(&data) == piece.hash).then_some(data).ok_or(());
         let data = bucket.read(Folder::Data, &name, piece.bytes, check).await?;
         Ok((piece, data.and_then(Result::ok)))
     });

@@ -7,6 +7,8 @@
 //! PREFIX/locks/VERB-ID       empty: a running `create` or `prune`
 //! ```
 //!
+//! With a key, all of this lies in [a subfolder](super::place), and pieces and manifests are [sealed](super::sealing).
+//!
 //! Keys that may not delete withdraw a check or a lock by writing a word into it.
 
 mod address;
@@ -29,6 +31,11 @@ pub(crate) use download::download;
 pub(crate) use prune::{Decision, Keep, Pruned, prune};
 pub(crate) use stored::Stored;
 pub(crate) use upload::create;
+pub(super) use {
+    bucket::{Folder, Object},
+    prune::REMOVED_AT_ONCE,
+    stored::Hash,
+};
 
 /// Pieces under way at a time. With their size this bounds the memory.
 const TRANSFERS_MAX: usize = 4;

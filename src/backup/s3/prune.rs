@@ -21,7 +21,7 @@ use crate::{
 
 const DAY_MS: u64 = 86_400_000;
 /// What one request can remove.
-const REMOVED_AT_ONCE: usize = 1000;
+pub(in crate::backup) const REMOVED_AT_ONCE: usize = 1000;
 
 /// Which backups stay.
 #[derive(Debug, Clone, Copy, Args)]
@@ -36,11 +36,14 @@ pub(crate) struct Keep {
     /// Keep the newest backup of each of the last N weeks (from Monday) that have one
     #[arg(long, value_name = "N")]
     keep_weekly: Option<usize>,
+    /// In an archive, keep every state of this last period [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub(crate) keep_within: Option<std::time::Duration>,
 }
 
 impl Keep {
     /// The reasons to keep each backup of one cluster, given by time and condition, the newest first.
-    fn reasons(self, backups: &[(u64, Condition)]) -> Vec<Vec<&'static str>> {
+    pub(in crate::backup) fn reasons(self, backups: &[(u64, Condition)]) -> Vec<Vec<&'static str>> {
         let mut periods: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
         let mut has_good = false;
         let reasons = backups.iter().map(|&(at_unix_ms, condition)| {

@@ -18,18 +18,18 @@ pub(super) const PIECE_BYTES: usize = 8 << 20;
 /// Enough for 6 TiB.
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
-/// The SHA-256 of a piece.
+/// The SHA-256 of a piece, or with a key its HMAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Hash([u8; 32]);
+pub(crate) struct Hash(pub(in crate::backup) [u8; 32]);
 
 impl Hash {
-    pub(super) fn of(data: &[u8]) -> Self {
+    pub(in crate::backup) fn of(data: &[u8]) -> Self {
         let mut hash = [0; 32];
         hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, data).as_ref());
         Self(hash)
     }
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(in crate::backup) fn parse(text: &str) -> Option<Self> {
         let mut hash = Self([0; 32]);
         for (at, byte) in hash.0.iter_mut().enumerate() {
             *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
@@ -166,7 +166,9 @@ impl Stored {
         if raw.len() as u64 > MANIFEST_BYTES_MAX {
             return Err(Failure::error("a backup in S3 holds 6 TiB at most"));
         }
-        bucket.put(Folder::Backups, &self.name, raw.into()).await?;
+        bucket
+            .write(Folder::Backups, &self.name, raw.into())
+            .await?;
         Self::find(bucket, Some(&self.name)).await.map(drop)
     }
 

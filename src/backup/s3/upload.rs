@@ -229,7 +229,7 @@ impl Upload<'_> {
 
     /// Begins to upload a piece, unless it can be read in the bucket, and empties the buffer.
     async fn send(&mut self, piece: &mut Vec<u8>) -> Result<(), Failure> {
-        let (hash, bytes) = (Hash::of(piece), piece.len() as u64);
+        let (hash, bytes) = (self.bucket.hash(piece), piece.len() as u64);
         self.hashes.push(hash);
         if self.begun.insert(hash) {
             self.await_transfers(TRANSFERS_MAX - 1).await?;
@@ -244,7 +244,7 @@ impl Upload<'_> {
                 if is_listed && !is_archived && bucket.can_read(&name).await? {
                     return Ok((0, false));
                 }
-                bucket.put(Folder::Data, &name, data).await?;
+                let bytes = bucket.write(Folder::Data, &name, data).await?;
                 if let Some(damage) = damage {
                     bucket.withdraw(Folder::Checks, &damage).await?;
                 }

@@ -1,5 +1,6 @@
 //! `dos-cluster backup`: copies of a whole cluster, for the day when no machine is left.
 
+mod archive;
 mod one_worker;
 mod summary;
 
@@ -12,18 +13,17 @@ use clap::{
 
 use crate::{
     backup::{
-        Source, directory,
-        s3::{self, Address, Bucket, Condition, Stored},
+        Key, Kind, Location, Place, Source,
+        archive::Archive,
+        directory,
+        s3::{self, Bucket, Condition, Stored},
         workers,
     },
-    console::{
-        Context, Exit, Failure,
-        arguments::{local_path, looks_like_url},
-        signals::until_signal,
-    },
+    console::{Context, Exit, Failure, arguments::local_path, fields, signals::until_signal},
+    domain::ClusterId,
     node::backup::{self, OldCluster},
 };
-use summary::Summary;
+use summary::{Restored, Summary};
 
 /// Make, check, restore and prune backups of the cluster
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ Examples:
   dos-cluster backup restore /backups/monday --data-dir /var/lib/dos-cluster
 
 A backup holds all journals, checkpoints and epochs as of one moment. To get back a worker's current files use `dos-cluster restore`,
-which needs no backup.
+which needs no backup. `list`, `verify`, `restore` and `prune` also take the continuous archive of `serve --archive`.
 
 S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or, for other stores than Amazon's, AWS_ENDPOINT_URL.")]
 pub(super) struct Backup {
@@ -44,10 +44,20 @@ pub(super) struct Backup {
     /// Without keys for S3, use the role of this machine or pod, which asks the cloud's metadata or token service
     #[arg(long, global = true)]
     instance_credentials: bool,
+    /// Key of an encrypted archive or prefix; with it, backups in a new prefix are compressed and encrypted
+    #[arg(long, global = true, value_name = "FILE")]
+    key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
+    /// Make a key that encrypts an archive, or backups in S3
+    #[command(after_help = "Example:\n  dos-cluster backup keygen archive.key")]
+    Keygen {
+        /// The new file
+        #[arg(value_parser = local_path())]
+        file: PathBuf,
+    },
     /// Copy everything that the running cluster holds into a directory or a bucket, as of one moment
     #[command(after_help = "\
 Examples:
@@ -74,12 +84,12 @@ Examples:
         #[arg(long)]
         restore: bool,
     },
-    /// List the backups in a bucket
+    /// List the backups in a bucket, or the times that an archive has
     #[command(after_help = "Example:\n  dos-cluster backup list s3://backups/prod")]
     List {
-        /// Where the backups are
-        #[arg(value_name = "s3://BUCKET/PREFIX")]
-        address: Address,
+        /// s3://BUCKET/PREFIX, or the directory of an archive
+        #[arg(value_name = "SOURCE", value_parser = location())]
+        address: Location,
     },
     /// Remove old backups from a bucket, and the data that only they have
     #[command(after_help = "\
@@ -87,11 +97,13 @@ Example:
   dos-cluster backup prune s3://backups/prod --keep-daily 7 --keep-weekly 4 --dry-run
 
 The rules apply to each cluster's backups separately. Its newest good, newest verified and newest restored backup always stay. Safe
-while a backup is being made.")]
+while a backup is being made.
+
+An archive keeps every state of --keep-within, those of bookmarks, and the older ones that the rules choose.")]
     Prune {
-        /// Where the backups are
-        #[arg(value_name = "s3://BUCKET/PREFIX")]
-        address: Address,
+        /// s3://BUCKET/PREFIX, or the directory of an archive
+        #[arg(value_name = "SOURCE", value_parser = location())]
+        address: Location,
         #[command(flatten)]
         keep: s3::Keep,
         /// Show what would be removed, and change nothing
@@ -102,6 +114,7 @@ while a backup is being made.")]
     #[command(group(ArgGroup::new("target").required(true).args(["data_dir", "to"])))]
     #[command(after_help = "\
 Examples:
+  dos-cluster backup restore s3://backups/archive shop/db --key-file archive.key --at '3 days ago' --to ./db
   dos-cluster backup restore s3://backups/prod --job shop --worker db --to ./db
   dos-cluster backup restore /backups/monday --data-dir /var/lib/dos-cluster
   dos-cluster serve --data-dir /var/lib/dos-cluster --listen 0.0.0.0:7420 --advertise n1:7420 ...
@@ -130,134 +143,249 @@ back there are two clusters, and clients that have endpoints of both refuse to w
     },
 }
 
-/// Where backups are.
-#[derive(Debug, Clone)]
-enum Location {
-    Directory(PathBuf),
-    Bucket(Address),
-}
-
 fn location() -> impl TypedValueParser<Value = Location> {
-    PathBufValueParser::new().try_map(|path| match path.to_str() {
-        Some(text) if text.starts_with("s3://") => text.parse().map(Location::Bucket),
-        Some(text) if looks_like_url(text) => Err(format!(
-            "expected s3://BUCKET/PREFIX; for a directory of this name, write ./{text}"
-        )),
-        _ => Ok(Location::Directory(path)),
-    })
+    PathBufValueParser::new().try_map(Location::try_from)
 }
 
 /// The backup to read.
 #[derive(Debug, Args)]
 struct Which {
-    /// s3://BUCKET/PREFIX, or the directory of a backup
+    /// s3://BUCKET/PREFIX, or the directory of a backup or an archive
     #[arg(value_name = "SOURCE", value_parser = location())]
     source: Location,
     /// Which backup of the bucket, as `backup list` names it [default: the newest]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
+    /// Whose workers are meant, if an archive has those of unrelated clusters
+    #[arg(long, value_name = "ID")]
+    cluster: Option<ClusterId>,
     /// Where a temporary copy of the backup may go [default: $TMPDIR, or /var/tmp]
     #[arg(long, value_name = "DIR", value_parser = local_path())]
     scratch: Option<PathBuf>,
 }
 
 impl Which {
-    /// Returns the backup, and the place for scratch space.
-    async fn find(
-        self,
-        open: impl Fn(Address) -> Result<Bucket, Failure>,
-    ) -> Result<(Source, PathBuf), Failure> {
-        let source = match self.source {
-            Location::Directory(_) if self.backup.is_some() => {
+    /// Returns the backup or the archive, and the place for scratch space.
+    async fn find<'a>(self, opener: &Opener<'a>) -> Result<(Found<'a>, PathBuf), Failure> {
+        let found = match opener.open(self.source, None).await? {
+            Opened::Archive(_) if self.backup.is_some() => {
+                return Err(Failure::usage(
+                    "--backup is for full backups: an archive takes --at",
+                ));
+            }
+            Opened::Archive(commands) => Found::Archive(archive::Commands {
+                cluster: self.cluster,
+                ..commands
+            }),
+            _ if self.cluster.is_some() => {
+                return Err(Failure::usage(
+                    "--cluster is for an archive: full backups take --backup",
+                ));
+            }
+            Opened::Directory(_) if self.backup.is_some() => {
                 return Err(Failure::usage(
                     "--backup is for S3: a directory holds one backup",
                 ));
             }
-            Location::Directory(dir) => {
-                Source::Directory(dir.clone(), backup::read_manifest(&dir)?)
+            Opened::Directory(dir) => {
+                Found::Backup(Source::Directory(dir.clone(), backup::read_manifest(&dir)?).into())
             }
-            Location::Bucket(address) => {
-                let bucket = open(address)?;
+            Opened::Bucket(bucket) => {
                 let stored = Stored::find(&bucket, self.backup.as_deref()).await?;
-                Source::Bucket(bucket, stored)
+                Found::Backup(Source::Bucket(bucket.into(), stored).into())
             }
         };
         // Not /tmp, which is often in memory.
         let usual = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty());
         let usual = usual.unwrap_or_else(|| "/var/tmp".into());
-        Ok((source, self.scratch.unwrap_or_else(|| usual.into())))
+        Ok((found, self.scratch.unwrap_or_else(|| usual.into())))
+    }
+}
+
+enum Found<'a> {
+    Backup(Box<Source>),
+    Archive(archive::Commands<'a>),
+}
+
+enum Opened<'a> {
+    Directory(PathBuf),
+    Bucket(Bucket),
+    Archive(archive::Commands<'a>),
+}
+
+struct Opener<'a> {
+    context: &'a Context,
+    instance_credentials: bool,
+    key: Option<Key>,
+}
+
+impl<'a> Opener<'a> {
+    async fn open(&self, location: Location, writes: Option<Kind>) -> Result<Opened<'a>, Failure> {
+        let (context, key) = (self.context, self.key.clone());
+        let place = Place::open(location, self.instance_credentials, context.timeout)?;
+        let kind = match &place {
+            // A backup's directory may be new, and each command has its own words for one that is missing.
+            Place::Directory(dir) if !dir.root.is_dir() => None,
+            place => place.kind(key.as_ref(), writes).await?,
+        };
+        match place {
+            _ if kind == Some(Kind::Archive) => Ok(Opened::Archive(archive::Commands {
+                context,
+                archive: Archive::at(place, key),
+                cluster: None,
+            })),
+            Place::Bucket(bucket) => Ok(Opened::Bucket(bucket.with_key(key))),
+            Place::Directory(dir) if key.is_none() => Ok(Opened::Directory(dir.root)),
+            _ => Err(Failure::usage(format!(
+                "--key-file cannot be used: {place} holds no archive, and full backups are encrypted only in S3"
+            ))),
+        }
     }
 }
 
 impl Backup {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let open = |address| Bucket::open(address, self.instance_credentials, context.timeout);
+        let is_keygen = matches!(self.verb, Verb::Keygen { .. });
+        let key = self
+            .key_file
+            .as_deref()
+            .filter(|_| !is_keygen)
+            .map(Key::read)
+            .transpose()?;
+        let opener = Opener {
+            context,
+            instance_credentials: self.instance_credentials,
+            key,
+        };
+        let no_archive = |dir: PathBuf| {
+            Failure::usage(format!(
+                "{} holds no archive; expected s3://BUCKET/PREFIX",
+                dir.display()
+            ))
+        };
         match self.verb {
-            Verb::Create { target } => Box::pin(create(context, target, open)).await?,
-            Verb::Verify { from, restore } => {
-                let (source, scratch) = from.find(open).await?;
-                let verified = Box::pin(verify(context, &source, &scratch, restore));
-                match source {
-                    // Needs no scratch space.
-                    Source::Directory(..) if !restore => verified.await?,
-                    _ => until_signal(verified).await?,
+            Verb::Keygen { file } => keygen(context, &file)?,
+            Verb::Create { target } => Box::pin(create(&opener, target)).await?,
+            Verb::Verify { from, restore } => match from.find(&opener).await? {
+                (Found::Archive(archive), scratch) => {
+                    until_signal(Box::pin(archive.verify(&scratch))).await?
                 }
-            }
-            Verb::List { address } => summary::list(context, &open(address)?).await?,
+                (Found::Backup(source), scratch) => {
+                    let verified = Box::pin(verify(context, &source, &scratch, restore));
+                    match *source {
+                        // Needs no scratch space.
+                        Source::Directory(..) if !restore => verified.await?,
+                        _ => until_signal(verified).await?,
+                    }
+                }
+            },
+            Verb::List { address } => match opener.open(address, None).await? {
+                Opened::Archive(archive) => archive.list().await?,
+                Opened::Bucket(bucket) => summary::list(context, &bucket).await?,
+                Opened::Directory(dir) => return Err(no_archive(dir)),
+            },
             Verb::Prune {
                 address,
                 keep,
                 dry_run,
-            } => {
-                let bucket = open(address)?;
-                let pruned = s3::prune(context, &bucket, keep, dry_run).await?;
-                summary::show_pruned(context, &bucket, &pruned)?;
-            }
+            } => match opener.open(address, None).await? {
+                Opened::Archive(archive) => archive.prune(keep, dry_run).await?,
+                Opened::Bucket(_) if keep.keep_within.is_some() => {
+                    return Err(Failure::usage(
+                        "--keep-within is for an archive, and this prefix holds none",
+                    ));
+                }
+                Opened::Bucket(bucket) => {
+                    let pruned = s3::prune(context, &bucket, keep, dry_run).await?;
+                    summary::show_pruned(context, &bucket, &pruned)?;
+                }
+                Opened::Directory(dir) => return Err(no_archive(dir)),
+            },
             Verb::Restore {
                 from,
                 worker,
                 data_dir,
                 retire_old_cluster,
-            } => {
-                let is_named = from.backup.is_some();
-                let (source, scratch) = from.find(open).await?;
-                let mut summary = Summary::of(&source);
-                if let Some(data_dir) = data_dir {
-                    if let (Source::Bucket(bucket, _), false) = (&source, is_named) {
-                        s3::require_one_cluster(bucket).await?;
-                    }
-                    let old = match retire_old_cluster {
-                        true => OldCluster::Retired,
-                        false => OldCluster::LeftAlone,
-                    };
-                    let new = source.restore(context, &data_dir, old).await?;
-                    summary.set_restored(&data_dir, new, retire_old_cluster);
-                } else {
-                    let restore = Box::pin(worker.restore(context, &source, &scratch));
-                    summary.workers = Some(vec![until_signal(restore).await?]);
+            } => match data_dir {
+                Some(dir) => {
+                    Box::pin(restore_cluster(&opener, from, &dir, retire_old_cluster)).await?
                 }
-                summary.show(context)?;
-            }
+                None => until_signal(Box::pin(restore_worker(&opener, from, *worker))).await?,
+            },
         }
         Ok(Exit::Done)
     }
 }
 
-async fn create(
-    context: &Context,
-    target: Location,
-    open: impl Fn(Address) -> Result<Bucket, Failure>,
+fn keygen(context: &Context, file: &Path) -> Result<(), Failure> {
+    let (key, name) = (Key::random(), file.display().to_string());
+    key.save(file)?;
+    context.output.show(
+        &serde_json::json!({ "file": name, "key_id": key.id() }),
+        |_| fields(&[("file", name.clone()), ("key id", key.id())]),
+    )?;
+    context.output.talk("note: keep a copy elsewhere than on the servers and in the bucket; without it nothing can be restored");
+    Ok(())
+}
+
+async fn restore_worker(
+    opener: &Opener<'_>,
+    from: Which,
+    worker: one_worker::OneWorker,
 ) -> Result<(), Failure> {
-    let (source, uploaded_bytes) = match target {
-        Location::Directory(dir) => {
+    match from.find(opener).await? {
+        (Found::Archive(archive), _) => archive.restore_worker(worker.of_archive()?).await,
+        (Found::Backup(source), scratch) => {
+            let mut summary = Summary::of(&source);
+            summary.workers = Some(vec![
+                Box::pin(worker.restore(opener.context, &source, &scratch)).await?,
+            ]);
+            summary.show(opener.context)
+        }
+    }
+}
+
+async fn restore_cluster(
+    opener: &Opener<'_>,
+    from: Which,
+    data_dir: &Path,
+    retires: bool,
+) -> Result<(), Failure> {
+    let (is_named, old) = (
+        from.backup.is_some(),
+        if retires {
+            OldCluster::Retired
+        } else {
+            OldCluster::LeftAlone
+        },
+    );
+    let source = match from.find(opener).await?.0 {
+        Found::Archive(archive) => return archive.restore_cluster(data_dir, old).await,
+        Found::Backup(source) => *source,
+    };
+    if let (Source::Bucket(bucket, _), false) = (&source, is_named) {
+        s3::require_one_cluster(bucket).await?;
+    }
+    let (mut summary, new) = (
+        Summary::of(&source),
+        source.restore(opener.context, data_dir, old).await?,
+    );
+    summary.restored = Some(Restored::new(data_dir, source.manifest().cluster, new, old));
+    summary.show(opener.context)
+}
+
+async fn create(opener: &Opener<'_>, target: Location) -> Result<(), Failure> {
+    let context = opener.context;
+    let (source, uploaded_bytes) = match opener.open(target, Some(Kind::Backups)).await? {
+        Opened::Directory(dir) => {
             let manifest = directory::create(context, &dir).await?;
             (Source::Directory(dir, manifest), None)
         }
-        Location::Bucket(address) => {
-            let bucket = open(address)?;
+        Opened::Bucket(bucket) => {
             let (stored, uploaded) = s3::create(context, &bucket).await?;
-            (Source::Bucket(bucket, stored), Some(uploaded))
+            (Source::Bucket(bucket.into(), stored), Some(uploaded))
         }
+        Opened::Archive(_) => unreachable!("a writer of backups is refused there"),
     };
     source.record(context, false).await;
     let mut summary = Summary::of(&source);

@@ -13,12 +13,12 @@ use crate::{
         restore::utf8_rule,
         when::{self, At},
     },
-    client::{Client, restore::RestoreOptions},
+    client::{Client, history::When, restore::RestoreOptions},
     console::{
         Context, Failure,
         arguments::{self, PathRule},
     },
-    domain::{JobName, WorkerName, WorkerRef},
+    domain::{JobName, RestorePoint, WorkerName, WorkerRef},
 };
 
 /// The worker to restore.
@@ -54,20 +54,59 @@ pub(super) struct OneWorker {
     native: bool,
 }
 
+/// What an archive is asked for.
+pub(super) struct Wanted {
+    pub(super) worker: WorkerRef,
+    pub(super) to: PathBuf,
+    pub(super) when: Option<When>,
+    pub(super) only: Vec<PathBuf>,
+}
+
 impl OneWorker {
+    fn worker_and_directory(&self) -> Result<(WorkerRef, PathBuf), Failure> {
+        let of_flags = self
+            .job
+            .clone()
+            .zip(self.worker.clone())
+            .map(|(job, worker)| WorkerRef { job, worker });
+        self.name
+            .clone()
+            .or(of_flags)
+            .zip(self.to.clone())
+            .ok_or_else(|| Failure::usage("--job, --worker and --to belong together"))
+    }
+
+    pub(super) fn of_archive(self) -> Result<Wanted, Failure> {
+        let (worker, to) = self.worker_and_directory()?;
+        if !self.map.is_empty() || self.prefix.is_some() {
+            return Err(Failure::usage(
+                "--map and --prefix are for full backups: an archive has only workers of `run`",
+            ));
+        }
+        let when = match self.at {
+            None | Some(At::Point(RestorePoint::Latest)) => None,
+            Some(At::Time(when) | At::Either(_, when)) => Some(when),
+            Some(At::Point(_)) => {
+                return Err(Failure::usage(
+                    "an archive has no checkpoints: give --at a time or a bookmark",
+                ));
+            }
+        };
+        Ok(Wanted {
+            worker,
+            to,
+            when,
+            only: self.path,
+        })
+    }
+
     pub(super) async fn restore(
         self,
         context: &Context,
         source: &Source,
         scratch: &Path,
     ) -> Result<WorkerRow, Failure> {
-        let of_flags = self
-            .job
-            .zip(self.worker)
-            .map(|(job, worker)| WorkerRef { job, worker });
-        let (Some(worker), Some(to)) = (self.name.or(of_flags), self.to) else {
-            return Err(Failure::usage("--job, --worker and --to belong together"));
-        };
+        let (worker, to) = self.worker_and_directory()?;
         let options = RestoreOptions {
             map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
             prefix: self.prefix,

@@ -14,6 +14,7 @@ use crate::{
     client::history::exact_time,
     console::{Column, Context, Exit, Failure, counted, fields, moment, or_dash, table},
     domain::{ClusterId, NodeId},
+    node::backup::OldCluster,
 };
 
 #[derive(Debug, Serialize)]
@@ -32,7 +33,7 @@ pub(super) struct Summary {
     files: usize,
     bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    restored: Option<Restored>,
+    pub(super) restored: Option<Restored>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) uploaded_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,11 +41,76 @@ pub(super) struct Summary {
 }
 
 #[derive(Debug, Serialize)]
-struct Restored {
+pub(super) struct Restored {
+    #[serde(skip)]
+    from: ClusterId,
     data_dir: String,
     new_cluster_id: String,
     node: String,
     old_cluster_retired: bool,
+}
+
+impl Restored {
+    pub(super) fn new(
+        data_dir: &Path,
+        from: ClusterId,
+        (cluster, node): (ClusterId, NodeId),
+        old: OldCluster,
+    ) -> Self {
+        Self {
+            from,
+            data_dir: data_dir.display().to_string(),
+            new_cluster_id: cluster.to_string(),
+            node: node.to_string(),
+            old_cluster_retired: old == OldCluster::Retired,
+        }
+    }
+
+    pub(super) fn fields(&self) -> [(&'static str, String); 3] {
+        [
+            ("data directory", self.data_dir.clone()),
+            ("new cluster", self.new_cluster_id.clone()),
+            ("node", self.node.clone()),
+        ]
+    }
+
+    pub(super) fn advise(&self, context: &Context) {
+        let old = self.from;
+        context.output.talk(&if self.old_cluster_retired {
+            format!("note: cluster {old} is retired: its members stop serving when they find this node at the peer address of one of them")
+        } else {
+            format!(
+                "note: cluster {old} is left alone: if its members come back, there are two clusters. To give it up, empty \
+                 the data directory and restore again with --retire-old-cluster"
+            )
+        });
+        context.output.talk(
+            "note: revocations of certificates made after the backup, and with an archive all of them, are forgotten: repeat them with `dos-cluster certs revoke`",
+        );
+        context.output.talk(
+            "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
+             then restart the workers in their own directories, and restore only those whose directory is gone",
+        );
+    }
+}
+
+pub(super) fn require_whole(workers: &[WorkerRow]) -> Result<(), Failure> {
+    let rows = workers.iter();
+    let mut failed = rows.filter_map(|row| Some((&row.worker, row.problem.as_ref()?)));
+    let Some((worker, problem)) = failed.next() else {
+        return Ok(());
+    };
+    let workers = counted(1 + failed.count() as u64, "worker");
+    let message = format!("{workers} could not be restored whole; {worker}: {problem}");
+    Err(Failure::new(Exit::Verification, message))
+}
+
+pub(super) fn result(row: &WorkerRow) -> String {
+    match (&row.problem, row.at_unix_ms) {
+        (Some(problem), _) => problem.clone(),
+        (None, Some(at)) => format!("restored as of {}", exact_time(at)),
+        (None, None) => "restored".to_owned(),
+    }
 }
 
 impl Summary {
@@ -71,50 +137,14 @@ impl Summary {
         }
     }
 
-    pub(super) fn set_restored(
-        &mut self,
-        data_dir: &Path,
-        (cluster, node): (ClusterId, NodeId),
-        retires: bool,
-    ) {
-        self.restored = Some(Restored {
-            data_dir: data_dir.display().to_string(),
-            new_cluster_id: cluster.to_string(),
-            node: node.to_string(),
-            old_cluster_retired: retires,
-        });
-    }
-
     /// Prints it, and what to do next. Fails if a worker was not restored whole.
     pub(super) fn show(&self, context: &Context) -> Result<(), Failure> {
         context.output.show(self, Self::text)?;
         if let Some(restored) = &self.restored {
-            let old = &self.cluster_id;
-            context.output.talk(&if restored.old_cluster_retired {
-                format!("note: cluster {old} is retired: its members stop serving when they find this node at the peer address of one of them")
-            } else {
-                format!(
-                    "note: cluster {old} is left alone: if its members come back, there are two clusters. To give it up, empty \
-                     the data directory and restore again with --retire-old-cluster"
-                )
-            });
-            context.output.talk(
-                "note: revocations of certificates made after the backup are forgotten: repeat them with `dos-cluster certs revoke`",
-            );
-            context.output.talk(
-                "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
-                 then restart the workers in their own directories, and restore only those whose directory is gone",
-            );
+            restored.advise(context);
         }
 
-        let rows = self.workers.iter().flatten();
-        let mut failed = rows.filter_map(|row| Some((&row.worker, row.problem.as_ref()?)));
-        let Some((worker, problem)) = failed.next() else {
-            return Ok(());
-        };
-        let workers = counted(1 + failed.count() as u64, "worker");
-        let message = format!("{workers} could not be restored whole; {worker}: {problem}");
-        Err(Failure::new(Exit::Verification, message))
+        require_whole(self.workers.as_deref().unwrap_or_default())
     }
 
     fn text(&self) -> String {
@@ -126,11 +156,7 @@ impl Summary {
             ("made", moment(self.made_at_unix_ms)),
             ("size", size),
         ];
-        if let Some(restored) = &self.restored {
-            shown.push(("data directory", restored.data_dir.clone()));
-            shown.push(("new cluster", restored.new_cluster_id.clone()));
-            shown.push(("node", restored.node.clone()));
-        }
+        shown.extend(self.restored.iter().flat_map(Restored::fields));
         if let Some(name) = &self.name {
             shown.insert(1, ("name", name.clone()));
         }
@@ -142,11 +168,7 @@ impl Summary {
             ("checkpoint", |row| or_dash(row.checkpoint.as_ref())),
             ("files", |row| row.files.to_string()),
             ("bytes", |row| row.bytes.to_string()),
-            ("result", |row| match (&row.problem, row.at_unix_ms) {
-                (Some(problem), _) => problem.clone(),
-                (None, Some(at)) => format!("restored as of {}", exact_time(at)),
-                (None, None) => "restored".to_owned(),
-            }),
+            ("result", result),
         ];
         match &self.workers {
             Some(workers) => format!("{}\n{}", fields(&shown), table(workers, columns)),

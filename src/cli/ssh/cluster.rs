@@ -4,6 +4,7 @@ use futures::future::join_all;
 
 use super::{
     Plan, Targets,
+    archive::{Archive, ArchiveFlags},
     checks::Problems,
     helper, machine,
     program::VERSION,
@@ -26,10 +27,13 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 pub(in crate::cli) async fn init(
     context: &Context,
     targets: &Targets,
+    archive: &ArchiveFlags,
     upgrades: bool,
 ) -> Result<Exit, Failure> {
     let site = Site::find(context, targets)?;
-    let (mut servers, mut problems) = survey(context, targets, &site, upgrades).await?;
+    let archive = Archive::find(context, &site, archive).await?;
+    let (mut servers, mut problems) =
+        survey(context, targets, &site, archive.as_ref(), upgrades).await?;
     for Server { machine, .. } in servers.iter().filter(|it| !it.has_data) {
         if !site.endpoints.is_empty() {
             problems.add(&machine.name, format!(
@@ -58,6 +62,9 @@ pub(in crate::cli) async fn init(
         .show(context);
     }
     site.keyring.prepare(upgrades)?;
+    if let Some(archive) = archive {
+        archive.remember(context, &site)?;
+    }
     let addresses: Vec<_> = servers.iter().map(|it| it.addresses[0].clone()).collect();
     let client = site.admin(context, addresses.clone()).client()?;
     if upgrades {
@@ -92,7 +99,8 @@ pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result
     let site = Site::find(context, targets)?;
     let admin = site.cluster(context)?;
     let client = admin.client()?;
-    let (servers, mut problems) = survey(context, targets, &site, false).await?;
+    let archive = Archive::find(context, &site, &ArchiveFlags::default()).await?;
+    let (servers, mut problems) = survey(context, targets, &site, archive.as_ref(), false).await?;
     client.find_leader().await;
     let status = client.status().await?;
     let member = |server: &Server| {
@@ -143,6 +151,7 @@ async fn survey(
     context: &Context,
     targets: &Targets,
     site: &Site,
+    archive: Option<&Archive>,
     upgrades: bool,
 ) -> Result<(Vec<Server>, Problems), Failure> {
     if targets.ssh.len() > MEMBERS_MAX {
@@ -152,7 +161,8 @@ async fn survey(
     }
     let (mut servers, mut problems) = (Vec::new(), Problems::default());
     for machine in machine::connect_all(context, &targets.ssh, &mut problems).await? {
-        servers.push(Server::survey(machine, &site.keyring, upgrades, &mut problems).await?);
+        servers
+            .push(Server::survey(machine, &site.keyring, archive, upgrades, &mut problems).await?);
     }
     check_links(&servers, |it| &it.listening, &mut problems).await?;
     Ok((servers, problems))

@@ -5,9 +5,10 @@
 //! checks    problems, ports and names               unit      systemd's units and their states
 //! site      what the user's machine keeps           program   this program on a machine
 //! server    what one server has, and lacks          cluster   forms, grows and upgrades a cluster
-//! deploy    puts a program under `run`
+//! deploy    puts a program under `run`             archive   its settings and key for the servers
 //! ```
 
+mod archive;
 mod checks;
 pub(super) mod cluster;
 mod deploy;
@@ -24,6 +25,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::console::{Column, Context, Exit, Failure, table};
+pub(super) use archive::ArchiveFlags;
 pub(super) use deploy::Deploy;
 pub(super) use helper::SshHelper;
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    archive::Archive,
     checks::Problems,
     helper::{self, Step},
     machine::Machine,
@@ -27,7 +28,7 @@ const SETTINGS: &str = "/etc/dos-cluster.toml";
 const CERTS: &str = "/etc/dos-cluster/certs";
 const DATA: &str = "/var/lib/dos-cluster";
 const SYSUSERS: &str = "/etc/sysusers.d/dos-cluster.conf";
-const USER: &str = "dos-cluster";
+pub(super) const USER: &str = "dos-cluster";
 
 pub(super) struct Server {
     pub(super) machine: Machine,
@@ -47,6 +48,7 @@ impl Server {
     pub(super) async fn survey(
         machine: Machine,
         keyring: &Keyring,
+        archive: Option<&Archive>,
         upgrades: bool,
         problems: &mut Problems,
     ) -> Result<Self, Failure> {
@@ -76,6 +78,11 @@ impl Server {
         server.plan_program(state.pid, upgrades, problems).await?;
         server.plan_unit(state.exists, upgrades).await?;
         server.plan_settings(state.pid.is_some(), problems).await?;
+        if let Some(archive) = archive {
+            server
+                .plan_archive(archive, state.pid, upgrades, problems)
+                .await?;
+        }
         Ok(server)
     }
 
@@ -112,6 +119,26 @@ impl Server {
                 .succeeds(&["test", installed.path, "-ef", &format!("/proc/{pid}/exe")])
                 .await?;
         }
+        Ok(())
+    }
+
+    async fn plan_archive(
+        &mut self,
+        archive: &Archive,
+        pid: Option<u32>,
+        upgrades: bool,
+        problems: &mut Problems,
+    ) -> Result<(), Failure> {
+        let steps = archive.steps(&self.machine, problems).await?;
+        if let Some(pid) = pid.filter(|_| self.has_data)
+            && (!steps.is_empty() || Archive::is_pending(&self.machine, pid).await?)
+        {
+            self.restarts = true;
+            if !upgrades {
+                problems.add(&self.machine.name, "its server must restart for the archive; add --upgrade, which restarts one at a time");
+            }
+        }
+        self.steps.extend(steps);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A time that is no further in the future is taken for now: clocks differ.
-const SKEW_MS_MAX: u64 = 5_000;
+pub(crate) const SKEW_MS_MAX: u64 = 5_000;
 /// How a position begins in `--at`.
 pub(crate) const POSITION: &str = "pos:";
 pub(super) const NO_HISTORY: &str = "it has no history by time. Only a worker of `dos-cluster run` has one, from its first change after all servers \
@@ -159,6 +159,14 @@ impl Client {
 }
 
 impl pb::LocateResponse {
+    /// The end of a sentence about a state that the servers lack.
+    fn in_archive(&self, when: &When) -> String {
+        match &*self.archive_command {
+            "" => String::new(),
+            command => format!("; get it from the archive: {command} --at {when} --to DIR"),
+        }
+    }
+
     /// Those of its bookmarks and whole states.
     fn moments(&self) -> impl Iterator<Item = Moment> {
         let all = self.timeline.iter().flat_map(|it| {
@@ -209,20 +217,7 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
     let Some((before, offset)) =
         before.filter(|(it, _)| it.unix_ms == asked || asked <= until.saturating_add(SKEW_MS_MAX))
     else {
-        let from = found
-            .history
-            .as_ref()
-            .and_then(|it| it.thinned_from_unix_ms.or(it.reach_unix_ms));
-        let clocks = if found.is_doubtful {
-            ", by clocks that disagreed"
-        } else {
-            ""
-        };
-        return Err(format!(
-            "its history reaches from {} to {}{clocks}",
-            exact_time(from.unwrap_or(0)),
-            exact_time(until)
-        ));
+        return Err(out_of_reach(found, asked, until));
     };
     let why = match exact {
         Some(_) => found.is_doubtful.then_some(
@@ -246,9 +241,14 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
             .min_by_key(|it| it.position)
             .map(|it| format!(", and after it {}", named(it)));
         format!(
-            "{why}; the nearest state before it is {}{}",
+            "{why}; the nearest state before it is {}{}{}",
             named(before),
-            after.unwrap_or_default()
+            after.unwrap_or_default(),
+            if exact.is_none() {
+                found.in_archive(&When::At(asked))
+            } else {
+                String::new()
+            }
         )
     });
     Ok(Located {
@@ -258,4 +258,26 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
         offset,
         cuts: found.cuts,
     })
+}
+
+fn out_of_reach(found: &pb::LocateResponse, asked: u64, until: u64) -> String {
+    let from = found
+        .history
+        .as_ref()
+        .and_then(|it| it.thinned_from_unix_ms.or(it.reach_unix_ms));
+    let clocks = if found.is_doubtful {
+        ", by clocks that disagreed"
+    } else {
+        ""
+    };
+    let archive = if asked < until {
+        found.in_archive(&When::At(asked))
+    } else {
+        String::new()
+    };
+    format!(
+        "its history reaches from {} to {}{clocks}{archive}",
+        exact_time(from.unwrap_or(0)),
+        exact_time(until)
+    )
 }

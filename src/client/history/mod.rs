@@ -9,7 +9,7 @@ mod simulated;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub(crate) use changes::NameChange;
-pub(crate) use locate::{Located, POSITION, When};
+pub(crate) use locate::{Located, POSITION, SKEW_MS_MAX, When};
 
 use super::{
     Client, ClientError, ErrorKind,

@@ -57,6 +57,8 @@ pub use job::JobRestoreOptions;
 #[cfg(feature = "cli")]
 pub(crate) use job::of_job;
 pub use listed::PlannedJournal;
+#[cfg(feature = "cli")]
+pub(crate) use native::fed::VolumeReplay;
 pub use options::{OnProgress, RestoreOptions, RestorePhase, RestoreProgress};
 pub use plan::RestorePlan;
 pub use rehearsal::Rehearsal;

@@ -24,5 +24,5 @@ pub(crate) mod seal;
 #[cfg(feature = "cli")]
 pub(crate) use {
     copy::VolumeCopy,
-    local::{Affiliation, LocalVolume, VolumeJournal},
+    local::{Affiliation, EPOCH_SHIFT, LocalVolume, VolumeJournal},
 };

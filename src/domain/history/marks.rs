@@ -59,6 +59,14 @@ impl Marks {
             .get(self.0.partition_point(|mark| mark.offset < offset))
     }
 
+    /// The marks between two offsets, and at them.
+    #[cfg(feature = "cli")]
+    pub(crate) fn within(&self, from: Offset, to: Offset) -> impl Iterator<Item = &Mark> {
+        self.0
+            .range(self.0.partition_point(|mark| mark.offset < from)..)
+            .take_while(move |mark| mark.offset <= to)
+    }
+
     /// Dates the marks after a time at that time.
     pub(in crate::domain) fn redate(&mut self, unix_ms: u64) -> Vec<u64> {
         let mut numbers = Vec::new();

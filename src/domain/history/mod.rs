@@ -13,6 +13,8 @@ mod bounds;
 mod marks;
 #[cfg(feature = "server")]
 pub(crate) mod plan;
+#[cfg(feature = "cli")]
+mod revive;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -23,6 +25,8 @@ use std::iter::once;
 pub(crate) use bounds::Due;
 pub(crate) use bounds::FOLD_BYTES_MIN;
 pub(crate) use marks::{Mark, Marks};
+#[cfg(feature = "cli")]
+pub(crate) use revive::Revived;
 pub(crate) use timeline::{UNDO, is_bookmark_name};
 
 use super::{

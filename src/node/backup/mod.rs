@@ -27,12 +27,14 @@ use crate::{
 
 mod manifest;
 #[cfg(feature = "cli")]
+mod new_image;
+#[cfg(feature = "cli")]
 mod offline;
 
 pub(crate) use manifest::NotRead;
 pub use manifest::{FileEntry, Manifest, is_plain};
 #[cfg(feature = "cli")]
-pub(crate) use offline::OfflineNode;
+pub(crate) use {new_image::NewImage, offline::OfflineNode};
 
 /// The manifest's file name; a backup is complete once it is there.
 pub const MANIFEST: &str = "BACKUP";

@@ -76,6 +76,7 @@ impl NodeConfig {
         if is_whole {
             build.check();
             build.check_security();
+            build.check_archive();
         }
         if build.faults.is_empty() {
             Ok(build.config)
@@ -122,6 +123,17 @@ impl Build {
             Err(why) => self
                 .faults
                 .push(ConfigFault::bad_value(setting, &given, why)),
+        }
+    }
+
+    fn check_archive(&mut self) {
+        if let (Some(key), None) = (&self.config.archive_key_file, &self.config.archive) {
+            self.together(
+                ARCHIVE_KEY_FILE,
+                ARCHIVE,
+                key.display().to_string(),
+                "archive is not set, so nothing would be archived".into(),
+            );
         }
     }
 

@@ -132,6 +132,18 @@ settings! {
     /// How often each worker is restored for a trial, into scratch space in the data directory; `off`: never
     REHEARSE_EVERY = "rehearse_every" "DURATION" => rehearse_every: Option<Duration> = "24h",
         "off, or 1s to 365d, such as 24h", off_or_every;
+    /// Where the changes of all workers of `run` are archived: s3://BUCKET/PREFIX with the usual AWS_* variables, or a directory that all servers share
+    ARCHIVE = "archive" "TARGET" => archive: Option<PathBuf> = unset,
+        "a bucket or a path, such as s3://backups/archive", |text| value::path(text).map(Some);
+    /// Key of `backup keygen` that encrypts the archive; the same on all servers
+    ARCHIVE_KEY_FILE = "archive_key_file" "FILE" => archive_key_file: Option<PathBuf> = unset,
+        "a path, such as /etc/dos-cluster/archive.key", |text| value::path(text).map(Some);
+    /// How long a change waits at most before it is sent to the archive
+    ARCHIVE_EVERY = "archive_every" "DURATION" => archive_every: Duration = "10s",
+        "250ms to 1h, such as 1m", |text| value::duration(text, 250 * MS..=3600 * SECOND);
+    /// Credentials for the archive's bucket: `keys` in the environment, or without them the role of this `instance` or pod
+    ARCHIVE_CREDENTIALS = "archive_credentials" "KIND" => archive_uses_instance: bool = "keys",
+        "keys or instance, such as keys", is_instance;
     /// Age from which the newest backup is reported as old; `off`: never
     BACKUP_OLD_AFTER = "backup_old_after" "DURATION" => backup_old_after: Option<Duration> = "26h",
         "off, or 1s to 365d, such as 8d", off_or_every;
@@ -147,6 +159,14 @@ settings! {
     /// Job that the legacy workers belong to
     LEGACY_JOB = "legacy_job" "JOB" => legacy_job: JobName = "wallaroo",
         "a job's name, such as wallaroo", |text| JobName::new(text).map_err(|error| error.to_string());
+}
+
+fn is_instance(text: &str) -> Result<bool, String> {
+    match text.trim() {
+        "keys" => Ok(false),
+        "instance" => Ok(true),
+        _ => Err("it is neither keys nor instance".into()),
+    }
 }
 
 fn disk_bytes(text: &str) -> Result<Option<u64>, String> {

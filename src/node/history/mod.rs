@@ -9,13 +9,16 @@
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
 //! | `readers.rs` | which bases are being read at this member |
 //! | `source.rs` | reads a journal from this member's store |
+//! | `feed.rs` | gives the journals to the archive |
 //! | `space.rs` | how much free space a majority has |
 //! | `stat.rs` | what clients and the status are told |
 
 mod dates;
+#[cfg(feature = "cli")]
+pub(super) mod feed;
 mod fold;
 mod measure;
-mod readers;
+pub(super) mod readers;
 mod rewind;
 mod source;
 mod space;

@@ -29,7 +29,7 @@ struct Known {
 
 /// Keeps a beginning until shortly after it is dropped.
 #[derive(Debug)]
-pub(in crate::node) struct Reading {
+pub(crate) struct Reading {
     readers: Readers,
     key: (JournalId, Offset),
 }

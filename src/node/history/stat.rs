@@ -1,7 +1,9 @@
 //! What clients and the status are told of a history.
 
 use crate::{
-    domain::{ByteSize, Journal, Offset, State, Worker, history::History},
+    domain::{ByteSize, Journal, Offset, State, Worker, WorkerRef, history::History},
+    health::words::quoted,
+    node::NodeConfig,
     pb::{self, TrimCause},
 };
 
@@ -116,6 +118,24 @@ pub(in crate::node) fn locate(
             .collect(),
         ..pb::LocateResponse::default()
     })
+}
+
+/// The command that restores a worker from this server's archive; empty if it has none.
+pub(in crate::node) fn archive_command(config: &NodeConfig, worker: &WorkerRef) -> String {
+    let Some(archive) = &config.archive else {
+        return String::new();
+    };
+    let key = config
+        .archive_key_file
+        .as_ref()
+        .map_or("", |_| " --key-file FILE");
+    let [archive, job, worker] = [
+        &archive.to_string_lossy(),
+        worker.job.as_str(),
+        worker.worker.as_str(),
+    ]
+    .map(quoted);
+    format!("dos-cluster backup restore {archive}{key} --job={job} --worker={worker}")
 }
 
 /// Why a history of this worker is beyond its bound, or cannot be folded.

@@ -207,7 +207,42 @@ fn rehearsals(found: &pb::Rehearsals, scrape: &mut Scrape) {
     );
 }
 
+fn archive(found: &pb::ArchiveStat, scrape: &mut Scrape) {
+    scrape.gauge(
+        "archive_every_seconds",
+        "The setting archive_every",
+        found.every_ms as f64 / 1000.0,
+    );
+    scrape.gauge(
+        "archive_restore_failed",
+        "1 if this node's last trial restore from the archive has failed",
+        u64::from(!found.rehearsal_failure.is_empty()),
+    );
+    // Only the leader has these.
+    let Some(uploads) = &found.uploads else {
+        return;
+    };
+    scrape.gauge(
+        "archive_lag_seconds",
+        "Age of the oldest change that the archive cannot restore",
+        uploads.lag_ms as f64 / 1000.0,
+    );
+    scrape.gauge(
+        "archive_gap_workers",
+        "Workers whose archive got a gap within the last day",
+        uploads.gap_workers,
+    );
+    scrape.add(
+        "archive_uploaded_bytes",
+        "Bytes that this node has sent to the archive",
+        prometheus_client::metrics::counter::ConstCounter::new(uploads.uploaded_bytes),
+    );
+}
+
 fn restores(status: &pb::StatusResponse, scrape: &mut Scrape) {
+    if let Some(found) = &status.archive {
+        archive(found, scrape);
+    }
     if let Some(found) = &status.rehearsals {
         rehearsals(found, scrape);
     }

@@ -120,6 +120,7 @@ fn describe_disk(context: &NodeContext, active: &ActiveNode, response: &mut pb::
     response.disk = disks.own();
     response.disk_shortage = context.disk.shortage();
     response.rehearsals = context.rehearsals.summary();
+    response.archive.clone_from(&context.archive.lock());
     let refused = disks.watch().borrow().clone();
     let is_low = response
         .disk

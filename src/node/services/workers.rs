@@ -232,6 +232,7 @@ impl pb::workers_server::Workers for Workers {
         Ok(Response::new(pb::LocateResponse {
             now_unix_ms,
             clocks_differ_ms,
+            archive_command: history::stat::archive_command(&self.context.config, &worker.name),
             ..found
         }))
     }

@@ -82,6 +82,13 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives more flags to the servers that this command has started, from their next start on.
+    pub(super) fn set_flags(&mut self, flags: &[std::ffi::OsString]) {
+        if let Some(servers) = &mut self.servers {
+            servers.layout.flags = flags.into();
+        }
+    }
+
     /// The certificate of its clients.
     pub(super) fn identity(&self) -> Option<&Path> {
         self.context.identity.as_deref()

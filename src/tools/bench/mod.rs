@@ -2,6 +2,7 @@
 //! stdout, and tables on stderr.
 
 mod acks;
+mod archive;
 mod checkpoints;
 mod cluster;
 mod cold;
@@ -94,7 +95,7 @@ pub(crate) struct Bench {
     /// How long the load runs before it is measured
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = arguments::positive_duration)]
     warm_up: Duration,
-    /// Number of writers, instead of the workload's own; for S1, the largest number; for L1, the idle workers
+    /// Number of writers, instead of the workload's own; for S1, the largest number; for L1 and A1, the workers
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     writers: Option<u16>,
     /// Appends in flight for each writer, instead of the workload's own number
@@ -292,13 +293,11 @@ impl Bench {
             }
             Name::P1 => return Box::pin(published::run(cluster, self.measure, print)).await,
             Name::L1 => {
-                return Box::pin(leases::run(
-                    cluster,
-                    pool,
-                    (shape.writers, self.connections.into(), times),
-                    print,
-                ))
-                .await;
+                let sizes = (shape.writers, self.connections.into(), times);
+                return Box::pin(leases::run(cluster, pool, sizes, print)).await;
+            }
+            Name::A1 => {
+                return Box::pin(archive::run(cluster, (shape.writers, self.measure), print)).await;
             }
             Name::T1 => restart::run(cluster, pool, run.journal_bytes).await,
             Name::H1 => {

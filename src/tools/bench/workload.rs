@@ -53,6 +53,9 @@ pub(super) enum Name {
     /// The lag of a standby of `dos-cluster run`; then 1,000 idle holders with standbys: the leader's load, W1 beside them, and a killed leader
     #[value(name = "L1")]
     L1,
+    /// The archive: commits with and without it, the leader's memory with 1,000 workers, and what a restore reads
+    #[value(name = "A1")]
+    A1,
 }
 
 /// One run: a workload, and its particular settings.
@@ -98,7 +101,7 @@ pub(super) struct Shape {
 impl Name {
     /// Whether the workload kills servers.
     pub(super) const fn kills(self) -> bool {
-        matches!(self, Self::F1 | Self::T1 | Self::L1)
+        matches!(self, Self::F1 | Self::T1 | Self::L1 | Self::A1)
     }
 
     pub(super) const fn shape(self) -> Shape {
@@ -115,7 +118,7 @@ impl Name {
             Self::W4 => (4, 8, 64 << 10),
             Self::H1 => (1, 1, 64 << 10),
             Self::W5 => (256, 4, 1 << 10),
-            Self::L1 => (1000, 1, 1 << 10),
+            Self::L1 | Self::A1 => (1000, 1, 1 << 10),
         };
         Shape {
             writers,

@@ -54,6 +54,7 @@ impl DevNode {
             "--legacy-listen".into(),
             ports.legacy().into(),
         ];
+        arguments.extend_from_slice(&layout.flags);
         if let Some(certs) = &layout.certs {
             arguments.extend(["--certs".into(), certs.into()]);
         }

@@ -72,6 +72,8 @@ pub(crate) struct Layout {
     pub(crate) dir: PathBuf,
     /// The folder with the certificate of all nodes.
     pub(crate) certs: Option<PathBuf>,
+    /// More flags for `serve`.
+    pub(crate) flags: Vec<std::ffi::OsString>,
     ports: Vec<Ports>,
     /// Holds the lock.
     _lock: fs::File,
@@ -101,6 +103,7 @@ impl Layout {
         };
         let layout = Self {
             certs: None,
+            flags: Vec::new(),
             dir: dir.to_owned(),
             ports,
             _lock: lock,

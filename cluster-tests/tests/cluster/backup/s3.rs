@@ -331,3 +331,61 @@ async fn pruning_keeps_days_and_weeks_the_last_good_backup_and_what_a_running_on
     assert_eq!(site.listed("name").await.len(), 3);
     site.cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_key_backups_are_compressed_and_encrypted_and_share_pieces() {
+    let Some(site) = Site::start(ClusterOptions::new(1)).await else {
+        return;
+    };
+    let sh = async |script: &str| cli::run(site.shell(script), &[]).await;
+    let _ = sh("$BIN backup keygen key; $BIN backup keygen other
+        { echo a-secret-order; head -c 10M /dev/urandom | od -vAn -tx8; } >data; $BIN journal append job/w/log <data").await.done();
+    let first = site.done("create --key-file key").await;
+    let (piece, _) = site
+        .s3
+        .requests("/sha256/")
+        .into_iter()
+        .max_by_key(|it| it.1)
+        .unwrap();
+    let second = site.done("create --key-file key").await;
+    let [bytes, first, second] = [
+        &first["bytes"],
+        &first["uploaded_bytes"],
+        &second["uploaded_bytes"],
+    ]
+    .map(|it| it.as_u64().unwrap());
+    assert!(
+        first < bytes / 4 * 3 && second < first / 2,
+        "{bytes} {first} {second}"
+    );
+    site.s3
+        .assert_encrypted(&["a-secret-order", "format_version"])
+        .await;
+    for verb in ["create", "list", "verify", "prune --keep-last 1"] {
+        let _ = site.run(verb).await.exits_with(4, &["no key was given"]);
+        let _ = site
+            .run(&format!("{verb} --key-file other"))
+            .await
+            .exits_with(4, &["but key"]);
+    }
+    let _ = sh("$BIN backup create s3://backups/plain; $BIN backup create s3://backups/plain --key-file key").await.exits_with(4, &["not encrypted"]);
+    let name = piece
+        .split(' ')
+        .nth(1)
+        .unwrap()
+        .trim_start_matches("/backups/prod/");
+    site.put(name, b"changed").await;
+    let _ = site
+        .run("verify --key-file key")
+        .await
+        .exits_with(6, &[name]);
+    for verb in [
+        "create",
+        "prune --keep-last 1",
+        "restore --job job --worker w --to out",
+    ] {
+        site.done(&format!("{verb} --key-file key")).await;
+    }
+    let _ = sh("cmp data out/log").await.done();
+    site.cluster.finish().await;
+}

@@ -98,11 +98,13 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
     if !is_installed("prometheus") {
         return;
     }
-    let mut cluster = TestCluster::start_with(
-        ClusterOptions::new(3)
-            .secured()
-            .with(&["--rehearse-every", "2s"]),
-    )
+    let archive = tempfile::tempdir().unwrap();
+    let to_archive = format!("--archive={}", archive.path().display());
+    let mut cluster = TestCluster::start_with(ClusterOptions::new(3).secured().with(&[
+        "--rehearse-every",
+        "2s",
+        &to_archive,
+    ]))
     .await;
     let dir = cluster.dir().to_owned();
     let config = MANUAL

@@ -38,7 +38,7 @@ pub(crate) async fn replace_member(cluster: &mut TestCluster, place: usize) {
 }
 
 /// Starts the first member of a new cluster, and has the others join it.
-async fn grow_from(cluster: &mut TestCluster, first: usize) {
+pub(crate) async fn grow_from(cluster: &mut TestCluster, first: usize) {
     cluster.nodes[first].start();
     cluster.ready().await;
     for place in (0..cluster.nodes.len()).filter(|place| *place != first) {

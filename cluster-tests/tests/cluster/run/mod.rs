@@ -1,5 +1,6 @@
 //! `dos-cluster run`, on hosts that have a network and mounts of their own.
 
+mod archive;
 mod clients;
 mod command;
 mod control;

@@ -1,11 +1,18 @@
 //! A tree is changed at random and hashed at known times, through folds, takeovers, rewinds, a replaced member and a restored backup.
-//! Every one of those times is restored.
+//! Every one of those times is restored, from the cluster or from its archive.
 //!
 //! `DOS_TEST_SEED` runs another seed, and `DOS_TEST_STEPS` another number of events.
 
-use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::check};
+use dos_cluster_tests::{
+    ClusterOptions, TestCluster, eventually,
+    load::scramble,
+    phase,
+    s3::{Fault, S3},
+    wait::check,
+};
 use rustix::process::Signal;
 
+use super::archive;
 use super::site::{Host, Running, WITHIN, folds, is_possible, next_second, setting};
 use crate::operator::servers;
 
@@ -22,6 +29,8 @@ enum Event {
     Rewind,
     MemberReplaced,
     BackupRestored,
+    Election,
+    ArchiveRestored,
 }
 
 /// Each round has them all, in its own order.
@@ -51,6 +60,21 @@ struct Play {
 }
 
 impl Play {
+    async fn start(mut cluster: TestCluster) -> Self {
+        // A new cluster looks for the members of the lost one, at addresses that are its own by then.
+        cluster.allow("refused a peer's message");
+        let mut play = Self {
+            hosts: [1, 2].map(|number| Host::new(&cluster, number)),
+            cluster,
+            runs: [None, None],
+            holder: 0,
+            random: setting("DOS_TEST_SEED", 1) << 32,
+            moments: Vec::new(),
+        };
+        play.start_both().await;
+        play
+    }
+
     fn below(&mut self, end: usize) -> usize {
         self.random += 1;
         usize::try_from(scramble(self.random) >> 32).unwrap() % end
@@ -130,10 +154,10 @@ impl Play {
         self.moments.push((next_second().await, hash));
     }
 
-    async fn is_restored(&self, moment: usize) {
+    async fn is_restored(&self, by: &str, moment: usize) {
         let (at, hash) = &self.moments[moment];
         let copy = format!(
-            "rm -rf /srv/copy; $BIN restore --job shop --worker db --copy --at {at} --to /srv/copy >&2; cd /srv/copy; {HASH}"
+            "rm -rf /srv/copy; {by} --job shop --worker db --at {at} --to /srv/copy >&2; cd /srv/copy; {HASH}"
         );
         assert_eq!(
             self.hosts[0].sh(&copy).await,
@@ -169,13 +193,24 @@ impl Play {
                     .await;
                 self.is_started(starts).await;
             }
-            Event::MemberReplaced | Event::BackupRestored => {
+            Event::Election => {
+                let leader = self.cluster.leader().await;
+                self.cluster.nodes[leader].kill9();
+                self.cluster.leader().await;
+                self.cluster.nodes[leader].start();
+                self.cluster.ready().await;
+            }
+            Event::MemberReplaced | Event::BackupRestored | Event::ArchiveRestored => {
                 // Without a majority the program would be killed at any time.
                 self.stop(1 - self.holder).await;
                 self.stop(self.holder).await;
                 if let Event::MemberReplaced = event {
                     let place = self.below(3);
                     servers::replace_member(&mut self.cluster, place).await;
+                } else if let Event::ArchiveRestored = event {
+                    archive::caught_up(&self.cluster).await;
+                    archive::restore_cluster(&mut self.cluster, &self.hosts[0]).await;
+                    self.hosts[1 - self.holder].sh("rm -r /srv/shop").await;
                 } else {
                     self.hosts[0]
                         .sh("rm -rf backup; $BIN backup create backup")
@@ -196,18 +231,7 @@ async fn every_moment_is_restored() {
     if !is_possible() {
         return;
     }
-    let mut cluster = TestCluster::start(3).await;
-    // A new cluster looks for the members of the lost one, at addresses that are its own by then.
-    cluster.allow("refused a peer's message");
-    let mut play = Play {
-        hosts: [1, 2].map(|number| Host::new(&cluster, number)),
-        cluster,
-        runs: [None, None],
-        holder: 0,
-        random: setting("DOS_TEST_SEED", 1) << 32,
-        moments: Vec::new(),
-    };
-    play.start_both().await;
+    let mut play = Play::start(TestCluster::start(3).await).await;
     let mut round = Vec::new();
     for step in 0..setting("DOS_TEST_STEPS", EVENTS.len() as u64) {
         if round.is_empty() {
@@ -220,11 +244,87 @@ async fn every_moment_is_restored() {
         play.happens(event).await;
         play.note_moment().await;
         let moment = play.below(play.moments.len());
-        play.is_restored(moment).await;
+        play.is_restored("$BIN restore --copy", moment).await;
     }
     for moment in 0..play.moments.len() {
-        play.is_restored(moment).await;
+        play.is_restored("$BIN restore --copy", moment).await;
     }
     play.runs = [None, None];
+    play.cluster.finish().await;
+}
+
+/// The ways in which a bucket fails.
+const FAULTS: [Fault; 9] = [
+    Fault::None,
+    Fault::Hold,
+    Fault::LoseRequest,
+    Fault::CutAnswer,
+    Fault::Slow(std::time::Duration::from_millis(500)),
+    Fault::Status(503),
+    Fault::Error(507, "XMinioStorageFull"),
+    Fault::Error(404, "NoSuchBucket"),
+    Fault::Error(403, "AccessDenied"),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_moment_is_restored_from_the_archive_after_all_machines_are_lost() {
+    use Event::{ArchiveRestored, BackupRestored, Election, Fold, HostLost, Rewind};
+    let (true, Some(s3)) = (is_possible(), S3::start().await) else {
+        return;
+    };
+    let mut play = Play::start(archive::start(ClusterOptions::new(3), Some(&s3)).await).await;
+    play.in_mount("echo a-secret-order >a-secret-name").await;
+    let (mut events, mut faults, mut earlier) = (Vec::new(), Vec::new(), Vec::new());
+    for step in 0..setting("DOS_TEST_STEPS", FAULTS.len() as u64) {
+        if events.is_empty() {
+            (events, faults) = (
+                vec![
+                    Fold,
+                    Fold,
+                    Rewind,
+                    Rewind,
+                    Election,
+                    Election,
+                    HostLost,
+                    BackupRestored,
+                    ArchiveRestored,
+                ],
+                FAULTS.to_vec(),
+            );
+        }
+        let (event, fault) = (
+            events.swap_remove(play.below(events.len())),
+            faults.swap_remove(play.below(faults.len())),
+        );
+        phase(&format!("step {step}: {event:?}, {fault:?}"));
+        archive::caught_up(&play.cluster).await;
+        s3.fail("", fault);
+        play.change().await;
+        play.note_moment().await;
+        if let BackupRestored | ArchiveRestored = event {
+            s3.heal();
+            archive::caught_up(&play.cluster).await;
+        }
+        play.happens(event).await;
+        if let ArchiveRestored = event {
+            // The new servers cannot rewind to those.
+            earlier.append(&mut play.moments);
+        }
+        play.change().await;
+        play.note_moment().await;
+        assert!(s3.requests("delete").is_empty() && s3.requests("DELETE").is_empty());
+        s3.heal();
+    }
+    assert_eq!(archive::caught_up(&play.cluster).await.gap_workers, 0);
+    play.runs = [None, None];
+    play.cluster.kill9_all();
+    play.hosts[0].sh("rm -r node?/*").await;
+    play.hosts = [3, 4].map(|number| Host::new(&play.cluster, number));
+    play.moments.append(&mut earlier);
+    for moment in 0..play.moments.len() {
+        play.is_restored("sh a restore", moment).await;
+    }
+    s3.assert_encrypted(&["a-secret", "shop/db"]).await;
+    archive::restore_cluster(&mut play.cluster, &play.hosts[0]).await;
     play.cluster.finish().await;
 }

@@ -1,5 +1,7 @@
 //! Restores a worker that has a directory for itself: its journals are replayed into files, and together they become the directory.
 
+#[cfg(feature = "cli")]
+pub(super) mod fed;
 mod in_place;
 mod replay;
 mod stream;
@@ -185,13 +187,7 @@ impl Native {
     ) -> Result<(), ClientError> {
         let files = staging.files();
         if taken.journals.keys().any(format::is_volume) {
-            let volume = files.with_file_name("store");
-            let moved =
-                fs::rename(&files, &volume).and_then(|()| fs::create_private_dir_all(&files));
-            moved.map_err(|e| ClientError::local("move", &files, e))?;
-            format::export(&volume, &files, Content::Move, &self.only)?;
-            // They would be synced with the files.
-            fs::remove_dir_all(staging.journals().as_path()).ok();
+            export(staging, &self.only)?;
         } else if let Some(left_out) = &self.plain {
             for name in taken.journals.keys().filter(|it| !left_out.contains(*it)) {
                 Segments::move_unsynced(name, &staging.journals(), &files)
@@ -242,4 +238,16 @@ impl Native {
     ) -> Result<Vec<PathBuf>, ClientError> {
         self.target.put_in_place(&staging.files(), taken.epoch)
     }
+}
+
+/// Replaces a staged volume by its plain files, and returns their number.
+fn export(staging: &Staging, only: &[PathBuf]) -> Result<u64, ClientError> {
+    let files = staging.files();
+    let volume = files.with_file_name("store");
+    let moved = fs::rename(&files, &volume).and_then(|()| fs::create_private_dir_all(&files));
+    moved.map_err(|e| ClientError::local("move", &files, e))?;
+    let count = format::export(&volume, &files, Content::Move, only)?;
+    // They would be synced with the files.
+    fs::remove_dir_all(staging.journals().as_path()).ok();
+    Ok(count)
 }

@@ -19,10 +19,17 @@ use crate::{
 /// Most answers of a read that wait for the replay.
 const PIECES_MAX: usize = 8;
 
-type Piece = (Offset, Bytes);
+pub(super) type Piece = (Offset, Bytes);
 
 /// A journal that can be read once, from front to back.
 pub(super) struct Arriving(Mutex<(mpsc::Receiver<Piece>, Piece)>);
+
+impl Arriving {
+    pub(super) fn channel() -> (mpsc::Sender<Piece>, Self) {
+        let (sender, pieces) = mpsc::channel(PIECES_MAX);
+        (sender, Self(Mutex::new((pieces, Piece::default()))))
+    }
+}
 
 impl ReadAt for Arriving {
     fn fill(&self, mut buffer: &mut [u8], mut at: u64) -> io::Result<()> {
@@ -56,7 +63,7 @@ pub(super) struct Source<'a> {
 impl Source<'_> {
     /// Its bytes, which arrive while the future is awaited.
     pub(super) fn stream(&self) -> (Arriving, impl Future<Output = Result<(), ClientError>>) {
-        let (sender, pieces) = mpsc::channel(PIECES_MAX);
+        let (sender, arriving) = Arriving::channel();
         let feed = async move {
             for part in around(self.padding, self.tail) {
                 let mut read = self
@@ -71,7 +78,7 @@ impl Source<'_> {
             }
             Ok(())
         };
-        (Arriving(Mutex::new((pieces, Piece::default()))), feed)
+        (arriving, feed)
     }
 
     /// Fetches its last records, with which the local journal begins.

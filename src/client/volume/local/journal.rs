@@ -32,7 +32,7 @@ use crate::{
 const STEP_BYTES: u64 = 16 << 20;
 const STEP_BYTES_PER_FILE: u64 = 1024;
 /// The upper half of a record's tag is the epoch that wrote it.
-pub(super) const EPOCH_SHIFT: u32 = 32;
+pub(crate) const EPOCH_SHIFT: u32 = 32;
 /// Unsent changes are sent at this size in any case.
 const GATHERED_BYTES_MAX: u64 = 256 << 10;
 const LARGE_REMOVAL_BYTES: u64 = 4 << 20;

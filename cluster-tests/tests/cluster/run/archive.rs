@@ -1,0 +1,424 @@
+//! The continuous archive. Its seeded test is in `moments.rs`.
+
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use dos_cluster::pb;
+use dos_cluster_tests::{
+    ClusterOptions, TestCluster, eventually, phase,
+    s3::{Fault, S3, URL},
+    wait::check,
+};
+use serde_json::Value;
+
+use super::site::{Host, WITHIN, finds, folds, is_folded, is_possible, next_second, noise};
+use crate::operator::servers;
+
+/// A cluster that archives into S3, or else into the directory `archive`.
+pub(super) async fn start(options: ClusterOptions, s3: Option<&S3>) -> TestCluster {
+    let mut cluster = TestCluster::waiting(options).await;
+    cluster.kill9_all();
+    let [key, dir] = ["key", "archive"].map(|name| cluster.dir().join(name).display().to_string());
+    let _ = cluster.cli(&["backup", "keygen", &key]).await.done();
+    std::fs::create_dir(&dir).unwrap();
+    let mut settings = Command::new("");
+    s3.inspect(|it| it.configure(&mut settings));
+    settings.envs([
+        ("DOS_CLUSTER_ARCHIVE", s3.map_or(&*dir, |_| URL)),
+        ("DOS_CLUSTER_ARCHIVE_KEY_FILE", &key),
+        ("DOS_CLUSTER_ARCHIVE_EVERY", "500ms"),
+    ]);
+    let variables: Vec<_> = settings
+        .get_envs()
+        .map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned)))
+        .collect();
+    // Hosts run `sh a VERB ...`.
+    let exports = variables.iter().map(|(name, value)| {
+        format!(
+            "export {}={}\n",
+            name.display(),
+            value.clone().unwrap_or_default().display()
+        )
+    });
+    let script = exports.collect::<String>()
+        + "verb=$1; shift; TMPDIR=. exec $BIN backup $verb $DOS_CLUSTER_ARCHIVE --key-file key \"$@\"";
+    std::fs::write(cluster.dir().join("a"), script).unwrap();
+    for place in 0..cluster.nodes.len() {
+        cluster.nodes[place].variables.clone_from(&variables);
+        cluster.nodes[place].start();
+        cluster.answers(place).await;
+    }
+    cluster.allow("the archive cannot be written");
+    cluster.init().await;
+    cluster
+}
+
+/// Waits until the archive has all that is committed now.
+pub(super) async fn caught_up(cluster: &TestCluster) -> pb::ArchiveUploadStat {
+    let applied = cluster
+        .status(cluster.leader().await)
+        .await
+        .unwrap()
+        .applied_index;
+    eventually("the archive catches up", WITHIN, async || {
+        let uploads = cluster
+            .status(cluster.leader().await)
+            .await?
+            .archive
+            .unwrap()
+            .uploads
+            .unwrap_or_default();
+        check(
+            uploads.applied_index >= applied && uploads.behind_workers == 0,
+            || format!("{uploads:?}"),
+        )
+        .map(|()| uploads)
+    })
+    .await
+}
+
+/// Loses all servers, and makes a new cluster of the archive.
+pub(super) async fn restore_cluster(cluster: &mut TestCluster, host: &Host) -> String {
+    cluster.kill9_all();
+    cluster.nodes[0].wipe();
+    let said = host.sh("sh a restore --data-dir node1 2>&1").await;
+    servers::grow_from(cluster, 0).await;
+    said
+}
+
+/// The file `f` in a state, after any warning.
+async fn restored(host: &Host, at: &str) -> String {
+    host.sh(&format!(
+        "rm -rf /srv/c; sh a restore shop/db --at {at} --to /srv/c 2>&1 >/dev/null; cat /srv/c/f"
+    ))
+    .await
+}
+
+/// Writes the file `f` in the mount, and returns a time at which it has that content.
+async fn write(host: &Host, text: &str) -> String {
+    host.sh(&format!("printf {text} >/srv/shop/f; sync /srv/shop"))
+        .await;
+    next_second().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_go_on_in_a_new_cluster_and_a_newer_copy_wins() {
+    if !is_possible() {
+        return;
+    }
+    let mut cluster = start(ClusterOptions::new(1), None).await;
+    let host = Host::new(&cluster, 1);
+    host.sh("$RUN -- sh -c 'printf archived >/srv/shop/f'; $BIN worker bookmark shop/db old
+        for it in lost stopped removed; do $BIN run shop/$it --dir /srv/$it -- sh -c \"echo $it >/srv/$it/f\"; done
+        $BIN worker stop shop/stopped; rm -r /srv/lost").await;
+    caught_up(&cluster).await;
+    host.sh("$BIN worker rm shop/removed --now --yes; until ls archive/*/notes/*.removed; do sleep 0.1; done").await;
+    host.sh("mv archive away; $RUN -- sh -c 'printf newer >/srv/shop/f'")
+        .await;
+    finds(&cluster, "archive_behind", true).await;
+    cluster.kill9_all();
+    host.sh("mv -T away archive").await;
+    assert_eq!(restored(&host, "latest").await, "archived");
+
+    let said = restore_cluster(&mut cluster, &host).await;
+    assert!(
+        said.contains("restored as of") && said.contains("shop/removed was removed"),
+        "{said}"
+    );
+    assert_eq!(
+        host.sh("$RUN -- cat /srv/shop/f; $BIN run shop/lost --dir /srv/lost -- cat /srv/lost/f")
+            .await,
+        "newerlost\n"
+    );
+    assert_eq!(
+        host.sh("$BIN worker show shop/stopped -o json | jq -j .program.state")
+            .await,
+        "stopped"
+    );
+    host.fails(
+        "$BIN restore shop/db --copy --at '1h ago' --to /srv/x",
+        4,
+        &[
+            "backup restore",
+            "--key-file FILE --job=shop --worker=db --at 20",
+        ],
+    )
+    .await;
+    caught_up(&cluster).await;
+    assert_eq!(
+        [
+            restored(&host, "latest").await,
+            restored(&host, "old").await
+        ],
+        ["newer", "archived"]
+    );
+
+    an_empty_cluster_does_not_hide_the_lost_one(&mut cluster, &host).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_keys_and_objects_are_named_and_the_archive_heals() {
+    if !is_possible() {
+        return;
+    }
+    let mut cluster = start(ClusterOptions::new(1), None).await;
+    let host = Host::new(&cluster, 1);
+    host.sh(&format!("$RUN -- sh -c '{}'; $BIN worker bookmark shop/db b; $BIN worker rewind shop/db --at b --yes", noise("big", 5, 1))).await;
+    for text in ["1", "2", "3"] {
+        host.sh(&format!("$RUN -- sh -c 'printf {text} >/srv/shop/f'"))
+            .await;
+        caught_up(&cluster).await;
+    }
+    keys_are_never_ignored(&host).await;
+    damage_is_named(&host).await;
+
+    phase("the rehearsal finds damage, and a leader uploads the worker anew");
+    cluster.allow("uploaded anew");
+    cluster.kill9_all();
+    host.sh("rm archive/*/*/parts/*").await;
+    cluster.nodes[0].add_flags(&["--rehearse-every", "2s"]);
+    cluster.start_all();
+    cluster.ready().await;
+    host.sh("until ls archive/*/notes/*.damaged; do sleep 0.1; done")
+        .await;
+    cluster.kill9_all();
+    cluster.start_all();
+    caught_up(&cluster).await;
+    assert_eq!(restored(&host, "latest").await, "3");
+    host.sh("sh a verify").await;
+
+    phase("the directory is lost, and comes back empty");
+    host.sh("rm -r archive; $RUN -- sh -c 'printf 4 >/srv/shop/f'")
+        .await;
+    finds(&cluster, "archive_unreadable", true).await;
+    host.sh("mkdir archive").await;
+    caught_up(&cluster).await;
+    assert_eq!(restored(&host, "latest").await, "4");
+    finds(&cluster, "archive_unreadable", false).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_bucket_costs_a_gap_and_prune_keeps_what_is_needed() {
+    let (true, Some(s3)) = (is_possible(), S3::start().await) else {
+        return;
+    };
+    let mut cluster = start(
+        ClusterOptions::new(1).with(&["--request-timeout", "3s"]),
+        Some(&s3),
+    )
+    .await;
+    cluster.allow("the archive has a gap");
+    let host = Host::new(&cluster, 1);
+    host.sh("$RUN -- sh -c 'printf marked >/srv/shop/f'; $BIN worker bookmark shop/db kept")
+        .await;
+    caught_up(&cluster).await;
+    host.sh("$RUN -- sh -c 'printf before >/srv/shop/f'").await;
+    let before = next_second().await;
+
+    rewind_while_its_base_hangs(&cluster, &s3, &host).await;
+
+    phase("the bucket is full for longer than the servers keep history");
+    let run = host.hold("--fold-from 300KiB", "", "").await;
+    s3.fail("PUT", Fault::Error(507, "XMinioStorageFull"));
+    let lost = write(&host, "lost").await;
+    host.sh(&format!(
+        "$BIN job set shop --keep-for 1s; printf later >/srv/shop/f; {}",
+        noise("big", 1, 4)
+    ))
+    .await;
+    is_folded(&cluster, 1).await;
+    host.sh("until [ $($BIN worker show shop/db -o json | jq .history.old_bytes) -lt 100000 ]; do sleep 0.2; done").await;
+    s3.heal();
+    assert_eq!(caught_up(&cluster).await.gap_workers, 1);
+    finds(&cluster, "archive_gap", true).await;
+    assert!(restored(&host, &lost).await.contains("has a gap until"));
+
+    phase("folds bring a new base, and no gap");
+    let (gaps, count) = (caught_up(&cluster).await.gaps, folds(&cluster).await);
+    s3.heal();
+    host.sh(&noise("big", 1, 110)).await;
+    is_folded(&cluster, count).await;
+    s3.sees(1, "/bases/").await;
+    write(&host, "last").await;
+    drop(run);
+    assert_eq!(caught_up(&cluster).await.gaps, gaps);
+    let summary: Value =
+        serde_json::from_str(&host.sh("sh a restore shop/db --to /srv/x -o json").await).unwrap();
+    assert!(summary["downloaded_bytes"].as_u64().unwrap() < 100 << 20);
+    s3.fail("list-type", Fault::Reversed);
+    assert_eq!(restored(&host, &before).await, "before");
+    assert_eq!(restored(&host, "latest").await, "last");
+    cluster.kill9_all();
+    prune_while_requests_fail(&s3, &host).await;
+    assert!(
+        restored(&host, &before)
+            .await
+            .ends_with("thinned the states of that time\nmarked")
+    );
+    cluster.start_all();
+    cluster.ready().await;
+    cluster.finish().await;
+}
+
+async fn rewind_while_its_base_hangs(cluster: &TestCluster, s3: &S3, host: &Host) {
+    phase("the base of a rewind hangs");
+    caught_up(cluster).await;
+    s3.fail("/parts/", Fault::Hold);
+    host.sh("$BIN worker rewind shop/db --at kept --yes").await;
+    finds(cluster, "archive_behind", true).await;
+    assert!(
+        restored(host, "latest")
+            .await
+            .ends_with("was not finished\nbefore")
+    );
+    s3.heal();
+    caught_up(cluster).await;
+    assert_eq!(restored(host, "latest").await, "marked");
+}
+
+async fn prune_while_requests_fail(s3: &S3, host: &Host) {
+    assert_eq!(
+        host.sh("sh a prune --keep-daily 1 -o json | jq .freed_bytes")
+            .await,
+        "0\n"
+    );
+    for passing in 1.. {
+        let mut requests = 0..;
+        s3.set_rule(move |_| {
+            if requests.next() < Some(passing) {
+                Fault::None
+            } else {
+                Fault::Error(403, "AllAccessDisabled")
+            }
+        });
+        let said = host
+            .sh("sh a prune --keep-daily 1 --keep-within 0s || echo failed")
+            .await;
+        let has_removed = !s3.requests("delete").is_empty();
+        s3.heal();
+        if has_removed {
+            assert_eq!(
+                [restored(host, "kept").await, restored(host, "latest").await],
+                ["marked", "last"]
+            );
+        }
+        if !said.contains("failed") {
+            return;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_worker_costs_one_request_in_an_interval_and_an_idle_one_none() {
+    let (true, Some(s3)) = (is_possible(), S3::start().await) else {
+        return;
+    };
+    let cluster = start(
+        ClusterOptions::new(1).with(&["--archive-every", "2s"]),
+        Some(&s3),
+    )
+    .await;
+    let host = Host::new(&cluster, 1);
+    let idle = host.hold("", "echo >f; sync .", "").await;
+    let mut busy = host.start("$BIN run shop/busy --dir /srv/b -- sh -c 'while :; do date >>/srv/b/f; sync /srv/b; echo wrote; sleep 0.05; done'");
+    busy.says("wrote").await;
+    s3.sees(6, "PUT").await;
+    s3.heal();
+    let began = Instant::now();
+    s3.sees(4, "").await;
+    assert!((Duration::from_secs(5)..Duration::from_secs(16)).contains(&began.elapsed()));
+    let mut chains: Vec<_> = s3
+        .requests("")
+        .into_iter()
+        .map(|(line, _)| line.split_once("/segments/").unwrap().0.to_owned())
+        .collect();
+    chains.dedup();
+    assert_eq!(chains.len(), 1);
+    drop((idle, busy));
+    cluster.finish().await;
+}
+
+async fn keys_are_never_ignored(host: &Host) {
+    host.fails("$BIN backup keygen key", 4, &["exists"]).await;
+    host.fails("$BIN backup list archive", 4, &["no key was given"])
+        .await;
+    host.fails(
+        "$BIN backup keygen other; $BIN backup verify archive --key-file other",
+        4,
+        &["but key"],
+    )
+    .await;
+    host.fails("$BIN backup create new --key-file key", 2, &["only in S3"])
+        .await;
+    host.fails("sh a create", 4, &["holds an archive"]).await;
+    host.fails(
+        "$BIN serve --archive archive --archive-key-file /dev/null",
+        2,
+        &["is no key"],
+    )
+    .await;
+    host.fails(
+        "$BIN serve --archive-key-file key",
+        2,
+        &["nothing would be archived"],
+    )
+    .await;
+}
+
+async fn damage_is_named(host: &Host) {
+    for (harm, folder, why) in [
+        ("rm $part.0", "/parts/", "is missing"),
+        ("cp $part.400000 $part.0", "/parts/", "swapped"),
+        (
+            "printf xxxx | dd of=$part.0 seek=9 conv=notrunc",
+            "/parts/",
+            "was changed",
+        ),
+        ("rm bases/*", "/bases/", "is missing"),
+        (
+            "truncate -s 0 $(ls segments/* | head -1)",
+            "/segments/",
+            "was changed",
+        ),
+        (
+            "rm $(ls segments/* | cut -d- -f1 | uniq | sed -n 2p)*",
+            "/segments/",
+            "is missing",
+        ),
+    ] {
+        let script = format!(
+            "rm -rf copy; cp -r archive copy; (cd copy/*/*-0; part=parts/$(ls bases); {harm})
+            $BIN backup restore copy shop/db --key-file key --to /srv/out/x"
+        );
+        host.fails(&script, 6, &[folder, why]).await;
+        host.sh("test ! -e /srv/out").await;
+    }
+}
+
+async fn an_empty_cluster_does_not_hide_the_lost_one(cluster: &mut TestCluster, host: &Host) {
+    cluster.kill9_all();
+    cluster.nodes[0].wipe();
+    cluster.start_all();
+    cluster.answers(0).await;
+    cluster.init().await;
+    host.sh("rm -r /srv/shop; $RUN -- true").await;
+    caught_up(cluster).await;
+    host.fails(
+        "sh a restore --data-dir /srv/x",
+        4,
+        &["do not follow each other", "--cluster"],
+    )
+    .await;
+    assert_eq!(
+        restored(
+            host,
+            "latest --cluster $(sh a list -o json | jq -r .chains[1].cluster_id)"
+        )
+        .await,
+        "newer"
+    );
+}

@@ -1,0 +1,159 @@
+//! Which states the names of a chain's objects allow. A state needs the newest base before it, and all records in between.
+
+use std::ops::Range;
+
+use super::format::{Base, Segment};
+
+pub(super) struct Index {
+    /// The oldest first. Those of two leaders may overlap.
+    pub(super) segments: Vec<Segment>,
+    pub(super) bases: Vec<Base>,
+    /// The first segment and the end of each stretch of records without a hole.
+    stretches: Vec<(Segment, u64)>,
+}
+
+impl Index {
+    pub(super) fn new(mut segments: Vec<Segment>, mut bases: Vec<Base>) -> Self {
+        let mut stretches = Vec::<(Segment, u64)>::new();
+        segments.sort_by_key(|it| (it.from, it.number));
+        for segment in &segments {
+            match stretches.last_mut() {
+                Some((_, end)) if segment.from <= *end => *end = segment.to.max(*end),
+                _ => stretches.push((*segment, segment.to)),
+            }
+        }
+        segments.sort();
+        bases.sort();
+        Self {
+            segments,
+            bases,
+            stretches,
+        }
+    }
+
+    pub(super) fn base_for(&self, offset: u64) -> Base {
+        self.bases[..self.bases.partition_point(|it| it.valid_from <= offset)]
+            .last()
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// The earliest segment from which the records reach an offset without a hole.
+    pub(super) fn start_of(&self, offset: u64) -> Option<Segment> {
+        let (first, _) = self
+            .stretches
+            .get(self.stretches.partition_point(|(_, end)| *end < offset))?;
+        (first.from <= offset).then_some(*first)
+    }
+
+    /// Whether the files at an offset can be made.
+    pub(super) fn has(&self, offset: u64) -> bool {
+        self.start_of(offset).map_or(offset, |it| it.from) <= self.base_for(offset).at
+    }
+
+    /// The last segment up to an offset at whose end the files can be made.
+    pub(super) fn last_state(&self, offset: u64) -> Option<Segment> {
+        self.segments
+            .iter()
+            .copied()
+            .rfind(|it| it.to <= offset && self.has(it.to))
+    }
+
+    /// The segment that follows a hole at this offset. A rewind is no hole.
+    pub(super) fn hole_at(&self, offset: u64) -> Option<Segment> {
+        let (next, _) = self
+            .stretches
+            .get(self.stretches.partition_point(|(_, end)| *end <= offset))?;
+        (next.from > offset && next.after != Some(offset)).then_some(*next)
+    }
+
+    /// What to read of which segments, after the base, for an offset that it [has](Self::has).
+    pub(super) fn records(&self, offset: u64) -> Vec<(Segment, Range<u64>)> {
+        let (mut at, mut records) = (self.base_for(offset).at, Vec::new());
+        for segment in &self.segments {
+            if at < offset && (segment.from..segment.to).contains(&at) {
+                records.push((*segment, at..segment.to.min(offset)));
+                at = segment.to;
+            }
+        }
+        records
+    }
+
+    /// The times between which every state can be restored.
+    pub(super) fn periods(&self) -> Vec<(u64, u64)> {
+        let (mut periods, mut goes_on) = (Vec::<(u64, u64)>::new(), false);
+        for segment in &self.segments {
+            match (
+                self.has(segment.from),
+                self.has(segment.to),
+                periods.last_mut(),
+            ) {
+                (true, true, Some((_, to))) if goes_on => *to = segment.last_ms,
+                (true, true, _) => periods.push((segment.first_ms, segment.last_ms)),
+                (false, true, _) => periods.push((segment.last_ms, segment.last_ms)),
+                (_, false, _) => {}
+            }
+            goes_on = self.has(segment.to) && self.hole_at(segment.to).is_none();
+        }
+        periods.dedup();
+        periods
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Each offset is its own time.
+    pub(in crate::backup) fn index(segments: &[(Option<u64>, u64, u64)], bases: &[u64]) -> Index {
+        let segments = segments.iter().map(|&(after, from, to)| Segment {
+            to,
+            number: from,
+            from,
+            after,
+            first_ms: from + 1,
+            last_ms: to,
+        });
+        Index::new(
+            segments.collect(),
+            bases
+                .iter()
+                .map(|&at| Base {
+                    valid_from: at,
+                    at,
+                    bytes: 1,
+                    id: at,
+                })
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn overlaps_are_read_once_and_holes_need_a_base() {
+        let two_leaders = [
+            (None, 0, 10),
+            (Some(10), 10, 15),
+            (Some(10), 10, 20),
+            (Some(15), 15, 17),
+        ];
+        let (rewind, gap, after_a_loss) = ((Some(20), 50, 60), (None, 70, 80), (Some(90), 90, 99));
+        let index = index(
+            &[&two_leaders[..], &[rewind, gap, after_a_loss]].concat(),
+            &[50, 75],
+        );
+        assert_eq!(
+            index
+                .records(19)
+                .into_iter()
+                .map(|it| it.1)
+                .collect::<Vec<_>>(),
+            [0..10, 10..15, 15..17, 17..19]
+        );
+        assert!(
+            (0..100)
+                .filter(|it| index.has(*it))
+                .eq((0..=20).chain(50..=60).chain(75..=80))
+        );
+        assert_eq!(index.periods(), [(1, 60), (80, 80)]);
+    }
+}

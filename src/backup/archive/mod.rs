@@ -1,0 +1,154 @@
+//! The continuous archive of the workers of `run`. `docs/archive-format.md` has its layout.
+//!
+//! ```text
+//! format    names and headers                     chain     the objects of one journal
+//! index     which states a listing allows         locate    the state that an `--at` means
+//! upload    the leader's work                     restore   files, or a new cluster
+//! prune     removes what no kept state needs
+//! ```
+
+mod chain;
+mod format;
+mod index;
+mod locate;
+mod prune;
+mod restore;
+pub(crate) mod upload;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use futures::{StreamExt, stream};
+
+use super::{Key, Kind, Place, s3::Folder, sealing};
+use crate::{
+    console::Failure,
+    domain::{ClusterId, WorkerRef},
+};
+pub(crate) use chain::Head;
+use chain::{Chain, ChainId};
+pub(crate) use locate::Found;
+pub(crate) use prune::PrunedChain;
+
+/// Requests of a command that are under way at a time. With the size of a part this bounds its memory.
+const READS_MAX: usize = 8;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Archive(Arc<Opened>);
+
+struct Opened {
+    place: Place,
+    /// The archive's own folder there.
+    folder: Place,
+    key: Option<Key>,
+    uploaded_bytes: AtomicU64,
+    downloaded_bytes: AtomicU64,
+}
+
+impl std::fmt::Display for Archive {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.place.fmt(f)
+    }
+}
+
+impl Archive {
+    /// Asks nothing yet.
+    pub(crate) fn at(place: Place, key: Option<Key>) -> Self {
+        let folder = place.below(&Kind::Archive.folder(key.as_ref()));
+        Self(Arc::new(Opened {
+            place,
+            folder,
+            key,
+            uploaded_bytes: 0.into(),
+            downloaded_bytes: 0.into(),
+        }))
+    }
+
+    /// Of objects, without listings.
+    pub(crate) fn downloaded_bytes(&self) -> u64 {
+        self.0.downloaded_bytes.load(Ordering::Relaxed)
+    }
+
+    fn id_of(&self, worker: &WorkerRef) -> String {
+        sealing::name_of(self.0.key.as_ref(), worker.to_string().as_bytes()).to_string()[..32]
+            .into()
+    }
+
+    /// The chains of all workers, or of one.
+    async fn chains(&self, worker: Option<&WorkerRef>) -> Result<Vec<Chain>, Failure> {
+        let start = worker.map(|it| self.id_of(it)).unwrap_or_default();
+        let mut chains = BTreeMap::new();
+        for name in self.0.folder.folders(&start).await? {
+            chains.extend(ChainId::parse(&name).map(|id| (name, Chain::new(self, id))));
+        }
+        for object in self.0.folder.list(Folder::Notes, &start, |_| false).await? {
+            if let Some((name, note)) = object.name.split_once('.')
+                && let Some(chain) = chains.get_mut(name)
+            {
+                chain.notes.push(note.into());
+            }
+        }
+        Ok(chains.into_values().collect())
+    }
+
+    /// The chains of each worker, the oldest first. One that cannot be read fails only its own worker.
+    pub(crate) async fn workers(
+        &self,
+        worker: Option<&WorkerRef>,
+        cluster: Option<ClusterId>,
+    ) -> Result<Vec<Result<Vec<Head>, Failure>>, Failure> {
+        let mut chains = self.chains(worker).await?;
+        chains.retain(|it| cluster.is_none_or(|cluster| it.id.cluster == cluster));
+        let each: Vec<_> = chains
+            .chunk_by(|a, b| a.id.worker == b.id.worker)
+            .map(|it| heads(it.to_vec()))
+            .collect();
+        let mut workers: Vec<_> = stream::iter(each).buffered(READS_MAX).collect().await;
+        workers.retain(|it| !it.as_ref().is_ok_and(Vec::is_empty));
+        workers.sort_by_key(|it| it.as_ref().ok().map(|heads| heads[0].worker.clone()));
+        Ok(workers)
+    }
+
+    /// The newest chain of the `nth` worker of a cluster, counted in a circle, unless its base is still on its way.
+    pub(crate) async fn any_worker(
+        &self,
+        cluster: &str,
+        nth: u64,
+    ) -> Result<Option<Vec<Head>>, Failure> {
+        let mut chains = self.chains(None).await?;
+        chains.retain(|it| it.id.cluster.to_string() == cluster && !it.has_note(chain::REMOVED));
+        let workers: Vec<_> = chains.chunk_by(|a, b| a.id.worker == b.id.worker).collect();
+        let Some(chains) = nth
+            .checked_rem(workers.len() as u64)
+            .and_then(|it| workers.get(usize::try_from(it).ok()?))
+        else {
+            return Ok(None);
+        };
+        Ok(heads(chains.to_vec())
+            .await?
+            .pop()
+            .filter(|it| it.header.based_since.is_some())
+            .map(|it| vec![it]))
+    }
+}
+
+async fn heads(chains: Vec<Chain>) -> Result<Vec<Head>, Failure> {
+    let mut heads = Vec::new();
+    for chain in &chains {
+        match chain.head().await {
+            // The leader has met this damage too, and has begun anew.
+            Err(failure)
+                if chain::is_damage(&failure)
+                    && chains.iter().any(|it| it.id == chain.id.next()) => {}
+            head => heads.extend(head?),
+        }
+    }
+    heads.sort_by_key(Head::order);
+    Ok(heads)
+}

@@ -1,0 +1,156 @@
+//! Moves bytes of a journal into a chain, within a bound on memory.
+
+use std::{collections::BTreeSet, ops::Range};
+
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::Shared;
+use crate::{
+    backup::{
+        archive::{
+            chain::Chain,
+            format::{Base, PART_BYTES, Parts},
+        },
+        s3::Folder,
+    },
+    console::Failure,
+    domain::Journal,
+};
+
+/// The bytes under way. A request counts as [`REQUEST_BYTES`] at least, which bounds their number.
+const BYTES_MAX: u32 = 24 << 20;
+const REQUEST_BYTES: u32 = 512 << 10;
+/// Parts under way. They leave memory for the segments of other workers.
+const PARTS_MAX: usize = 4;
+
+pub(super) struct Limits {
+    bytes: Semaphore,
+    parts: Semaphore,
+    /// Reading and compressing take one core at most.
+    pub(super) core: Semaphore,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            bytes: Semaphore::new(BYTES_MAX as usize),
+            parts: Semaphore::new(PARTS_MAX),
+            core: Semaphore::new(1),
+        }
+    }
+}
+
+impl Limits {
+    pub(super) async fn request(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        let bytes = u32::try_from(bytes.min(PART_BYTES))
+            .unwrap_or(BYTES_MAX)
+            .max(REQUEST_BYTES);
+        self.bytes.acquire_many(bytes).await.ok()
+    }
+}
+
+/// Why a follower begins again.
+pub(super) enum Stop {
+    /// The journal was cut or trimmed meanwhile, or its chain is lost.
+    Changed,
+    Failed(Failure),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl Shared {
+    /// Appends a range of a journal to `content`.
+    pub(super) async fn read(
+        &self,
+        view: &Journal,
+        range: Range<u64>,
+        content: Vec<u8>,
+    ) -> Result<Vec<u8>, Stop> {
+        self.volumes
+            .read(view, range, content)
+            .await
+            .map_err(Failure::error)?
+            .ok_or(Stop::Changed)
+    }
+
+    /// Writes an object that has a `header`, and then a range of a journal.
+    pub(super) async fn put(
+        &self,
+        chain: &Chain,
+        (folder, name): (Folder, &str),
+        header: Vec<u8>,
+        view: &Journal,
+        range: Range<u64>,
+    ) -> Result<(), Stop> {
+        let _memory = self.limits.request(range.end - range.start).await;
+        let core = self.limits.core.acquire().await;
+        let sealed = chain
+            .seal(folder, name, self.read(view, range, header).await?)
+            .await;
+        drop(core);
+        Ok(chain.put(folder, name, sealed).await?)
+    }
+
+    /// Writes the parts that no earlier attempt or leader has written.
+    pub(super) async fn put_parts(
+        &self,
+        chain: &Chain,
+        view: &Journal,
+        parts: Parts,
+    ) -> Result<(), Stop> {
+        let turn = self.limits.request(0).await;
+        let listed = chain
+            .place()
+            .list(Folder::Parts, &format!("{parts}."), |_| false)
+            .await?;
+        drop(turn);
+        self.put_missing(
+            chain,
+            view,
+            parts,
+            listed.into_iter().map(|it| it.name).collect(),
+        )
+        .await
+    }
+
+    fn put_missing<'a>(
+        &'a self,
+        chain: &'a Chain,
+        view: &'a Journal,
+        parts: Parts,
+        there: BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Stop>> {
+        let puts = parts
+            .each()
+            .filter(move |(name, _)| !there.contains(name))
+            .map(move |(name, range)| async move {
+                let _turn = self.limits.parts.acquire().await;
+                self.put(chain, (Folder::Parts, &name), Vec::new(), view, range)
+                    .await
+            });
+        Box::pin(stream::iter(puts).buffer_unordered(PARTS_MAX).try_collect())
+    }
+
+    pub(super) async fn put_base(
+        &self,
+        chain: &Chain,
+        view: &Journal,
+        base: Base,
+    ) -> Result<Base, Stop> {
+        self.put_parts(chain, view, Parts::Base(base)).await?;
+        self.put(
+            chain,
+            (Folder::Bases, &base.to_string()),
+            Vec::new(),
+            view,
+            0..0,
+        )
+        .await?;
+        Ok(base)
+    }
+}

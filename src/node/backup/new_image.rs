@@ -1,0 +1,111 @@
+//! Makes a new cluster's data directory of workers that come from an archive.
+
+use std::{path::Path, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{BackupError, FileEntry, Manifest, OldCluster, Restoring, STATE_BYTES};
+use crate::{
+    domain::{Change, ClusterId, Journal, NodeId, Offset, State, history::Revived},
+    env::{task, time},
+    raft::mark_of_image,
+    storage::{
+        crashsafe,
+        state::{self, StateBatch, StateStore},
+        wal::LogId,
+    },
+};
+
+/// The log entry that such an image is said to end with.
+const LAST: LogId = LogId {
+    term: 1,
+    node_id: 0,
+    index: 1,
+};
+const CHUNK_BYTES: usize = 256 << 10;
+/// The folder of the store, beside the image that is made of it.
+const STORE: &str = "restoring-store";
+
+pub(crate) struct NewImage {
+    restoring: Restoring,
+    store: Arc<dyn StateStore>,
+    state: State,
+}
+
+impl NewImage {
+    /// Begins one of about so many bytes, in place of the cluster `from`.
+    pub(crate) async fn begin(
+        from: ClusterId,
+        data_dir: &Path,
+        bytes: u64,
+    ) -> Result<Self, BackupError> {
+        let size = FileEntry {
+            name: STORE.into(),
+            bytes,
+            crc32c: 0,
+        };
+        let restoring = Restoring::begin(
+            Manifest::new(from, LAST, time::unix_millis(), vec![size]),
+            data_dir.to_owned(),
+        )
+        .await?;
+        let dir = restoring.image.with_file_name(STORE);
+        let store = task::blocking(move || state::open(&dir, STATE_BYTES)).await?;
+        Ok(Self {
+            restoring,
+            store,
+            state: State::default(),
+        })
+    }
+
+    pub(crate) async fn add(&mut self, worker: Revived) -> Result<Journal, BackupError> {
+        let mut changes = Vec::new();
+        let journal = self.state.revive(worker, &mut changes);
+        self.write(changes).await.map(|()| journal)
+    }
+
+    /// Stores bytes of a journal's base, or of its records.
+    pub(crate) async fn append(
+        &self,
+        journal: &Journal,
+        at: Offset,
+        data: Bytes,
+    ) -> Result<(), BackupError> {
+        let journal = journal
+            .fold
+            .filter(|it| at < it.base_end)
+            .map_or(journal.id, |it| it.base);
+        let chunks = (at.0..).step_by(CHUNK_BYTES).zip(data.chunks(CHUNK_BYTES));
+        self.write(
+            chunks
+                .map(|(at, chunk)| Change::Chunk {
+                    journal,
+                    at: Offset(at),
+                    data: data.slice_ref(chunk),
+                })
+                .collect(),
+        )
+        .await
+    }
+
+    async fn write(&self, changes: Vec<Change>) -> Result<(), BackupError> {
+        let (store, batch) = (
+            self.store.clone(),
+            StateBatch::new(&self.state, changes, mark_of_image(LAST)),
+        );
+        Ok(task::blocking(move || store.write(batch)).await?)
+    }
+
+    pub(crate) async fn finish(self, old: OldCluster) -> Result<(ClusterId, NodeId), BackupError> {
+        let (store, image) = (self.store, self.restoring.image.clone());
+        task::blocking(move || {
+            crashsafe::remove_dir(&image)?;
+            store.snapshot(&image)?;
+            drop(store);
+            crashsafe::remove_dir(&image.with_file_name(STORE))?;
+            state::verify(&image)
+        })
+        .await?;
+        self.restoring.finish(old).await
+    }
+}
