@@ -307,3 +307,23 @@ async fn what_bb3fed0_has_stored_opens_whole_and_stays_so() {
     assert_eq!(sh(&cluster, script).await, "tea\n");
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn format_1_of_the_continuous_archive_is_restored() {
+    use dos_cluster_tests::cli;
+    let (dir, mut shell) = (tempfile::tempdir().unwrap(), cli::command_of("sh".as_ref()));
+    let script = "tar -xf \"$1\"; for archive in plain 'sealed --key-file key'; do for at in first undo-4 latest; do
+        \"$0\" backup restore $archive shop/db --at $at --to out >&2; cat out/f; echo; rm -r out; done; done";
+    shell
+        .current_dir(dir.path())
+        .args(["-ec", script])
+        .arg(cli::binary());
+    shell.arg(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/data/archive-1.tar.xz"
+    ));
+    assert_eq!(
+        cli::run(shell, &[]).await.done().stdout,
+        "first\nsecond\nfirst and last\n".repeat(2)
+    );
+}
