@@ -1,4 +1,6 @@
-"""A running cluster gets an archive, and then all its machines are lost."""
+"""A running cluster gets an archive, and then all its machines are lost and replaced."""
+
+from pathlib import Path
 
 from machines import boot
 from product import INIT, VARIABLES, ask, copy_shop, deploy, expect
@@ -26,3 +28,10 @@ def play() -> None:
     for it in servers:
         it.switch_off()
     expect(f"dos-cluster backup restore {archive} shop/web --to web; cat web/order", 0, "restored as of", "tea")
+
+    host, _, _ = boot("n1", "n2", "n3")
+    page = (Path(__file__).parents[3] / "src/docs/backups.md").read_text()
+    sh(page.split("On new machines")[1].split("```")[1].removeprefix("text"))
+    copy_shop(host)
+    sh(deploy(hosts="root@n1"))
+    assert host.sh("dos-cluster exec --dir /srv/shop -- cat order") == "tea\n"

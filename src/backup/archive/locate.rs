@@ -86,7 +86,7 @@ impl Archive {
     ) -> Result<Found, Failure> {
         Head::require_one_history(heads)?;
         let (now, worker) = (time::unix_millis(), &heads[0].worker);
-        let found = match when {
+        let mut found = match when {
             None => by_time(heads, LATEST).await?,
             Some(When::At(at))
                 if *at
@@ -106,6 +106,10 @@ impl Archive {
             Some(When::Position(offset)) => by_offset(&heads[heads.len() - 1], *offset).await?,
             Some(When::Checkpoint(_)) => None,
         };
+        // A new cluster must follow the newest one, even if only an earlier one's upload is whole.
+        if let (Some(found), Some(newest)) = (&mut found, heads.last()) {
+            found.header.first_epoch = newest.header.first_epoch;
+        }
         found.ok_or_else(|| {
             self.lacks(&match when {
                 Some(when) => format!("state of worker {worker} at {when}"),

@@ -40,7 +40,7 @@ impl Client {
         .await?;
         stream.append(record.freeze()).await?;
         stream.close().await?;
-        self.add_bookmark(worker, name).await.map(drop)
+        self.add_bookmark(worker, name, false).await.map(drop)
     }
 
     /// The number at a bookmark.
