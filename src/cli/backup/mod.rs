@@ -114,7 +114,7 @@ An archive keeps every state of --keep-within, those of bookmarks, and the older
     #[command(group(ArgGroup::new("target").required(true).args(["data_dir", "to"])))]
     #[command(after_help = "\
 Examples:
-  dos-cluster backup restore s3://backups/archive shop/db --key-file archive.key --at '3 days ago' --to ./db
+  dos-cluster backup restore s3://backups/archive shop/db --key-file key --at '3d ago' --to ./db
   dos-cluster backup restore s3://backups/prod --job shop --worker db --to ./db
   dos-cluster backup restore /backups/monday --data-dir /var/lib/dos-cluster
   dos-cluster serve --data-dir /var/lib/dos-cluster --listen 0.0.0.0:7420 --advertise n1:7420 ...

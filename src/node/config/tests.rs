@@ -60,6 +60,7 @@ fn every_setting_can_be_set_from_every_source() {
             ("DOS_CLUSTER_ADVERTISE", "h:1"),
             ("DOS_CLUSTER_ADVERTISE_PEER", "h:2"),
             ("DOS_CLUSTER_CERTS", "certs"),
+            ("DOS_CLUSTER_ARCHIVE", "archive"),
         ]);
         let text = format!("{} = {example:?}", setting.key);
         for layer in [
