@@ -57,7 +57,7 @@ async fn a_cluster_forms_and_fails_over_and_the_errors_name_dns() {
         &[
             "DNS has not answered for n2.test",
             "DNS has no address for nowhere.invalid",
-            "cannot list s3://b/p/backups/: Connection refused",
+            "cannot list s3://b/p: Connection refused",
         ],
     );
     assert!(ran.stdout.ends_with("one\n"), "{ran:?}");
