@@ -58,8 +58,9 @@ pub(crate) fn start(
         // What a process has left that was killed.
         clean_up(&rehearse).await;
         time::sleep(BEGIN_AFTER.min(rehearse.every)).await;
+        let mut archive_due = time::Instant::now();
         loop {
-            if let Err(error) = round(&client, &rehearse, &results).await {
+            if let Err(error) = round(&client, &rehearse, &results, &mut archive_due).await {
                 tracing::debug!(%error, "no rehearsal of a restore for now");
             }
             save(&rehearse, &results).await;
@@ -74,6 +75,7 @@ async fn round(
     client: &Client,
     rehearse: &Rehearse,
     results: &Rehearsals,
+    archive_due: &mut time::Instant,
 ) -> Result<(), ClientError> {
     let own = client.status_of(&rehearse.endpoint).await?;
     let answers = ask_all(client).await;
@@ -83,16 +85,17 @@ async fn round(
         .filter(|node| node.cluster_id == own.cluster_id);
     let turn = chosen(nodes.clone());
     let has_turn = turn == Some(NodeId(own.node_id));
-    if let Some((archive, feed)) = &rehearse.archive {
-        let trial = Box::pin(try_archive(archive, &own, rehearse, results));
-        if !has_turn {
+    match &rehearse.archive {
+        Some((_, feed)) if !has_turn => {
+            *archive_due = time::Instant::now();
             feed.report(|it| (it.rehearsed_unix_ms, it.rehearsal_failure) = (None, String::new()));
-        } else if let Some(tried) = trial.await.transpose() {
-            let why = tried.err().map(|it| it.message).unwrap_or_default();
-            feed.report(|it| {
-                (it.rehearsed_unix_ms, it.rehearsal_failure) = (Some(time::unix_millis()), why)
-            });
         }
+        Some(archive) if time::Instant::now() >= *archive_due => {
+            *archive_due = time::deadline(
+                Box::pin(try_archive(archive, &own.cluster_id, rehearse, results)).await,
+            );
+        }
+        _ => {}
     }
     if !has_turn {
         let other = nodes
@@ -142,37 +145,39 @@ async fn round(
     Ok(())
 }
 
-/// Restores one worker from the archive, chosen at random, if that is due. `None` if it is not.
+/// Restores one worker from the archive, chosen at random, and returns the pause until the next. A restore that cannot be tried leaves
+/// the last result as it is.
 async fn try_archive(
-    archive: &Archive,
-    own: &pb::StatusResponse,
+    (archive, feed): &(Archive, ArchiveFeed),
+    cluster: &str,
     rehearse: &Rehearse,
     results: &Rehearsals,
-) -> Result<Option<()>, Failure> {
-    let last = own.archive.clone().unwrap_or_default();
-    let every = if last.rehearsal_failure.is_empty() {
-        rehearse.every
-    } else {
-        rehearse.every.min(AGAIN_AFTER)
-    };
-    if last
-        .rehearsed_unix_ms
-        .is_some_and(|at| time::unix_millis().abs_diff(at) < time::millis(every))
-    {
-        return Ok(None);
-    }
-    let Some(heads) = archive.any_worker(&own.cluster_id, rng::u64()).await? else {
-        return Ok(Some(()));
-    };
-    fs::create_private_dir_all(&rehearse.dir)
-        .map_err(|error| ClientError::local("create", &rehearse.dir, error))?;
-    tokio::select! {
-        verified = archive.verify(&heads, &rehearse.dir) => verified.map(|_| Some(())),
-        why = out_of_room(results) => {
-            tracing::warn!(worker = %heads[0].worker, "the rehearsal of a restore from the archive was stopped, because {why}");
-            Ok(Some(()))
+) -> Duration {
+    let report =
+        |at, why| feed.report(|it| (it.rehearsed_unix_ms, it.rehearsal_failure) = (at, why));
+    let soon = rehearse.every.min(AGAIN_AFTER);
+    let trial = async {
+        let Some(heads) = archive.any_worker(cluster, rng::u64()).await? else {
+            report(None, String::new());
+            return Ok(soon);
+        };
+        if heads.is_empty() {
+            return Ok(soon);
         }
-    }
+        fs::create_private_dir_all(&rehearse.dir)
+            .map_err(|error| ClientError::local("create", &rehearse.dir, error))?;
+        tokio::select! {
+            verified = archive.verify(&heads, &rehearse.dir) => verified.map(|_| report(Some(time::unix_millis()), String::new()))?,
+            why = out_of_room(results) => {
+                tracing::warn!(worker = %heads[0].worker, "the rehearsal of a restore from the archive was stopped, because {why}");
+            }
+        }
+        Ok(rehearse.every)
+    };
+    trial.await.unwrap_or_else(|failure: Failure| {
+        report(Some(time::unix_millis()), failure.message);
+        soon
+    })
 }
 
 /// Writes the failures, if they have changed.

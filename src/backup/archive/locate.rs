@@ -9,7 +9,7 @@ use super::{
 use crate::{
     backup::s3::Folder,
     client::history::{SKEW_MS_MAX, When, exact_time},
-    console::Failure,
+    console::{Exit, Failure},
     domain::{ClusterId, Epoch, WorkerRef},
     env::time,
 };
@@ -110,13 +110,9 @@ impl Archive {
         if let (Some(found), Some(newest)) = (&mut found, heads.last()) {
             found.header.first_epoch = newest.header.first_epoch;
         }
-        found.ok_or_else(|| {
-            self.lacks(&match when {
-                Some(when) => format!("state of worker {worker} at {when}"),
-                None => {
-                    format!("whole state of worker {worker}: its first upload was not finished")
-                }
-            })
+        found.ok_or_else(|| match when {
+            Some(when) => self.lacks(&format!("state of worker {worker} at {when}")),
+            None => Failure::new(Exit::Verification, format!("{self} has no whole state of worker {worker}: its first upload was not finished")),
         })
     }
 
@@ -198,7 +194,10 @@ async fn by_time(heads: &[Head], at: u64) -> Result<Option<Found>, Failure> {
     let mut inexact = None;
     let counted = heads.partition_point(|it| it.header.since_ms <= at).max(1);
     for head in heads[..counted].iter().rev() {
-        let (found, why) = in_chain(head, at).await?;
+        let is_newest = !heads
+            .iter()
+            .any(|it| it.cluster() == head.cluster() && it.order() > head.order());
+        let (found, why) = in_chain(head, at, is_newest).await?;
         inexact = inexact.or(why);
         if let Some(found) = found {
             // Only a chain that has ended with its worker is known to have its last changes.
@@ -213,10 +212,14 @@ async fn by_time(heads: &[Head], at: u64) -> Result<Option<Found>, Failure> {
 }
 
 /// The chain's newest state that is not after a time, and why the worker may have had a later one then.
-async fn in_chain(head: &Head, at: u64) -> Result<(Option<Found>, Option<String>), Failure> {
+async fn in_chain(
+    head: &Head,
+    at: u64,
+    is_newest: bool,
+) -> Result<(Option<Found>, Option<String>), Failure> {
     let chain = &head.chain;
     let index = chain.index(|it| it.first_ms <= at).await?;
-    let advise = |failure, before| advise(failure, head, &index, before);
+    let advise = |failure, before| advise(failure, (head, is_newest), &index, before);
     // A segment without records repeats the last mark, so only the latest state needs its header.
     let is_repeat = |it: &Segment| {
         at != LATEST && it.after == Some(it.to) && index.start_of(it.to) != Some(*it)
@@ -278,13 +281,22 @@ async fn last_before(head: &Head, index: Index, offset: u64) -> Result<Option<Fo
     Ok(Some(Found::new(head, index, mark, header)))
 }
 
-/// Names the last state before damage.
-fn advise(failure: Failure, head: &Head, index: &Index, offset: u64) -> Failure {
+/// Names the last state before damage. A position is exact, but always means the cluster's newest chain.
+fn advise(
+    failure: Failure,
+    (head, is_newest): (&Head, bool),
+    index: &Index,
+    offset: u64,
+) -> Failure {
     match index.last_state(offset).filter(|_| is_damage(&failure)) {
         Some(it) => failure.try_next(format!(
             "--cluster {} --at {}, for the state before it",
             head.cluster(),
-            When::Position(it.to)
+            if is_newest {
+                When::Position(it.to).to_string()
+            } else {
+                exact_time(it.last_ms)
+            }
         )),
         None => failure,
     }

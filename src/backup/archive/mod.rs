@@ -115,7 +115,8 @@ impl Archive {
         Ok(workers)
     }
 
-    /// The newest chain of the `nth` worker of a cluster, counted in a circle, unless its base is still on its way.
+    /// The newest chain of the `nth` worker of a cluster, counted in a circle, unless its base is still on its way. `None` if the
+    /// cluster has no workers.
     pub(crate) async fn any_worker(
         &self,
         cluster: &str,
@@ -130,11 +131,10 @@ impl Archive {
         else {
             return Ok(None);
         };
-        Ok(heads(chains.to_vec())
-            .await?
-            .pop()
-            .filter(|it| it.header.based_since.is_some())
-            .map(|it| vec![it]))
+        let newest = heads(chains.to_vec()).await?.pop();
+        Ok(Some(Vec::from_iter(
+            newest.filter(|it| it.header.based_since.is_some()),
+        )))
     }
 }
 

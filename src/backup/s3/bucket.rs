@@ -267,19 +267,13 @@ impl Bucket {
         }
     }
 
-    /// Stores a piece or a manifest, and returns the length of its object.
-    pub(in crate::backup) async fn write(
-        &self,
-        folder: Folder,
-        name: &str,
-        mut data: Bytes,
-    ) -> Result<u64, Failure> {
-        if let Some(key) = self.key.clone() {
-            let name = format!("{}/{name}", folder.name());
-            data = task::blocking(move || sealing::seal(Some(&key), &name, &data)).await;
-        }
-        let bytes = data.len() as u64;
-        self.put(folder, name, data).await.map(|()| bytes)
+    /// The object for a piece or a manifest.
+    pub(in crate::backup) async fn seal(&self, folder: Folder, name: &str, data: Bytes) -> Bytes {
+        let Some(key) = self.key.clone() else {
+            return data;
+        };
+        let name = format!("{}/{name}", folder.name());
+        task::blocking(move || sealing::seal(Some(&key), &name, &data)).await
     }
 
     /// Reads and checks a piece or a manifest; `None` if it is missing. One wrong answer proves no loss, so it is asked for again then.

@@ -166,9 +166,8 @@ impl Stored {
         if raw.len() as u64 > MANIFEST_BYTES_MAX {
             return Err(Failure::error("a backup in S3 holds 6 TiB at most"));
         }
-        bucket
-            .write(Folder::Backups, &self.name, raw.into())
-            .await?;
+        let object = bucket.seal(Folder::Backups, &self.name, raw.into()).await;
+        bucket.put(Folder::Backups, &self.name, object).await?;
         Self::find(bucket, Some(&self.name)).await.map(drop)
     }
 

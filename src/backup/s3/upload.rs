@@ -240,11 +240,16 @@ impl Upload<'_> {
             let damage = self.inventory.checks.take(&Condition::Damaged.of(&hash));
             let (bucket, name, data) =
                 (self.bucket.clone(), hash.to_string(), piece.clone().into());
+            let listed_bytes = self.inventory.pieces.get(&hash).copied();
             self.transfers.spawn(async move {
+                // Only its compression tells how long a whole piece is.
+                let object = bucket.seal(Folder::Data, &name, data).await;
+                let bytes = object.len() as u64;
+                let is_listed = is_listed && listed_bytes == Some(bytes);
                 if is_listed && !is_archived && bucket.can_read(&name).await? {
                     return Ok((0, false));
                 }
-                let bytes = bucket.write(Folder::Data, &name, data).await?;
+                bucket.put(Folder::Data, &name, object).await?;
                 if let Some(damage) = damage {
                     bucket.withdraw(Folder::Checks, &damage).await?;
                 }

@@ -137,13 +137,11 @@ impl Commands<'_> {
                 Err(failure) => Err(failure),
             };
             rows.push(match done {
-                Err(failure) if matches!(failure.exit, Exit::Verification | Exit::Refused) => {
-                    WorkerRow {
-                        worker,
-                        problem: Some(failure.message),
-                        ..WorkerRow::default()
-                    }
-                }
+                Err(failure) if failure.exit == Exit::Verification => WorkerRow {
+                    worker,
+                    problem: Some(failure.message),
+                    ..WorkerRow::default()
+                },
                 done => done?,
             });
         }

@@ -374,6 +374,9 @@ async fn with_a_key_backups_are_compressed_and_encrypted_and_share_pieces() {
         .nth(1)
         .unwrap()
         .trim_start_matches("/backups/prod/");
+    site.put(name, b"truncated").await;
+    site.done("create --key-file key").await;
+    site.done("verify --key-file key").await;
     site.put(name, b"changed").await;
     let _ = site
         .run("verify --key-file key")
@@ -387,5 +390,30 @@ async fn with_a_key_backups_are_compressed_and_encrypted_and_share_pieces() {
         site.done(&format!("{verb} --key-file key")).await;
     }
     let _ = sh("cmp data out/log").await.done();
+    site.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_backup_of_format_2_opens() {
+    let Some(site) = Site::start(ClusterOptions::new(1)).await else {
+        return;
+    };
+    let unpack = concat!(
+        "tar -xf '",
+        env!("CARGO_MANIFEST_DIR"),
+        "/compat/data/backups-2.tar.xz'; cd prod; find * -type f"
+    );
+    let read = |name: &str| std::fs::read(site.cluster.dir().join(name)).unwrap();
+    for name in cli::run(site.shell(unpack), &[])
+        .await
+        .done()
+        .stdout
+        .lines()
+    {
+        site.put(name, &read(&format!("prod/{name}"))).await;
+    }
+    site.done("restore --job job --worker w --to out --key-file key")
+        .await;
+    assert_eq!(read("out/log"), b"stored\n");
     site.cluster.finish().await;
 }

@@ -342,6 +342,81 @@ async fn a_busy_worker_costs_one_request_in_an_interval_and_an_idle_one_none() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_own_damage_keeps_a_worker_out_of_the_archive_or_of_a_new_cluster() {
+    let (true, Some(s3)) = (is_possible(), S3::start().await) else {
+        return;
+    };
+    let mut cluster = start(ClusterOptions::new(1), Some(&s3)).await;
+    let (host, refused) = (Host::new(&cluster, 1), Fault::Error(403, "AccessDenied"));
+    host.sh("$BIN run shop/removed --dir /srv/r -- true").await;
+    caught_up(&cluster).await;
+
+    phase("the note of a removal cannot be written");
+    s3.fail(".removed", refused);
+    host.sh("$BIN worker rm shop/removed --now --yes").await;
+    finds(&cluster, "archive_behind", true).await;
+    host.sh(
+        "$RUN -- sh -c 'printf whole >/srv/shop/f'; $BIN run shop/hurt --dir /srv/h -- true
+        $BIN worker bookmark shop/hurt b; $BIN worker rewind shop/hurt --at b --yes",
+    )
+    .await;
+    caught_up(&cluster).await;
+    s3.heal();
+    finds(&cluster, "archive_behind", false).await;
+
+    phase("a refusal is no damage");
+    cluster.kill9_all();
+    cluster.nodes[0].wipe();
+    let hurt = host
+        .sh("sh a list -o json | jq -j '.chains[] | select(.worker == \"shop/hurt\").folder'")
+        .await;
+    s3.set_rule(move |line| {
+        if line.contains(&hurt) {
+            refused
+        } else {
+            Fault::None
+        }
+    });
+    host.fails("sh a restore --data-dir node1", 4, &["AccessDenied"])
+        .await;
+    s3.fail("/parts/", Fault::Error(404, "NoSuchKey"));
+    host.fails(
+        "sh a restore --data-dir node1 >&2",
+        6,
+        &["shop/hurt", "is missing"],
+    )
+    .await;
+    s3.heal();
+    servers::grow_from(&mut cluster, 0).await;
+    assert_eq!(host.sh("rm -r /srv/shop; $RUN -- cat /srv/shop/f; $BIN worker list -o json | jq -j .workers[].worker").await, "wholeshop/db");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rehearsal_that_has_restored_nothing_has_not_passed() {
+    let Some(s3) = S3::start().await else {
+        return;
+    };
+    let cluster = start(
+        ClusterOptions::new(1).with(&["--rehearse-every", "1s"]),
+        Some(&s3),
+    )
+    .await;
+    s3.sees(4, "notes").await;
+    assert_eq!(
+        cluster
+            .status(0)
+            .await
+            .unwrap()
+            .archive
+            .unwrap()
+            .rehearsed_unix_ms,
+        None
+    );
+    cluster.finish().await;
+}
+
 async fn keys_are_never_ignored(host: &Host) {
     host.fails("$BIN backup keygen key", 4, &["exists"]).await;
     host.fails("$BIN backup list archive", 4, &["no key was given"])

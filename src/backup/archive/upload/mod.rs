@@ -239,9 +239,14 @@ impl Shared {
     async fn watch_bucket(self: Arc<Self>) {
         loop {
             let (began, listed) = (Instant::now(), Box::pin(self.list_chains()).await);
-            *self.problem.lock() = listed.as_ref().err().map(explain);
-            self.chains.send_replace(listed.ok().map(|it| (began, it)));
+            self.chains
+                .send_replace(listed.as_ref().ok().map(|it| (began, it.clone())));
+            let noted = async { self.note_removed(&listed?).await }.await;
+            *self.problem.lock() = noted.as_ref().err().map(explain);
             time::sleep(self.every).await;
+            if noted.is_err() {
+                continue;
+            }
             let mut chains = self.chains.subscribe();
             time::timeout(
                 self.every * CHECK_INTERVALS,
@@ -252,15 +257,18 @@ impl Shared {
         }
     }
 
-    /// Also notes which workers were removed, so that no restore of the cluster brings them back.
     async fn list_chains(&self) -> Result<Vec<Chain>, Failure> {
         self.archive
             .0
             .place
             .kind(self.archive.0.key.as_ref(), Some(Kind::Archive))
             .await?;
-        let chains = self.archive.chains(None).await?;
-        for chain in &chains {
+        self.archive.chains(None).await
+    }
+
+    /// Notes which workers were removed, so that no restore of the cluster brings them back.
+    async fn note_removed(&self, chains: &[Chain]) -> Result<(), Failure> {
+        for chain in chains {
             if chain.id.cluster == self.volumes.cluster()
                 && !chain.has_note(REMOVED)
                 && self.volumes.was_removed(chain.id.journal)
@@ -268,7 +276,7 @@ impl Shared {
                 chain.note(REMOVED).await?;
             }
         }
-        Ok(chains)
+        Ok(())
     }
 
     /// Whether a listing that began after `since` shows that a chain is gone or damaged.
