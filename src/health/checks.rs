@@ -417,7 +417,7 @@ fn standby_lost(report: &Report, found: &mut Finding) {
             format!("dos-cluster worker show {}", argument(&name)),
         );
     }
-    found.advise("start `dos-cluster run --standby` on another host, or read its log there");
+    found.advise("add a host with `dos-cluster deploy` or `run --standby`, or read the log of the standby that is missing");
     found.advise("if no standby is wanted any more, start the holder without --standby");
 }
 

@@ -1,12 +1,17 @@
 //! Files that somebody has put beside a worker's copy while nothing was mounted. They must not keep the program from starting.
 
-use std::io;
+use std::{ffi::OsString, io};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{import::Creation, seal::Seal};
 use crate::{
     client::{ClientError, WorkerIdentity, history::exact_time, volume::format::RUN_DIR},
     env::{fs, time},
 };
+
+/// How the names of strays begin that are moved aside within the directory.
+const ASIDE: &str = ".dos-stray-";
 
 impl Creation<'_> {
     /// Whether plain files are strays: the directory has this worker's copy, and no unfinished import.
@@ -16,27 +21,45 @@ impl Creation<'_> {
             && identity.is_ok_and(|it| it.is_some_and(|it| it.worker == self.host.worker))
     }
 
-    /// Moves strays into a new folder. Those that this user may not move stay, hidden by the mount.
+    /// Moves strays into a new folder. Another user's directory cannot leave its parent, and is renamed there.
     pub(super) fn move_strays(&self, seal: &mut Seal) -> Result<(), ClientError> {
-        let (directory, names) = (self.directory, self.directory.plain_files()?);
+        let (directory, mut names) = (self.directory, self.directory.plain_files()?);
+        names.retain(|it| !it.as_encoded_bytes().starts_with(ASIDE.as_bytes()));
         if names.is_empty() || !self.is_settled() {
             return Ok(());
         }
-        let folder = format!("stray-{}", exact_time(time::unix_millis()));
+        let (dir, now) = (self.run.dir.display(), exact_time(time::unix_millis()));
+        let folder = format!("stray-{now}");
         let kept = directory.own().join(&folder);
         seal.lift();
         // This fails if the folder exists, so nothing is ever replaced.
         let made = fs::create_dir(&kept);
         let (mut moved, mut left) = (Vec::new(), None);
         for name in &names {
+            let (stray, mut aside) = (
+                directory.path.join(name),
+                OsString::from(format!("{ASIDE}{now}-")),
+            );
+            aside.push(name);
+            let rename = || {
+                renameat_with(
+                    CWD,
+                    &stray,
+                    CWD,
+                    directory.path.join(&aside),
+                    RenameFlags::NOREPLACE,
+                )
+            };
             let made = made.as_ref().map_err(|it| io::Error::from(it.kind()));
-            match made.and_then(|()| fs::move_tree(&directory.path.join(name), &kept.join(name))) {
+            match made.and_then(|()| fs::move_tree(&stray, &kept.join(name))) {
                 Ok(()) => moved.push(name),
+                Err(_) if rename().is_ok() => tracing::warn!(
+                    "{dir} had {name:?}, which is not the worker's; it is now named {aside:?}, and the mount hides it"
+                ),
                 Err(error) => left = Some((name, error)),
             }
         }
         seal.set();
-        let dir = self.run.dir.display();
         match moved.first() {
             Some(name) => tracing::warn!(
                 "{dir} had files that are not the worker's, such as {name:?}; they are now in {dir}/{RUN_DIR}/{folder}, which the mount hides"

@@ -32,7 +32,7 @@ def play() -> None:
     say("a stop lasts through a deploy and the reboot of all machines, and root's files block no start")
     ask("worker stop shop/web")
     expect(deploy("-- /opt/shop-2/app", THREE), 0, "stays stopped")
-    n1.sh("echo stray >/srv/shop/f; mkdir /srv/shop/d")
+    n1.sh("echo stray >/srv/shop/f; mkdir /srv/shop/d; echo deep >/srv/shop/d/f")
     for it in n1, n2, n3, n4:
         it.switch_off()
     for it in n1, n2, n3, n4:
@@ -40,7 +40,7 @@ def play() -> None:
     for it in n1, n2, n4:
         it.await_ssh()
         it.sh("until dos-cluster exec --dir /srv/shop -- true 2>&1 | grep 'is stopped'; do sleep 0.2; done")
-    assert n1.sh("cat /srv/shop/.dos/stray-*/f; ls /srv/shop") == "stray\nd\n"
+    assert n1.sh("cat /srv/shop/.dos/stray-*/f /srv/shop/.dos-stray-*-d/f; ls /srv/shop") == "stray\ndeep\n"
     assert "shop" not in str(ask("status")["findings"])
     ask("worker start shop/web")
     customers.check("n1", "n2", "n4")
