@@ -23,6 +23,8 @@ pub(super) struct Leader {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Make another voter the leader, for instance before maintenance of the current one
+    ///
+    /// For an hour the leader then does not follow the commits.
     #[command(after_help = "Example:\n  dos-cluster leader transfer n2")]
     Transfer {
         /// The new leader, such as n2 [default: the most caught-up voter]

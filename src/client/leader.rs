@@ -43,6 +43,17 @@ pub(super) struct Directory {
     failed: BTreeMap<String, Instant>,
     /// When the members were last refreshed without a failure as the reason.
     kept_up: Option<Instant>,
+    reached: Option<Reached>,
+}
+
+/// A leader that has itself answered a survey, so this client can reach it.
+#[derive(Debug)]
+struct Reached {
+    asked_at: Instant,
+    term: u64,
+    address: String,
+    /// Where other nodes have answered. One node may have several addresses.
+    followers: Vec<String>,
 }
 
 impl Directory {
@@ -53,6 +64,7 @@ impl Directory {
             leader: None,
             failed: BTreeMap::new(),
             kept_up: None,
+            reached: None,
         }
     }
 
@@ -72,7 +84,7 @@ impl Directory {
 
     /// Forgets the leader: its term means nothing in another cluster.
     pub(super) fn forget_leader(&mut self) {
-        self.leader = None;
+        (self.leader, self.reached) = (None, None);
     }
 
     /// The endpoints given.
@@ -112,6 +124,34 @@ impl Directory {
                 self.leader = Some((status.term, status.leader_address.clone()));
             }
         }
+    }
+
+    /// Notes the answers to a survey that began at `asked_at`.
+    pub(super) fn surveyed(&mut self, asked_at: Instant, nodes: &[(&str, &pb::StatusResponse)]) {
+        let term = nodes.iter().map(|(_, it)| it.term).max();
+        let leader = nodes
+            .iter()
+            .find(|(_, it)| it.state() == pb::NodeState::Leader && Some(it.term) == term);
+        self.reached = leader.map(|(address, leader)| Reached {
+            asked_at,
+            term: leader.term,
+            address: (*address).to_owned(),
+            followers: nodes
+                .iter()
+                .filter(|(_, it)| it.node_id != leader.node_id)
+                .map(|it| it.0.to_owned())
+                .collect(),
+        });
+    }
+
+    /// The term and the address of a leader that was reached `since` then, if the node at `address` has to forward to it.
+    pub(super) fn shorter_way(&self, address: &str, since: Instant) -> Option<(u64, String)> {
+        let reached = self.reached.as_ref().filter(|it| it.asked_at >= since)?;
+        reached
+            .followers
+            .iter()
+            .any(|it| it == address)
+            .then(|| (reached.term, reached.address.clone()))
     }
 
     /// Takes an answer's word for who leads; such an answer names no term.

@@ -70,7 +70,7 @@ impl Client {
         is_awaited: bool,
     ) -> Vec<StatusAnswer> {
         let endpoints = self.directory().endpoints();
-        let addresses = self.addresses();
+        let (addresses, began) = (self.addresses(), Instant::now());
         let ask = |address: String, is_known: bool| async move {
             let answer = match is_known && is_awaited {
                 true => self.ask_status(&address, limit).await,
@@ -124,10 +124,20 @@ impl Client {
         if has_moved || !is_awaited {
             seen.iter().for_each(|node| self.learn(node.status));
         }
-        answers
+        let answers: Vec<_> = answers
             .into_iter()
             .filter_map(|(is_known, answer)| is_known.then_some(answer))
-            .collect()
+            .collect();
+        self.note_roles(began, &answers);
+        answers
+    }
+
+    fn note_roles(&self, asked_at: Instant, answers: &[StatusAnswer]) {
+        let nodes = answers
+            .iter()
+            .filter_map(|(address, it)| Some((address.as_str(), it.as_ref().ok()?)));
+        let nodes: Vec<_> = nodes.filter(|(_, it)| self.choice().admits(it)).collect();
+        self.directory().surveyed(asked_at, &nodes);
     }
 
     /// Learns the members and the leader from a node, unless it is of another cluster.

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::{
     Fault, NodeConfig,
     access::Security,
-    append::{Admission, AppendQueue, OpenWriters},
+    append::{Admission, AppendQueue, OpenWriters, Origins},
     backup_images::BackupImages,
     disk::Disk,
     history::Readers,
@@ -123,13 +123,14 @@ struct Stores {
 #[derive(Debug)]
 pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
-    memory: MemoryBudget,
+    pub(super) memory: MemoryBudget,
     pub(super) addresses: NodeAddresses,
     pub(super) links: Links,
     pub(super) security: Security,
     pub(super) metrics: Metrics,
     pub(super) admission: Admission,
     pub(super) writers: OpenWriters,
+    pub(super) origins: Origins,
     pub(super) readers: Readers,
     pub(super) backups: BackupImages,
     pub(super) gate: WriteGate,
@@ -171,6 +172,7 @@ impl NodeContext {
             metrics: Metrics::default(),
             admission: Admission::new(memory.appends),
             writers: OpenWriters::default(),
+            origins: Origins::default(),
             readers: Readers::default(),
             backups: BackupImages::default(),
             gate: WriteGate::default(),

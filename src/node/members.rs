@@ -18,6 +18,8 @@ const SYNCED_MS: u64 = 10_000;
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 const SLOW_MS_MAX: u64 = 5_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// For so long the leader does not follow the commits after an operator or a hanging disk has moved it.
+pub(super) const STAY: Duration = Duration::from_hours(1);
 
 /// Carries out a change on this node, which must lead.
 ///
@@ -68,6 +70,7 @@ pub(super) async fn change_here(
         Change::TransferLeader(0) => {
             let to = fresh_successor(group).await?;
             group.transfer_leader(to).await?;
+            group.keep_leader_for(STAY);
         }
         Change::TransferLeader(node) => {
             let voter = status.voters().any(|voter| voter.0 == node);
@@ -78,12 +81,9 @@ pub(super) async fn change_here(
                 )));
             }
             if NodeId(node) != group.peers().identity().node {
-                confirm(group, |status, silent| {
-                    check_successor(status, silent, NodeId(node))
-                })
-                .await?;
-                group.transfer_leader(NodeId(node)).await?;
+                hand_to(group, NodeId(node)).await?;
             }
+            group.keep_leader_for(STAY);
         }
     }
     let status = group.status();
@@ -92,6 +92,12 @@ pub(super) async fn change_here(
         matched_index,
         last_index: status.last_log_index,
     })
+}
+
+/// Hands leadership to another voter, once that and a majority have answered.
+pub(super) async fn hand_to(group: &Group, to: NodeId) -> Result<(), ProposeError> {
+    confirm(group, |status, silent| check_successor(status, silent, to)).await?;
+    group.transfer_leader(to).await
 }
 
 async fn remove(group: &Group, status: &GroupStatus, gone: NodeId) -> Result<(), ProposeError> {
@@ -221,7 +227,7 @@ pub(super) fn answers(member: &MemberProgress) -> bool {
 
 /// Whether a learner is close enough to the end of the log to vote. A vote that lags a little costs nothing as long as the other
 /// voters have a majority.
-fn caught_up(matched: u64, last: u64) -> bool {
+pub(super) fn caught_up(matched: u64, last: u64) -> bool {
     matched + 1_000 >= last
 }
 

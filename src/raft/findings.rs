@@ -68,6 +68,36 @@ impl Group {
         self.pings.of(node).has_answered(within)
     }
 
+    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
+        self.pings.of(node).round_trip
+    }
+
+    /// Keeps every leader from following the commits for so long.
+    pub(crate) fn keep_leader_for(&self, stay: Duration) {
+        let mut until = self.pings.leader_stays_until();
+        *until = time::deadline(stay).max(*until);
+    }
+
+    /// Why the leader must not follow the commits now.
+    pub(crate) fn why_leader_stays(&self) -> Option<String> {
+        let mut until = *self.pings.leader_stays_until();
+        for node in self.status().voters() {
+            let known = self.pings.of(node);
+            match known.leader_stays_until {
+                Some(wanted) => until = until.max(wanted),
+                None if known.answered_at.is_some() => {
+                    return Some(format!("until {node} is upgraded"));
+                }
+                None => {}
+            }
+        }
+        let minutes = until
+            .duration_since(time::Instant::now())
+            .as_secs()
+            .div_ceil(60);
+        (minutes > 0).then(|| format!("for {minutes} min more after its last move"))
+    }
+
     /// Which disks and links are slow, and the settings for that.
     pub(crate) fn slowness(&self) -> Option<String> {
         let slow = self.pings.slowness().join("; ");

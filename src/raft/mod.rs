@@ -37,6 +37,7 @@ mod peers;
 mod pings;
 mod promises;
 mod receive_snapshot;
+mod recent;
 mod replicate;
 mod retention;
 mod send_snapshot;

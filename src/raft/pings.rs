@@ -52,6 +52,8 @@ pub(super) struct Pinged {
     pub(super) sync: Duration,
     /// Whether it says that it leads.
     pub(super) leads: bool,
+    /// Until when it wants the leader to stay; `None` if it is of a release that cannot tell.
+    pub(super) leader_stays_until: Option<Instant>,
     /// The end of its log.
     pub(super) last: Option<LogId>,
     /// Its last applied entry.
@@ -90,6 +92,7 @@ struct Shared {
     is_matched: watch::Sender<bool>,
     others: Mutex<BTreeMap<NodeId, Pinged>>,
     clocks: Mutex<Clocks>,
+    leader_stays_until: Mutex<Instant>,
     /// That of the last replication to each member.
     traffic: Mutex<BTreeMap<NodeId, Traffic>>,
 }
@@ -108,6 +111,7 @@ impl Pings {
             first_history: OnceLock::new(),
             is_matched: watch::Sender::new(first_end == 0),
             others: Mutex::default(),
+            leader_stays_until: Mutex::new(Instant::now()),
             traffic: Mutex::default(),
             clocks: Mutex::new(Clocks::new(time::unix_millis())),
             peers,
@@ -128,6 +132,11 @@ impl Pings {
 
     pub(super) fn clocks(&self) -> MutexGuard<'_, Clocks> {
         self.0.clocks.lock()
+    }
+
+    /// Until when this node wants the leader to stay.
+    pub(super) fn leader_stays_until(&self) -> MutexGuard<'_, Instant> {
+        self.0.leader_stays_until.lock()
     }
 
     fn me(&self) -> NodeId {
@@ -197,6 +206,9 @@ impl Pings {
                 .map(|id| log_id_to_pb(&log_id_from_wal(id))),
             fork_index: self.of(to).fork_found,
             unix_ms: time::unix_millis(),
+            leader_stays_ms: Some(millis(
+                self.leader_stays_until().duration_since(Instant::now()),
+            )),
             sync_ms: millis(self.0.wal.sync_time()),
         }
     }
@@ -219,6 +231,11 @@ impl Pings {
             known.fork_found = earlier.or(found);
             known.leads = ping.leads;
             known.last = last;
+            // A member that was restarted has forgotten its wish, which still holds.
+            let told = ping
+                .leader_stays_ms
+                .map(|it| time::deadline(Duration::from_millis(it)));
+            known.leader_stays_until = told.and(told.max(known.leader_stays_until));
             known.fork_told = ping.fork_index;
             known.applied = theirs.last();
             known.sync = Duration::from_millis(ping.sync_ms).min(time::LONGEST_WAIT);

@@ -25,6 +25,7 @@ use super::{
     build_snapshot::{Current, SnapshotBuilder},
     history::{self, History},
     outlines::Outlines,
+    recent::Recent,
     snapshot::{SnapshotDir, SnapshotHandle},
     state_check::StateCheck,
     transfers::{Image, Transfers},
@@ -60,6 +61,7 @@ pub struct StateView {
     installs: Arc<AtomicU64>,
     check: StateCheck,
     outlines: Outlines,
+    recent: Recent,
     worker_changes: WorkerChanges,
 }
 
@@ -94,6 +96,10 @@ impl StateView {
     #[must_use]
     pub fn outlines(&self) -> &Outlines {
         &self.outlines
+    }
+
+    pub(crate) fn recent(&self) -> &Recent {
+        &self.recent
     }
 
     pub(crate) fn worker_changes(&self) -> &WorkerChanges {
@@ -162,6 +168,7 @@ pub struct StateMachine {
     wal: Wal,
     check: StateCheck,
     outlines: Outlines,
+    recent: Recent,
     worker_changes: WorkerChanges,
 }
 
@@ -209,6 +216,7 @@ impl StateMachine {
             check,
             history: watched_history,
             outlines: Outlines::default(),
+            recent: Recent::default(),
             worker_changes: WorkerChanges::default(),
         };
         let installs = view.installs.clone();
@@ -229,6 +237,7 @@ impl StateMachine {
                 wal: wal.clone(),
                 check: view.check.clone(),
                 outlines: view.outlines.clone(),
+                recent: view.recent.clone(),
                 worker_changes: view.worker_changes.clone(),
             },
             view,
@@ -306,6 +315,7 @@ impl StateMachine {
                 self.members.send_replace(members_of(&state));
             }
             self.outlines.follow(&state, &changes);
+            self.recent.follow(&state, &changes);
             // Set while the records are locked, so that a reader sees records and index that belong together.
             self.applied_index
                 .send_replace(index_of(self.applied.log_id.as_ref()));
@@ -463,6 +473,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut state = self.state.write();
             *state = loaded;
             self.outlines.clear();
+            self.recent.keep(0);
             self.members.send_replace(members_of(&state));
             self.applied_index
                 .send_replace(index_of(self.applied.log_id.as_ref()));

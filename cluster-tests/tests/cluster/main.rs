@@ -43,6 +43,7 @@ mod mirror;
 mod monitoring;
 mod operator;
 mod pages;
+mod placement;
 mod recover;
 mod rehearsal;
 mod restore;

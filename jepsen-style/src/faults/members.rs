@@ -48,7 +48,11 @@ pub(super) fn find(site: &Site, at: usize) -> Result<Option<NodeId>> {
 }
 
 /// Repeats a change until it is made.
-fn insist(what: &str, site: &Site, mut change: impl FnMut(usize) -> Result<bool>) -> Result<()> {
+pub(super) fn insist(
+    what: &str,
+    site: &Site,
+    mut change: impl FnMut(usize) -> Result<bool>,
+) -> Result<()> {
     let mut last = None;
     let mut first = 0;
     let changed = await_some(what, CHANGED_WITHIN, || {

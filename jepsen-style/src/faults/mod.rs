@@ -7,6 +7,7 @@ mod disk_fails;
 mod disk_full;
 mod disk_hangs;
 mod kill;
+mod leader_moves;
 mod long_round_trips;
 mod lossy_link;
 mod member_removed;
@@ -113,6 +114,7 @@ pub const KINDS: &[Kind] = &[
     kind("restart-one", On::One, Hosts, restart::make),
     kind("restart-leader", On::Leader, Hosts, restart::make),
     kind("restart-all", On::All, Hosts, restart::make),
+    kind("leader-moves", On::Leader, Everything, leader_moves::make),
     kind("partition-leader", On::Leader, Network, |plan| {
         dropping(isolated(plan))
     }),

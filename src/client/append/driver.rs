@@ -39,6 +39,8 @@ const REFUSALS_MAX: u32 = 3;
 /// How long a stream with nothing left to send waits until its end is recorded; if necessary it opens another session for that.
 /// Whoever looks then finds the journal free at once, and not only when the cluster expires the writer.
 const END_WITHIN: Duration = Duration::from_secs(4);
+/// How soon a stream tries the same leader again. Behind a load balancer, the attempt may end at a follower each time.
+const FOLLOW_AGAIN_AFTER: Duration = Duration::from_mins(1);
 
 /// The driver of one append stream.
 #[derive(Debug)]
@@ -70,6 +72,8 @@ enum End {
     Closed,
     /// Lost: to be opened again.
     Lost(String, Failure),
+    /// Given up, to be opened again at the leader.
+    Left,
     /// Failed for good.
     Failed(ClientError),
 }
@@ -85,6 +89,8 @@ struct Stream {
     closing: bool,
     /// How long to wait for the end to be recorded; set once nothing is left to send.
     end_by: Option<Instant>,
+    /// The term of the last leader for which it has left a session.
+    followed: Option<u64>,
 }
 
 impl Stream {
@@ -131,6 +137,7 @@ impl Driver {
             match end {
                 End::Closed => return Ok(()),
                 End::Failed(error) => return Err(error),
+                End::Left => {}
                 End::Lost(address, failure) => {
                     self.lost(stream, &address, &failure).await?;
                     if stream.window.durable() > durable {
@@ -288,6 +295,7 @@ impl Driver {
             refusals: 0,
             closing: false,
             end_by: None,
+            followed: None,
         });
         stream.held = session.token;
     }
@@ -327,8 +335,8 @@ impl Driver {
         let mut keep_up = pin!(time::sleep(KEEP_UP_EVERY));
         let stall = (STALL * 2u32.saturating_pow(stream.stalls.min(6))).min(STALL_MAX);
         loop {
-            if let Err(refusal) = self.client.choice().check(&session.address) {
-                return End::Lost(session.address, Failure::of(&refusal));
+            if let Some(end) = self.reason_to_leave(stream, &session) {
+                return end;
             }
             if stream.closing && !stream.window.has_unsent() {
                 session.sender = None; // half-close: the node commits what it has and ends the stream
@@ -394,6 +402,28 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Ends a session whose node is of the wrong cluster, or forwards to a leader that this client can reach.
+    fn reason_to_leave(&self, stream: &mut Stream, session: &Session) -> Option<End> {
+        if let Err(refusal) = self.client.choice().check(&session.address) {
+            return Some(End::Lost(session.address.clone(), Failure::of(&refusal)));
+        }
+        let (term, leader) = self
+            .client
+            .directory()
+            .shorter_way(&session.address, session.opened_at)?;
+        // An idle stream moves with its next bytes, so that an election is not followed by an open of every journal.
+        let is_writing = stream.window.has_unsent() && !stream.closing;
+        if !is_writing
+            || stream.followed == Some(term) && session.opened_at.elapsed() < FOLLOW_AGAIN_AFTER
+        {
+            return None;
+        }
+        tracing::debug!(journal = %self.journal, %leader, "append stream follows the leader");
+        self.client.directory().hint_leader(&leader);
+        stream.followed = Some(term);
+        Some(End::Left)
     }
 
     /// Whether bytes that the node has not answered since `heard` are to be waited for.

@@ -30,6 +30,7 @@ const MOVED_BYTES_MIN: u64 = 16 << 10;
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) address: String,
+    pub(super) opened_at: Instant,
     pub(super) token: FencingToken,
     pub(super) tail: Offset,
     /// Any member that has applied this log index serves everything before `tail`.
@@ -75,6 +76,9 @@ impl Session {
             let mut request = tonic::Request::new(ReceiverStream::new(receiver));
             let until = Some(makes_room_until).filter(|until| until.0 > 0);
             metadata::put(request.metadata_mut(), metadata::MAKES_ROOM, until);
+            request
+                .metadata_mut()
+                .insert(metadata::FOLLOWS_LEADER, 1.into());
             let answers = stub.append(request).await;
             let mut answers = answers.map_err(|s| Failure::of(&s))?.into_inner();
             let first = answers.next().await.transpose();
@@ -88,6 +92,7 @@ impl Session {
         };
         Ok(Self {
             address: address.to_owned(),
+            opened_at: Instant::now(),
             token: wire::token_from_pb(opened.token)
                 .map_err(|e| Failure::bad_answer(e.to_string()))?,
             tail: Offset(opened.tail),

@@ -8,6 +8,8 @@ use crate::domain::Offset;
 pub(crate) const BEGINNING: &str = "dos-beginning";
 /// Up to here the appends of a stream lead to the removal of files, so a full cluster takes them.
 pub(crate) const MAKES_ROOM: &str = "dos-makes-room";
+/// The client opens this stream anew at each later leader, so the leader may move to its host.
+pub(crate) const FOLLOWS_LEADER: &str = "dos-follows-leader";
 
 pub(crate) fn put(call: &mut MetadataMap, key: &'static str, offset: Option<Offset>) {
     if let Some(offset) = offset {

@@ -253,16 +253,24 @@ pub type Gathered = CoalescedIo;
 
 /// The addresses of a name that stands for several machines; none for any other `authority`.
 pub(crate) async fn machines_of(authority: &str) -> Vec<SocketAddr> {
+    let found = addresses_of(authority, Duration::MAX).await;
+    // One machine may have an address of each family.
+    let v4 = found.iter().filter(|address| address.is_ipv4()).count();
+    if v4.max(found.len() - v4) > 1 {
+        found
+    } else {
+        Vec::new()
+    }
+}
+
+/// The addresses of `host:port`, as far as they are known after `within`.
+pub(crate) async fn addresses_of(authority: &str, within: Duration) -> Vec<SocketAddr> {
     #[cfg(not(sim))]
-    if let Ok(found) = dns::resolve(authority, Duration::MAX).await {
-        // One machine may have an address of each family.
-        let v4 = found.iter().filter(|address| address.is_ipv4()).count();
-        if v4.max(found.len() - v4) > 1 {
-            return found;
-        }
+    if let Ok(found) = dns::resolve(authority, within).await {
+        return found;
     }
     #[cfg(sim)]
-    let _ = authority;
+    let _ = (authority, within);
     Vec::new()
 }
 

@@ -11,6 +11,7 @@
 mod admission;
 mod batcher;
 mod forwarder;
+mod origins;
 mod pacer;
 mod room;
 mod stream;
@@ -18,6 +19,7 @@ mod writers;
 
 pub(super) use admission::Admission;
 pub(super) use batcher::AppendQueue;
+pub(super) use origins::{Origin, Origins};
 pub(super) use room::{Room, is_needed_to_fold, outruns_its_fold};
 pub(super) use stream::serve;
 pub(super) use writers::OpenWriters;

@@ -10,6 +10,7 @@ use tonic::{Status, Streaming};
 use super::{
     admission::{Permit, StreamAdmission},
     batcher::{AppendQueue, Pending, Settled, Written},
+    origins::Origin,
     room::Room,
     writers::OpenWriter,
 };
@@ -57,7 +58,7 @@ pub(in crate::node) async fn serve(
     (opened, log_index, writer): (OpenedJournal, u64, OpenWriter),
     mut room: Room,
     queue: AppendQueue,
-    admission: StreamAdmission,
+    (admission, origin): (StreamAdmission, Origin),
     mut input: Streaming<pb::AppendRequest>,
     output: &mpsc::Sender<Result<pb::AppendResponse, Status>>,
     mut stopping: watch::Receiver<bool>,
@@ -87,6 +88,7 @@ pub(in crate::node) async fn serve(
                 Ok(())
             }
             Some((append, permit)) = admitting.next(), if refused.is_none() => {
+                origin.count(1);
                 stream.under_way += 1;
                 stream.admitted = stream.next;
                 queue.send(Pending { append, received_at: stream.received_at, _permit: permit, settled: stream.settled.clone(), written: stream.written.clone() }).await;

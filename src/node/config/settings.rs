@@ -105,6 +105,9 @@ settings! {
     /// How long a follower hears nothing from the leader, and up to a fifth longer, before it stands for election
     ELECTION_TIMEOUT = "election_timeout" "DURATION" => election_timeout: Duration = "900ms",
         "at least twice the heartbeat and at most 60s, such as 1s", |text| value::duration(text, 20 * MS..=60 * SECOND);
+    /// `commits`: the server on whose host most commits are made becomes the leader, if that saves them time; `off`: the leader stays
+    LEADER_FOLLOWS = "leader_follows" "WHAT" => leader_follows_commits: bool = "commits",
+        "commits or off, such as off", |text| is_second(text, ["off", "commits"]);
     /// How much log is written between two snapshots, at most
     SNAPSHOT_LOG_BYTES = "snapshot_log_bytes" "BYTES" => snapshot_log_bytes: u64 = "256MiB",
         "4MiB to 1TiB, not less than segment_bytes, such as 256MiB", |text| value::bytes(text, 4 * MIB..=TIB);
@@ -143,7 +146,7 @@ settings! {
         "250ms to 1h, such as 1m", |text| value::duration(text, 250 * MS..=3600 * SECOND);
     /// Credentials for the archive's bucket: `keys` in the environment, or without them the role of this `instance` or pod
     ARCHIVE_CREDENTIALS = "archive_credentials" "KIND" => archive_uses_instance: bool = "keys",
-        "keys or instance, such as keys", is_instance;
+        "keys or instance, such as keys", |text| is_second(text, ["keys", "instance"]);
     /// Age from which the newest backup is reported as old; `off`: never
     BACKUP_OLD_AFTER = "backup_old_after" "DURATION" => backup_old_after: Option<Duration> = "26h",
         "off, or 1s to 365d, such as 8d", off_or_every;
@@ -161,11 +164,10 @@ settings! {
         "a job's name, such as wallaroo", |text| JobName::new(text).map_err(|error| error.to_string());
 }
 
-fn is_instance(text: &str) -> Result<bool, String> {
+fn is_second(text: &str, [first, second]: [&str; 2]) -> Result<bool, String> {
     match text.trim() {
-        "keys" => Ok(false),
-        "instance" => Ok(true),
-        _ => Err("it is neither keys nor instance".into()),
+        word if word == first || word == second => Ok(word == second),
+        _ => Err(format!("it is neither {first} nor {second}")),
     }
 }
 

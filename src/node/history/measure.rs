@@ -1,12 +1,14 @@
 //! Follows the journals of the workers of `run` while this member leads: records the size of their files, and begins their folds.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem};
 
 use super::{Keeper, ROUND_EVERY, source::Stop, trim::is_about_readers};
 use crate::{
     codec::ops::fold::{Bounds, Tally},
-    domain::{BeginFold, Command, Journal, JournalId, JournalRef, Offset, history::Due},
-    env::time::{Duration, Instant},
+    domain::{
+        BeginFold, Command, Journal, JournalId, JournalRef, Offset, OffsetRange, history::Due,
+    },
+    env::time::{self, Duration, Instant},
     pb::{FilesSize, tend_history::Step},
 };
 
@@ -48,11 +50,17 @@ struct Found {
 
 pub(super) async fn run(keeper: Keeper) {
     let (mut all, mut pause) = (BTreeMap::<JournalId, Followed>::new(), ROUND_EVERY);
-    while keeper.rest(pause).await {
+    let recent = keeper.view().recent();
+    while time::timeout(pause, recent.fills()).await.is_ok()
+        || keeper.context.is_still_active(&keeper.active)
+    {
         pause = ROUND_EVERY;
         if !keeper.leads() {
+            recent.keep(0);
             continue;
         }
+        // The log's cache has the same entries.
+        recent.keep(keeper.context.memory.log as u64);
         let found = keeper.find(|state, journal, history| {
             Some(Found {
                 name: state
@@ -142,16 +150,31 @@ impl Followed {
         };
         let tally = self.tally.take().filter(goes_on);
         let mut tally = tally.unwrap_or_else(|| Tally::new(journal));
-        keeper.view().stored().await?;
-        let (to, until) = (journal.tail, Instant::now() + TURN);
+        let (to, until, mut is_stored) = (journal.tail, Instant::now() + TURN, false);
         while tally.at() < to && Instant::now() < until {
+            let mut recent = match tally.at() {
+                from if from < own_from => Vec::new(),
+                from => keeper
+                    .view()
+                    .recent()
+                    .take(journal.id, OffsetRange { from, to }),
+            };
+            let needs_disk = recent.is_empty();
+            if needs_disk && !mem::replace(&mut is_stored, true) {
+                keeper.view().stored().await?;
+            }
             let began = Instant::now();
             let stepped;
             (tally, stepped) = keeper
-                .read(journal, tally, move |it, read| it.step(to, read))
+                .read(journal, tally, move |it, read| match needs_disk {
+                    true => it.step(to, read),
+                    false => it.step(to, &mut |_| Ok(mem::take(&mut recent))),
+                })
                 .await;
             stepped?;
-            keeper.yield_to_commits(journal, began, || 1).await;
+            if needs_disk {
+                keeper.yield_to_commits(journal, began, || 1).await;
+            }
             self.read_at = Instant::now();
         }
         self.peak_bytes = self.peak_bytes.max(tally.take_peak_bytes());

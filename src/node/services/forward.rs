@@ -20,6 +20,7 @@ use crate::{
     domain::{Command, Outcome},
     env::task,
     node::{
+        append::Origin,
         context::{ActiveNode, NodeContext},
         members::change_here,
         router::propose_response,
@@ -87,7 +88,12 @@ impl pb::forward_server::Forward for Forward {
     ) -> Result<Response<Self::AppendStream>, Status> {
         let active = self.context.active()?;
         let (output, answers) = mpsc::channel(IN_FLIGHT_MAX);
-        task::spawn(serve_appends(active, request.into_inner(), output));
+        task::spawn(serve_appends(
+            active,
+            self.context.origins.of(None),
+            request.into_inner(),
+            output,
+        ));
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
@@ -140,6 +146,7 @@ impl pb::forward_server::Forward for Forward {
 /// Proposes the batches in the order they arrive, and answers in that order. The first failure ends the stream.
 async fn serve_appends(
     active: Arc<ActiveNode>,
+    origin: Origin,
     mut requests: Streaming<pb::ForwardAppendRequest>,
     output: mpsc::Sender<Result<pb::ForwardAppendResponse, Status>>,
 ) {
@@ -150,7 +157,7 @@ async fn serve_appends(
             biased;
             Some((sequence, decision)) = decisions.next() => decided(sequence, decision),
             request = requests.message(), if !ended && decisions.len() < IN_FLIGHT_MAX => match request {
-                Ok(Some(request)) => match submit(&active, request).await {
+                Ok(Some(request)) => match submit(&active, &origin, request).await {
                     Ok((sequence, decision)) => {
                         decisions.push_back(decision);
                         Ok(pb::ForwardAppendResponse { received: sequence, ..Default::default() })
@@ -172,6 +179,7 @@ async fn serve_appends(
 
 async fn submit(
     active: &ActiveNode,
+    origin: &Origin,
     request: pb::ForwardAppendRequest,
 ) -> Result<(u64, Decision), Status> {
     active
@@ -183,6 +191,7 @@ async fn submit(
     let batch = request
         .batch
         .ok_or_else(|| NodeError::from(CodecError::field("batch", "it is missing")))?;
+    origin.count(batch.appends.len());
     let decision = active
         .router
         .group()

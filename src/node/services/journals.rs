@@ -24,7 +24,7 @@ use crate::{
         Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OpenJournal, OpenedJournal,
         Outcome, State, Writer,
     },
-    env::{task, time::Instant},
+    env::{task, time::Instant, tls::Peer},
     node::{
         append,
         context::{ActiveNode, NodeContext},
@@ -66,6 +66,9 @@ impl pb::journals_server::Journals for Journals {
         let until = Instant::now() + self.context.config.request_timeout;
         let makes_room = metadata::get(request.metadata(), metadata::MAKES_ROOM);
         let makes_room = makes_room.map_err(NodeError::from)?;
+        let peer = request.extensions().get::<Arc<Peer>>();
+        let peer = peer.filter(|_| request.metadata().contains_key(metadata::FOLLOWS_LEADER));
+        let host = peer.and_then(|it| Some(it.address?.ip()));
         let mut input = request.into_inner();
         let active = self.context.active()?;
         let first = input.message().await?.and_then(|message| message.request);
@@ -93,7 +96,7 @@ impl pb::journals_server::Journals for Journals {
                 (opened, log_index, writer),
                 room,
                 active.queue.clone(),
-                admission,
+                (admission, context.origins.of(host)),
                 input,
                 &output,
                 stopping,

@@ -40,6 +40,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 continue;
             };
             tracing::warn!(?stalled_for, %to, "the disk under the log hangs, or is far slower than another member's; handing leadership over");
+            group.keep_leader_for(members::STAY);
             if group.transfer_leader(to).await.is_err() {
                 return;
             }

@@ -7,6 +7,7 @@ mod disk_stall;
 mod journal_repair;
 mod membership_log;
 mod outlines;
+pub(super) mod placement;
 mod quorum_loss;
 mod refilled;
 mod retention;
@@ -24,6 +25,7 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     membership_log::start(active.router.group());
     writer_expiry::start(context.clone(), active.clone());
     disk_stall::start(context.clone(), active.clone());
+    placement::start(context.clone(), active.clone());
     disk_space::start(context.clone(), active.clone());
     cluster_version::start(context.clone(), active.clone());
     state_check::start(context.clone(), active.clone());

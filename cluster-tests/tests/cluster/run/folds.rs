@@ -197,3 +197,23 @@ async fn a_history_that_cannot_be_folded_is_a_finding_and_a_metric_until_it_is_r
     assert_eq!(a.sh("$RUN -- cat /srv/shop/f").await, "kept\n");
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn the_leader_measures_the_files_without_reading_them_back() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let _run = a.hold("", &noise("big", 48, 1), "").await;
+    shows(&cluster, "their size", |it| {
+        it["history"]["files_bytes"].as_u64() >= Some(48 << 20)
+    })
+    .await;
+    let read = a
+        .sh(&format!(
+            "sed -n 's/rchar: //p' /proc/{}/io",
+            cluster.nodes[0].pid()
+        ))
+        .await;
+    assert!(read.trim().parse::<u64>().unwrap() < 2 << 20, "{read}");
+    cluster.finish().await;
+}

@@ -1,0 +1,165 @@
+//! The bytes that were just applied to the journals of `run`. The leader measures the files by them, and need not read its disk.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use crate::{
+    domain::{Change, JournalId, Offset, OffsetRange, State},
+    env::sync::Mutex,
+};
+
+/// What a chunk costs beside its bytes.
+const CHUNK_BYTES: u64 = 512;
+
+/// Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Recent(Arc<(Mutex<Kept>, Notify)>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    /// By their journal and their end.
+    chunks: BTreeMap<(JournalId, u64), Bytes>,
+    /// Their keys, oldest first, each with `applied` before it.
+    order: VecDeque<((JournalId, u64), u64)>,
+    /// The bytes of all journals count, because a chunk keeps its whole log entry in memory.
+    applied: u64,
+    /// `applied` at the beginning of the round.
+    looked: u64,
+    bytes_max: u64,
+}
+
+impl Recent {
+    /// Begins a round of the reader. From now on a chunk is kept until so many further bytes are applied.
+    pub(crate) fn keep(&self, bytes_max: u64) {
+        let kept = &mut *self.0.0.lock();
+        (kept.bytes_max, kept.looked) = (bytes_max, kept.applied);
+        kept.trim();
+    }
+
+    /// Waits until the next round is due, so that no chunk is dropped unread.
+    pub(crate) async fn fills(&self) {
+        self.0.1.notified().await;
+    }
+
+    /// Follows what applied commands have changed; `state` is locked.
+    pub(super) fn follow(&self, state: &State, changes: &[Change]) {
+        let kept = &mut *self.0.0.lock();
+        if kept.bytes_max == 0 {
+            return;
+        }
+        for change in changes {
+            match change {
+                Change::Chunk { journal, at, data } => {
+                    if state
+                        .journal_by_id(*journal)
+                        .is_some_and(|it| state.is_volume(it))
+                    {
+                        kept.insert(*journal, *at, data);
+                        if kept.applied - kept.looked > kept.bytes_max / 8 {
+                            self.0.1.notify_one();
+                        }
+                    }
+                    kept.applied += data.len() as u64 + CHUNK_BYTES;
+                }
+                Change::Cut { journal, .. } => kept.forget(*journal, u64::MAX),
+                _ => {}
+            }
+        }
+        kept.trim();
+    }
+
+    /// Takes out the first bytes of a range, as far as they are kept.
+    pub(crate) fn take(&self, journal: JournalId, range: OffsetRange) -> Vec<Bytes> {
+        let (kept, mut at, mut taken) = (&mut *self.0.0.lock(), range.from.0, Vec::new());
+        for (&(_, end), data) in kept.chunks.range((journal, at + 1)..=(journal, u64::MAX)) {
+            let known = usize::try_from(end - at)
+                .ok()
+                .and_then(|new| data.len().checked_sub(new));
+            let Some(known) = known.filter(|_| end <= range.to.0) else {
+                break;
+            };
+            taken.push(data.slice(known..));
+            at = end;
+        }
+        kept.forget(journal, at);
+        taken
+    }
+}
+
+impl Kept {
+    fn insert(&mut self, journal: JournalId, at: Offset, data: &Bytes) {
+        let key = (journal, at.0 + data.len() as u64);
+        self.chunks.insert(key, data.clone());
+        self.order.push_back((key, self.applied));
+    }
+
+    fn forget(&mut self, journal: JournalId, to: u64) {
+        self.chunks
+            .extract_if((journal, 0)..=(journal, to), |_, _| true)
+            .for_each(drop);
+    }
+
+    fn trim(&mut self) {
+        while let Some((key, at)) = self.order.front()
+            && (self.applied - at >= self.bytes_max || !self.chunks.contains_key(key))
+        {
+            self.chunks.remove(key);
+            self.order.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOURNAL: JournalId = JournalId(1);
+
+    fn filled() -> Recent {
+        let recent = Recent::default();
+        recent.keep(1000);
+        for (at, data) in [(2, "cde"), (5, "fg"), (7, "h"), (9, "j")] {
+            recent.0.0.lock().insert(JOURNAL, Offset(at), &data.into());
+        }
+        recent
+    }
+
+    fn take(recent: &Recent, from: u64, to: u64) -> Vec<u8> {
+        let (from, to) = (Offset(from), Offset(to));
+        recent.take(JOURNAL, OffsetRange { from, to }).concat()
+    }
+
+    #[test]
+    fn bytes_are_taken_once_and_never_across_a_hole() {
+        let recent = filled();
+        assert_eq!(take(&recent, 1, 10), b"");
+        assert_eq!(take(&recent, 3, 7), b"defg");
+        assert_eq!(take(&recent, 3, 7), b"");
+        assert_eq!(take(&recent, 7, 10), b"h");
+    }
+
+    #[test]
+    fn a_cut_drops_them_and_so_do_the_bytes_of_other_journals() {
+        let (at, data) = (Offset(6), vec![0; 1000].into());
+        for change in [
+            Change::Cut {
+                journal: JOURNAL,
+                at,
+            },
+            Change::Chunk {
+                journal: JournalId(2),
+                at,
+                data,
+            },
+        ] {
+            let recent = filled();
+            recent.follow(&State::default(), &[change]);
+            assert_eq!(take(&recent, 2, 10), b"");
+        }
+    }
+}
