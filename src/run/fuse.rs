@@ -4,7 +4,7 @@
 //! cache expires. Locks stay in the kernel. It also turns `O_SYNC` into an `fsync`, and the default answer ENOSYS into the usual errno.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     io,
     os::unix::ffi::OsStrExt,
     path::Path,
@@ -50,6 +50,8 @@ const SEEK_DATA: i32 = 3;
 pub(super) struct Requests {
     pub(super) live: Arc<LiveVolume>,
     pub(super) sync_writes: Vec<Pattern>,
+    /// Then a sync is neither noted nor awaited, so no change of names counts as a commit either.
+    pub(super) syncs_at_gate: bool,
     pub(super) is_unmounted: Arc<AtomicBool>,
     pub(super) rhythm: Mutex<Rhythm>,
 }
@@ -137,18 +139,26 @@ impl Requests {
             if is_durable {
                 return reply.ok();
             }
-            // After an error the kernel takes the change for not made.
-            live.runtime.clone().spawn_blocking(move || {
-                reply.error(Errno::EIO);
-                for (parent, name) in names {
-                    live.intake
-                        .kernel
-                        .get()
-                        .inspect(|kernel| kernel.forget_name(parent, &name));
-                }
-            });
+            fail_commit(live, names, || reply.error(Errno::EIO));
         });
     }
+}
+
+/// Fails a change of names that was made. The kernel takes it for not made, and so must look them up anew.
+fn fail_commit(
+    live: Arc<LiveVolume>,
+    names: Vec<(INodeNo, OsString)>,
+    fail: impl FnOnce() + Send + 'static,
+) {
+    live.runtime.clone().spawn_blocking(move || {
+        fail();
+        for (parent, name) in names {
+            live.intake
+                .kernel
+                .get()
+                .inspect(|kernel| kernel.forget_name(parent, &name));
+        }
+    });
 }
 
 impl Filesystem for Requests {
@@ -164,11 +174,16 @@ impl Filesystem for Requests {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = self.live.with(|volume| {
-            volume
-                .lookup(number(parent), name)
-                .and_then(|found| volume.hold(found))
-        });
+        let found = self
+            .live
+            .with(|volume| match volume.lookup(number(parent), name) {
+                // Unlike the error, inode 0 lets the kernel remember that the name is missing.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Stat {
+                    number: 0,
+                    ..volume.stat(number(parent))?
+                }),
+                found => volume.hold(found?),
+            });
         answer!(reply, found, stat => entry(reply, &stat));
     }
 
@@ -325,7 +340,11 @@ impl Filesystem for Requests {
         };
         // After an error, the file keeps its space until the next start even if it is removed: the kernel has not counted this lookup.
         answer!(reply, self.live.change(link), ((stat, commit), room) => {
-            let answer = move |is_durable| if is_durable || commit.is_none() { entry(reply, &stat) } else { reply.error(Errno::EIO) };
+            let (live, names) = (self.live.clone(), vec![(parent, name.to_owned())]);
+            let answer = move |is_durable| match is_durable || commit.is_none() {
+                true => entry(reply, &stat),
+                false => fail_commit(live, names, || reply.error(Errno::EIO)),
+            };
             self.live.when_durable(commit.unwrap_or(room), request.pid(), answer);
         });
     }
@@ -478,15 +497,20 @@ impl Filesystem for Requests {
             if let Some(failure) = volume.journal().failure() {
                 return Err(io::Error::other(failure));
             }
+            if self.syncs_at_gate {
+                note_times(volume, inode, only_data);
+                return Ok(None);
+            }
             self.rhythm.lock().synced(number(inode), only_data);
             let end = send(volume, inode, only_data);
             volume.commits.note_sync(number(inode), request.pid());
-            Ok(end)
+            Ok(Some(end))
         });
         if planted::has(Bug::FsyncReturnsEarly) {
             return reply.ok();
         }
         answer!(reply, sent, end => {
+            let Some(end) = end else { return reply.ok() };
             let answer = |is_durable| if is_durable { reply.ok() } else { reply.error(Errno::EIO) };
             self.live.when_durable(end, request.pid(), answer);
         });
@@ -576,11 +600,15 @@ impl Filesystem for Requests {
 
 /// Starts to send what an `fsync` of a file must wait for; returns its end.
 fn send(volume: &mut Volume, inode: INodeNo, only_data: bool) -> Offset {
+    note_times(volume, inode, only_data);
+    volume.journal().send()
+}
+
+fn note_times(volume: &mut Volume, inode: INodeNo, only_data: bool) {
     if !only_data {
         // On a full disk the times come later: the data matters more.
         volume.write_times(number(inode)).ok();
     }
-    volume.journal().send()
 }
 
 fn create(

@@ -92,6 +92,8 @@ pub(crate) struct Run {
     /// Zero: the program is killed when its lease runs out.
     pub(crate) freeze_for: Duration,
     pub(crate) sync_timeout: Option<Duration>,
+    /// Whether only the gate waits for the cluster, and no `fsync`.
+    pub(crate) syncs_at_gate: bool,
     pub(crate) sync_writes: Vec<glob::Pattern>,
     /// It may change at any time.
     pub(crate) max_size: Option<Arc<AtomicU64>>,

@@ -1,5 +1,6 @@
 """Programs that commit in the working directory. The first argument names one."""
 
+import mmap
 import os
 import signal
 import socketserver
@@ -48,6 +49,27 @@ def names() -> None:
             getattr(os, verb)(*paths)
         except OSError as error:
             print(change, error.errno, end=", ")
+
+
+def selects() -> None:
+    """Repeats a query after the end of its input."""
+    db = sqlite3.connect("db", isolation_level=None)
+    db.executescript("CREATE TABLE t(v); INSERT INTO t VALUES ('found')")
+    for _ in range(2):
+        db.execute("SELECT * FROM t").fetchall()
+    print("asked", flush=True)
+    sys.stdin.read()
+    print(db.execute("SELECT * FROM t").fetchall(), flush=True)
+
+
+def evicted() -> None:
+    """Overwrites 8 KiB by one call, from shared memory whose end is not mapped in, as after memory pressure."""
+    memory = mmap.mmap(-1, 3 * 4096)
+    memory.write(b"n" * len(memory))
+    memory.madvise(mmap.MADV_DONTNEED, 2 * 4096, 4096)
+    file = os.open("page", os.O_WRONLY)
+    assert os.pwrite(file, memoryview(memory)[2048:][:8192], 0) == 8192
+    os.fdatasync(file)
 
 
 def page(port: str) -> None:

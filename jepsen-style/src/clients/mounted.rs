@@ -1,7 +1,8 @@
 //! A program under `dos-cluster run`, which is killed, mostly loses its directory too, and is often rewound.
 //!
 //! The program prints the files that it finds, and then its changes as a worker with files does. An `fsync` that returns is the
-//! acknowledgement. In every other life it never syncs, and what arrives through the gate of a published port is the acknowledgement.
+//! acknowledgement. In every other life it is what arrives through the gate of a published port: then the program never syncs, or runs with
+//! `--fsync at-gate`.
 
 use std::{
     fs::{self, File},
@@ -113,13 +114,19 @@ pub(super) fn place() -> PathBuf {
 /// Returns whether the program has started.
 async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Result<bool> {
     let ports = dice.percent(50).then(free_ports).transpose()?;
+    let seed = dice.number();
     let mut process = Command::new(&clients.program)
         .args(["run", "--endpoints", &clients.endpoints()])
         .args(ports.map(|[public, local]| format!("--publish={public}={local},from=loopback")))
+        .args(
+            ports
+                .filter(|_| syncs_at_gate(seed))
+                .map(|_| "--fsync=at-gate"),
+        )
         .args(["--job", job, "--worker", NAME, "--dir", job])
         .args(["--lease", "2s", "--fold-from", "20000", "--"])
         .arg(std::env::current_exe()?)
-        .args(["mounted", NAME, job, &dice.number().to_string()])
+        .args(["mounted", NAME, job, &seed.to_string()])
         .args(ports.map(|[_, local]| format!("--answer-at={local}")))
         .envs(clients.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
         .current_dir(place())
@@ -164,6 +171,10 @@ async fn live(clients: &Clients, load: &Load, job: &str, dice: &mut Dice) -> Res
         });
     }
     Ok(has_started)
+}
+
+fn syncs_at_gate(seed: u64) -> bool {
+    seed.is_multiple_of(2)
 }
 
 fn free_ports() -> std::io::Result<[SocketAddr; 2]> {
@@ -230,6 +241,9 @@ pub fn work(name: &str, dir: &Path, seed: u64, answer_at: Option<SocketAddr>) ->
             Change::Remove => fs::remove_file(there)?,
         }
         if let Some((client, _)) = &mut client {
+            if syncs_at_gate(seed) {
+                file.sync_all()?;
+            }
             client.write_all(&number.to_be_bytes())?;
         } else if dice.percent(30) {
             let synced = if dice.percent(50) {

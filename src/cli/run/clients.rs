@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{Router, http::StatusCode, routing::get};
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::{
     cli::metrics::{self, Serving},
@@ -23,6 +23,9 @@ pub(super) struct Clients {
     /// loopback, so it does not take clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY protocol.
     #[arg(long, value_name = "PUBLIC=LOCAL")]
     pub(super) publish: Vec<Publish>,
+    /// Who waits until the cluster has what the program syncs
+    #[arg(long, value_name = "MODE", default_value = "wait")]
+    pub(super) fsync: Fsync,
     /// How long a new connection waits for the program, and a request for a frozen one, before the connection is closed
     #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "1m", requires = "publish")]
     publish_wait: Duration,
@@ -50,6 +53,14 @@ pub(super) struct Clients {
     /// `none` serves these beyond loopback although there is an --identity: in plaintext, to everybody
     #[arg(long, value_name = "none", requires = "http_listen", value_parser = HttpAuth::parse)]
     http_auth: Option<HttpAuth>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Fsync {
+    /// The program, in each fsync
+    Wait,
+    /// Only its answers at published ports; whoever hears from it in another way may hear of data that is then lost
+    AtGate,
 }
 
 /// Parses a host without a port; returns it as it stands before one.
@@ -88,8 +99,22 @@ impl Clients {
                 "at most {PUBLISHED_PORTS_MAX} ports can be published"
             )));
         }
+        if self.fsync == Fsync::AtGate && self.publish.is_empty() {
+            return Err(Failure::usage(
+                "--fsync at-gate needs a published port, or nothing would wait for the cluster",
+            )
+            .try_next("--publish PUBLIC=LOCAL, or no --fsync"));
+        }
         for publish in &self.publish {
             let public = publish.public;
+            if self.fsync == Fsync::AtGate && !publish.is_gated {
+                let message = format!(
+                    "--fsync at-gate needs the gate at {public}, or its clients could be told of commits that are then lost"
+                );
+                return Err(
+                    Failure::usage(message).try_next("that port without gate=off, or no --fsync")
+                );
+            }
             if self.publish.iter().any(|other| other.leads_to(publish)) {
                 let message =
                     format!("cannot publish {public}: the program would have to listen there, too");

@@ -286,6 +286,7 @@ impl Run {
                 lease: self.lease,
                 freeze_for: self.freeze_for,
                 sync_timeout: self.sync_timeout,
+                syncs_at_gate: self.clients.fsync == clients::Fsync::AtGate,
                 sync_writes: self.sync_writes,
                 max_size: self.max_size.follow()?,
                 disk_timeout: self.disk_timeout,

@@ -10,7 +10,7 @@ use std::{
 pub(crate) struct Publish {
     pub(crate) public: SocketAddr,
     pub(crate) local: SocketAddr,
-    pub(super) is_gated: bool,
+    pub(crate) is_gated: bool,
     pub(super) from: Option<Source>,
     /// Whether each connection to the program begins with a header of the PROXY protocol.
     pub(super) has_proxy_header: bool,

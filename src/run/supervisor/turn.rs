@@ -224,6 +224,7 @@ impl Supervisor<'_> {
         let is_unmounted = Arc::<AtomicBool>::default();
         let requests = Requests {
             live: live.clone(),
+            syncs_at_gate: run.syncs_at_gate,
             sync_writes: run.sync_writes.clone(),
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),

@@ -1,8 +1,18 @@
 //! What a program has synced and committed, or the gate has let out, is durable.
 
-use dos_cluster_tests::{phase, ports::free_address};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    time::Duration,
+};
 
-use super::{copies::Frozen, site::two_hosts};
+use dos_cluster_tests::{phase, ports::free_address};
+use rustix::process::Signal;
+
+use super::{
+    copies::Frozen,
+    site::{self, two_hosts},
+};
 
 const COMMITS: &str = "env -C /srv/shop python3 $PROGRAMS/commits.py";
 
@@ -110,5 +120,120 @@ async fn the_size_is_the_same_on_every_host_and_file_system() {
     assert_eq!(b.sh(&run("true")).await, used);
     b.sh(&run("head -c 2M /dev/urandom 2>&1 > rest | grep -q \"No space\"; truncate -s 2M mapped 2>&1 | grep -q \"No space\"
         for file in log mapped; do dd if=/dev/urandom of=$file bs=8K seek=100 count=8 conv=notrunc,fsync; done")).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn with_fsync_at_the_gate_only_answers_commands_and_the_exit_wait() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let [public, local] = [(); 2].map(|()| free_address());
+    let flags = format!("--lease 2s --fsync at-gate --publish {public}={local}");
+    a.fails(
+        "$RUN --fsync at-gate -- true",
+        2,
+        &["needs a published port"],
+    )
+    .await;
+    a.fails(
+        &format!("$RUN {flags} --publish 1=2,gate=off -- true"),
+        2,
+        &["gate at 0.0.0.0:1"],
+    )
+    .await;
+    let port = local.rsplit(':').next().unwrap();
+    let mut run = a.start(&format!(
+        "$RUN {flags} -- python3 $PROGRAMS/sqlite_server.py /srv/shop/db delete {port}"
+    ));
+    run.says("listening").await;
+    let order = |at: &str| {
+        let mut stream = TcpStream::connect(at).unwrap();
+        stream.write_all(b".").unwrap();
+        stream
+    };
+    let is_answered = |mut stream: &TcpStream, within| {
+        stream.set_read_timeout(Some(within)).unwrap();
+        stream.read_exact(&mut [0]).is_ok()
+    };
+    assert!(is_answered(&order(&public), site::WITHIN));
+
+    phase("without a cluster SQLite commits, but only a client that goes around the gate is told");
+    cluster.nodes[0].pause();
+    let gated = order(&public);
+    assert!(is_answered(&order(&local), site::WITHIN));
+    let mut command =
+        a.start("$BIN exec --dir /srv/shop -- sh -ec 'echo kept >f; sync f; echo synced'");
+    command.says("synced").await;
+    assert!(!is_answered(&gated, Duration::from_secs(1)));
+    command.assert_alive();
+    cluster.nodes[0].resume();
+    command.exits_with(0, "").await;
+    assert!(is_answered(&gated, site::WITHIN) && is_answered(&order(&public), site::WITHIN));
+    drop(run);
+
+    let mut run = b
+        .hold(
+            &flags,
+            "sqlite3 db \"SELECT count(*) FROM t\"; cat f",
+            "echo last >f; sync f; echo synced",
+        )
+        .await;
+    run.says("4\nkept\n").await;
+    cluster.nodes[0].pause();
+    run.go_on();
+    run.says("synced").await;
+    run.says("waiting").await;
+    cluster.nodes[0].resume();
+    run.exits_with(0, "").await;
+    assert_eq!(a.sh("$RUN -- cat /srv/shop/f").await, "last\n");
+    cluster.finish().await;
+}
+
+/// These are the reasons for which PostgreSQL's recipe keeps `full_page_writes`.
+#[tokio::test]
+async fn a_restored_state_can_have_a_part_of_an_aligned_write() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let _run = a
+        .hold(
+            "--max-size 1MiB",
+            "yes | head -c 8192 >page; sync page .",
+            "",
+        )
+        .await;
+    let new_bytes = async |at: &str, file: &str| {
+        let script = format!(
+            "rm -rf /srv/c; $BIN restore shop/db --copy {at} --to /srv/c >&2; tr -cd n </srv/c/{file} | wc -c"
+        );
+        b.sh(&script).await.trim().parse::<u64>().unwrap()
+    };
+    let before = site::store(&cluster).await.tail;
+    a.sh(&format!("{COMMITS} evicted")).await;
+    let found = new_bytes(&format!("--at pos:{}", before + 8000), "page").await;
+    // Earlier kernels map a page in before they copy it, and split the write only if it is evicted in between.
+    let always_splits = a.sh("{ uname -r; echo 6.16; } | sort -V | head -1").await == "6.16\n";
+    assert!(found == 6144 || found == 0 && !always_splits, "{found}");
+
+    phase("a full directory takes a part of a write");
+    a.sh("cd /srv/shop; ! cat /dev/urandom >full; truncate -s -4096 full; yes n | tr -d '\\n' | head -c 16K >/srv/new
+        ! dd if=/srv/new of=page bs=16K conv=notrunc; sync .").await;
+    assert_eq!(new_bytes("", "page").await, 12 << 10);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_repeated_query_needs_no_request() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let run = a.hold("", "", "").await;
+    let mut queries = a.start(&format!("{COMMITS} selects"));
+    queries.says("asked").await;
+    run.signal(Signal::STOP);
+    queries.go_on();
+    queries.says("found").await;
+    run.signal(Signal::CONT);
     cluster.finish().await;
 }
