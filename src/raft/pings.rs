@@ -11,7 +11,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Channel};
 
 use super::{
     clocks::Clocks,
@@ -39,6 +39,7 @@ use crate::{
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A sync or a round trip that takes longer is reported as a cause of slowness.
 const SLOW: Duration = Duration::from_millis(100);
+const LEADER_STAYS_MS: &str = "dos-leader-stays-ms";
 
 /// What is known of another member.
 #[derive(Debug, Clone, Copy, Default)]
@@ -206,15 +207,20 @@ impl Pings {
                 .map(|id| log_id_to_pb(&log_id_from_wal(id))),
             fork_index: self.of(to).fork_found,
             unix_ms: time::unix_millis(),
-            leader_stays_ms: Some(millis(
-                self.leader_stays_until().duration_since(Instant::now()),
-            )),
             sync_ms: millis(self.0.wal.sync_time()),
         }
     }
 
+    /// Goes with each [`Self::message`], whose fields are frozen.
+    pub(super) fn metadata(&self) -> MetadataMap {
+        let stay = self.leader_stays_until().duration_since(Instant::now());
+        let mut metadata = MetadataMap::new();
+        metadata.insert(LEADER_STAYS_MS, millis(stay).into());
+        metadata
+    }
+
     /// Takes in what a member said. Returns whether it is this node's leader, or a newer one.
-    pub(super) fn hear(&self, from: NodeId, ping: pb::Ping) -> bool {
+    pub(super) fn hear(&self, from: NodeId, ping: pb::Ping, metadata: &MetadataMap) -> bool {
         let theirs = History::from_pb(ping.history.unwrap_or_default());
         let vote = vote_from_pb(ping.vote).ok().map(|vote| vote.leader_id);
         let (own, own_hash) = self.0.view.history();
@@ -232,8 +238,9 @@ impl Pings {
             known.leads = ping.leads;
             known.last = last;
             // A member that was restarted has forgotten its wish, which still holds.
-            let told = ping
-                .leader_stays_ms
+            let told = metadata
+                .get(LEADER_STAYS_MS)
+                .and_then(|it| it.to_str().ok()?.parse().ok())
                 .map(|it| time::deadline(Duration::from_millis(it)));
             known.leader_stays_until = told.and(told.max(known.leader_stays_until));
             known.fork_told = ping.fork_index;
@@ -282,15 +289,17 @@ impl Pings {
         renews: bool,
     ) -> Result<(), Status> {
         let sent_at = Instant::now();
-        let answer = time::timeout(ANSWER_WITHIN, client.ping(self.message(to, renews))).await;
+        let mut ping = Request::new(self.message(to, renews));
+        *ping.metadata_mut() = self.metadata();
+        let answer = time::timeout(ANSWER_WITHIN, client.ping(ping)).await;
         let took = sent_at.elapsed();
         // Whoever is at that address answers.
         let from = match answer {
             Ok(Ok(answer)) if took <= ANSWER_WITHIN => {
-                let answer = answer.into_inner();
+                let (metadata, answer, _) = answer.into_parts();
                 let from = self.0.peers.check(answer.header.as_ref())?;
                 self.clocks().read(from, answer.unix_ms);
-                self.hear(from, answer);
+                self.hear(from, answer, &metadata);
                 from
             }
             // An earlier release: there is nothing to compare with, and only the state check finds a fork.

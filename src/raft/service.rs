@@ -309,17 +309,19 @@ impl pb::raft_server::Raft for RaftService {
     }
 
     async fn ping(&self, request: Request<pb::Ping>) -> Result<Response<pb::Ping>, Status> {
-        let ping = request.into_inner();
+        let (metadata, _, ping) = request.into_parts();
         let from = self.peers.check_sender(ping.header.as_ref())?;
         let is_for_me = ping
             .header
             .as_ref()
             .is_some_and(|header| header.to == self.peers.identity().node.0);
         let renews = ping.renews;
-        if is_for_me && self.pings.hear(from, ping) && renews {
+        if is_for_me && self.pings.hear(from, ping, &metadata) && renews {
             self.leader_contact.record();
         }
-        Ok(Response::new(self.pings.message(from, false)))
+        let mut answer = Response::new(self.pings.message(from, false));
+        *answer.metadata_mut() = self.pings.metadata();
+        Ok(answer)
     }
 
     async fn greet(
