@@ -68,7 +68,8 @@ def has_no_dead_mount(node: Machine) -> bool:
     uids = {it["metadata"]["uid"] for it in pods}
     mounts = sh(node.inside("cat /proc/self/mounts")).splitlines()
     points = [it.split()[1] for it in mounts if it.startswith("dos-cluster:")]
-    return all(it.split("/")[5] in uids for it in points)
+    # A node also inherits the mounts of the machine that runs this test.
+    return all(it.split("/")[5] in uids for it in points if it.startswith("/var/lib/kubelet/pods/"))
 
 
 def one_round(cluster: Cluster, fault: Fault, node: Machine, both: list[Database]) -> dict[Database, float]:

@@ -12,9 +12,12 @@ fn write(word: &str) -> String {
     format!("$RUN -- sh -c 'echo {word} >> /srv/shop/f'")
 }
 
+/// Syncs the directory too. Its times would otherwise be journaled later, which puts the holder ahead of a standby that had caught up.
 async fn commit(holder: &Host, word: &str) {
     holder
-        .sh(&format!("echo {word} >> /srv/shop/f; sync /srv/shop/f"))
+        .sh(&format!(
+            "echo {word} >> /srv/shop/f; sync /srv/shop/f /srv/shop"
+        ))
         .await;
 }
 
