@@ -92,9 +92,9 @@ pub(super) async fn run(
     .await?;
     exit(&mut one.run).await?;
 
-    let added = added_mib(cluster, &scratch.0, &flags, (workers, lasts)).await?;
-    let what = format!("{workers} workers, of which a tenth write: the leader's added MiB");
-    show(cluster, &what, added, ("goal", 128.0))?;
+    let (without, with) = peaks_mib(cluster, &scratch.0, &flags, (workers, lasts)).await?;
+    let what = format!("{workers} workers, of which a tenth write: the leader's peak MiB");
+    show(cluster, &what, with, ("without", without))?;
 
     let archive = Archive::at(
         Place::open(
@@ -117,13 +117,13 @@ pub(super) async fn run(
     restart(cluster, &[]).await
 }
 
-/// By how much the archive raises the peak of the leader's memory.
-async fn added_mib(
+/// The peak of the leader's memory, without the archive and with it. Both include its start, which can hide a smaller need of the archive.
+async fn peaks_mib(
     cluster: &mut Cluster,
     dir: &Path,
     flags: &[OsString],
     (workers, lasts): (usize, Duration),
-) -> Result<f64, Failure> {
+) -> Result<(f64, f64), Failure> {
     let (mut writers, mut peaks) = (crowd(cluster, dir, workers).await?, Vec::new());
     for flags in [&[][..], flags] {
         restart(cluster, flags).await?;
@@ -142,7 +142,7 @@ async fn added_mib(
     for writer in &mut writers {
         exit(&mut writer.run).await?;
     }
-    Ok(peaks[1] - peaks[0])
+    Ok((peaks[0], peaks[1]))
 }
 
 impl Holder {
