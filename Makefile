@@ -241,11 +241,13 @@ kubernetes-soak: export DOS_TEST_ROUNDS = 10
 kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/installed
 	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(KUBERNETES_PROGRAM) $(CARGO_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
 
-# Real programs under `run`, on a plain disk, on GlusterFS, and with PostgreSQL's own replication. As root; 35 minutes.
+# Real programs under `run`, on a plain disk, on GlusterFS and dqlite, and with PostgreSQL's own replication, near and at a distance.
+# As root; 40 minutes.
 compare: release
-	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server
+	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server haproxy=haproxy jq=jq \
+		dqlite-benchmark=go-dqlite
 	unshare --net --mount --pid --fork --kill-child --mount-proc \
-		python3 cluster-tests/python/programs/compare.py $(CARGO_TARGET_DIR)/release/dos-cluster $(COMPARE)
+		python3 -B cluster-tests/python/programs/compare.py $(CARGO_TARGET_DIR)/release/dos-cluster $(COMPARE)
 
 # What backups of 4 GiB upload, and their memory. Needs 14 GB of temporary space.
 backup-soak: build runner $(DOS_TEST_SERVERS)

@@ -1,14 +1,17 @@
-"""Compares `run` with a plain disk, GlusterFS, and PostgreSQL's own replication.
+"""Compares `run` with a plain disk, GlusterFS, dqlite, and PostgreSQL's own replication.
 
 `make compare` starts this as root, in namespaces of its own. In each round, every
 workload gets every place anew, one after the other. Prints each figure, then medians.
 """
 
 import argparse
+import json
 import os
 import re
+import select
 import shutil
 import signal
+import socket
 import sqlite3
 import statistics
 import subprocess
@@ -17,13 +20,18 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-SERVERS = ",".join(f"127.0.0.1:{7400 + 10 * nth}" for nth in range(3))
+from distant_hosts import NEAR, SUBNET, Host, distant
+
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
-PORT, GATED_PORT = 15432, 5432
-IS_FOLDING = f"$PROGRAM --endpoints {SERVERS} worker show j/w -o json | grep '\"fold\"'"
+PORT, PUBLIC_PORT = 15432, 5432
+PUBLISH = f"--publish {PUBLIC_PORT}={PORT},from=loopback"
+ROUND_TRIP = 0.002
+WRITERS = 16
+RECIPE = os.environ.get("RECIPE", "")
 
 Figures = Iterator[tuple[str, float]]
 
@@ -46,28 +54,78 @@ def await_success(line: str) -> None:
 
 
 @contextmanager
-def background(line: str, stop: int = signal.SIGTERM) -> Iterator[None]:
+def background(line: str, stop: int = signal.SIGTERM) -> Iterator[int]:
+    """Starts it in a session of its own, like a service: the scheduler may share the processors by session."""
     null = subprocess.DEVNULL
     with subprocess.Popen(
-        f"exec {line}", shell=True, cwd="/", stdout=null, stderr=null
+        f"exec {line}",
+        shell=True,
+        cwd="/",
+        stdout=null,
+        stderr=null,
+        start_new_session=True,
     ) as process:
         try:
-            yield
+            yield process.pid
         finally:
             process.send_signal(stop)
 
 
-def mount_run(stack: ExitStack, top: Path, program: str, flags: str) -> None:
-    for nth, server in enumerate(SERVERS.split(",")):
-        others = f"--peer-listen 127.0.0.1:{7401 + 10 * nth} --legacy-listen off"
-        others += f" --http-listen 127.0.0.1:{7402 + 10 * nth}"
-        serve = f"{program} serve --data-dir {top}/n{nth} --listen {server} {others}"
-        stack.enter_context(background(serve))
-    program += f" --endpoints {SERVERS}"
-    await_success(f"{program} init --nodes {SERVERS}")
-    run = f"{program} run --job j --worker w --dir {top}/files {flags}"
-    stack.enter_context(background(f"{run} -- sh -c ': >{top}/up; exec sleep 1h'"))
-    await_success(f"test -e {top}/up")
+@dataclass
+class Site:
+    """One turn of a workload in a place. The program and its clients are on the first host."""
+
+    stack: ExitStack
+    top: Path
+    place: str
+    program: str
+    hosts: list[Host]
+    servers: list[int] = field(default_factory=list)
+
+    @property
+    def files(self) -> Path:
+        return self.top / "files"
+
+    @property
+    def endpoints(self) -> list[str]:
+        return [f"{it.address}:{7400 + 10 * nth}" for nth, it in enumerate(self.hosts)]
+
+    @property
+    def dos(self) -> str:
+        return f"{self.hosts[0].enter} {self.program} --endpoints {','.join(self.endpoints)}"
+
+    def start(self, line: str, stop: int = signal.SIGTERM) -> int:
+        return self.stack.enter_context(background(line, stop))
+
+    def leader(self) -> int:
+        return int(json.loads(shell(f"{self.dos} status -o json"))["leader"][1:]) - 1
+
+    def start_servers(self) -> None:
+        for nth, host in enumerate(self.hosts):
+            flags = f"--listen {self.endpoints[nth]} --peer-listen {host.address}:{7401 + 10 * nth}"
+            flags += f" --http-listen 127.0.0.1:{7402 + 10 * nth} --legacy-listen off"
+            serve = f"{host.enter} {self.program} serve --data-dir {self.top}/n{nth} {flags}"
+            self.servers.append(self.start(serve, signal.SIGKILL))
+        await_success(f"{self.dos} init --nodes {','.join(self.endpoints)}")
+        await_success(f"{self.dos} status")
+
+    def start_run(self, flags: str = "", host: int = 0) -> None:
+        dos = self.dos.replace(self.hosts[0].enter, self.hosts[host].enter)
+        run = f"{dos} run --job j --worker w --dir {self.files} {flags}"
+        self.start(f"{run} -- sh -c ': >{self.top}/up; exec sleep 1h'")
+        await_success(f"test -e {self.top}/up")
+
+    def mount(self, flags: str = "") -> Path:
+        if self.place == "gluster":
+            mount_gluster(self.stack, self.top)
+        elif self.place in ("run", "at-gate"):
+            self.start_servers()
+            await_success(f"{self.dos} leader transfer n1")
+            self.start_run(
+                flags if self.place == "run" else f"{PUBLISH} --fsync at-gate"
+            )
+        os.sync()
+        return self.files
 
 
 def mount_gluster(stack: ExitStack, top: Path) -> None:
@@ -84,53 +142,147 @@ def mount_gluster(stack: ExitStack, top: Path) -> None:
     stack.callback(shell, f"umount {top}/files")
 
 
-def begin_fold(files: Path) -> None:
-    """Lengthens the history, but hardly the files, until the servers begin a new fold."""
-    await_success(f"! {IS_FOLDING}")
-    write = f"dd if=/dev/urandom of={files}/ballast bs=1M count=16 conv=notrunc,fsync"
-    await_success(f"{write} && {IS_FOLDING}")
+def start_haproxy(site: Site) -> None:
+    settings = site.top / "haproxy.cfg"
+    settings.write_text(
+        f"global\nmaxconn 100\nlisten pg\nbind :{PUBLIC_PORT}\nserver pg 127.0.0.1:{PORT}\n"
+    )
+    site.start(f"{site.hosts[0].enter} haproxy -db -f {settings}")
 
 
-def pgbench(port: int, clients: int) -> float:
-    said = shell(f"{POSTGRES}/pgbench -n -p {port} -c {clients} -T 6 -M prepared")
-    return float(re.findall(r"tps = (\S+)", said)[0])
+def start_postgres(site: Site, nth: int, settings: str) -> None:
+    line = f"{POSTGRES}/postgres -D {site.files}/s{nth} -h 0.0.0.0 -p {PORT + nth} -k '' {settings}"
+    site.start(f"{site.hosts[nth].enter} {AS_POSTGRES} {line}", signal.SIGINT)
 
 
-def postgres(files: Path, place: str) -> Figures:
-    def serve(name: str, port: int, settings: str) -> None:
-        line = f"{POSTGRES}/postgres -D {files}/{name} -p {port} -k '' {settings}"
-        stack.enter_context(background(f"{AS_POSTGRES} {line}", signal.SIGINT))
+def start_standbys(site: Site, tools: str) -> None:
+    for nth in (1, 2):
+        copy = f"{POSTGRES}/pg_basebackup -h {site.hosts[0].address} -D {site.files}/s{nth} -R -c fast"
+        shell(f"{site.hosts[0].enter} {AS_POSTGRES} {copy}")
+        start_postgres(site, nth, f"-c cluster_name=s{nth}")
+    quorum = "alter system set synchronous_standby_names = 'ANY 1 (s1, s2)'"
+    shell(f'{tools}/psql -c "{quorum}" -c "select pg_reload_conf()"')
+    states = f"{tools}/psql -c 'select sync_state from pg_stat_replication'"
+    await_success(f"[ $({states} | grep -c quorum) = 2 ]")
 
+
+def postgres(site: Site) -> Figures:
+    """Clients come through a published port, or else through HAProxy."""
+
+    def pgbench(clients: int, seconds: int) -> float:
+        said = shell(
+            f"{tools}/pgbench -n -p {PUBLIC_PORT} -c {clients} -T {seconds} -M prepared"
+        )
+        return float(re.findall(r"tps = (\S+)", said)[0])
+
+    files, tools = (
+        site.mount(f"{PUBLISH},gate=off"),
+        f"{site.hosts[0].enter} {POSTGRES}",
+    )
+    if not site.servers:
+        start_haproxy(site)
     shutil.chown(files, "postgres")
-    shell(f"{AS_POSTGRES} {POSTGRES}/initdb -D {files}/primary -A trust")
+    shell(f"{AS_POSTGRES} {POSTGRES}/initdb -D {files}/s0 -A trust --no-sync")
+    shell(f"echo host replication all {SUBNET}.0/24 trust >>{files}/s0/pg_hba.conf")
+    start_postgres(site, 0, RECIPE if site.servers else "")
+    await_success(f"{tools}/pg_isready -q")
+    shell(f"{tools}/pgbench --initialize --scale 10 --quiet 2>&1")
+    if site.place == "standbys":
+        start_standbys(site, tools)
+    # Through the gate, this also waits until the loaded tables are durable.
+    shell(f"{tools}/psql -p {PUBLIC_PORT} -c checkpoint")
+    yield "8 clients, tps", pgbench(8, 30)
+    yield "1 client, tps", pgbench(1, 3)
+    if site.place == "run" and site.hosts is NEAR:
+        # The ballast lengthens the history, but hardly the files.
+        is_folding = f"{site.dos} worker show j/w -o json | grep '\"fold\"'"
+        ballast = (
+            f"dd if=/dev/urandom of={files}/ballast bs=1M count=16 conv=notrunc,fsync"
+        )
+        await_success(f"{ballast} && {is_folding}")
+        yield "8 clients in a fold, tps", pgbench(8, 4)
+        if not succeeds(is_folding):
+            print("that fold ended before pgbench did", flush=True)
+
+
+def fsync(site: Site) -> Figures:
+    """The holder is on a follower's host. Each change gets some seconds of commits before it is measured."""
+
+    def median_us(seconds: float) -> float:
+        times, end = [], time.monotonic() + seconds
+        while (began := time.monotonic()) < end:
+            file.write(os.urandom(4096))
+            os.fdatasync(file)
+            times.append(time.monotonic() - began)
+        return statistics.median(times) * 1e6
+
+    site.start_servers()
+    host = (site.leader() + 1) % 3
     with ExitStack() as stack:
-        serve("primary", PORT, "-c fsync=off" if place == "gated" else "")
-        await_success(f"{POSTGRES}/pg_isready -q")
-        shell(f"{POSTGRES}/pgbench --initialize --scale 10 --quiet 2>&1")
-        if place == "standbys":
-            for nth in (1, 2):
-                copy = f"{POSTGRES}/pg_basebackup -D {files}/s{nth} -R -c fast"
-                shell(f"{AS_POSTGRES} {copy}")
-                serve(f"s{nth}", PORT + nth, f"-c cluster_name=s{nth}")
-            quorum = "alter system set synchronous_standby_names = 'ANY 1 (s1, s2)'"
-            shell(f'{POSTGRES}/psql -c "{quorum}" -c "select pg_reload_conf()"')
-            states = f"{POSTGRES}/psql -c 'select sync_state from pg_stat_replication'"
-            await_success(f"[ $({states} | grep -c quorum) = 2 ]")
-        # Through the gate, this also waits until the loaded tables are durable.
-        port = GATED_PORT if place == "gated" else PORT
-        shell(f"{POSTGRES}/psql -p {port} -c checkpoint")
-        for clients in (8, 1):
-            yield f"pgbench -c {clients}, tps", pgbench(port, clients)
-        if place in ("run", "gated"):
-            for clients in (8, 1):
-                begin_fold(files)
-                yield f"pgbench -c {clients}, in a fold", pgbench(port, clients)
-                if not succeeds(IS_FOLDING):
-                    print("that fold ended before pgbench did", flush=True)
+        first = replace(site, stack=stack)
+        first.start_run(host=site.leader())
+        with open(site.files / "log", "wb", buffering=0) as file:
+            yield "on the leader's host, us", median_us(2)
+    (site.top / "up").unlink()
+    site.start_run(host=host)
+    with open(site.files / "log", "wb", buffering=0) as file:
+        began = time.monotonic()
+        yield "on another, at first, us", median_us(2)
+        while site.leader() != host and time.monotonic() < began + 30:
+            median_us(1)
+        yield "until the leader is there, s", time.monotonic() - began
+        median_us(6)
+        yield "on another, later, us", median_us(2)
 
 
-def sqlite(files: Path, _: str) -> Figures:
-    with closing(sqlite3.connect(files / "db", isolation_level=None)) as db:
+def requests_per_second() -> float:
+    clients = [
+        socket.create_connection(("127.0.0.1", PUBLIC_PORT)) for _ in range(WRITERS)
+    ]
+    clients[0].send(b".")
+    clients[0].recv(1)
+    for client in clients:
+        client.send(b".")
+    answers, began = 0, time.monotonic()
+    while clients:
+        for client in select.select(clients, [], [])[0]:
+            if not client.recv(1):
+                raise ConnectionError("the server is gone")
+            answers += 1
+            if time.monotonic() < began + 4:
+                client.send(b".")
+            else:
+                clients.remove(client)
+    return answers / (time.monotonic() - began)
+
+
+def dqlite(site: Site) -> float:
+    """Its own benchmark, which makes the same rows."""
+    nodes = [f"127.0.0.1:{9001 + nth}" for nth in range(3)]
+    node = f"dqlite-benchmark --dir {site.files} --db"
+    site.start(f"{node} {nodes[0]}", signal.SIGKILL)
+    site.start(f"{node} {nodes[1]} --join {nodes[0]}", signal.SIGKILL)
+    driver = f"--driver --cluster {','.join(nodes)} --workers {WRITERS} --duration 4"
+    shell(f"timeout 120 {node} {nodes[2]} --join {nodes[0]} {driver}")
+    results = [it.read_text() for it in site.files.glob("*/results/*exec*")]
+    return sum(int(re.findall(r"^n (\d+)", it, re.MULTILINE)[0]) for it in results) / 4
+
+
+def server(site: Site) -> Figures:
+    if site.place == "dqlite":
+        yield "journal wal, commits/s", dqlite(site)
+        return
+    files, program = (
+        site.mount(f"{PUBLISH},gate=off"),
+        Path(__file__).with_name("sqlite_server.py"),
+    )
+    for mode in ("delete", "wal"):
+        with background(f"env -C {files} python3 {program} {mode}.db {mode} {PORT}"):
+            yield f"journal {mode}, commits/s", requests_per_second()
+
+
+def sqlite(site: Site) -> Figures:
+    with closing(sqlite3.connect(site.mount() / "db", isolation_level=None)) as db:
         db.executescript(
             "pragma journal_mode = wal; pragma synchronous = full;"
             "create table rows(id integer primary key, value)"
@@ -139,11 +291,11 @@ def sqlite(files: Path, _: str) -> Figures:
         while (took := time.monotonic() - began) < 4:
             db.execute("insert into rows(value) values (randomblob(100))")
             commits += 1
-    yield "SQLite, commits/s", commits / took
+    yield "commits/s", commits / took
 
 
-def untar(files: Path, place: str) -> Figures:
-    directories = 5 if place == "gluster" else 100
+def untar(site: Site) -> Figures:
+    files, directories = site.mount(), 5 if site.place == "gluster" else 100
     with tempfile.TemporaryDirectory(dir="/dev/shm") as source:
         for nth in range(directories * 100):
             path = Path(source, "tree", str(nth // 100), str(nth))
@@ -152,19 +304,36 @@ def untar(files: Path, place: str) -> Figures:
         shell(f"tar -C {source} -cf {source}/tar tree")
         began = time.monotonic()
         shell(f"tar -C {files} -xf {source}/tar && sync {files} && sync -f {files}")
-        yield "untar, files/s", directories * 100 / (time.monotonic() - began)
+        yield "files/s", directories * 100 / (time.monotonic() - began)
 
 
-def stream(files: Path, _: str) -> Figures:
+def stream(site: Site) -> Figures:
+    files = site.mount()
     block, began = os.urandom(1 << 20), time.monotonic()
     with open(files / "large", "wb", buffering=0) as file:
         written = sum(file.write(block) for _ in range(512))
         os.fsync(file)
-    yield "stream, MB/s", written / 1e6 / (time.monotonic() - began)
+    yield "MB/s", written / 1e6 / (time.monotonic() - began)
+    if site.servers:
+        await_success(
+            f"{site.dos} worker show j/w -o json | jq -e '.history.files_bytes >= {written}'"
+        )
+        counters = Path(f"/proc/{site.servers[site.leader()]}/io").read_text().split()
+        yield (
+            "leader's reads, per 1000 B",
+            1000 * int(counters[counters.index("rchar:") + 1]) / written,
+        )
 
 
-WORKLOADS: dict[str, Callable[[Path, str], Figures]] = {
-    workload.__name__: workload for workload in (postgres, sqlite, untar, stream)
+# Each with its places. The hosts of those named `far` are a round trip apart.
+WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
+    "postgres": (postgres, "run standbys at-gate gluster"),
+    "far-postgres": (postgres, "run standbys"),
+    "far-fsync": (fsync, "run"),
+    "server": (server, "run at-gate dqlite"),
+    "sqlite": (sqlite, "plain run gluster"),
+    "untar": (untar, "plain run gluster"),
+    "stream": (stream, "plain run gluster"),
 }
 
 
@@ -173,15 +342,9 @@ def measure(workload: str, place: str, program: str) -> Figures:
         top = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         top.chmod(0o755)
         (top / "files").mkdir()
-        if place == "gluster":
-            mount_gluster(stack, top)
-        elif place == "gated":
-            flags = f"--publish {GATED_PORT}={PORT},from=loopback"
-            mount_run(stack, top, program, flags)
-        elif place not in ("plain", "standbys"):
-            mount_run(stack, top, program if place == "run" else place, "")
-        os.sync()
-        yield from WORKLOADS[workload](top / "files", place)
+        is_far = workload.startswith("far")
+        hosts = stack.enter_context(distant(ROUND_TRIP)) if is_far else NEAR
+        yield from WORKLOADS[workload][0](Site(stack, top, place, program, hosts))
 
 
 def main() -> None:
@@ -190,30 +353,38 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=WORKLOADS)
     parser.add_argument(
-        "--places",
-        nargs="+",
-        default=["plain", "run", "gated", "standbys", "gluster"],
-        help="some of the default ones, or paths of other builds to use as `run`",
+        "--places", nargs="+", help="only these, such as run and standbys"
+    )
+    parser.add_argument(
+        "--beside", nargs="+", default=[], help="other builds to use as `run`"
     )
     options = parser.parse_args()
     if os.getpid() != 1:
         parser.error("it changes mounts and addresses: start it with `make compare`")
-    shell("ip link set lo up; ip address add 192.0.2.1/32 dev lo")
+    shell(
+        "ip link set lo up; ip address add 192.0.2.1/32 dev lo; mount -t tmpfs none /run"
+    )
     os.environ.update(PGHOST="127.0.0.1", PGPORT=str(PORT), PGUSER="postgres")
-    os.environ["PROGRAM"] = options.program
     found = defaultdict(list)
     for _ in range(options.rounds):
         for workload in options.workloads:
-            for place in options.places:
-                if workload != "postgres" and place in ("gated", "standbys"):
-                    continue
-                for what, figure in measure(workload, place, options.program):
-                    print(f"{what:28}{place:30}{figure:8.0f}", flush=True)
-                    found[what, place].append(figure)
+            places = WORKLOADS[workload][1].split()
+            turns = [
+                (it, it, options.program)
+                for it in places
+                if it in (options.places or places)
+            ]
+            for name, place, program in turns + [
+                (it, "run", it) for it in options.beside
+            ]:
+                for what, figure in measure(workload, place, program):
+                    label = f"{workload:14}{what:30}{name:20}"
+                    print(f"{label}{figure:8.0f}", flush=True)
+                    found[label].append(figure)
     print("\nmedian, least, most")
-    for (what, place), figures in sorted(found.items()):
+    for label, figures in sorted(found.items()):
         spread = (statistics.median(figures), min(figures), max(figures))
-        print(f"{what:28}{place:30}" + "".join(f"{it:8.0f}" for it in spread))
+        print(label + "".join(f"{it:8.0f}" for it in spread))
 
 
 main()
