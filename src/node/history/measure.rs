@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, mem};
 
-use super::{Keeper, ROUND_EVERY, source::Stop, trim::is_about_readers};
+use tokio::sync::watch;
+
+use super::{Keeper, ROUND_EVERY, WaitingStates, source::Stop, trim::is_about_readers};
 use crate::{
     codec::ops::fold::{Bounds, Tally},
     domain::{
@@ -45,10 +47,11 @@ struct Found {
     journal: Journal,
     size: FilesSize,
     is_folding: bool,
+    state_waits: bool,
     has_failed: bool,
 }
 
-pub(super) async fn run(keeper: Keeper) {
+pub(super) async fn run(keeper: Keeper, waiting_states: watch::Receiver<WaitingStates>) {
     let (mut all, mut pause) = (BTreeMap::<JournalId, Followed>::new(), ROUND_EVERY);
     let recent = keeper.view().recent();
     while time::timeout(pause, recent.fills()).await.is_ok()
@@ -69,6 +72,7 @@ pub(super) async fn run(keeper: Keeper) {
                 journal: journal.clone(),
                 size: history.size,
                 is_folding: history.pending.is_some(),
+                state_waits: waiting_states.borrow().contains(&journal.id),
                 has_failed: !history.problem.is_empty() && !is_about_readers(&history.problem),
             })
         });
@@ -131,7 +135,7 @@ impl Followed {
                 }
             }
         }
-        if !found.is_folding {
+        if !found.is_folding && !found.state_waits {
             self.begin_fold_if_due(keeper, found).await;
         }
         self.is_behind

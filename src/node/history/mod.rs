@@ -25,7 +25,9 @@ mod space;
 pub(super) mod stat;
 mod trim;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
+
+use tokio::sync::watch;
 
 pub(super) use readers::Readers;
 pub(super) use space::{check_bookmark, check_not_full};
@@ -52,16 +54,21 @@ const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
 /// Most histories that are looked at in one go: applying waits for each look.
 const AT_ONCE: usize = 64;
 
+/// The journals of which a whole state waits for the end of a fold. Their next fold waits in turn: records are kept until the state is
+/// made, so folds without a pause would let them grow without a bound.
+type WaitingStates = BTreeSet<JournalId>;
+
 /// Tends the histories as long as `active` runs.
 pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     let keeper = Keeper {
         context: context.clone(),
         active: active.clone(),
     };
-    task::spawn(measure::run(keeper.clone()));
+    let (states_wait, waiting_states) = watch::channel(WaitingStates::new());
+    task::spawn(measure::run(keeper.clone(), waiting_states));
     task::spawn(fold::run(keeper.clone()));
     task::spawn(dates::run(keeper.clone()));
-    task::spawn(trim::run(keeper));
+    task::spawn(trim::run(keeper, states_wait));
 }
 
 /// What the tasks share.

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use futures::future::join_all;
+use tokio::sync::watch;
 
-use super::{Keeper, ROUND_EVERY, space::files_bytes};
+use super::{Keeper, ROUND_EVERY, WaitingStates, space::files_bytes};
 use crate::{
     domain::{
         Journal, JournalId, NodeId, Offset, State,
@@ -48,6 +49,8 @@ struct Trimmer {
     kept_since: BTreeMap<JournalId, (Offset, Instant)>,
     /// The position of the whole state that was last begun of a journal, and when it was last under way.
     begun: BTreeMap<JournalId, (u64, Instant)>,
+    /// Those of the current round.
+    waiting: WaitingStates,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -58,13 +61,14 @@ struct Round {
     dropped_bytes: u64,
 }
 
-pub(super) async fn run(keeper: Keeper) {
+pub(super) async fn run(keeper: Keeper, waiting: watch::Sender<WaitingStates>) {
     let mut trimmer = Trimmer::default();
     while keeper.rest(ROUND_EVERY).await {
         match keeper.leads() {
             true => trimmer.round(&keeper).await,
             false => trimmer = Trimmer::default(),
         }
+        waiting.send_replace(std::mem::take(&mut trimmer.waiting));
     }
 }
 
@@ -206,7 +210,11 @@ impl Trimmer {
         if let (Some((_, at)), Some(_)) = (self.begun.get_mut(&id), history.timeline.making) {
             *at = Instant::now();
         }
-        plan.make.take_if(|_| history.pending.is_some());
+        if plan.make.take_if(|_| history.pending.is_some()).is_some()
+            && history.timeline.making.is_none()
+        {
+            self.waiting.insert(id);
+        }
         Some(plan)
     }
 

@@ -128,7 +128,6 @@ while True: os.pwrite(file, block, random.randrange(blocks) * 65536)'";
 
 /// The formula of history.md, at its peak. `make disk-bench` runs it with larger files.
 #[tokio::test(flavor = "multi_thread")]
-
 async fn a_servers_disk_keeps_to_the_formula() {
     let Some((mut cluster, a, _)) = two_hosts().await else {
         return;
