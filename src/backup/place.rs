@@ -101,10 +101,13 @@ impl Place {
         let may_be_plain = key.is_none() && writes != Some(Kind::Archive);
         let mut found = match self.kinds().await {
             // The keys of plain backups need only the right to list their own folders, whose listings show any other refusal.
+            // Some stores make the bucket at the first upload.
             Err(failure)
                 if may_be_plain
                     && failure.exit == Exit::Refused
-                    && failure.message.contains("AccessDenied") =>
+                    && ["AccessDenied", "NoSuchBucket"]
+                        .iter()
+                        .any(|it| failure.message.contains(it)) =>
             {
                 Vec::new()
             }
