@@ -72,8 +72,8 @@ pub(crate) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
         }
         if !failure.is_outage || is_over {
             let step = format!(
-                "dos-cluster backup create {}, which goes on from there",
-                dir.display()
+                "{}, which goes on from there",
+                super::command("create", dir.display())
             );
             return Err(failure.try_next(step));
         }

@@ -12,16 +12,22 @@ mod shared_dir;
 mod source;
 pub(crate) mod workers;
 
-use std::io;
+use std::{fmt::Display, io};
 
 use crate::{
     console::{Exit, Failure, cannot},
+    health::words::quoted,
     node::backup::BackupError,
     storage::StorageError,
 };
 pub(crate) use place::{Kind, Location, Place};
 pub(crate) use sealing::Key;
 pub(crate) use source::Source;
+
+/// A `backup` command for a directory or a prefix, as it is typed into a shell.
+pub(crate) fn command(verb: &str, place: impl Display) -> String {
+    format!("dos-cluster backup {verb} {}", quoted(&place.to_string()))
+}
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
@@ -30,12 +36,9 @@ impl From<BackupError> for Failure {
             BackupError::Incomplete(dir) if !dir.is_dir() => {
                 cannot("read", dir, &io::ErrorKind::NotFound.into())
             }
-            BackupError::Incomplete(dir) => {
-                Failure::new(Exit::Verification, message).try_next(format!(
-                    "dos-cluster backup create {}, which completes it",
-                    dir.display()
-                ))
-            }
+            BackupError::Incomplete(dir) => Failure::new(Exit::Verification, message).try_next(
+                format!("{}, which completes it", command("create", dir.display())),
+            ),
             BackupError::Damaged { .. } => {
                 Failure::new(Exit::Verification, message).try_next("an earlier backup")
             }

@@ -7,7 +7,7 @@ use super::{
     index::Index,
 };
 use crate::{
-    backup::s3::Folder,
+    backup::{command, s3::Folder},
     client::history::{SKEW_MS_MAX, When, exact_time},
     console::{Exit, Failure},
     domain::{ClusterId, Epoch, WorkerRef},
@@ -117,8 +117,7 @@ impl Archive {
     }
 
     fn lacks(&self, what: &str) -> Failure {
-        Failure::refused(format!("{self} has no {what}"))
-            .try_next(format!("dos-cluster backup list {self}"))
+        Failure::refused(format!("{self} has no {what}")).try_next(command("list", self))
     }
 }
 

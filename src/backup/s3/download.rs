@@ -12,6 +12,7 @@ use super::{
     stored::{Piece, Stored},
 };
 use crate::{
+    backup::command,
     console::{Context, Exit, Failure, Progress, cannot, counted},
     env::{fs, task},
 };
@@ -74,10 +75,12 @@ pub(crate) async fn download(
         let address = &bucket.address;
         return Err(Failure::new(Exit::Verification, message)
             .try_next(format!(
-                "dos-cluster backup list {address}, and another --backup"
+                "{}, and another --backup",
+                command("list", address)
             ))
             .try_next(format!(
-                "dos-cluster backup create {address}, if the cluster runs"
+                "{}, if the cluster runs",
+                command("create", address)
             )));
     }
     for file in &backup.manifest.files {

@@ -15,6 +15,7 @@ use super::{
     stored::{Hash, Stored},
 };
 use crate::{
+    backup::command,
     console::{Context, Failure},
     domain::ClusterId,
 };
@@ -250,8 +251,9 @@ async fn confirm_loss(
         backup.name
     );
     Err(Failure::error(message).try_next(format!(
-        "dos-cluster backup verify {} --backup {}, and prune again",
-        bucket.address, backup.name
+        "{} --backup {}, and prune again",
+        command("verify", &bucket.address),
+        backup.name
     )))
 }
 

@@ -48,7 +48,15 @@ impl From<object_store::Error> for Refusal {
             (None, None) => return without_answer(&error).into(),
         };
         let message = match (&code, said) {
-            (Some(code), Some(said)) => format!("the store answers {status} ({code}): {said}"),
+            (Some(code), Some(said)) => {
+                let plain = quick_xml::escape::unescape(&said)
+                    .ok()
+                    .filter(|it| !it.contains(char::is_control));
+                format!(
+                    "the store answers {status} ({code}): {}",
+                    plain.as_deref().unwrap_or(&said)
+                )
+            }
             (Some(code), None) => format!("the store answers {status} ({code})"),
             (None, _) => format!("the endpoint answers {status}, without an error code of S3"),
         };

@@ -7,6 +7,7 @@ use std::{
 
 use super::bucket::{Bucket, Folder};
 use crate::{
+    backup::command,
     console::{Exit, Failure},
     env::rng,
     node::backup::{FileEntry, Manifest, NotRead},
@@ -101,7 +102,7 @@ impl Stored {
         found.ok_or_else(|| {
             let name = name.map(|name| format!(" {name:?}")).unwrap_or_default();
             Failure::refused(format!("{} has no backup{name}", bucket.address))
-                .try_next(format!("dos-cluster backup list {}", bucket.address))
+                .try_next(command("list", &bucket.address))
         })
     }
 

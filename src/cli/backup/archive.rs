@@ -12,6 +12,7 @@ use super::{
 use crate::{
     backup::{
         archive::{Archive, Found, Head, PrunedChain},
+        command,
         s3::Keep,
         workers::{self, WorkerRow},
     },
@@ -147,7 +148,7 @@ impl Commands<'_> {
         }
         match rows.is_empty() {
             true => Err(Failure::refused(format!("{} has no workers", self.archive))
-                .try_next(format!("dos-cluster backup list {}", self.archive))),
+                .try_next(command("list", &self.archive))),
             false => Ok(rows),
         }
     }

@@ -422,6 +422,12 @@ async fn keys_are_never_ignored(host: &Host) {
     host.fails("$BIN backup list archive", 4, &["no key was given"])
         .await;
     host.fails(
+        "ln -s archive 'a b'; $BIN backup restore 'a b' no/body --key-file key --to none",
+        4,
+        &["backup list 'a b'"],
+    )
+    .await;
+    host.fails(
         "$BIN backup keygen other; $BIN backup verify archive --key-file other",
         4,
         &["but key"],
