@@ -31,7 +31,6 @@ PORT, PUBLIC_PORT = 15432, 5432
 PUBLISH = f"--publish {PUBLIC_PORT}={PORT},from=loopback"
 ROUND_TRIP = 0.002
 WRITERS = 16
-RECIPE = os.environ.get("RECIPE", "")
 
 Figures = Iterator[tuple[str, float]]
 
@@ -184,7 +183,8 @@ def postgres(site: Site) -> Figures:
     shutil.chown(files, "postgres")
     shell(f"{AS_POSTGRES} {POSTGRES}/initdb -D {files}/s0 -A trust --no-sync")
     shell(f"echo host replication all {SUBNET}.0/24 trust >>{files}/s0/pg_hba.conf")
-    start_postgres(site, 0, RECIPE if site.servers else "")
+    # The recipe's setting is not special to `run`, so every place gets it.
+    start_postgres(site, 0, "-c wal_compression=lz4")
     await_success(f"{tools}/pg_isready -q")
     shell(f"{tools}/pgbench --initialize --scale 10 --quiet 2>&1")
     if site.place == "standbys":
