@@ -159,6 +159,9 @@ impl Browser {
             self.set_screen(width, scheme).await;
             self.holds(&format!("document.documentElement.scrollWidth == {width}"))
                 .await;
+            // A heading on two lines shows that its column is too narrow.
+            self.holds("[...document.querySelectorAll('th')].every(it => it.offsetHeight < 40)")
+                .await;
             if let Some(dir) = std::env::var_os("DOS_TEST_SCREENSHOTS") {
                 let shot = self
                     .call(
