@@ -43,8 +43,9 @@ impl TestNode {
         .unwrap();
     }
 
-    /// From now on its wall clock is so many seconds ahead.
+    /// From now on its wall clock is so many seconds ahead. A node that is not running starts with that clock.
     pub fn shift_clock(&self, seconds: i64) {
+        std::fs::create_dir_all(self.faults_dir()).unwrap();
         std::fs::write(self.faults_dir().join("clock_s"), seconds.to_string()).unwrap();
     }
 }

@@ -109,7 +109,7 @@ fn make_files(dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exit_codes_and_json_are_what_scripts_of_55a07e0_expect() {
-    let mut cluster = data::open("format-1.tar.xz").await;
+    let mut cluster = data::open("format-1.tar.xz", None).await;
     cluster.allow("was removed from cluster"); // a script removes a member that runs
     let dir = cluster.dir().to_owned();
     make_files(&dir);

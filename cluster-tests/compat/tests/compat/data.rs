@@ -1,6 +1,11 @@
 //! What each release has stored opens whole, and stays so when a later release has written in its own way.
 
-use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    process::Command,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use dos_cluster::{
     client::{JournaledDir, JournaledDirOptions},
@@ -12,6 +17,8 @@ use dos_cluster_tests::{
 use serde_json::Value;
 use tempfile::TempDir;
 
+/// An age beyond every default retention.
+const TEN_YEARS: Duration = Duration::from_hours(10 * 365 * 24);
 /// The identity of a worker's directory.
 const WORKER: &str = "\
 # Whose directory this is. Written by dos-cluster; do not edit, and do not copy the directory.
@@ -44,8 +51,27 @@ pub(crate) fn node(dir: &Path, number: u16) -> TestNode {
     node
 }
 
-/// Unpacks an archive and starts its three nodes.
-pub(crate) async fn open(archive: &str) -> TestCluster {
+/// Sets the nodes' clocks to the time at which the archive in `dir` has this age.
+fn set_age(dir: &Path, nodes: &[TestNode], age: Duration) {
+    let made = dir
+        .join("expected.json")
+        .metadata()
+        .unwrap()
+        .modified()
+        .unwrap();
+    let seconds = |time: SystemTime| {
+        time.duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs()
+            .cast_signed()
+    };
+    for node in nodes {
+        node.shift_clock(seconds(made + age) - seconds(SystemTime::now()));
+    }
+}
+
+/// Unpacks an archive and starts its three nodes. What they keep depends on the archive's `age`; with `None` they have today's date.
+pub(crate) async fn open(archive: &str, age: Option<Duration>) -> TestCluster {
     let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("data");
     let dir = TempDir::with_prefix("dos-cluster-compat-").unwrap();
     let mut tar = Command::new("tar");
@@ -55,7 +81,10 @@ pub(crate) async fn open(archive: &str) -> TestCluster {
         unpacked.status.success(),
         "{unpacked:?} (`.ci/packages` installs xz)"
     );
-    let nodes = (1..=3).map(|number| node(dir.path(), number)).collect();
+    let nodes: Vec<_> = (1..=3).map(|number| node(dir.path(), number)).collect();
+    if let Some(age) = age {
+        set_age(dir.path(), &nodes, age);
+    }
     TestCluster::stored(dir, nodes).await
 }
 
@@ -183,7 +212,7 @@ async fn go_on_in_their_directories(cluster: &TestCluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_55a07e0_has_stored_opens_whole_and_stays_so() {
     phase("open it");
-    let mut cluster = open("format-1.tar.xz").await;
+    let mut cluster = open("format-1.tar.xz", Some(TEN_YEARS)).await;
     let expected = std::fs::read(cluster.dir().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
     assert_whole(&cluster, &expected).await;
@@ -247,8 +276,8 @@ async fn what_55a07e0_has_stored_opens_whole_and_stays_so() {
 }
 
 /// Checks an archive before and after a crash of its nodes; returns the cluster, and what the archive says of itself.
-async fn open_whole(archive: &str) -> (TestCluster, Value) {
-    let mut cluster = open(archive).await;
+async fn open_whole(archive: &str, age: Duration) -> (TestCluster, Value) {
+    let mut cluster = open(archive, Some(age)).await;
     let expected = std::fs::read(cluster.dir().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
     assert_whole(&cluster, &expected).await;
@@ -263,7 +292,7 @@ async fn open_whole(archive: &str) -> (TestCluster, Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_bd01f1e_has_stored_opens_whole_and_stays_so() {
-    let (cluster, expected) = open_whole("version-5.tar.xz").await;
+    let (cluster, expected) = open_whole("version-5.tar.xz", TEN_YEARS).await;
 
     phase("the worker whose history was folded has its files");
     let to = cluster.dir().join("restored");
@@ -292,18 +321,48 @@ async fn assert_volume(cluster: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_5b6b70a_has_stored_opens_whole_and_stays_so() {
-    let (cluster, _) = open_whole("version-7.tar.xz").await;
+    let (cluster, _) = open_whole("version-7.tar.xz", TEN_YEARS).await;
     assert_volume(&cluster).await;
     cluster.finish().await;
 }
 
+/// The size of the old history of the worker of `run`.
+async fn old_bytes(cluster: &TestCluster) -> u64 {
+    let shown = cluster
+        .cli(&["worker", "show", "shop/w1", "-o", "json"])
+        .await;
+    shown.done().json()["history"]["old_bytes"]
+        .as_u64()
+        .unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_bb3fed0_has_stored_opens_whole_and_stays_so() {
-    let (cluster, _) = open_whole("version-8.tar.xz").await;
+    // After an hour a history keeps one state for each minute, so the stored sizes hold only until then.
+    let (mut cluster, _) = open_whole("version-8.tar.xz", Duration::ZERO).await;
     assert_volume(&cluster).await;
 
     phase("its history still has the state before the rewind");
-    let script = "$BIN restore --job shop --worker w1 --copy --at $(cat undo) --to out >&2; [ ! -e out/pages ]; cat out/soft";
+    let script = "$BIN restore --job shop --worker w1 --copy --at $(cat undo) --to out >&2; [ ! -e out/pages ]; cat out/soft; rm -r out";
+    assert_eq!(sh(&cluster, script).await, "tea\n");
+
+    phase("ten years later the history is thinned, and has both states");
+    let whole = old_bytes(&cluster).await;
+    cluster.kill9_all();
+    set_age(cluster.dir(), &cluster.nodes, TEN_YEARS);
+    cluster.start_all();
+    cluster.ready().await;
+    eventually(
+        "the history is thinned",
+        Duration::from_secs(90),
+        async || {
+            check(old_bytes(&cluster).await < whole, || {
+                format!("it still has {whole} bytes")
+            })
+        },
+    )
+    .await;
+    assert_volume(&cluster).await;
     assert_eq!(sh(&cluster, script).await, "tea\n");
     cluster.finish().await;
 }
