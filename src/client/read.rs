@@ -239,6 +239,11 @@ impl JournalReader {
         self.header.as_ref()
     }
 
+    /// The address of the member that is being read.
+    pub(super) fn member(&self) -> Option<&str> {
+        self.open.as_ref().map(|(address, _)| address.as_str())
+    }
+
     /// Returns the next bytes with their offset, verified and in order; `None` at the end of the range. Cancelling this loses
     /// nothing.
     ///

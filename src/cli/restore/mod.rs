@@ -94,7 +94,7 @@ pub(super) struct Restore {
     /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
     #[arg(long, value_parser = arguments::inner_path(), requires = "copy", conflicts_with = "force")]
     path: Vec<PathBuf>,
-    /// Fetch only from this member, given by its number or its client address
+    /// Fetch only from this member, given by its number or its client address; needs space for the journals beside the files
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
     /// Replace the content of the directory; refused if other workers have files there

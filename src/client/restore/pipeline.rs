@@ -125,8 +125,9 @@ impl Restore<'_> {
         taken: &mut TakenOver,
     ) -> Result<(Fetched, Replayed), ClientError> {
         let mut made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
-        // Small files take more space than their records.
+        // Small files take more space than their records. A stream reads from any member, so it cannot honour `from`.
         if matches!(&made, Err(ClientError::Local { source, .. }) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+            && self.from.is_none()
             && strategy.begin_streaming(taken)
         {
             made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
@@ -172,7 +173,7 @@ impl Restore<'_> {
             staging.clear()?;
             staging.create_journals(taken, &folds, &in_segments)?;
             if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
-                return Ok((Fetched::new(), replayed));
+                return Ok((replayed.streamed.clone(), replayed));
             }
         }
         loop {

@@ -163,6 +163,8 @@ pub(super) struct Replayed {
     pub(super) refused: Vec<RefusedPath>,
     pub(super) torn: Vec<TornTail>,
     pub(super) legacy: Option<LegacyReport>,
+    /// What was fetched during the replay, and not before it.
+    pub(super) streamed: Fetched,
 }
 
 /// The part of a plan that depends on the kind of worker.

@@ -28,6 +28,29 @@ async fn a_volume_gets_the_plain_files_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_small_disk_does_not_make_a_restore_ignore_its_member() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- sh -c 'head -c 16M /dev/urandom > /srv/shop/f'")
+        .await;
+    b.sh("mount -t tmpfs -o size=26m none /srv").await;
+    b.fails(
+        &format!("{RESTORE} /srv/out --copy --from 1"),
+        1,
+        &["No space"],
+    )
+    .await;
+    let size = b
+        .sh(&format!(
+            "{RESTORE} /srv/out --copy | grep >&2 '^BYTES *16[.]'; wc -c < /srv/out/f"
+        ))
+        .await;
+    assert_eq!(size, format!("{}\n", 16 << 20));
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_user_who_is_not_root_restores_read_only_directories() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;

@@ -141,8 +141,10 @@ impl Native {
                 watching(replaying, watched, replayed_bytes),
                 OptionFuture::from(feed.map(Box::pin))
             );
-            fed.transpose()?;
-            replayed?
+            let streamed = fed.transpose()?.unwrap_or_default();
+            let mut outcome = replayed?;
+            outcome.replayed.streamed = streamed;
+            outcome
         };
         for (name, group) in open_groups {
             if restore.cut(taken, &name, group.from).await? {

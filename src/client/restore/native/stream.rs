@@ -10,7 +10,10 @@ use crate::{
     client::{
         Client, ClientError,
         local_journal::{ReadAt, Segments},
-        restore::staging::{Staging, around},
+        restore::{
+            fetch::Fetched,
+            staging::{Staging, around},
+        },
     },
     domain::{JournalRef, Offset, OffsetRange},
     env::sync::Mutex,
@@ -62,21 +65,26 @@ pub(super) struct Source<'a> {
 
 impl Source<'_> {
     /// Its bytes, which arrive while the future is awaited.
-    pub(super) fn stream(&self) -> (Arriving, impl Future<Output = Result<(), ClientError>>) {
+    pub(super) fn stream(&self) -> (Arriving, impl Future<Output = Result<Fetched, ClientError>>) {
         let (sender, arriving) = Arriving::channel();
         let feed = async move {
+            let mut fetched = Fetched::new();
+            let members = fetched.entry(self.journal.journal.clone()).or_default();
             for part in around(self.padding, self.tail) {
                 let mut read = self
                     .client
                     .read_with_base(&self.journal, self.padding.to, (part.from, part.to))
                     .await?;
                 while let Some(piece) = read.next().await? {
+                    if let Some(member) = read.member() {
+                        *members.entry(member.to_owned()).or_default() += piece.1.len() as u64;
+                    }
                     if sender.send(piece).await.is_err() {
-                        return Ok(()); // the replay says why it has ended
+                        return Ok(fetched); // the replay says why it has ended
                     }
                 }
             }
-            Ok(())
+            Ok(fetched)
         };
         (arriving, feed)
     }
