@@ -115,7 +115,15 @@ fn keep_bytes(text: &str) -> Result<KeepBytes, String> {
     }
 }
 
-pub(super) fn kept_for(time_ms: u64) -> String {
+/// How long something is kept, as the end of a sentence.
+pub(super) fn how_long(time_ms: u64) -> String {
+    match kept_for(time_ms) {
+        forever if time_ms == Retention::ALL.time_ms => forever,
+        time => format!("for {time}"),
+    }
+}
+
+fn kept_for(time_ms: u64) -> String {
     if time_ms == Retention::ALL.time_ms {
         return "forever".to_owned();
     }
@@ -264,9 +272,9 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             (
                 "keeps",
                 format!(
-                    "{} before the line, for {}{whose}{}",
+                    "{} before the line, {}{whose}{}",
                     counted(u64::from(row.keep_checkpoints), "checkpoint"),
-                    kept_for(row.retention().time_ms),
+                    how_long(row.retention().time_ms),
                     bound_in_words(row.keep_bytes)
                 ),
             ),
@@ -305,9 +313,9 @@ fn show_set(
             Some(job) => format!("job {job} keeps"),
             None => "jobs without a setting of their own keep".to_owned(),
         };
-        let kept = kept_for(retention.time_ms);
+        let kept = how_long(retention.time_ms);
         format!(
-            "{who} {} before the recovery line, for {kept}{}",
+            "{who} {} before the recovery line, {kept}{}",
             counted(u64::from(set.keep_checkpoints), "checkpoint"),
             bound_in_words(set.keep_bytes)
         )

@@ -9,7 +9,7 @@ use super::{
     list::{Standby, WorkerRow},
 };
 use crate::{
-    cli::job::kept_for,
+    cli::job::how_long,
     client::history::{When, exact_time},
     console::{Context, Exit, Failure, fields, moment, or_dash},
     domain::{ByteSize, Retention, WorkerRef},
@@ -125,10 +125,10 @@ impl History {
             )
         };
         let kept = format!(
-            "{} of at most {}, for {}",
+            "{} of at most {}, {}",
             ByteSize(self.old_bytes),
             ByteSize(self.keep_bytes),
-            kept_for(self.keep_for_ms.unwrap_or(Retention::ALL.time_ms))
+            how_long(self.keep_for_ms.unwrap_or(Retention::ALL.time_ms))
         );
         let mut lines = vec![
             ("files", ByteSize(self.files_bytes).to_string()),
