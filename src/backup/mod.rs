@@ -24,9 +24,19 @@ pub(crate) use place::{Kind, Location, Place};
 pub(crate) use sealing::Key;
 pub(crate) use source::Source;
 
+const COMMAND: &str = "dos-cluster backup";
+
 /// A `backup` command for a directory or a prefix, as it is typed into a shell.
 pub(crate) fn command(verb: &str, place: impl Display) -> String {
-    format!("dos-cluster backup {verb} {}", quoted(&place.to_string()))
+    format!("{COMMAND} {verb} {}", quoted(&place.to_string()))
+}
+
+/// Adds flags to each [`command`] that a failure suggests. Each flag begins with a space.
+pub(crate) fn suggest_with(flags: &str, mut failure: Failure) -> Failure {
+    for step in &mut failure.tries {
+        *step = step.replacen(COMMAND, &format!("{COMMAND}{flags}"), 1);
+    }
+    failure
 }
 
 impl From<BackupError> for Failure {

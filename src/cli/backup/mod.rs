@@ -17,10 +17,11 @@ use crate::{
         archive::Archive,
         directory,
         s3::{self, Bucket, Condition, Stored},
-        workers,
+        suggest_with, workers,
     },
     console::{Context, Exit, Failure, arguments::local_path, fields, signals::until_signal},
     domain::ClusterId,
+    health::words::quoted,
     node::backup::{self, OldCluster},
 };
 use summary::{Restored, Summary};
@@ -257,13 +258,29 @@ impl Backup {
             instance_credentials: self.instance_credentials,
             key,
         };
+        let done = Box::pin(self.verb.run(opener)).await;
+        // A suggested command needs the same access as this one.
+        let mut flags = String::new();
+        if let Some(file) = self.key_file {
+            flags += &format!(" --key-file {}", quoted(&file.to_string_lossy()));
+        }
+        if self.instance_credentials {
+            flags += " --instance-credentials";
+        }
+        done.map_err(|failure| suggest_with(&flags, failure))
+    }
+}
+
+impl Verb {
+    async fn run(self, opener: Opener<'_>) -> Result<Exit, Failure> {
+        let context = opener.context;
         let no_archive = |dir: PathBuf| {
             Failure::usage(format!(
                 "{} holds no archive; expected s3://BUCKET/PREFIX",
                 dir.display()
             ))
         };
-        match self.verb {
+        match self {
             Verb::Keygen { file } => keygen(context, &file)?,
             Verb::Create { target } => Box::pin(create(&opener, target)).await?,
             Verb::Verify { from, restore } => match from.find(&opener).await? {

@@ -424,7 +424,7 @@ async fn keys_are_never_ignored(host: &Host) {
     host.fails(
         "ln -s archive 'a b'; $BIN backup restore 'a b' no/body --key-file key --to none",
         4,
-        &["backup list 'a b'"],
+        &["backup --key-file key list 'a b'"],
     )
     .await;
     host.fails(
