@@ -18,7 +18,7 @@ const FORK: &str = "differs from that of";
 
 async fn start(options: ClusterOptions) -> TestCluster {
     let mut cluster = TestCluster::start_with(options).await;
-    for words in [FORK, "has acknowledged the log up to", "has voted in term"] {
+    for words in [FORK, crate::going_back::LOST] {
         cluster.allow(words);
     }
     append(&cluster, LOG, b"common ").await;

@@ -23,8 +23,10 @@ use dos_cluster_tests::{
 };
 
 const BLOCK: usize = 4096;
-/// What a node logs that finds less on its disk than it acknowledged.
-const LOST: &str = "has acknowledged the log up to entry";
+/// What a node logs that finds less on its disk than it promised. Whether it names entries or a vote depends on who greets it first.
+pub(super) const LOST: &str = "started on an earlier copy of its data directory";
+/// The words for entries alone.
+const LOST_ENTRIES: &str = "has acknowledged the log up to entry";
 
 /// The only segment of a young log, and how many blocks of it are written.
 fn segment(node: &TestNode) -> (PathBuf, usize) {
@@ -132,7 +134,9 @@ async fn a_follower_whose_disk_lost_synced_writes_follows_again() {
     phase("a follower loses the end of its log");
     lose_the_last_writes(&mut cluster, &load, victim).await;
     cluster.nodes[victim].start();
-    cluster.nodes[victim].logs(&[LOST], SETTLE_WITHIN).await;
+    cluster.nodes[victim]
+        .logs(&[LOST_ENTRIES], SETTLE_WITHIN)
+        .await;
 
     phase("the same leader brings it up to date, while the writer goes on");
     eventually("it has caught up", SETTLE_WITHIN, async || {
@@ -174,7 +178,9 @@ async fn a_node_on_an_earlier_copy_of_its_directory_elects_nobody_who_lacks_what
     cluster.nodes[old].kill9();
     put_back(&cluster, old);
     cluster.nodes[old].start();
-    cluster.nodes[old].logs(&[LOST], SETTLE_WITHIN).await;
+    cluster.nodes[old]
+        .logs(&[LOST_ENTRIES], SETTLE_WITHIN)
+        .await;
     cluster.nodes[away].start();
     cluster.ready().await;
     load.advance(1 << 20).await;

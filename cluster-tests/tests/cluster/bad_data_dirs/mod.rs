@@ -94,7 +94,7 @@ async fn of_a_node_and_its_copy_one_ends_and_names_both_cures() {
 
     phase("then the node itself: the one that hears of the other ends, usually the second");
     allow_a_node_to_stop(&mut cluster);
-    cluster.allow("has acknowledged the log up to"); // while it was the other one
+    cluster.allow(crate::going_back::LOST); // while it was the other one
     cluster.nodes[victim].start();
     let words = [
         "error: ",
