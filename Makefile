@@ -110,7 +110,7 @@ test-long: python
 	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test kubernetes-test jepsen-short
 
 test-release: python
-	@$(RUNNER) parts features $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
+	@$(RUNNER) parts features sim-soak $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -280,10 +280,12 @@ install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 	cluster-tests/install/cargo.sh
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
-sim: runner
+sim: SIM_SEEDS = 50
+sim-soak: SIM_SEEDS = 100
+sim sim-soak: runner
 	$(IN_SIM) cargo build --locked --bins --tests
 	@$(IN_SIM) $(NEXTEST)
-	$(LIMITED) $(DOS_SIM) --seeds 0..100 --seconds 20
+	$(LIMITED) $(DOS_SIM) --seeds 0..$(SIM_SEEDS) --seconds 20
 	$(LIMITED) $(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
 	$(LIMITED) $(DOS_SIM) --seed 1 --links
 	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation

@@ -31,15 +31,15 @@ pub fn scramble(x: u64) -> u64 {
 #[must_use]
 pub fn pattern(seed: u64, from: u64, length: usize) -> Vec<u8> {
     let seed = scramble(seed);
-    let word = |at: u64| scramble(seed ^ (at / 8)).to_le_bytes();
-    let mut bytes = Vec::with_capacity(length + 16);
-    let mut at = from - from % 8;
-    while bytes.len() < length + 8 {
-        bytes.extend_from_slice(&word(at));
-        at += 8;
+    // Unoptimised, a plain loop over a slice is several times faster than an iterator or a growing vector.
+    let count = length / 8 + 2;
+    let (words, mut nth) = (&mut vec![[0; 8]; count][..], 0);
+    while nth < count {
+        words[nth] = scramble(seed ^ (from / 8 + nth as u64)).to_le_bytes();
+        nth += 1;
     }
     let skip = usize::try_from(from % 8).unwrap();
-    bytes[skip..skip + length].to_vec()
+    words.as_flattened()[skip..skip + length].to_vec()
 }
 
 /// Checks that `bytes`, read at offset `from`, are the seed's.

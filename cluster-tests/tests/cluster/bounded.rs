@@ -134,8 +134,7 @@ async fn many_fast_writers_fit_into_a_small_container() {
     .await;
     println!("a node had {} MiB", peak / MIB);
     assert!(peak < MEMORY, "{} MiB", peak / MIB);
-    for load in loads {
-        load.stop().await;
-    }
+    let stops: tokio::task::JoinSet<_> = loads.into_iter().map(Load::stop).collect();
+    stops.join_all().await;
     cluster.finish().await;
 }
