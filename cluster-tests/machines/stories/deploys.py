@@ -114,10 +114,15 @@ def bad_lines(hosts: list[Machine]) -> None:
 
     say("a deploy is interrupted while its program hangs")
     hangs = "--wait 4s --stop-timeout 1s -- sh -c 'trap : TERM; while :; do sleep 1; done'"
+    old = ask("worker show shop/web")["holder"]
     process = subprocess.Popen(shlex.split(deploy(hangs, THREE)), stderr=subprocess.PIPE, text=True)
     assert process.stderr and any("switching over" in it for it in process.stderr)
-    wait_until("the switchover", lambda: ask("worker show shop/web")["program"]["state"] == "starting")
+    wait_until("the switchover", lambda: ask("worker show shop/web")["holder"] not in (old, None))
     process.kill()
+    # The failure of the first deploy counts until a program has served for 20 s.
+    state = ask("worker show shop/web")["program"]["state"]
+    say(f"its program is {state}")
+    assert state in ("starting", "failing")
     for line, why in [
         (hangs, "does not serve after 4s"),
         (hangs, "does not serve after 4s"),
