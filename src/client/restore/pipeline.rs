@@ -3,7 +3,7 @@
 use std::{io::ErrorKind, path::PathBuf};
 
 use super::{
-    fetch::{self, Fetched},
+    fetch,
     options::{Restore, RestorePhase},
     overwritten,
     owner::Created,
@@ -97,7 +97,7 @@ impl<'a> Checked<'a> {
         let (staging, mut left) = task::blocking(move || Staging::resume(&place, epoch)).await?;
         let restored = restore.run(strategy, &staging, taken).await;
         left.extend(task::blocking(move || staging.remove()).await);
-        let (fetched, replayed, more) = restored?;
+        let (replayed, more) = restored?;
         created.keep();
         left.extend(more);
         Ok(RestoreReport {
@@ -105,7 +105,7 @@ impl<'a> Checked<'a> {
             epoch: taken.epoch,
             checkpoint: taken.checkpoint,
             log_index: taken.log_index,
-            journals: RestoredJournal::all(taken, fetched, &replayed),
+            journals: RestoredJournal::all(taken, &replayed),
             files: replayed.files,
             refused: replayed.refused,
             torn: replayed.torn,
@@ -123,12 +123,11 @@ impl Restore<'_> {
         strategy: &mut Strategy,
         staging: &Staging,
         taken: &mut TakenOver,
-    ) -> Result<(Fetched, Replayed), ClientError> {
+    ) -> Result<Replayed, ClientError> {
         let mut made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
-        // Small files take more space than their records. A stream reads from any member, so it cannot honour `from`.
+        // Small files take more space than their records.
         if matches!(&made, Err(ClientError::Local { source, .. }) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
-            && self.from.is_none()
-            && strategy.begin_streaming(taken)
+            && strategy.begin_streaming(self, taken)
         {
             made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
         }
@@ -146,7 +145,7 @@ impl Restore<'_> {
         strategy: &mut Strategy,
         staging: &Staging,
         taken: &mut TakenOver,
-    ) -> Result<(Fetched, Replayed), ClientError> {
+    ) -> Result<Replayed, ClientError> {
         let (client, options) = (self.client, &self.options);
         let members = match &self.from {
             Some(address) => vec![address.clone()],
@@ -165,15 +164,15 @@ impl Restore<'_> {
         let in_segments = strategy
             .in_segments(client, &options.worker, journals, folds.keys().next())
             .await?;
-        if self.from.is_none() && !space::fits_twice(staging, taken, &folds) {
-            strategy.begin_streaming(taken);
+        if !space::fits_twice(staging, taken, &folds) {
+            strategy.begin_streaming(self, taken);
         }
         // Every round but the last cuts a journal.
         while matches!(strategy, Strategy::Native(it) if it.is_streamed) {
             staging.clear()?;
             staging.create_journals(taken, &folds, &in_segments)?;
             if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
-                return Ok((replayed.streamed.clone(), replayed));
+                return Ok(replayed);
             }
         }
         loop {
@@ -199,7 +198,10 @@ impl Restore<'_> {
             )
             .await?;
             if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
-                return Ok((fetched, replayed));
+                return Ok(Replayed {
+                    fetched,
+                    ..replayed
+                });
             }
             let staging = staging.clone();
             task::blocking(move || staging.clear()).await?;
@@ -212,9 +214,9 @@ impl Restore<'_> {
         mut strategy: Strategy,
         staging: &Staging,
         taken: &mut TakenOver,
-    ) -> Result<(Fetched, Replayed, Vec<PathBuf>), ClientError> {
+    ) -> Result<(Replayed, Vec<PathBuf>), ClientError> {
         let (client, options) = (self.client, &self.options);
-        let (fetched, replayed) = self.remake(&mut strategy, staging, taken).await?;
+        let replayed = self.remake(&mut strategy, staging, taken).await?;
         let total = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
         self.report(RestorePhase::Finishing, 0, total);
         let rolled_back = taken.checkpoint.map(|id| (taken.epoch, id));
@@ -242,6 +244,6 @@ impl Restore<'_> {
         let placing = move || strategy.put_in_place(&staging, &taken_over);
         let left = task::blocking(placing).await?;
         self.report(RestorePhase::Finishing, total, total);
-        Ok((fetched, replayed, left))
+        Ok((replayed, left))
     }
 }

@@ -54,7 +54,7 @@ impl Client {
         let (staging, _) = task::blocking(move || Staging::make(&place, epoch)).await?;
         let made = restore.remake(&mut strategy, &staging, &mut taken).await;
         task::blocking(move || staging.remove()).await;
-        let (_, replayed) = made?;
+        let replayed = made?;
         Ok(Rehearsal {
             bytes: taken.journals.values().map(|(_, _, tail)| tail.0).sum(),
             files: replayed.files,

@@ -30,7 +30,7 @@ pub struct RestoredJournal {
 
 impl RestoredJournal {
     /// Reports on every journal of a takeover.
-    pub(super) fn all(taken: &TakenOver, mut fetched: Fetched, replayed: &Replayed) -> Vec<Self> {
+    pub(super) fn all(taken: &TakenOver, replayed: &Replayed) -> Vec<Self> {
         let journal = |(name, (_, kind, tail)): (&JournalName, &(_, JournalKind, Offset))| {
             let records = replayed.records.get(name).copied();
             let (records, unknown_records) = records.unwrap_or_default();
@@ -38,7 +38,7 @@ impl RestoredJournal {
                 name: name.clone(),
                 kind: *kind,
                 bytes: tail.0,
-                members: fetched.remove(name).unwrap_or_default(),
+                members: replayed.fetched.get(name).cloned().unwrap_or_default(),
                 records,
                 unknown_records,
             }
@@ -163,8 +163,8 @@ pub(super) struct Replayed {
     pub(super) refused: Vec<RefusedPath>,
     pub(super) torn: Vec<TornTail>,
     pub(super) legacy: Option<LegacyReport>,
-    /// What was fetched during the replay, and not before it.
-    pub(super) streamed: Fetched,
+    /// What was fetched for it.
+    pub(super) fetched: Fetched,
 }
 
 /// The part of a plan that depends on the kind of worker.

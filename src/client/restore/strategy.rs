@@ -190,10 +190,13 @@ impl Strategy {
         }
     }
 
-    /// Has a volume replayed while it arrives. Returns false for other workers, and if that is so already.
-    pub(super) fn begin_streaming(&mut self, taken: &TakenOver) -> bool {
+    /// Has a volume replayed while it arrives. Returns false for other workers, if that is so already, and if the restore must read
+    /// from one member: a stream reads from any.
+    pub(super) fn begin_streaming(&mut self, restore: &Restore<'_>, taken: &TakenOver) -> bool {
         match self {
-            Self::Native(native) if taken.journals.keys().any(is_volume) => {
+            Self::Native(native)
+                if restore.from.is_none() && taken.journals.keys().any(is_volume) =>
+            {
                 !std::mem::replace(&mut native.is_streamed, true)
             }
             _ => false,

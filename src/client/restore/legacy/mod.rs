@@ -175,7 +175,7 @@ impl Legacy {
             records: [(self.family.ops.clone(), counts)].into(),
             refused: replayed.refused,
             torn: Vec::new(),
-            streamed: Default::default(),
+            fetched: Default::default(),
             legacy: Some(LegacyReport {
                 prefix: self.family.prefix.clone(),
                 rolls_back_to: startable.checkpoint,

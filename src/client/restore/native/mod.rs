@@ -141,9 +141,9 @@ impl Native {
                 watching(replaying, watched, replayed_bytes),
                 OptionFuture::from(feed.map(Box::pin))
             );
-            let streamed = fed.transpose()?.unwrap_or_default();
+            let fetched = fed.transpose()?.unwrap_or_default();
             let mut outcome = replayed?;
-            outcome.replayed.streamed = streamed;
+            outcome.replayed.fetched = fetched;
             outcome
         };
         for (name, group) in open_groups {
