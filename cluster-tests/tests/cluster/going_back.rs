@@ -122,7 +122,7 @@ async fn a_follower_whose_disk_lost_synced_writes_follows_again() {
     let mut cluster = TestCluster::start(3).await;
     let leader = cluster.leader().await;
     let victim = cluster.follower().await;
-    cluster.allow(LOST);
+    cluster.allow(LOST_ENTRIES);
     let term = cluster.status(leader).await.unwrap().term;
     // Slow enough to stay in the first segment.
     let gentle = LoadOptions {
@@ -229,7 +229,7 @@ async fn two_nodes_on_copies_of_different_moments_follow_the_third() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_throws_its_state_away_gets_it_from_the_others_and_votes_as_before() {
     let mut cluster = TestCluster::start_with(ClusterOptions::that_purges_soon(3)).await;
-    cluster.allow(LOST);
+    cluster.allow(LOST_ENTRIES);
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     load.advance(10 << 20).await;
     let victim = cluster.follower().await;
@@ -295,7 +295,11 @@ fn make_its_state_differ(node: &TestNode) {
 async fn a_member_whose_state_differs_from_that_of_the_others_gets_theirs() {
     const DIFFERS: &str = "differs from that of a majority";
     let mut cluster = TestCluster::start(3).await;
-    for allowed in [DIFFERS, "members differ from the majority's state", LOST] {
+    for allowed in [
+        DIFFERS,
+        "members differ from the majority's state",
+        LOST_ENTRIES,
+    ] {
         cluster.allow(allowed);
     }
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
