@@ -4,6 +4,7 @@
 pub(crate) mod archive;
 mod compression;
 pub(crate) mod directory;
+mod error;
 mod place;
 pub(crate) mod s3;
 mod scratch;
@@ -20,6 +21,8 @@ use crate::{
     node::backup::BackupError,
     storage::StorageError,
 };
+use error::Flaw;
+pub(crate) use error::{Error, Unreadable};
 pub(crate) use place::{Kind, Location, Place};
 pub(crate) use sealing::Key;
 pub(crate) use source::Source;

@@ -8,11 +8,11 @@ use std::{fmt, path::PathBuf, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    Key,
+    Error, Key,
     s3::{Address, Bucket, Folder, Object},
     shared_dir::SharedDir,
 };
-use crate::console::{Exit, Failure, arguments::looks_like_url};
+use crate::console::{Failure, arguments::looks_like_url};
 
 const PLAIN: &str = "plain";
 
@@ -83,7 +83,7 @@ impl Place {
         location: Location,
         instance_credentials: bool,
         timeout: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         Ok(match location {
             Location::Directory(root) => Self::Directory(SharedDir::new(root, timeout)),
             Location::Bucket(address) => {
@@ -97,17 +97,13 @@ impl Place {
         &self,
         key: Option<&Key>,
         writes: Option<Kind>,
-    ) -> Result<Option<Kind>, Failure> {
+    ) -> Result<Option<Kind>, Error> {
         let may_be_plain = key.is_none() && writes != Some(Kind::Archive);
         let mut found = match self.kinds().await {
             // The keys of plain backups need only the right to list their own folders, whose listings show any other refusal.
             // Some stores make the bucket at the first upload.
-            Err(failure)
-                if may_be_plain
-                    && failure.exit == Exit::Refused
-                    && ["AccessDenied", "NoSuchBucket"]
-                        .iter()
-                        .any(|it| failure.message.contains(it)) =>
+            Err(Error::Refused { code, .. })
+                if may_be_plain && matches!(&*code, "AccessDenied" | "NoSuchBucket") =>
             {
                 Vec::new()
             }
@@ -147,11 +143,13 @@ impl Place {
                 "the key file whose first line has that id",
             ),
         };
-        Err(Failure::refused(format!("{self} {why}")).try_next(cure))
+        Err(Failure::refused(format!("{self} {why}"))
+            .try_next(cure)
+            .into())
     }
 
     /// The kind and the key of each folder of ours.
-    async fn kinds(&self) -> Result<Vec<(Kind, String)>, Failure> {
+    async fn kinds(&self) -> Result<Vec<(Kind, String)>, Error> {
         let mut found = Vec::new();
         for folder in self.folders("dos-").await? {
             let [_, name, format, id] = folder.split('-').collect::<Vec<_>>()[..] else {
@@ -167,14 +165,15 @@ impl Place {
             };
             if format != kind.name_and_format().1 {
                 return Err(Failure::refused(format!("{self} has format {format}"))
-                    .try_next("a newer dos-cluster"));
+                    .try_next("a newer dos-cluster")
+                    .into());
             }
             found.push((kind, id.into()));
         }
         Ok(found)
     }
 
-    async fn has_plain_backups(&self) -> Result<bool, Failure> {
+    async fn has_plain_backups(&self) -> Result<bool, Error> {
         match self {
             Self::Directory(dir) => dir.has(crate::node::backup::MANIFEST).await,
             Self::Bucket(_) => Ok(!self.list(Folder::Data, "", |_| true).await?.is_empty()),
@@ -195,7 +194,7 @@ impl Place {
         }
     }
 
-    pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Failure> {
+    pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Error> {
         match self {
             Self::Directory(dir) => dir.put(folder, name, data).await,
             Self::Bucket(bucket) => Box::pin(bucket.put(folder, name, data)).await,
@@ -208,7 +207,7 @@ impl Place {
         folder: Folder,
         name: &str,
         bytes_max: u64,
-    ) -> Result<Option<Bytes>, Failure> {
+    ) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Directory(dir) => dir.get(folder, name, bytes_max).await,
             Self::Bucket(bucket) => Box::pin(bucket.get(folder, name, bytes_max)).await,
@@ -221,7 +220,7 @@ impl Place {
         folder: Folder,
         start: &str,
         is_last: impl FnMut(&str) -> bool + Send,
-    ) -> Result<Vec<Object>, Failure> {
+    ) -> Result<Vec<Object>, Error> {
         match self {
             Self::Directory(dir) => dir.list(folder, start, is_last).await,
             Self::Bucket(bucket) => Box::pin(bucket.list_until(folder, start, is_last)).await,
@@ -229,14 +228,14 @@ impl Place {
     }
 
     /// The subfolders whose names begin with `start`.
-    pub(super) async fn folders(&self, start: &str) -> Result<Vec<String>, Failure> {
+    pub(super) async fn folders(&self, start: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::Directory(dir) => dir.folders(start).await,
             Self::Bucket(bucket) => Box::pin(bucket.folders(start)).await,
         }
     }
 
-    pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Failure> {
+    pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Error> {
         for names in names.chunks(super::s3::REMOVED_AT_ONCE) {
             match self {
                 Self::Directory(dir) => dir.remove(folder, names).await?,

@@ -11,7 +11,10 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use super::s3::{Folder, Object};
+use super::{
+    Error,
+    s3::{Folder, Object},
+};
 use crate::{
     console::{Exit, Failure, cannot},
     env::{fs, rng, task, time},
@@ -57,7 +60,7 @@ impl SharedDir {
         verb: &'static str,
         path: PathBuf,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, Error> {
         let root = self.root.clone();
         let call = async {
             let turn = self.calls.clone().acquire_owned().await;
@@ -78,14 +81,17 @@ impl SharedDir {
                 ),
             )
         };
-        time::timeout(self.within, call).await.map_err(late)?
+        Ok(time::timeout(self.within, call)
+            .await
+            .map_err(late)
+            .map_err(Error::Slow)??)
     }
 
-    pub(super) async fn has(&self, name: &str) -> Result<bool, Failure> {
+    pub(super) async fn has(&self, name: &str) -> Result<bool, Error> {
         self.call("look at", self.dir.join(name), fs::exists).await
     }
 
-    pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Failure> {
+    pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Error> {
         let dir = self.path(folder);
         self.call("write", dir.join(name), move |path| {
             create_folder(&dir)?;
@@ -106,7 +112,7 @@ impl SharedDir {
         folder: Folder,
         name: &str,
         bytes_max: u64,
-    ) -> Result<Option<Bytes>, Failure> {
+    ) -> Result<Option<Bytes>, Error> {
         self.call(
             "read",
             self.path(folder).join(name),
@@ -120,11 +126,11 @@ impl SharedDir {
         .await
     }
 
-    pub(super) async fn folders(&self, start: &str) -> Result<Vec<String>, Failure> {
+    pub(super) async fn folders(&self, start: &str) -> Result<Vec<String>, Error> {
         self.names(self.dir.clone(), start.into()).await
     }
 
-    async fn names(&self, dir: PathBuf, start: String) -> Result<Vec<String>, Failure> {
+    async fn names(&self, dir: PathBuf, start: String) -> Result<Vec<String>, Error> {
         self.call("list", dir, move |dir| {
             let names = if_there(fs::list_dir(dir))?
                 .into_iter()
@@ -142,7 +148,7 @@ impl SharedDir {
         folder: Folder,
         start: &str,
         mut is_last: impl FnMut(&str) -> bool,
-    ) -> Result<Vec<Object>, Failure> {
+    ) -> Result<Vec<Object>, Error> {
         let mut names = self.names(self.path(folder), start.into()).await?;
         if let Some(last) = names.iter().position(|it| is_last(it)) {
             names.truncate(last + 1);
@@ -164,7 +170,7 @@ impl SharedDir {
         .await
     }
 
-    pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Failure> {
+    pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Error> {
         let names = names.to_vec();
         self.call("remove files from", self.path(folder), move |dir| {
             names

@@ -11,8 +11,7 @@ use super::{
     index::Index,
 };
 use crate::{
-    backup::{Place, s3::Folder, sealing},
-    console::{Exit, Failure},
+    backup::{Error, Flaw, Place, Unreadable, s3::Folder, sealing},
     domain::{ClusterId, Epoch, JournalId, WorkerRef},
     env::task,
 };
@@ -83,7 +82,7 @@ pub(crate) struct Head {
     /// By the store's clock.
     pub(super) written_ms: u64,
     /// Why a newer one cannot be read.
-    pub(super) damage: Option<String>,
+    pub(super) damage: Option<Unreadable>,
 }
 
 impl Head {
@@ -112,14 +111,14 @@ impl Head {
         self.damage.is_some() || self.chain.has_note(DAMAGED)
     }
 
-    pub(super) fn require_whole(&self) -> Result<(), Failure> {
+    pub(super) fn require_whole(&self) -> Result<(), Error> {
         self.damage
             .as_ref()
-            .map_or(Ok(()), |why| Err(Failure::new(Exit::Verification, why)))
+            .map_or(Ok(()), |it| Err(Error::Unreadable(it.clone())))
     }
 
     /// The periods whose every state can be restored, and the bookmarks that can.
-    pub(crate) async fn reach(&self) -> Result<(Vec<(u64, u64)>, Vec<String>), Failure> {
+    pub(crate) async fn reach(&self) -> Result<(Vec<(u64, u64)>, Vec<String>), Error> {
         let index = self.chain.index(|_| false).await?;
         let bookmarks = self
             .header
@@ -131,10 +130,6 @@ impl Head {
             bookmarks.map(|it| it.name.clone()).collect(),
         ))
     }
-}
-
-pub(super) fn is_damage(failure: &Failure) -> bool {
-    failure.exit == Exit::Verification
 }
 
 impl Chain {
@@ -162,7 +157,7 @@ impl Chain {
             .unwrap_or(0)
     }
 
-    pub(super) async fn note(&self, note: &str) -> Result<(), Failure> {
+    pub(super) async fn note(&self, note: &str) -> Result<(), Error> {
         self.archive
             .0
             .folder
@@ -170,18 +165,23 @@ impl Chain {
             .await
     }
 
-    pub(super) fn damage(&self, folder: Folder, name: &str, what: &str) -> Failure {
-        Failure::new(
-            Exit::Verification,
-            format!(
-                "the archive is damaged: {} {what}",
-                self.place().url(folder, name)
-            ),
-        )
+    pub(super) fn unreadable(&self, folder: Folder, name: &str, flaw: Flaw) -> Unreadable {
+        Unreadable {
+            chain: Some(self.id.to_string()),
+            folder,
+            name: name.into(),
+            url: self.place().url(folder, name),
+            flaw,
+            advice: None,
+        }
     }
 
-    pub(super) fn is_damaged_by(&self, failure: &Failure) -> bool {
-        is_damage(failure) && failure.message.contains(&format!("{}/", self.id))
+    pub(super) fn damage(&self, folder: Folder, name: &str, flaw: Flaw) -> Error {
+        Error::Unreadable(self.unreadable(folder, name, flaw))
+    }
+
+    pub(super) fn owns(&self, object: &Unreadable) -> bool {
+        object.chain == Some(self.id.to_string())
     }
 
     /// The name that an object is sealed with. It leaves the prefix out, so that an archive can be copied.
@@ -194,12 +194,7 @@ impl Chain {
         task::blocking(move || sealing::seal(archive.0.key.as_ref(), &name, &content)).await
     }
 
-    pub(super) async fn put(
-        &self,
-        folder: Folder,
-        name: &str,
-        sealed: Bytes,
-    ) -> Result<(), Failure> {
+    pub(super) async fn put(&self, folder: Folder, name: &str, sealed: Bytes) -> Result<(), Error> {
         let bytes = sealed.len() as u64;
         self.place().put(folder, name, sealed).await?;
         self.archive
@@ -215,15 +210,20 @@ impl Chain {
         folder: Folder,
         name: &str,
         bytes_max: u64,
-    ) -> Result<Bytes, Failure> {
-        let mut what = "is missing";
+    ) -> Result<Bytes, Error> {
+        let mut flaw = Flaw::Missing;
         for _ in 0..2 {
-            let Some(object) = self
+            let object = match self
                 .place()
                 .get(folder, name, sealing::sealed_max(bytes_max))
-                .await?
-            else {
-                continue;
+                .await
+            {
+                Ok(Some(object)) => object,
+                Ok(None) => continue,
+                Err(Error::Unreadable(object)) => {
+                    return Err(self.damage(folder, name, object.flaw));
+                }
+                Err(error) => return Err(error),
             };
             self.archive
                 .0
@@ -236,13 +236,13 @@ impl Chain {
             .await
             {
                 Some(content) => return Ok(content),
-                None => what = "was changed, or swapped with another object",
+                None => flaw = Flaw::Changed,
             }
         }
-        Err(self.damage(folder, name, what))
+        Err(self.damage(folder, name, flaw))
     }
 
-    pub(super) async fn segment(&self, segment: Segment) -> Result<(Header, Bytes), Failure> {
+    pub(super) async fn segment(&self, segment: Segment) -> Result<(Header, Bytes), Error> {
         let name = segment.to_string();
         let content = self
             .read(
@@ -252,11 +252,11 @@ impl Chain {
             )
             .await?;
         Header::parse(segment, content)
-            .ok_or_else(|| self.damage(Folder::Segments, &name, "is malformed"))
+            .ok_or_else(|| self.damage(Folder::Segments, &name, Flaw::Malformed))
     }
 
     /// The newest segments, each with the time of its upload.
-    pub(super) async fn newest(&self) -> Result<Vec<(Segment, u64)>, Failure> {
+    pub(super) async fn newest(&self) -> Result<Vec<(Segment, u64)>, Error> {
         let mut seen = 0;
         let is_last = |name: &str| {
             seen += usize::from(Segment::parse(name).is_some());
@@ -271,13 +271,13 @@ impl Chain {
     }
 
     /// `None` if it has no segment.
-    pub(super) async fn head(&self) -> Result<Option<Head>, Failure> {
-        let mut damage = None::<Failure>;
+    pub(super) async fn head(&self) -> Result<Option<Head>, Error> {
+        let mut damage = None;
         for (segment, written_ms) in self.newest().await? {
             match self.segment(segment).await {
                 Ok((header, _)) => {
                     let worker = header.worker.parse().map_err(|_| {
-                        self.damage(Folder::Segments, &segment.to_string(), "names no worker")
+                        self.damage(Folder::Segments, &segment.to_string(), Flaw::Malformed)
                     })?;
                     return Ok(Some(Head {
                         chain: self.clone(),
@@ -285,17 +285,17 @@ impl Chain {
                         segment,
                         header,
                         written_ms,
-                        damage: damage.map(|it| it.message),
+                        damage,
                     }));
                 }
-                Err(failure) if is_damage(&failure) => damage = damage.or(Some(failure)),
-                Err(failure) => return Err(failure),
+                Err(Error::Unreadable(object)) => damage = damage.or(Some(object)),
+                Err(error) => return Err(error),
             }
         }
-        damage.map_or(Ok(None), Err)
+        damage.map(Error::Unreadable).map_or(Ok(None), Err)
     }
 
-    pub(super) async fn bases(&self) -> Result<Vec<Base>, Failure> {
+    pub(super) async fn bases(&self) -> Result<Vec<Base>, Error> {
         let objects = self.place().list(Folder::Bases, "", |_| false).await?;
         Ok(objects
             .iter()
@@ -307,7 +307,7 @@ impl Chain {
     pub(super) async fn index(
         &self,
         is_wanted: impl Fn(&Segment) -> bool + Sync,
-    ) -> Result<Index, Failure> {
+    ) -> Result<Index, Error> {
         let (known, mut needed) = (Index::new(Vec::new(), self.bases().await?), None);
         let is_last = |name: &str| {
             let Some(segment) = Segment::parse(name) else {

@@ -2,12 +2,12 @@
 
 use super::{
     Archive, Head,
-    chain::{Chain, is_damage},
+    chain::Chain,
     format::{Header, Mark, Segment},
     index::Index,
 };
 use crate::{
-    backup::{command, s3::Folder},
+    backup::{Error, Flaw, command, s3::Folder},
     client::history::{SKEW_MS_MAX, When, exact_time},
     console::{Exit, Failure},
     domain::{ClusterId, Epoch, WorkerRef},
@@ -54,8 +54,8 @@ impl Found {
         Epoch(self.header.first_epoch).era()
     }
 
-    pub(crate) fn is_damaged_by(&self, failure: &Failure) -> bool {
-        self.chain.is_damaged_by(failure)
+    pub(crate) fn is_damaged_by(&self, error: &Error) -> bool {
+        matches!(error, Error::Unreadable(it) if self.chain.owns(it))
     }
 
     /// Of its base and its records.
@@ -71,7 +71,7 @@ impl Archive {
         &self,
         worker: &WorkerRef,
         cluster: Option<ClusterId>,
-    ) -> Result<Vec<Head>, Failure> {
+    ) -> Result<Vec<Head>, Error> {
         self.workers(Some(worker), cluster)
             .await?
             .pop()
@@ -79,11 +79,7 @@ impl Archive {
     }
 
     /// Finds a state among the chains of one worker, which has at least one. Without `when` it is the latest.
-    pub(crate) async fn locate(
-        &self,
-        heads: &[Head],
-        when: Option<&When>,
-    ) -> Result<Found, Failure> {
+    pub(crate) async fn locate(&self, heads: &[Head], when: Option<&When>) -> Result<Found, Error> {
         Head::require_one_history(heads)?;
         let (now, worker) = (time::unix_millis(), &heads[0].worker);
         let mut found = match when {
@@ -97,7 +93,8 @@ impl Archive {
             {
                 return Err(
                     Failure::refused(format!("{} is in the future", exact_time(*at)))
-                        .try_next("no --at, for the latest state"),
+                        .try_next("no --at, for the latest state")
+                        .into(),
                 );
             }
             Some(When::At(at)) => by_time(heads, *at).await?,
@@ -112,19 +109,21 @@ impl Archive {
         }
         found.ok_or_else(|| match when {
             Some(when) => self.lacks(&format!("state of worker {worker} at {when}")),
-            None => Failure::new(Exit::Verification, format!("{self} has no whole state of worker {worker}: its first upload was not finished")),
+            None => Failure::new(Exit::Verification, format!("{self} has no whole state of worker {worker}: its first upload was not finished")).into(),
         })
     }
 
-    fn lacks(&self, what: &str) -> Failure {
-        Failure::refused(format!("{self} has no {what}")).try_next(command("list", self))
+    fn lacks(&self, what: &str) -> Error {
+        Failure::refused(format!("{self} has no {what}"))
+            .try_next(command("list", self))
+            .into()
     }
 }
 
 impl Head {
     /// Refuses to guess between clusters unless each was restored after the previous one's last change: the newest may be a new, empty
     /// cluster, or a copy for a test.
-    pub(crate) fn require_one_history(heads: &[Head]) -> Result<(), Failure> {
+    pub(crate) fn require_one_history(heads: &[Head]) -> Result<(), Error> {
         let goes_on = |a: &Head, b: &Head| {
             a.cluster() == b.cluster() || a.era() < b.era() && a.segment.last_ms < b.header.since_ms
         };
@@ -142,11 +141,13 @@ impl Head {
                 exact_time(it.segment.last_ms)
             )
         });
-        Err(choices.fold(Failure::refused(message), Failure::try_next))
+        Err(choices
+            .fold(Failure::refused(message), Failure::try_next)
+            .into())
     }
 }
 
-async fn by_bookmark(heads: &[Head], name: &str) -> Result<Option<Found>, Failure> {
+async fn by_bookmark(heads: &[Head], name: &str) -> Result<Option<Found>, Error> {
     let mut wanted = None;
     for head in heads.iter().rev() {
         head.require_whole()?;
@@ -164,7 +165,7 @@ async fn by_bookmark(heads: &[Head], name: &str) -> Result<Option<Found>, Failur
     Ok(None)
 }
 
-async fn by_offset(head: &Head, offset: u64) -> Result<Option<Found>, Failure> {
+async fn by_offset(head: &Head, offset: u64) -> Result<Option<Found>, Error> {
     let index = head.chain.index(|it| it.from <= offset).await?;
     let Some(&segment) = index.segments.iter().find(|it| it.to >= offset) else {
         return Ok(None);
@@ -189,7 +190,7 @@ async fn by_offset(head: &Head, offset: u64) -> Result<Option<Found>, Failure> {
     )))
 }
 
-async fn by_time(heads: &[Head], at: u64) -> Result<Option<Found>, Failure> {
+async fn by_time(heads: &[Head], at: u64) -> Result<Option<Found>, Error> {
     let mut inexact = None;
     let counted = heads.partition_point(|it| it.header.since_ms <= at).max(1);
     for head in heads[..counted].iter().rev() {
@@ -215,7 +216,7 @@ async fn in_chain(
     head: &Head,
     at: u64,
     is_newest: bool,
-) -> Result<(Option<Found>, Option<String>), Failure> {
+) -> Result<(Option<Found>, Option<String>), Error> {
     let chain = &head.chain;
     let index = chain.index(|it| it.first_ms <= at).await?;
     let advise = |failure, before| advise(failure, (head, is_newest), &index, before);
@@ -268,7 +269,7 @@ async fn in_chain(
     Ok((Some(Found::new(head, index, mark, header)), why))
 }
 
-async fn last_before(head: &Head, index: Index, offset: u64) -> Result<Option<Found>, Failure> {
+async fn last_before(head: &Head, index: Index, offset: u64) -> Result<Option<Found>, Error> {
     let Some(last) = index.last_state(offset) else {
         return Ok(None);
     };
@@ -281,35 +282,35 @@ async fn last_before(head: &Head, index: Index, offset: u64) -> Result<Option<Fo
 }
 
 /// Names the last state before damage. A position is exact, but always means the cluster's newest chain.
-fn advise(
-    failure: Failure,
-    (head, is_newest): (&Head, bool),
-    index: &Index,
-    offset: u64,
-) -> Failure {
-    match index.last_state(offset).filter(|_| is_damage(&failure)) {
-        Some(it) => failure.try_next(format!(
-            "--cluster {} --at {}, for the state before it",
-            head.cluster(),
-            if is_newest {
-                When::Position(it.to).to_string()
-            } else {
-                exact_time(it.last_ms)
-            }
-        )),
-        None => failure,
+fn advise(error: Error, (head, is_newest): (&Head, bool), index: &Index, offset: u64) -> Error {
+    match (index.last_state(offset), error) {
+        (Some(it), Error::Unreadable(object)) => Error::Unreadable(crate::backup::Unreadable {
+            advice: Some(format!(
+                "--cluster {} --at {}, for the state before it",
+                head.cluster(),
+                if is_newest {
+                    When::Position(it.to).to_string()
+                } else {
+                    exact_time(it.last_ms)
+                }
+            )),
+            ..object
+        }),
+        (_, error) => error,
     }
 }
 
 /// Why nothing is there before a segment. Fails if something should be.
-fn hole(chain: &Chain, next: Segment, at: u64) -> Result<String, Failure> {
+fn hole(chain: &Chain, next: Segment, at: u64) -> Result<String, Error> {
     match next.after {
         _ if at < chain.pruned_ms() => Ok(THINNED.into()),
         None => Ok(format!(
             "the archive has a gap until {}",
             exact_time(next.first_ms)
         )),
-        Some(end) => Err(chain.damage(Folder::Segments, &format!("{:016x}-*", !end), "is missing")),
+        Some(end) => {
+            Err(chain.damage(Folder::Segments, &format!("{:016x}-*", !end), Flaw::Missing))
+        }
     }
 }
 
@@ -320,14 +321,14 @@ fn why_not(
     segment: Segment,
     header: &Header,
     at: u64,
-) -> Result<String, Failure> {
+) -> Result<String, Error> {
     let start = index.start_of(segment.to).unwrap_or(segment);
     if start.from > header.span.offset || at < chain.pruned_ms() {
         return hole(chain, start, at);
     }
     let base = format!("{:x}-*", start.from);
     match header.based_since {
-        Some(_) => Err(chain.damage(Folder::Bases, &base, "is missing")),
+        Some(_) => Err(chain.damage(Folder::Bases, &base, Flaw::Missing)),
         None => Ok(format!(
             "the upload of {} was not finished",
             chain.place().url(Folder::Bases, &base)

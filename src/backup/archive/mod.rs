@@ -25,11 +25,8 @@ use std::{
 
 use futures::{StreamExt, stream};
 
-use super::{Key, Kind, Place, s3::Folder, sealing};
-use crate::{
-    console::Failure,
-    domain::{ClusterId, WorkerRef},
-};
+use super::{Error, Key, Kind, Place, s3::Folder, sealing};
+use crate::domain::{ClusterId, WorkerRef};
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
 pub(crate) use locate::Found;
@@ -58,7 +55,7 @@ impl std::fmt::Display for Archive {
 }
 
 impl Archive {
-    /// Asks nothing yet.
+    /// Makes no request.
     pub(crate) fn at(place: Place, key: Option<Key>) -> Self {
         let folder = place.below(&Kind::Archive.folder(key.as_ref()));
         Self(Arc::new(Opened {
@@ -81,7 +78,7 @@ impl Archive {
     }
 
     /// The chains of all workers, or of one.
-    async fn chains(&self, worker: Option<&WorkerRef>) -> Result<Vec<Chain>, Failure> {
+    async fn chains(&self, worker: Option<&WorkerRef>) -> Result<Vec<Chain>, Error> {
         let start = worker.map(|it| self.id_of(it)).unwrap_or_default();
         let mut chains = BTreeMap::new();
         for name in self.0.folder.folders(&start).await? {
@@ -102,7 +99,7 @@ impl Archive {
         &self,
         worker: Option<&WorkerRef>,
         cluster: Option<ClusterId>,
-    ) -> Result<Vec<Result<Vec<Head>, Failure>>, Failure> {
+    ) -> Result<Vec<Result<Vec<Head>, Error>>, Error> {
         let mut chains = self.chains(worker).await?;
         chains.retain(|it| cluster.is_none_or(|cluster| it.id.cluster == cluster));
         let each: Vec<_> = chains
@@ -121,7 +118,7 @@ impl Archive {
         &self,
         cluster: &str,
         nth: u64,
-    ) -> Result<Option<Vec<Head>>, Failure> {
+    ) -> Result<Option<Vec<Head>>, Error> {
         let mut chains = self.chains(None).await?;
         chains.retain(|it| it.id.cluster.to_string() == cluster && !it.has_note(chain::REMOVED));
         let workers: Vec<_> = chains.chunk_by(|a, b| a.id.worker == b.id.worker).collect();
@@ -138,14 +135,12 @@ impl Archive {
     }
 }
 
-async fn heads(chains: Vec<Chain>) -> Result<Vec<Head>, Failure> {
+async fn heads(chains: Vec<Chain>) -> Result<Vec<Head>, Error> {
     let mut heads = Vec::new();
     for chain in &chains {
         match chain.head().await {
             // The leader has met this damage too, and has begun anew.
-            Err(failure)
-                if chain::is_damage(&failure)
-                    && chains.iter().any(|it| it.id == chain.id.next()) => {}
+            Err(Error::Unreadable(_)) if chains.iter().any(|it| it.id == chain.id.next()) => {}
             head => heads.extend(head?),
         }
     }

@@ -14,7 +14,10 @@ use super::{
     index::Index,
 };
 use crate::{
-    backup::s3::{Condition, Folder, Keep, Object},
+    backup::{
+        Error, Flaw,
+        s3::{Condition, Folder, Keep, Object},
+    },
     console::Failure,
     env::time,
 };
@@ -105,7 +108,7 @@ impl Archive {
         let since_ms = now.saturating_sub(time::millis(within));
         for heads in workers {
             let heads = heads
-                .map_err(|failure| results.push(Err(failure)))
+                .map_err(|error| results.push(Err(error.into())))
                 .unwrap_or_default();
             for (nth, head) in heads.iter().enumerate() {
                 let is_live = !head.is_removed() && nth + 1 == heads.len();
@@ -122,8 +125,9 @@ async fn prune_chain(
     is_live: bool,
     dry_run: bool,
 ) -> Result<PrunedChain, Failure> {
-    let untouched =
-        |failure: Failure| failure.after(&format!("this chain of {} was not pruned", head.worker));
+    let untouched = |error: Error| {
+        Failure::from(error).after(&format!("this chain of {} was not pruned", head.worker))
+    };
     head.require_whole().map_err(untouched)?;
     let chain = &head.chain;
     // IMPORTANT: parts are written first, so they are listed last.
@@ -156,7 +160,7 @@ async fn prune_chain(
     );
 
     if let Some(name) = kept.missing_part(&index, &parts) {
-        return Err(untouched(chain.damage(Folder::Parts, &name, "is missing")));
+        return Err(untouched(chain.damage(Folder::Parts, &name, Flaw::Missing)));
     }
     // IMPORTANT: parts go last, so that an interruption leaves nothing that lacks them.
     let records = |it: Segment| Parts::Records(it.from, it.to);

@@ -17,7 +17,7 @@ use super::{
     format::{Base, Parts, Segment},
 };
 use crate::{
-    backup::{s3::Folder, scratch::Scratch},
+    backup::{Error, Flaw, s3::Folder, scratch::Scratch},
     client::restore::VolumeReplay,
     console::{Failure, Progress},
     domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, history::Revived},
@@ -35,7 +35,7 @@ async fn download(
     chain: Chain,
     source: Source,
     wanted: Range<u64>,
-) -> Result<(Offset, Bytes), Failure> {
+) -> Result<(Offset, Bytes), Error> {
     let (from, data) = match source {
         Source::Segment(segment) => (segment.from, chain.segment(segment).await?.1),
         Source::Part(name, range) => match chain
@@ -43,7 +43,7 @@ async fn download(
             .await?
         {
             data if data.len() as u64 == range.end - range.start => (range.start, data),
-            _ => return Err(chain.damage(Folder::Parts, &name, "is too short")),
+            _ => return Err(chain.damage(Folder::Parts, &name, Flaw::Malformed)),
         },
     };
     let within = |at: u64| {
@@ -69,7 +69,7 @@ fn parts(
 
 impl Found {
     /// The base, once its seal has proven its name.
-    async fn base(&self) -> Result<Base, Failure> {
+    async fn base(&self) -> Result<Base, Error> {
         let base = self.index.base_for(self.mark.offset);
         if base != Base::default() {
             self.chain.read(Folder::Bases, &base.to_string(), 0).await?;
@@ -78,11 +78,7 @@ impl Found {
     }
 
     /// The bytes of the base, and of the records up to `end`, in order.
-    fn journal(
-        &self,
-        base: Base,
-        end: u64,
-    ) -> BoxStream<'static, Result<(Offset, Bytes), Failure>> {
+    fn journal(&self, base: Base, end: u64) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
         let records = self
             .index
             .records(end)
@@ -110,7 +106,7 @@ impl Found {
         to: PathBuf,
         only: &[PathBuf],
         progress: impl Fn(u64) + Sync,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, Error> {
         let (base, mut end) = (self.base().await?, self.mark.offset);
         let replay = VolumeReplay::begin(self.worker.clone(), to).await?;
         let padding = OffsetRange {
@@ -128,7 +124,7 @@ impl Found {
                         break; // the replay says why it has ended
                     }
                 }
-                Ok::<_, Failure>(())
+                Ok::<_, Error>(())
             };
             let (fed, replayed) = futures::join!(feed, replayed);
             fed?;
@@ -138,7 +134,7 @@ impl Found {
                     return Err(self.chain.damage(
                         Folder::Bases,
                         &base.to_string(),
-                        "ends within a group of records",
+                        Flaw::Malformed,
                     ));
                 }
                 None => return Ok(replay.finish(only.to_vec()).await?),
@@ -162,19 +158,20 @@ impl Archive {
             let files = found
                 .restore(scratch.dir.join("worker"), &[], |_| {})
                 .await?;
-            Ok::<_, Failure>((found, files))
+            Ok::<_, Error>((found, files))
         };
         let restored = Box::pin(restore).await;
         task::blocking(move || drop(scratch)).await;
         match (restored, heads.last()) {
             // A newer chain, whose upload is under way, is not to blame for an older one.
-            (Err(failure), Some(head)) if head.chain.is_damaged_by(&failure) => {
+            (Err(Error::Unreadable(object)), Some(head)) if head.chain.owns(&object) => {
+                let failure = Failure::from(Error::Unreadable(object));
                 Err(match head.chain.note(DAMAGED).await {
                     Ok(()) => failure.after("a running cluster will upload the worker anew"),
-                    Err(other) => failure.after(&other.message),
+                    Err(other) => failure.after(&other.to_string()),
                 })
             }
-            (restored, _) => restored,
+            (restored, _) => Ok(restored?),
         }
     }
 
@@ -185,7 +182,7 @@ impl Archive {
         data_dir: &Path,
         from: ClusterId,
         old: OldCluster,
-    ) -> Result<(ClusterId, NodeId), Failure> {
+    ) -> Result<(ClusterId, NodeId), Error> {
         let (total, mut done) = (states.iter().map(Found::bytes).sum(), 0);
         let mut image = NewImage::begin(from, data_dir, total).await?;
         let progress = Progress::bytes(total, format!("reading {self}"));

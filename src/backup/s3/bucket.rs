@@ -19,9 +19,14 @@ use object_store::{
 };
 use tokio::sync::Semaphore;
 
-use super::{Address, Hash, answers::Archived, refusal::Refusal, settings::Settings};
+use super::{
+    Address, Hash,
+    answers::Archived,
+    refusal::{COLD, Refusal},
+    settings::Settings,
+};
 use crate::{
-    backup::{Key, Kind, sealing},
+    backup::{Error, Flaw, Key, Kind, Unreadable, sealing},
     client::retry::Backoff,
     console::{Exit, Failure},
     env::{
@@ -116,7 +121,7 @@ impl Bucket {
         address: Address,
         instance_credentials: bool,
         timeout: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let settings = Settings::from_environment(instance_credentials)?;
         // Fails only if it is installed already.
         let _ = tls::provider().install_default();
@@ -135,8 +140,12 @@ impl Bucket {
             .build();
         let plain = builder.with_disable_bulk_delete(true).build();
         Ok(Self {
-            store: store.with_context(|| format!("cannot use {address}"))?,
-            plain: plain.with_context(|| format!("cannot use {address}"))?,
+            store: store
+                .with_context(|| format!("cannot use {address}"))
+                .map_err(Failure::from)?,
+            plain: plain
+                .with_context(|| format!("cannot use {address}"))
+                .map_err(Failure::from)?,
             lacks_checksums: Arc::default(),
             lacks_bulk_removal: Arc::default(),
             line: Arc::new(Semaphore::new(1)),
@@ -197,7 +206,7 @@ impl Bucket {
         folder: Folder,
         name: &str,
         data: Bytes,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let path = self.path(folder, name);
         let put = || async {
             if !self.lacks_checksums.load(Ordering::Relaxed) {
@@ -207,9 +216,7 @@ impl Bucket {
                     .await
                     .map_err(Refusal::from)
                 {
-                    Err(it)
-                        if it.is_unsupported() && it.is_about(&["hecksum", "NotImplemented"]) =>
-                    {
+                    Err(it) if it.lacks_checksums() => {
                         self.lacks_checksums.store(true, Ordering::Relaxed)
                     }
                     put => return put,
@@ -229,7 +236,7 @@ impl Bucket {
         folder: Folder,
         name: &str,
         bytes_max: u64,
-    ) -> Result<Option<Bytes>, Failure> {
+    ) -> Result<Option<Bytes>, Error> {
         let path = self.path(folder, name);
         let get = || async {
             match self.store.get(&path).await.map_err(Refusal::from) {
@@ -240,7 +247,19 @@ impl Bucket {
             }
         };
         let what = format!("read {}", self.url(folder, name));
-        self.transfer(what, folder, bytes_max, get).await
+        match self.transfer(what, folder, bytes_max, get).await {
+            Err(Error::Refused { code, .. }) if code == COLD => {
+                Err(Error::Unreadable(Unreadable {
+                    chain: None,
+                    folder,
+                    name: name.into(),
+                    url: self.url(folder, name),
+                    flaw: Flaw::Cold,
+                    advice: None,
+                }))
+            }
+            answer => answer,
+        }
     }
 
     /// Takes the body of an answer. If that breaks off, as some stores make it on a slow line, asks for the rest while that brings more.
@@ -283,7 +302,7 @@ impl Bucket {
         name: &str,
         bytes_max: u64,
         check: impl Fn(Bytes) -> Result<T, E>,
-    ) -> Result<Option<Result<T, E>>, Failure> {
+    ) -> Result<Option<Result<T, E>>, Error> {
         let check = |object| {
             check(match &self.key {
                 Some(key) => sealing::open(
@@ -308,7 +327,7 @@ impl Bucket {
     }
 
     /// Whether a piece is there, and in no archive. A listing does not show all archives.
-    pub(in crate::backup) async fn can_read(&self, piece: &str) -> Result<bool, Failure> {
+    pub(in crate::backup) async fn can_read(&self, piece: &str) -> Result<bool, Error> {
         let path = self.path(Folder::Data, piece);
         let probe = || async {
             match self
@@ -319,7 +338,7 @@ impl Bucket {
             {
                 Ok(_) => Ok(true),
                 // A store that ignores the range has begun to send all of it.
-                Err(refusal) if refusal.is_about(&["non-partial"]) => Ok(true),
+                Err(refusal) if refusal.ignores_range => Ok(true),
                 Err(refusal) if refusal.is_missing() || refusal.is_archived() => Ok(false),
                 Err(refusal) => Err(refusal),
             }
@@ -329,7 +348,7 @@ impl Bucket {
     }
 
     /// Lists a folder without its subfolders, which may be the prefixes of others.
-    pub(in crate::backup) async fn list(&self, folder: Folder) -> Result<Vec<Object>, Failure> {
+    pub(in crate::backup) async fn list(&self, folder: Folder) -> Result<Vec<Object>, Error> {
         self.list_until(folder, "", |_| false).await
     }
 
@@ -339,7 +358,7 @@ impl Bucket {
         folder: Folder,
         start: &str,
         mut is_last: impl FnMut(&str) -> bool,
-    ) -> Result<Vec<Object>, Failure> {
+    ) -> Result<Vec<Object>, Error> {
         let (prefix, mut objects) = (format!("{}/", self.path(folder, "")), Vec::new());
         let mut is_sorted = true;
         self.pages(format!("{prefix}{start}"), self.url(folder, ""), |page| {
@@ -366,7 +385,7 @@ impl Bucket {
         Ok(objects)
     }
 
-    pub(in crate::backup) async fn folders(&self, start: &str) -> Result<Vec<String>, Failure> {
+    pub(in crate::backup) async fn folders(&self, start: &str) -> Result<Vec<String>, Error> {
         let (prefix, mut names) = (format!("{}/{start}", self.root), Vec::new());
         self.pages(
             prefix.trim_start_matches('/').into(),
@@ -390,7 +409,7 @@ impl Bucket {
         prefix: String,
         url: String,
         mut take: impl FnMut(&ListResult) -> bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let mut options = PaginatedListOptions {
             delimiter: Some("/".into()),
             ..PaginatedListOptions::default()
@@ -416,7 +435,7 @@ impl Bucket {
         &self,
         folder: Folder,
         names: &[String],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let what = || format!("remove objects from {}", self.url(folder, ""));
         let paths: Vec<_> = names.iter().map(|name| self.path(folder, name)).collect();
         let all = || async {
@@ -451,11 +470,9 @@ impl Bucket {
         &self,
         folder: Folder,
         name: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         match self.remove(folder, &[name.to_owned()]).await {
-            Err(failure) if failure.exit == Exit::Refused => {
-                self.put(folder, name, "withdrawn\n".into()).await
-            }
+            Err(Error::Refused { .. }) => self.put(folder, name, "withdrawn\n".into()).await,
             removed => removed,
         }
     }
@@ -468,7 +485,7 @@ impl Bucket {
         folder: Folder,
         bytes: u64,
         request: impl Fn() -> F,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, Error> {
         let turn = match matches!(folder, Folder::Data | Folder::Parts) && bytes >= FAST_BYTES_PER_S
         {
             true => self.line.acquire().await.ok(),
@@ -492,7 +509,7 @@ impl Bucket {
         what: String,
         within: Duration,
         request: impl Fn() -> F,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, Error> {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut failing_since = None;
         loop {
@@ -505,13 +522,11 @@ impl Bucket {
             let refusal = match answer {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(refusal)) => refusal,
-                None => Failure::new(Exit::Timeout, format!("no answer within {within:?}"))
-                    .try_next("a longer --timeout")
-                    .into(),
+                None => Failure::new(Exit::Timeout, format!("no answer within {within:?}")).into(),
             };
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
             if !refusal.may_pass() || failing_for >= self.timeout {
-                return Err(refusal.failure.before(&format!("cannot {what}")));
+                return Err(refusal.into_error(&what));
             }
             time::sleep(backoff.pause()).await;
         }

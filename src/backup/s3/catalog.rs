@@ -45,8 +45,8 @@ impl Condition {
 /// Stores the result of a check. Keys that may only read cannot, which is no reason to fail.
 pub(crate) async fn note(context: &Context, bucket: &Bucket, what: &str, found: Condition) {
     let name = found.of(&what);
-    if let Err(failure) = bucket.put(Folder::Checks, &name, Bytes::new()).await {
-        let note = format!("note: the result is not stored: {}", failure.message);
+    if let Err(error) = bucket.put(Folder::Checks, &name, Bytes::new()).await {
+        let note = format!("note: the result is not stored: {error}");
         context.output.talk(&note);
     }
 }

@@ -52,11 +52,10 @@ pub(crate) async fn download(
             continue;
         };
         if let Some(wrong) = noted.take(&Condition::Damaged.of(&piece.hash))
-            && let Err(failure) = bucket.withdraw(Folder::Checks, &wrong).await
+            && let Err(error) = bucket.withdraw(Folder::Checks, &wrong).await
         {
             context.output.talk(&format!(
-                "note: a piece that is whole stays marked as damaged: {}",
-                failure.message
+                "note: a piece that is whole stays marked as damaged: {error}"
             ));
         }
         let path = dir.join(&piece.file.name);

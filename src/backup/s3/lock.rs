@@ -9,7 +9,8 @@ use bytes::Bytes;
 
 use super::bucket::{Bucket, Folder, Object};
 use crate::{
-    console::{Context, Exit, Failure, signals::until_signal},
+    backup::Error,
+    console::{Context, Failure, signals::until_signal},
     env::{rng, time},
 };
 
@@ -96,7 +97,7 @@ impl<'a> Lock<'a> {
         };
         match put(self.id.get()).await {
             // A bucket with a retention policy lets no object be replaced.
-            Err(failure) if failure.exit == Exit::Refused && self.renewed_unix_ms.get() > 0 => {
+            Err(Error::Refused { .. }) if self.renewed_unix_ms.get() > 0 => {
                 let id = rng::u64();
                 put(id).await?;
                 let old = name(self.verb, self.id.replace(id));
@@ -133,8 +134,8 @@ impl<'a> Lock<'a> {
             .iter()
             .filter(|lock| now - lock.written_unix_s > 86_400);
         let old: Vec<_> = old.map(|lock| lock.name.clone()).collect();
-        if let Err(Failure { message, .. }) = self.bucket.remove(Folder::Locks, &old).await {
-            tracing::debug!("expired locks stay: {message}");
+        if let Err(error) = self.bucket.remove(Folder::Locks, &old).await {
+            tracing::debug!("expired locks stay: {error}");
         }
         Ok(locks.iter().any(|lock| is_live(lock, now)))
     }
@@ -142,14 +143,14 @@ impl<'a> Lock<'a> {
     /// Does what is safe only under the lock, and gives up if that may have expired.
     pub(super) async fn guard(
         &self,
-        work: impl Future<Output = Result<(), Failure>>,
+        work: impl Future<Output = Result<(), impl Into<Failure>>>,
     ) -> Result<(), Failure> {
         let mut work = std::pin::pin!(work);
         while self.is_held() {
             tokio::select! {
                 biased;
                 () = time::sleep(Duration::from_secs(1)) => {}
-                result = &mut work => return result,
+                result = &mut work => return result.map_err(Into::into),
             }
         }
         let url = self.bucket.url(Folder::Locks, &self.name());

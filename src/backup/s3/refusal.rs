@@ -5,10 +5,13 @@ use std::{error::Error as StdError, io};
 use rustls::CertificateError;
 
 use crate::{
+    backup::Error,
     console::{Exit, Failure},
     env::tls,
 };
 
+/// The error code for a read of an object in a cold storage class.
+pub(super) const COLD: &str = "InvalidObjectState";
 const ENDPOINT: &str =
     "check AWS_ENDPOINT_URL: it must be the S3 port of the store, without a bucket or path";
 const REGION: &str = "set AWS_REGION to the bucket's region";
@@ -21,7 +24,11 @@ pub(super) struct Refusal {
     status: u16,
     /// The store's error code. An answer without one may be a proxy's.
     code: String,
-    pub(super) failure: Failure,
+    /// Whether the store blames the checksum of an upload. Stores share no code for that.
+    blames_checksum: bool,
+    /// Whether the store has ignored a range, and begun to send the whole object.
+    pub(super) ignores_range: bool,
+    failure: Failure,
 }
 
 impl From<Failure> for Refusal {
@@ -29,6 +36,8 @@ impl From<Failure> for Refusal {
         Self {
             status: 0,
             code: String::new(),
+            blames_checksum: false,
+            ignores_range: false,
             failure,
         }
     }
@@ -45,7 +54,12 @@ impl From<object_store::Error> for Refusal {
         let (status, code, said) = match (between("status code: ", ":"), between("(code: ", ")")) {
             (Some(status), _) => (status, between("<Code>", "<"), between("<Message>", "<")),
             (None, Some(code)) => ("for an object".to_owned(), Some(code), None),
-            (None, None) => return without_answer(&error).into(),
+            (None, None) => {
+                return Self {
+                    ignores_range: text.contains("non-partial"),
+                    ..without_answer(&error).into()
+                };
+            }
         };
         let message = match (&code, said) {
             (Some(code), Some(said)) => {
@@ -68,6 +82,7 @@ impl From<object_store::Error> for Refusal {
                 .unwrap_or(0),
             code.unwrap_or_default(),
         );
+        let blames_checksum = message.contains("hecksum");
         let (exit, advice) = meaning(status, &code, &message);
         let failure = advice
             .into_iter()
@@ -75,6 +90,8 @@ impl From<object_store::Error> for Refusal {
         Self {
             status,
             code,
+            blames_checksum,
+            ignores_range: false,
             failure,
         }
     }
@@ -87,36 +104,49 @@ impl Refusal {
     }
 
     pub(super) fn is_archived(&self) -> bool {
-        self.code == "InvalidObjectState"
+        self.code == COLD
     }
 
     /// Whether the store may not know this kind of request.
     pub(super) fn is_unsupported(&self) -> bool {
         matches!(self.status, 400 | 404 | 405 | 501)
-            && !self.is_about(&["BadDigest", "Mismatch", "RequestTimeout"])
+            && !matches!(&*self.code, "BadDigest" | "RequestTimeout")
+            && !self.code.ends_with("Mismatch")
     }
 
-    pub(super) fn is_about(&self, words: &[&str]) -> bool {
-        words.iter().any(|word| self.failure.message.contains(word))
+    /// Whether the store may take the same upload without a checksum.
+    pub(super) fn lacks_checksums(&self) -> bool {
+        self.is_unsupported() && (self.blames_checksum || self.code == "NotImplemented")
+    }
+
+    /// The error of a request that is given up. `what` says what it was to do.
+    pub(super) fn into_error(self, what: &str) -> Error {
+        let failure = self.failure.before(&format!("cannot {what}"));
+        match failure.exit {
+            Exit::Refused => Error::Refused {
+                code: self.code,
+                failure,
+            },
+            Exit::Timeout | Exit::Unhealthy => Error::Slow(failure),
+            _ => Error::Other(failure),
+        }
     }
 
     /// Whether the same request may succeed later.
     pub(super) fn may_pass(&self) -> bool {
-        !matches!(self.failure.exit, Exit::Refused | Exit::Verification)
-            || self.status == 404 && self.code.is_empty()
+        self.failure.exit != Exit::Refused || self.status == 404 && self.code.is_empty()
     }
 }
 
 /// The exit code for an answer of the store, and advice if there is any that fits.
 fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str>) {
-    const AGAIN: Option<&str> = Some("again, with a longer --timeout");
     let advice = match (code, status) {
-        ("InvalidObjectState", _) => return (Exit::Verification, Some(super::ARCHIVE_ADVICE)),
+        (COLD, _) => super::ARCHIVE_ADVICE,
         ("XMinioStorageFull" | "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded", _)
         | (_, 507) => "free space in the store, or raise the bucket's quota",
         ("NotImplemented", _) | (_, 501) => "a store that supports this request",
         ("RequestTimeout" | "SlowDown" | "InternalError" | "BadDigest" | "OperationAborted", _)
-        | (_, 408 | 429 | 500..) => return (Exit::Unhealthy, AGAIN),
+        | (_, 408 | 429 | 500..) => return (Exit::Unhealthy, None),
         ("NoSuchBucket", _) => "check the bucket's name, or create it first",
         ("InvalidBucketName", _) => "check the bucket's name",
         ("RequestTimeTooSkewed", _) => "set this machine's clock",

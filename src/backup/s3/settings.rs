@@ -9,6 +9,7 @@ use object_store::{
 
 use super::{answers::Connector, self_signed::SelfSigned};
 use crate::{
+    backup::Error,
     console::{Failure, cannot},
     env::{fs, tls::Pem},
 };
@@ -22,7 +23,7 @@ const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 pub(super) struct Settings(BTreeMap<String, String>);
 
 impl Settings {
-    pub(super) fn from_environment(instance_credentials: bool) -> Result<Self, Failure> {
+    pub(super) fn from_environment(instance_credentials: bool) -> Result<Self, Error> {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
@@ -32,7 +33,7 @@ impl Settings {
     fn new(
         variables: impl Iterator<Item = (String, String)>,
         instance_credentials: bool,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         // A secret that was made from a file ends with a newline.
         let variables: BTreeMap<_, _> = variables
             .map(|(name, value)| (name, value.trim().to_owned()))
@@ -42,9 +43,7 @@ impl Settings {
         let missing: Vec<_> = missing.collect();
         // IMPORTANT: without keys object_store asks a cloud's metadata address, whoever answers there.
         if missing.len() == 1 || !(missing.is_empty() || instance_credentials) {
-            let message = format!("no credentials for S3: set {}", missing.join(" and "));
-            return Err(Failure::usage(message)
-                .try_next("--instance-credentials, to use the role of this machine or pod"));
+            return Err(Error::NoCredentials(missing));
         }
         for (name, value) in &variables {
             check(name, value).map_err(|why| Failure::usage(format!("{name} {why}")))?;

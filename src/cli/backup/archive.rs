@@ -135,7 +135,7 @@ impl Commands<'_> {
                     Head::require_one_history(&heads)?;
                     work(&heads).await
                 }
-                Err(failure) => Err(failure),
+                Err(error) => Err(error.into()),
             };
             rows.push(match done {
                 Err(failure) if failure.exit == Exit::Verification => WorkerRow {
@@ -185,13 +185,13 @@ impl Commands<'_> {
                 Err(failure) => failure,
             };
             let Some(damaged) = states.iter().position(|it| it.is_damaged_by(&failure)) else {
-                return Err(failure);
+                return Err(failure.into());
             };
             let worker = states.remove(damaged).worker.to_string();
             rows.retain(|it| it.worker != worker);
             rows.push(WorkerRow {
                 worker,
-                problem: Some(failure.message),
+                problem: Some(failure.to_string()),
                 ..WorkerRow::default()
             });
         }
@@ -212,8 +212,8 @@ impl Commands<'_> {
         let (mut chains, output) = (Vec::new(), &self.context.output);
         for heads in self.archive.workers(None, None).await? {
             let heads = match heads {
-                Err(failure) if failure.exit == Exit::Verification => {
-                    output.warn(&format!("warning: {}", failure.message));
+                Err(error) if error.is_unreadable() => {
+                    output.warn(&format!("warning: {error}"));
                     continue;
                 }
                 heads => heads?,

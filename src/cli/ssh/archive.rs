@@ -114,8 +114,13 @@ impl Archive {
             Location::Directory(_) => {}
             bucket => {
                 let place = Place::open(bucket, false, context.timeout)
+                    .map_err(Failure::from)
                     .map_err(|it| Failure::new(it.exit, it.message))?;
-                match place.kind(Some(&key), Some(Kind::Archive)).await {
+                match place
+                    .kind(Some(&key), Some(Kind::Archive))
+                    .await
+                    .map_err(Failure::from)
+                {
                     Err(failure) if failure.exit == Exit::Refused => return Err(failure),
                     Err(failure) => context.output.warn(&format!(
                         "warning: {}; `dos-cluster status` will show whether the servers reach it",

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::{CHECK_INTERVALS, ROUND_EVERY, Shared, explain, segment::End, transfer::Stop};
 use crate::{
     backup::archive::{
-        chain::{Chain, ChainId, DAMAGED, REMOVED, is_damage},
+        chain::{Chain, ChainId, DAMAGED, REMOVED},
         format::{Base, Gap, Header, PART_BYTES},
     },
     console::Failure,
@@ -333,7 +333,7 @@ impl Follower {
         let (_memory, mut last_ms) = (self.shared.limits.request(PART_BYTES).await, None);
         for chain in self.shared.archive.chains(Some(name)).await? {
             last_ms = last_ms.max(match chain.head().await {
-                Err(failure) if is_damage(&failure) => None,
+                Err(error) if error.is_unreadable() => None,
                 head => head?.map(|it| it.segment.last_ms.max(it.header.since_ms)),
             });
         }
@@ -379,7 +379,7 @@ impl Follower {
         };
         let _memory = self.shared.limits.request(last.inline_bytes()).await;
         end.header = match chain.segment(last).await {
-            Err(failure) if is_damage(&failure) => return Ok(None),
+            Err(error) if error.is_unreadable() => return Ok(None),
             read => Header {
                 marks: Vec::new(),
                 ..read?.0

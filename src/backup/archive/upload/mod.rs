@@ -22,7 +22,7 @@ use super::{
     chain::{Chain, DAMAGED, REMOVED},
 };
 use crate::{
-    backup::{Key, Kind, Location, Place},
+    backup::{Error, Key, Kind, Location, Place},
     client::history::exact_time,
     console::Failure,
     domain::JournalId,
@@ -61,12 +61,7 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Archive>, Failure> {
         config.archive_uses_instance,
         config.request_timeout,
     )
-    .map_err(|mut failure| {
-        failure.tries.iter_mut().for_each(|it| {
-            *it = it.replace("--instance-credentials", "--archive-credentials instance")
-        });
-        failure.before("--archive")
-    })?;
+    .map_err(|error| error.for_server().before("--archive"))?;
     if let Place::Bucket(bucket) = &mut place {
         bucket.is_in_server = true;
     }
@@ -241,7 +236,9 @@ impl Shared {
             let (began, listed) = (Instant::now(), Box::pin(self.list_chains()).await);
             self.chains
                 .send_replace(listed.as_ref().ok().map(|it| (began, it.clone())));
-            let noted = async { self.note_removed(&listed?).await }.await;
+            let noted = async { self.note_removed(&listed?).await }
+                .await
+                .map_err(Error::for_server);
             *self.problem.lock() = noted.as_ref().err().map(explain);
             time::sleep(self.every).await;
             if noted.is_err() {
@@ -257,7 +254,7 @@ impl Shared {
         }
     }
 
-    async fn list_chains(&self) -> Result<Vec<Chain>, Failure> {
+    async fn list_chains(&self) -> Result<Vec<Chain>, Error> {
         self.archive
             .0
             .place
@@ -267,7 +264,7 @@ impl Shared {
     }
 
     /// Notes which workers were removed, so that no restore of the cluster brings them back.
-    async fn note_removed(&self, chains: &[Chain]) -> Result<(), Failure> {
+    async fn note_removed(&self, chains: &[Chain]) -> Result<(), Error> {
         for chain in chains {
             if chain.id.cluster == self.volumes.cluster()
                 && !chain.has_note(REMOVED)
@@ -291,9 +288,9 @@ impl Shared {
     }
 }
 
-/// A failure in one line, without advice about the flags of commands.
+/// A failure in one line.
 fn explain(failure: &Failure) -> String {
-    match failure.tries.first().filter(|it| !it.contains("--timeout")) {
+    match failure.tries.first() {
         Some(cure) => format!("{} (try: {cure})", failure.message),
         None => failure.message.clone(),
     }

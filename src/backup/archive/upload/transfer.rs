@@ -8,6 +8,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::Shared;
 use crate::{
     backup::{
+        Error,
         archive::{
             chain::Chain,
             format::{Base, PART_BYTES, Parts},
@@ -60,6 +61,12 @@ pub(super) enum Stop {
 impl From<Failure> for Stop {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.for_server())
     }
 }
 

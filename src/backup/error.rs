@@ -1,0 +1,145 @@
+//! Why a bucket, a directory or an archive has failed. Callers decide by the variant; a command turns it into a [`Failure`] at the end.
+
+use std::fmt;
+
+use super::s3::{ARCHIVE_ADVICE, Folder};
+use crate::{
+    client::ClientError,
+    console::{Exit, Failure},
+    node::backup::BackupError,
+};
+
+#[derive(Debug)]
+pub(crate) enum Error {
+    Unreadable(Unreadable),
+    /// The store has refused a request for good. `code` is its error code; an answer without one may be a proxy's.
+    Refused {
+        code: String,
+        failure: Failure,
+    },
+    /// The store was silent or overloaded for the whole timeout.
+    Slow(Failure),
+    /// These variables are not set.
+    NoCredentials(Vec<&'static str>),
+    /// A failure that is only shown.
+    Other(Failure),
+}
+
+/// An object whose content cannot be had, although its store works.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Unreadable {
+    /// The folder of its chain, if it belongs to an archive.
+    pub(super) chain: Option<String>,
+    pub(super) folder: Folder,
+    pub(super) name: String,
+    pub(super) url: String,
+    pub(super) flaw: Flaw,
+    /// How to get a state that does not need it.
+    pub(super) advice: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flaw {
+    Missing,
+    /// Its seal does not fit its content or its name.
+    Changed,
+    /// Its seal fits, but its content breaks the format.
+    Malformed,
+    /// It is in a storage class that must be restored before a read. This is no damage.
+    Cold,
+}
+
+impl Unreadable {
+    pub(crate) fn is_cold(&self) -> bool {
+        self.flaw == Flaw::Cold
+    }
+}
+
+impl Error {
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Unreadable(_))
+    }
+
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Unreadable(object) if !object.is_cold())
+    }
+
+    /// The failure with advice for a server, whose flags differ from those of the commands.
+    pub(crate) fn for_server(self) -> Failure {
+        match self {
+            Self::Slow(failure) => failure,
+            Self::NoCredentials(_) => Failure::usage(self.to_string())
+                .try_next("--archive-credentials instance, to use the role of this machine or pod"),
+            other => other.into(),
+        }
+    }
+}
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let url = &self.url;
+        let what = match self.flaw {
+            Flaw::Missing => "is missing",
+            Flaw::Changed => "was changed, or swapped with another object",
+            Flaw::Malformed => "is malformed",
+            Flaw::Cold => {
+                return write!(
+                    f,
+                    "cannot read {url}: it is in a cold storage class (InvalidObjectState)"
+                );
+            }
+        };
+        write!(f, "the archive is damaged: {url} {what}")
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreadable(object) => object.fmt(f),
+            Self::NoCredentials(names) => {
+                write!(f, "no credentials for S3: set {}", names.join(" and "))
+            }
+            Self::Refused { failure, .. } | Self::Slow(failure) | Self::Other(failure) => {
+                f.write_str(&failure.message)
+            }
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let message = error.to_string();
+        match error {
+            Error::Unreadable(object) if object.is_cold() => {
+                Self::new(Exit::Verification, message).try_next(ARCHIVE_ADVICE)
+            }
+            Error::Unreadable(object) => object
+                .advice
+                .into_iter()
+                .fold(Self::new(Exit::Verification, message), Self::try_next),
+            Error::NoCredentials(_) => Self::usage(message)
+                .try_next("--instance-credentials, to use the role of this machine or pod"),
+            Error::Slow(failure) => failure.try_next("again, with a longer --timeout"),
+            Error::Refused { failure, .. } | Error::Other(failure) => failure,
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        Self::Other(failure)
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        Self::Other(error.into())
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Self {
+        Self::Other(error.into())
+    }
+}
