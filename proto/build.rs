@@ -35,6 +35,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.ArchiveUploadStat", "#[derive(serde::Serialize)]")
+        .field_attribute(".dos.v1.ArchiveUploadStat.newest_object", "#[serde(skip)]")
+        .field_attribute(
+            ".dos.v1.ArchiveUploadStat.archived_journal",
+            "#[serde(skip)]",
+        )
         .compile_fds_with_config(descriptors, config)?;
     #[cfg(feature = "rocksdb")]
     link_checksum();

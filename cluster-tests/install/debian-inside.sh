@@ -125,8 +125,10 @@ check 'its data are there' test -e /var/lib/dos-cluster/LOCK
 step 'a secured node, for the other units'
 rm -rf certs
 check 'there are certificates' dos-cluster certs create --dir certs localhost
+check 'there is a key' dos-cluster backup keygen archive.key
+export AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=secret
 dos-cluster serve --data-dir /root/secured --certs certs/localhost --listen 127.0.0.1:7450 --peer-listen 127.0.0.1:7451 \
-	--http-listen 127.0.0.1:7452 2>/root/secured.log &
+	--http-listen 127.0.0.1:7452 --archive s3://backups/archive --archive-key-file archive.key --archive-every 1s 2>/root/secured.log &
 export DOS_CLUSTER_ENDPOINTS=127.0.0.1:7450 DOS_CLUSTER_IDENTITY=certs/admin.pem
 check 'a cluster is formed' until_true dos-cluster init
 check 'it has a worker' dos-cluster journal append install/test/journal /tmp/kept
@@ -162,4 +164,15 @@ printf '%s\n' "DOS_CLUSTER_ENDPOINTS=$DOS_CLUSTER_ENDPOINTS" AWS_ENDPOINT_URL=ht
 	AWS_SECRET_ACCESS_KEY=secret >>/etc/dos-cluster-backup.env
 check 'the service succeeds' systemctl start dos-cluster-backup
 check 'it has restored and pruned' until_true journal_has 'keep: .*newest restored'
+
+step 'the timer for the archive is installed as its service says, and that prunes with its own keys'
+sed -n 's/^#   //p' deploy/dos-cluster-prune.service >/tmp/by-hand
+check 'the lines do' sh -ex /tmp/by-hand
+check 'the timer waits' systemctl is-active dos-cluster-prune.timer
+env | grep ^AWS_ >>/etc/dos-cluster-prune.env
+if [ -d /var/lib/shop ]; then
+	check 'the worker is archived' until_true sh -c 'dos-cluster backup list s3://backups/archive --key-file archive.key | grep shop/db'
+	check 'the service succeeds' systemctl start dos-cluster-prune
+	check 'it has pruned' until_true journal_has 'KEEPS ALL FROM'
+fi
 kill -9 "$s3"

@@ -399,3 +399,39 @@ tests:
             exp_annotations:
               summary: "A worker cannot be restored from the archive"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
+  - interval: 1m
+    input_series:
+      - { series: 'dos_archive_unshared{job="dos-cluster", instance="n1"}', values: 0x60 1x60 }
+    alert_rule_test:
+      - { alertname: DosArchiveUnshared, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosArchiveUnshared
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning }
+            exp_annotations:
+              summary: "The servers do not share the archive"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-set-up-wrongly
+  - interval: 1m
+    input_series:
+      - { series: 'dos_archive_other_writers{job="dos-cluster", instance="n1"}', values: 0x60 1x60 }
+    alert_rule_test:
+      - { alertname: DosArchiveSecondWriter, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosArchiveSecondWriter
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning }
+            exp_annotations:
+              summary: "Another cluster writes to the archive"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-set-up-wrongly
+  - interval: 1m
+    input_series:
+      - { series: 'dos_archive_unpruned{job="dos-cluster", instance="n1"}', values: 0x60 1x60 }
+    alert_rule_test:
+      - { alertname: DosArchiveUnpruned, eval_time: 65m, exp_alerts: [] }
+      - alertname: DosArchiveUnpruned
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning }
+            exp_annotations:
+              summary: "The archive is not pruned"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-set-up-wrongly

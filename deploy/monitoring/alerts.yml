@@ -171,6 +171,27 @@ groups:
         annotations:
           summary: "A worker cannot be restored from the archive"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-behind-or-has-a-gap
+      - alert: DosArchiveUnshared
+        expr: max by (job) (last_over_time(dos_archive_unshared[10m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The servers do not share the archive"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-set-up-wrongly
+      - alert: DosArchiveSecondWriter
+        expr: max by (job) (last_over_time(dos_archive_other_writers[10m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Another cluster writes to the archive"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-set-up-wrongly
+      - alert: DosArchiveUnpruned
+        expr: max by (job) (last_over_time(dos_archive_unpruned[10m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive is not pruned"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-archive-is-set-up-wrongly
       - alert: DosBackupOld
         expr: min by (job) (dos_backup_age_seconds - dos_backup_old_after_seconds) > 0
         for: 5m

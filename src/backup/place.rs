@@ -235,6 +235,14 @@ impl Place {
         }
     }
 
+    /// Removes a chain's folder if it has no objects left. In a bucket it is gone already.
+    pub(super) async fn remove_empty(&self) -> Result<(), Error> {
+        match self {
+            Self::Directory(dir) => dir.remove_empty().await,
+            Self::Bucket(_) => Ok(()),
+        }
+    }
+
     pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Error> {
         for names in names.chunks(super::s3::REMOVED_AT_ONCE) {
             match self {

@@ -170,6 +170,20 @@ impl SharedDir {
         .await
     }
 
+    pub(super) async fn remove_empty(&self) -> Result<(), Error> {
+        let folders = [Folder::Segments, Folder::Bases, Folder::Parts].map(|it| self.path(it));
+        self.call("remove", self.dir.clone(), move |dir| {
+            for folder in folders.iter().map(PathBuf::as_path).chain([dir]) {
+                match fs::remove_dir(folder) {
+                    Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+                    removed => fs::unless_missing(removed)?,
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
     pub(super) async fn remove(&self, folder: Folder, names: &[String]) -> Result<(), Error> {
         let names = names.to_vec();
         self.call("remove files from", self.path(folder), move |dir| {

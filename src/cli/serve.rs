@@ -9,6 +9,7 @@ use clap::Args;
 use super::{gateway, service_manager, setting_flags::SettingFlags};
 use crate::{
     backup::archive,
+    client::{Client, ClientOptions},
     console::{
         Exit, Failure, exit,
         lifeline::{Lifeline, UntilStdinCloses},
@@ -92,7 +93,15 @@ impl Serve {
         };
         let endpoint = own_endpoint(&listen, node.client_address());
         if let Some(archive) = &archive {
-            archive::upload::start(archive.clone(), archive_every, node.archive_feed());
+            let client =
+                Client::with_dialer(ClientOptions::new([endpoint.clone()]), node.own_dialer())?;
+            archive::upload::start(
+                archive.clone(),
+                archive_every,
+                node.archive_feed(),
+                client,
+                &data_dir,
+            );
         }
         if let Some(every) = rehearse_every {
             let rehearse = Rehearse {

@@ -1,5 +1,7 @@
 //! What the members say of the archive, and its checks.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::{
@@ -21,6 +23,8 @@ pub(crate) struct Archive {
     uploads: Option<pb::ArchiveUploadStat>,
     /// The members that have another archive or key, or none.
     differing: Vec<String>,
+    /// Those of them that have the right settings, each with the reason why it does not find the leader's uploads.
+    unshared: BTreeMap<String, String>,
     /// When a worker was last restored from it for a trial, and why that has failed.
     rehearsed_unix_ms: Option<u64>,
     rehearsal_failure: Option<String>,
@@ -39,10 +43,15 @@ impl Archive {
             .clone()
             .max_by_key(|(term, it)| (it.uploads.is_some(), *term))?;
         let (_, rehearsed) = all.max_by_key(|(_, it)| it.rehearsed_unix_ms)?;
+        let unshared = members.clone().filter_map(|it| {
+            let why = &it.archive.as_ref()?.unshared;
+            (!why.is_empty()).then(|| (format!("n{}", it.node_id), why.clone()))
+        });
         let differing = members.filter(|it| {
-            it.archive
-                .as_ref()
-                .is_none_or(|it| (&it.location, &it.key_id) != (&best.location, &best.key_id))
+            it.archive.as_ref().is_none_or(|it| {
+                (&it.location, &it.key_id) != (&best.location, &best.key_id)
+                    || !it.unshared.is_empty()
+            })
         });
         let unless_empty = |text: &String| Some(text.clone()).filter(|it| !it.is_empty());
         Some(Self {
@@ -51,6 +60,7 @@ impl Archive {
             every_ms: best.every_ms,
             uploads: best.uploads.clone(),
             differing: differing.map(|it| format!("n{}", it.node_id)).collect(),
+            unshared: unshared.collect(),
             rehearsed_unix_ms: rehearsed.rehearsed_unix_ms,
             rehearsal_failure: unless_empty(&rehearsed.rehearsal_failure),
         })
@@ -81,7 +91,9 @@ pub(super) fn behind(report: &Report, found: &mut Finding) {
             ));
         }
     }
-    if archive.differing.is_empty() {
+    let mut differing = archive.differing.clone();
+    differing.retain(|it| !archive.unshared.contains_key(it));
+    if differing.is_empty() {
         found.advise(
             "check the bucket, and the leader's line to it; the archive catches up by itself",
         );
@@ -89,7 +101,7 @@ pub(super) fn behind(report: &Report, found: &mut Finding) {
         found.fact(format!(
             "nothing reaches {} while {} leads",
             archive.location,
-            archive.differing.join(" or ")
+            differing.join(" or ")
         ));
         found.advise("give all servers the same --archive and key");
     }
@@ -103,7 +115,10 @@ pub(super) fn gap(report: &Report, found: &mut Finding) {
         found.fact(format!("the archive lacks the states of {gap}"));
     }
     found.command("see which times it has", archive.command("list"));
-    found.advise("a longer history on the servers bridges a longer outage: job set --keep-bytes");
+    found.advise(
+        "a longer history on the servers bridges a longer outage: job set --keep-for, --keep-bytes",
+    );
+    found.advise("if there was no outage, find out what deletes objects or moves them to a cold storage class");
 }
 
 pub(super) fn unreadable(report: &Report, found: &mut Finding) {
@@ -117,6 +132,44 @@ pub(super) fn unreadable(report: &Report, found: &mut Finding) {
         found.fact(format!("a restore from the archive has failed: {why}"));
         found.command("try all workers", archive.command("verify"));
     }
+}
+
+pub(super) fn unshared(report: &Report, found: &mut Finding) {
+    for (member, why) in report.archive.iter().flat_map(|it| &it.unshared) {
+        found.fact(format!(
+            "{member} does not find the leader's uploads to the archive: {why}"
+        ));
+    }
+    found
+        .advise("mount one shared directory on all servers, or give them the same AWS_* variables");
+}
+
+pub(super) fn second_writer(report: &Report, found: &mut Finding) {
+    let Some(archive) = &report.archive else {
+        return;
+    };
+    for cluster in archive.uploads.iter().flat_map(|it| &it.other_writers) {
+        found.fact(format!("the archive has a second writer: another cluster, {cluster}, has written to {} within the last day", archive.location));
+    }
+    found.advise("give each cluster its own --archive; a restore from this one needs --cluster");
+    found.command("see what each has written", archive.command("list"));
+}
+
+pub(super) fn unpruned(report: &Report, found: &mut Finding) {
+    let Some(archive) = &report.archive else {
+        return;
+    };
+    if let Some(uploads) = archive.uploads.as_ref().filter(|it| it.unpruned_ms > 0) {
+        found.fact(format!(
+            "nobody has pruned {} for {}, so it only grows",
+            archive.location,
+            span(uploads.unpruned_ms / 1000)
+        ));
+    }
+    found.command(
+        "run this daily, as dos-cluster-prune.timer does, with keys that may delete",
+        archive.command("prune") + " --keep-daily 30 --keep-weekly 12",
+    );
 }
 
 pub(super) fn summary(report: &Report, found: &mut Finding) {

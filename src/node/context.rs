@@ -137,6 +137,9 @@ pub(super) struct NodeContext {
     pub(super) disk: Arc<Disk>,
     pub(super) rehearsals: Rehearsals,
     pub(super) archive: Mutex<Option<crate::pb::ArchiveStat>>,
+    /// For each journal, the offset from which the archive has yet to upload its marks.
+    pub(super) held_marks:
+        Mutex<std::collections::BTreeMap<crate::domain::JournalId, crate::domain::Offset>>,
     pub(super) stopping: watch::Sender<bool>,
     phase: watch::Sender<Phase>,
     data_dir: Arc<DataDir>,
@@ -179,6 +182,7 @@ impl NodeContext {
             disk: Arc::new(disk),
             rehearsals: Rehearsals::default(),
             archive: Default::default(),
+            held_marks: Default::default(),
             stopping: watch::channel(false).0,
             phase,
             data_dir: Arc::new(data_dir),

@@ -20,6 +20,8 @@ use crate::{
 pub(super) const REMOVED: &str = "removed";
 pub(super) const DAMAGED: &str = "damaged";
 pub(super) const PRUNED: &str = "pruned-";
+/// This note is followed by another cluster, whose chains were there while this one ran.
+pub(super) const SAW: &str = "saw-";
 /// So many of the newest segments are tried for a header.
 const HEADS_MAX: usize = 8;
 

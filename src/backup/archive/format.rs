@@ -20,6 +20,7 @@ pub(crate) struct Segment {
     pub(crate) number: u64,
     pub(crate) from: u64,
     /// Where the previous one ends: at `from`, or before it after a rewind. `None` for the first, and after a gap.
+    /// In a gap the records may go on, if only their times are lost.
     pub(crate) after: Option<u64>,
     /// The times of its first and last mark.
     pub(crate) first_ms: u64,
@@ -217,7 +218,7 @@ pub(crate) struct Bookmark {
     pub(crate) expires: bool,
 }
 
-/// The times between which states are missing.
+/// The times between which states are missing. The first is 0 if it is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Gap {
     #[prost(uint64, tag = "1")]

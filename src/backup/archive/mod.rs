@@ -5,13 +5,15 @@
 //! index     which states a listing allows         locate    the state that an `--at` means
 //! upload    the leader's work                     restore   files, or a new cluster
 //! prune     removes what no kept state needs
+//! listing   which objects a state lacks
 //! ```
 
 mod chain;
 mod format;
 mod index;
+mod listing;
 mod locate;
-mod prune;
+pub(crate) mod prune;
 mod restore;
 pub(crate) mod upload;
 
@@ -30,7 +32,6 @@ use crate::domain::{ClusterId, WorkerRef};
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
 pub(crate) use locate::Found;
-pub(crate) use prune::PrunedChain;
 
 /// Requests of a command that are under way at a time. With the size of a part this bounds its memory.
 const READS_MAX: usize = 8;

@@ -1,6 +1,6 @@
 //! The commands of `backup` on an archive.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use indicatif::HumanBytes;
 use serde::Serialize;
@@ -11,19 +11,15 @@ use super::{
 };
 use crate::{
     backup::{
-        archive::{Archive, Found, Head, PrunedChain},
+        archive::{Archive, Found, Head},
         command,
-        s3::Keep,
         workers::{self, WorkerRow},
     },
     client::history::exact_time,
-    console::{Column, Context, Exit, Failure, Progress, counted, fields, moment, or_dash, table},
+    console::{Column, Context, Exit, Failure, Progress, fields, or_dash, table},
     domain::ClusterId,
     node::backup::OldCluster,
 };
-
-/// For so long, `prune` keeps every state by default.
-const KEEP_WITHIN: Duration = Duration::from_hours(7 * 24);
 
 pub(super) struct Commands<'a> {
     pub(super) context: &'a Context,
@@ -267,45 +263,5 @@ impl Commands<'_> {
         output.show(&serde_json::json!({ "chains": chains }), |_| {
             table(&rows.collect::<Vec<_>>(), columns)
         })
-    }
-
-    pub(super) async fn prune(&self, keep: Keep, dry_run: bool) -> Result<(), Failure> {
-        let results = self
-            .archive
-            .prune(keep, keep.keep_within.unwrap_or(KEEP_WITHIN), dry_run)
-            .await?;
-        let mut failures = Vec::new();
-        let chains: Vec<_> = results
-            .into_iter()
-            .filter_map(|it| it.map_err(|it| failures.push(it)).ok())
-            .collect();
-        let freed_bytes: u64 = chains.iter().map(|it| it.freed_bytes).sum();
-        let columns: &[Column<PrunedChain>] = &[
-            ("worker", |it| it.worker.clone()),
-            ("keeps all from", |it| moment(it.all_from_unix_ms)),
-            ("and before", |it| {
-                counted(it.kept_unix_ms.len() as u64, "state")
-            }),
-            ("frees", |it| HumanBytes(it.freed_bytes).to_string()),
-            ("cluster", |it| it.cluster_id.clone()),
-        ];
-        let (output, verb) = (
-            &self.context.output,
-            if dry_run { "would remove" } else { "removed" },
-        );
-        let pruned =
-            serde_json::json!({ "dry_run": dry_run, "chains": chains, "freed_bytes": freed_bytes });
-        output.show(&pruned, |_| {
-            format!(
-                "{}\n{verb} {}",
-                table(&chains, columns),
-                HumanBytes(freed_bytes)
-            )
-        })?;
-        let last = failures.pop();
-        for failure in failures {
-            output.warn(&format!("warning: {}", failure.message));
-        }
-        last.map_or(Ok(()), Err)
     }
 }

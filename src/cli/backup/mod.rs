@@ -2,6 +2,7 @@
 
 mod archive;
 mod one_worker;
+mod prune;
 mod summary;
 
 use std::path::{Path, PathBuf};
@@ -107,6 +108,9 @@ An archive keeps every state of --keep-within, those of bookmarks, and the older
         address: Location,
         #[command(flatten)]
         keep: s3::Keep,
+        /// In an archive, delete all states of the workers that were removed before --keep-within
+        #[arg(long)]
+        discard_removed: bool,
         /// Show what would be removed, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -304,17 +308,12 @@ impl Verb {
             Verb::Prune {
                 address,
                 keep,
+                discard_removed,
                 dry_run,
             } => match opener.open(address, None).await? {
-                Opened::Archive(archive) => archive.prune(keep, dry_run).await?,
-                Opened::Bucket(_) if keep.keep_within.is_some() => {
-                    return Err(Failure::usage(
-                        "--keep-within is for an archive, and this prefix holds none",
-                    ));
-                }
+                Opened::Archive(archive) => archive.prune(keep, discard_removed, dry_run).await?,
                 Opened::Bucket(bucket) => {
-                    let pruned = s3::prune(context, &bucket, keep, dry_run).await?;
-                    summary::show_pruned(context, &bucket, &pruned)?;
+                    prune::backups(context, &bucket, keep, discard_removed, dry_run).await?
                 }
                 Opened::Directory(dir) => return Err(no_archive(dir)),
             },

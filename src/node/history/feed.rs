@@ -1,6 +1,6 @@
 //! What the archive needs of its node: the journals of `run` while the node leads, and a place in its status.
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Keeper, PROPOSE_WITHIN, readers::Reading, source::Stop};
 use crate::{
@@ -19,6 +19,15 @@ pub(crate) struct ArchiveFeed(pub(in crate::node) Arc<NodeContext>);
 impl ArchiveFeed {
     pub(crate) fn report(&self, change: impl FnOnce(&mut pb::ArchiveStat)) {
         change(self.0.archive.lock().get_or_insert_default());
+    }
+
+    pub(crate) fn reported(&self) -> Option<pb::ArchiveStat> {
+        self.0.archive.lock().clone()
+    }
+
+    /// `None` unless this node is a member.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        Some(self.0.active().ok()?.identity.cluster)
     }
 
     /// `None` unless this member leads.
@@ -147,6 +156,11 @@ impl Volumes {
     /// Keeps the history from this view's base on, unless the disks are short of space.
     pub(crate) fn hold(&self, view: &Journal) -> Reading {
         self.keeper.context.readers.enter(view)
+    }
+
+    /// Keeps the marks of these journals from these offsets on, until the next call.
+    pub(crate) fn hold_marks(&self, from: BTreeMap<JournalId, Offset>) {
+        *self.keeper.context.held_marks.lock() = from;
     }
 
     /// Appends bytes of a journal to `data`; `None` if the journal no longer has this view.

@@ -11,7 +11,7 @@ use crate::{
     domain::{
         Journal, JournalId, NodeId, Offset, State,
         history::{
-            Due, Generation, History,
+            Due, Generation, History, Marks,
             plan::{self, Facts, Plan},
         },
     },
@@ -61,6 +61,13 @@ struct Round {
     dropped_bytes: u64,
 }
 
+/// The time by which the marks of a journal expire, and whether any do.
+#[derive(Debug, Clone, Copy)]
+struct Expiry {
+    now: u64,
+    is_due: bool,
+}
+
 pub(super) async fn run(keeper: Keeper, waiting: watch::Sender<WaitingStates>) {
     let mut trimmer = Trimmer::default();
     while keeper.rest(ROUND_EVERY).await {
@@ -83,6 +90,16 @@ fn facts(state: &State, journal: &Journal, now: u64) -> Facts {
         read_from: Offset(u64::MAX),
         by_space: Offset::ZERO,
     }
+}
+
+/// The time by which marks expire. It stays behind `now` if the archive still needs the marks from the offset `held` on.
+fn marks_now(marks: &Marks, held: Option<Offset>, now: u64, keep_for_ms: u64) -> u64 {
+    // A mark expires when its successor is older than the retention.
+    let successor =
+        held.and_then(|from| marks.reaching(Offset(marks.reaching(from)?.offset.0 + 1)));
+    successor.map_or(now, |it| {
+        now.min(it.unix_ms.saturating_sub(1).saturating_add(keep_for_ms))
+    })
 }
 
 /// Whether the marks of a volume need a look.
@@ -117,6 +134,28 @@ fn coming_bytes(state: &State, journal: &Journal, history: &History) -> u64 {
     }
 }
 
+/// What decides whether records wait for a whole state that no bookmark needs.
+#[derive(Debug, Clone, Copy)]
+struct States {
+    /// False in an old cluster, and while a flood of writes keeps the folds busy.
+    are_possible: bool,
+    /// The position of a state that has just failed.
+    failed: Option<u64>,
+}
+
+impl States {
+    /// Chooses between the plans with and without such states. A state that has just failed is not begun again.
+    fn choose(self, plan: impl Fn(bool) -> Plan) -> Plan {
+        let has_failed = |it: pb::Moment| Some(it.position) == self.failed;
+        let mut chosen = plan(self.are_possible);
+        if chosen.make.is_some_and(has_failed) {
+            chosen = plan(false);
+            chosen.make.take_if(|it| has_failed(*it));
+        }
+        chosen
+    }
+}
+
 impl Trimmer {
     async fn round(&mut self, keeper: &Keeper) {
         let now = keeper.group().time_reached();
@@ -135,13 +174,20 @@ impl Trimmer {
         self.begun
             .retain(|_, (_, at)| at.elapsed() < MAKE_AGAIN_AFTER);
         let by_space = self.by_space(keeper, round).await;
+        let held = keeper.context.held_marks.lock().clone();
         let due = keeper.find(|state, journal, history| {
             let mut facts = facts(state, journal, now);
             facts.by_space = by_space.get(&journal.id).copied().unwrap_or_default();
+            let now = marks_now(
+                &history.marks,
+                held.get(&journal.id).copied(),
+                now,
+                facts.keep_for_ms,
+            );
             let marks = facts.is_volume && has_marks_due(state, journal, history, (now, thins));
             let has_work =
                 history.problem == READERS || history.plan(journal, &facts) != Plan::default();
-            (marks || has_work).then_some((journal.id, facts, marks))
+            (marks || has_work).then_some((journal.id, facts, Expiry { now, is_due: marks }))
         });
         let due = due.await;
         let read = if due.is_empty() {
@@ -151,7 +197,7 @@ impl Trimmer {
         };
         self.kept_since
             .retain(|id, _| due.binary_search_by_key(id, |it| it.0).is_ok());
-        for (id, mut facts, marks) in due {
+        for (id, mut facts, expiry) in due {
             facts.read_from = read.get(&id.0).map_or(facts.read_from, |at| Offset(*at));
             let Some(plan) = self.plan(keeper, id, facts) else {
                 continue;
@@ -170,7 +216,7 @@ impl Trimmer {
                     .map_or(0, History::old_bytes)
             };
             let before = bytes();
-            self.carry_out(keeper, id, plan, (now, marks)).await;
+            self.carry_out(keeper, id, plan, expiry).await;
             round.dropped_bytes += before.saturating_sub(bytes());
         }
         self.rounds.push_back(round);
@@ -188,25 +234,20 @@ impl Trimmer {
         facts.read_from = facts
             .read_from
             .min(fresh.map_or(journal.own_from(), Generation::own_from));
-        let mut plan = history.plan(
-            journal,
-            &Facts {
-                makes_states: state.has_bookmarks(),
-                ..facts
-            },
-        );
-        // A state that has failed, or that a flood of writes keeps waiting, holds no records unless a bookmark needs it.
-        let wanted = plan.make.map(|it| it.position);
-        let has_failed = self
-            .begun
-            .get(&id)
-            .is_some_and(|(position, _)| Some(*position) == wanted)
-            && history.timeline.making.is_none();
-        if has_failed || history.is_ahead_of_folds(journal) {
-            plan = history.plan(journal, &facts);
-            plan.make
-                .take_if(|it| has_failed && Some(it.position) == wanted);
-        }
+        let begun = self.begun.get(&id).map(|(position, _)| *position);
+        let states = States {
+            are_possible: state.has_bookmarks() && !history.is_ahead_of_folds(journal),
+            failed: begun.filter(|_| history.timeline.making.is_none()),
+        };
+        let mut plan = states.choose(|makes_states| {
+            history.plan(
+                journal,
+                &Facts {
+                    makes_states,
+                    ..facts
+                },
+            )
+        });
         if let (Some((_, at)), Some(_)) = (self.begun.get_mut(&id), history.timeline.making) {
             *at = Instant::now();
         }
@@ -218,23 +259,17 @@ impl Trimmer {
         Some(plan)
     }
 
-    async fn carry_out(
-        &mut self,
-        keeper: &Keeper,
-        id: JournalId,
-        plan: Plan,
-        (now_unix_ms, marks): (u64, bool),
-    ) {
+    async fn carry_out(&mut self, keeper: &Keeper, id: JournalId, plan: Plan, expiry: Expiry) {
         if let Some((keep_from, cause)) = plan
             .trim
-            .or(marks.then_some((Offset::ZERO, TrimCause::Age)))
+            .or(expiry.is_due.then_some((Offset::ZERO, TrimCause::Age)))
         {
             keeper
                 .try_tend(
                     id,
                     Step::Trim(Trim {
                         keep_from: keep_from.0,
-                        now_unix_ms,
+                        now_unix_ms: expiry.now,
                         cause: cause.into(),
                     }),
                 )
@@ -329,4 +364,64 @@ async fn readers(keeper: &Keeper) -> BTreeMap<u64, u64> {
         *oldest = own_from.min(*oldest);
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::history::Mark;
+
+    #[test]
+    fn marks_wait_for_the_archive() {
+        let mut marks = Marks::default();
+        for number in 1..=4 {
+            marks.push(Mark {
+                number,
+                unix_ms: number * 1000,
+                offset: Offset(number * 10),
+            });
+        }
+        for (held, expired) in [
+            (None, 3),
+            (Some(0), 0),
+            (Some(15), 1),
+            (Some(20), 1),
+            (Some(40), 3),
+        ] {
+            let now = marks_now(&marks, held.map(Offset), 60_000, 1000);
+            assert_eq!(marks.expired(now, 1000, &[]).len(), expired, "{held:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_bookmark_makes_records_wait_for_a_state_that_cannot_be_made() {
+        // A state at position 5 would be welcome.
+        for (are_possible, failed, bookmark, made, trims) in [
+            (true, None, None, Some(5), false),
+            (true, Some(4), None, Some(5), false),
+            (true, Some(5), None, None, true),
+            (true, Some(5), Some(7), Some(7), false),
+            (true, Some(3), Some(3), None, false),
+            (false, None, None, None, true),
+            (false, None, Some(7), Some(7), false),
+        ] {
+            let states = States {
+                are_possible,
+                failed,
+            };
+            let plan = states.choose(|makes_states| {
+                let first = bookmark.into_iter().chain(makes_states.then_some(5)).min();
+                Plan {
+                    make: first.map(|position| pb::Moment {
+                        position,
+                        unix_ms: 0,
+                    }),
+                    trim: first.is_none().then_some((Offset(9), TrimCause::Bytes)),
+                    ..Plan::default()
+                }
+            });
+            assert_eq!(plan.make.map(|it| it.position), made, "{states:?}");
+            assert_eq!(plan.trim.is_some(), trims, "{states:?}");
+        }
+    }
 }

@@ -218,6 +218,11 @@ fn archive(found: &pb::ArchiveStat, scrape: &mut Scrape) {
         "1 if this node's last trial restore from the archive has failed",
         u64::from(!found.rehearsal_failure.is_empty()),
     );
+    scrape.gauge(
+        "archive_unshared",
+        "1 if this node does not find the leader's uploads in its archive",
+        u64::from(!found.unshared.is_empty()),
+    );
     // Only the leader has these.
     let Some(uploads) = &found.uploads else {
         return;
@@ -231,6 +236,16 @@ fn archive(found: &pb::ArchiveStat, scrape: &mut Scrape) {
         "archive_gap_workers",
         "Workers whose archive got a gap within the last day",
         uploads.gap_workers,
+    );
+    scrape.gauge(
+        "archive_other_writers",
+        "Other clusters that have written to the archive within the last day",
+        uploads.other_writers.len() as u64,
+    );
+    scrape.gauge(
+        "archive_unpruned",
+        "1 if the archive has not been pruned for two weeks",
+        u64::from(uploads.unpruned_ms > 0),
     );
     scrape.add(
         "archive_uploaded_bytes",

@@ -34,6 +34,7 @@ fn release_knows(version: ClusterVersion) -> bool {
     {
         Some("0.1.0") => false,
         Some("0.2.0") => version <= ClusterVersion::HISTORY,
+        Some("0.3.0") => version <= ClusterVersion::CONTROL,
         other => panic!("add the cluster version of release {other:?} here"),
     }
 }
@@ -294,5 +295,72 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
             $OLD ${undo#dos-cluster} --yes >&2; $NEW run $DB --dir a -- cat a/orders";
         assert_eq!(sh(&cluster, back).await, "water\ntea\n");
     }
+    cluster.finish().await;
+}
+
+/// Waits until the archive has all that is committed now, without a gap.
+async fn is_archived(cluster: &TestCluster) {
+    let applied = cluster.status(0).await.unwrap().applied_index;
+    eventually("the archive catches up", SETTLE_WITHIN, async || {
+        let uploads = cluster
+            .status(0)
+            .await?
+            .archive
+            .and_then(|it| it.uploads)
+            .unwrap_or_default();
+        assert_eq!(uploads.gap_workers, 0, "{uploads:?}");
+        check(
+            uploads.applied_index >= applied && uploads.behind_workers == 0,
+            || format!("{uploads:?}"),
+        )
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
+async fn an_archive_of_the_release_opens_and_goes_on() {
+    // Bookmarks and the archive came with the same release.
+    if !release_knows(ClusterVersion::BOOKMARKS) || !mounts::are_allowed() || !needs::has_fuse() {
+        return;
+    }
+    let options = ClusterOptions {
+        program: Some(released()),
+        ..ClusterOptions::new(1)
+    };
+    let mut cluster = TestCluster::start_with(options).await;
+    sh(&cluster, "mkdir archive; $OLD backup keygen key").await;
+    let dir = cluster.dir().display().to_string();
+    cluster.nodes[0].add_flags(&[
+        &format!("--archive={dir}/archive"),
+        &format!("--archive-key-file={dir}/key"),
+        "--archive-every=500ms",
+    ]);
+    replace(&mut cluster, 0, &released()).await;
+    let history = "$OLD run $DB --dir a -- sh -c 'echo water >a/orders'; $OLD worker bookmark shop/db first
+        $OLD worker rewind shop/db --at first --yes; $OLD run $DB --dir a -- sh -c 'echo tea >a/orders'
+        sleep 1; date -u +%FT%TZ >before";
+    sh(&cluster, history).await;
+    is_archived(&cluster).await;
+
+    phase("this build continues the release's chain, and both programs read it");
+    replace(&mut cluster, 0, &cli::binary().to_owned()).await;
+    sh(
+        &cluster,
+        "$NEW run $DB --dir a -- sh -c 'echo coffee >a/orders'",
+    )
+    .await;
+    is_archived(&cluster).await;
+    let read = "$NEW backup prune archive --key-file key --keep-daily 1 >&2
+        for program in $OLD $NEW; do
+            $program backup list archive --key-file key -o json | jq '[.chains[].periods[]] | length'
+            for at in first $(cat before) latest; do
+                rm -rf copy; $program backup restore archive $DB --key-file key --at $at --to copy 2>&1 >/dev/null; cat copy/orders
+            done
+        done";
+    assert_eq!(
+        sh(&cluster, read).await,
+        "1\nwater\ntea\ncoffee\n".repeat(2)
+    );
     cluster.finish().await;
 }

@@ -89,7 +89,7 @@ pub(super) async fn restore_cluster(cluster: &mut TestCluster, host: &Host) -> S
 }
 
 /// The file `f` in a state, after any warning.
-async fn restored(host: &Host, at: &str) -> String {
+pub(super) async fn restored(host: &Host, at: &str) -> String {
     host.sh(&format!(
         "rm -rf /srv/c; sh a restore shop/db --at {at} --to /srv/c 2>&1 >/dev/null; cat /srv/c/f"
     ))
@@ -97,7 +97,7 @@ async fn restored(host: &Host, at: &str) -> String {
 }
 
 /// Writes the file `f` in the mount, and returns a time at which it has that content.
-async fn write(host: &Host, text: &str) -> String {
+pub(super) async fn write(host: &Host, text: &str) -> String {
     host.sh(&format!("printf {text} >/srv/shop/f; sync /srv/shop"))
         .await;
     next_second().await
@@ -178,7 +178,7 @@ async fn wrong_keys_and_objects_are_named_and_the_archive_heals() {
     phase("the rehearsal finds damage, and a leader uploads the worker anew");
     cluster.allow("uploaded anew");
     cluster.kill9_all();
-    host.sh("rm archive/*/*/parts/*").await;
+    host.sh("truncate -s 100 archive/*/*/parts/*").await;
     cluster.nodes[0].add_flags(&["--rehearse-every", "2s"]);
     cluster.start_all();
     cluster.ready().await;

@@ -1,17 +1,27 @@
 //! Uploads the journals of `run` while this member leads. It reads them from the member's store, so nothing queues for the bucket, and
-//! it keeps no state of its own: a new leader asks the bucket where to go on.
+//! a new leader asks the bucket where to go on.
 //!
 //! ```text
-//! follower   one journal: where its chain ends, and what is due     segment   the next segment of a chain
-//! transfer   moves bytes, within a bound on memory
+//! uploader   keeps one chain up to date, and checks it     resume     finds where a chain goes on
+//! plan       decides what is uploaded; pure                segment    makes the next segment
+//! transfer   moves bytes, within a bound on memory         progress   how far an uploader is
+//! prefix     finds second writers, and a missing prune     witness    finds servers with another archive
+//! receipt    remembers that there was an archive
 //! ```
 
-mod follower;
+mod plan;
+mod prefix;
+mod progress;
+mod receipt;
+mod resume;
 mod segment;
 mod transfer;
+mod uploader;
+mod witness;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -19,11 +29,12 @@ use tokio::sync::watch;
 
 use super::{
     Archive,
-    chain::{Chain, DAMAGED, REMOVED},
+    chain::{Chain, DAMAGED, REMOVED, SAW},
+    format::Gap,
 };
 use crate::{
     backup::{Error, Key, Kind, Location, Place},
-    client::history::exact_time,
+    client::{Client, history::exact_time},
     console::Failure,
     domain::JournalId,
     env::{
@@ -34,15 +45,48 @@ use crate::{
     node::{ArchiveFeed, NodeConfig, Stamp, Volumes},
     pb,
 };
-use follower::{Follower, Progress};
+use prefix::{Findings, Survey};
+use progress::Progress;
+use receipt::Receipt;
 use transfer::Limits;
+use uploader::ChainUploader;
+use witness::Witness;
 
 const ROUND_EVERY: Duration = Duration::from_millis(250);
-/// After so many intervals the bucket is checked for what it has lost, which is an hour by default.
-const CHECK_INTERVALS: u32 = 360;
-/// For how long a gap is reported.
-const GAP_SHOWN_MS: u64 = 24 * 3_600_000;
-const GAPS_NAMED_MAX: usize = 16;
+/// Gaps and second writers are reported for a day.
+const DAY_MS: u64 = 24 * 3_600_000;
+/// The status names at most this many of each.
+const NAMED_MAX: usize = 16;
+
+/// How often each kind of work is done.
+#[derive(Clone, Copy)]
+struct Pace {
+    upload: Duration,
+    /// A follower asks the leader for its newest upload.
+    witness: Duration,
+    /// The prefix is listed.
+    survey: Duration,
+    /// Each chain is checked for lost objects.
+    check: Duration,
+}
+
+impl Pace {
+    fn new(place: &Place, upload: Duration) -> Self {
+        // A short interval speeds the checks up, but a long one does not delay them.
+        let minute = (upload * 6).min(Duration::from_mins(1));
+        let survey = match place {
+            Place::Directory(_) => minute,
+            // Requests to a bucket cost money.
+            Place::Bucket(_) => minute * 10,
+        };
+        Self {
+            upload,
+            witness: minute,
+            survey,
+            check: minute * 60,
+        }
+    }
+}
 
 /// The archive of a server. Refuses wrong settings, but does not ask the bucket: a server must start without it.
 pub(crate) fn open(config: &NodeConfig) -> Result<Option<Archive>, Failure> {
@@ -68,8 +112,14 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Archive>, Failure> {
     Ok(Some(Archive::at(place, key)))
 }
 
-/// Archives in each term that this member leads, until the process ends.
-pub(crate) fn start(archive: Archive, every: Duration, feed: ArchiveFeed) {
+/// Archives in each term that this member leads, until the process ends. `client` is connected to this member.
+pub(crate) fn start(
+    archive: Archive,
+    every: Duration,
+    feed: ArchiveFeed,
+    client: Client,
+    data_dir: &Path,
+) {
     let idle = pb::ArchiveStat {
         location: archive.to_string(),
         key_id: archive.0.key.as_ref().map(Key::id).unwrap_or_default(),
@@ -77,13 +127,27 @@ pub(crate) fn start(archive: Archive, every: Duration, feed: ArchiveFeed) {
         ..pb::ArchiveStat::default()
     };
     feed.report(|stat| *stat = idle);
+    let pace = Pace::new(&archive.0.place, every);
+    let receipt = Arc::new(Receipt::open(
+        data_dir.join("archived"),
+        archive.to_string(),
+    ));
+    task::spawn(witness::watch(
+        archive.clone(),
+        pace,
+        feed.clone(),
+        client,
+        receipt.clone(),
+    ));
     task::spawn(async move {
         loop {
             if let Some(volumes) = feed.lead().await {
                 let shared = Shared {
                     archive: archive.clone(),
                     volumes,
-                    every,
+                    pace,
+                    receipt: receipt.clone(),
+                    findings: Mutex::default(),
                     limits: Limits::default(),
                     chains: watch::Sender::new(None),
                     problem: Mutex::default(),
@@ -100,69 +164,86 @@ pub(crate) fn start(archive: Archive, every: Duration, feed: ArchiveFeed) {
 struct Shared {
     archive: Archive,
     volumes: Volumes,
-    every: Duration,
+    pace: Pace,
+    receipt: Arc<Receipt>,
+    findings: Mutex<Findings>,
     limits: Limits,
-    /// All chains, and when their listing began. `None` while the bucket is in doubt: then no follower begins, so an outage costs one
-    /// request at a time.
-    chains: watch::Sender<Option<(Instant, Vec<Chain>)>>,
+    /// `None` while the bucket is in doubt. No uploader begins then, so an outage costs one request at a time.
+    chains: watch::Sender<Option<Listed>>,
     /// Why the bucket cannot be used.
     problem: Mutex<Option<String>>,
 }
 
-/// A follower's task, which ends with this.
-struct Followed {
+/// A listing of all chains.
+struct Listed {
+    began: Instant,
+    chains: Vec<Chain>,
+}
+
+/// The task of a [`ChainUploader`], which ends when this is dropped.
+struct Upload {
     stamp: watch::Sender<Stamp>,
     progress: Arc<Mutex<Progress>>,
-    _task: JoinSet<()>,
+    task: JoinSet<()>,
+}
+
+impl Upload {
+    fn start(shared: Arc<Shared>, id: JournalId, stamp: Stamp) -> Self {
+        let mut upload = Self {
+            stamp: watch::Sender::new(stamp),
+            progress: Arc::default(),
+            task: JoinSet::new(),
+        };
+        let uploader = ChainUploader {
+            shared,
+            id,
+            stamp: upload.stamp.subscribe(),
+            progress: upload.progress.clone(),
+            known: None,
+            is_proven: false,
+        };
+        upload.task.spawn(uploader.run());
+        upload
+    }
 }
 
 impl Shared {
     async fn lead(self: Arc<Self>, feed: &ArchiveFeed) {
-        let (mut all, mut watcher, mut problem) = (
-            BTreeMap::<JournalId, Followed>::new(),
-            JoinSet::new(),
-            String::new(),
-        );
-        watcher.spawn(self.clone().watch_bucket());
+        let mut all = BTreeMap::<JournalId, Upload>::new();
+        let mut problem = String::new();
+        let mut watchers = JoinSet::new();
+        watchers.spawn(self.clone().watch_bucket());
+        watchers.spawn(self.clone().survey());
         while self.volumes.leads() {
             let applied_index = self.volumes.applied_index();
-            let (mut stamps, before) = (self.volumes.stamps().await, all.len());
+            let mut stamps = self.volumes.stamps().await;
+            let before = all.len();
             all.retain(|id, _| stamps.binary_search_by_key(id, |it| it.0).is_ok());
             if all.len() < before {
                 self.doubt_bucket();
             }
-            // After an election, those that write get the first turns.
+            // After an election, the workers that write get the first turns.
             stamps.sort_by_key(|(_, stamp)| std::cmp::Reverse(stamp.changed_ms));
+            let mut held_marks = BTreeMap::new();
             for (id, stamp) in stamps {
-                let followed = all.entry(id).or_insert_with(|| {
-                    let (stamp, progress, mut task) = (
-                        watch::Sender::new(stamp),
-                        Arc::<Mutex<Progress>>::default(),
-                        JoinSet::new(),
-                    );
-                    task.spawn(
-                        Follower {
-                            shared: self.clone(),
-                            id,
-                            stamp: stamp.subscribe(),
-                            progress: progress.clone(),
-                        }
-                        .run(),
-                    );
-                    Followed {
-                        stamp,
-                        progress,
-                        _task: task,
-                    }
-                });
-                followed
+                let upload = all
+                    .entry(id)
+                    .or_insert_with(|| Upload::start(self.clone(), id, stamp));
+                upload
                     .stamp
                     .send_if_modified(|known| std::mem::replace(known, stamp) != stamp);
+                let mut progress = upload.progress.lock();
+                progress.release_if_behind(&stamp, self.pace.upload);
+                held_marks.extend(progress.held.as_ref().map(|it| (id, it.marks_from)));
             }
+            self.volumes.hold_marks(held_marks);
             let uploads = pb::ArchiveUploadStat {
                 applied_index,
                 ..self.summary(&all)
             };
+            self.receipt
+                .raise(self.volumes.cluster(), JournalId(uploads.archived_journal))
+                .await;
             match (problem.is_empty(), uploads.problem.is_empty()) {
                 (true, false) => {
                     tracing::warn!("the archive cannot be written: {}", uploads.problem)
@@ -174,29 +255,44 @@ impl Shared {
             feed.report(|stat| stat.uploads = Some(uploads));
             time::sleep(ROUND_EVERY).await;
         }
+        self.volumes.hold_marks(BTreeMap::new());
     }
 
-    fn summary(&self, all: &BTreeMap<JournalId, Followed>) -> pb::ArchiveUploadStat {
-        let (now, mut problem) = (self.volumes.now(), self.problem.lock().clone());
-        let uploaded_bytes = self.archive.0.uploaded_bytes.load(Ordering::Relaxed);
+    fn summary(&self, all: &BTreeMap<JournalId, Upload>) -> pb::ArchiveUploadStat {
+        let now = self.volumes.now();
+        let findings = self.findings.lock().clone();
+        let mut problem = self.problem.lock().clone();
         let mut stat = pb::ArchiveUploadStat {
             workers: all.len() as u64,
-            uploaded_bytes,
+            uploaded_bytes: self.archive.0.uploaded_bytes.load(Ordering::Relaxed),
+            other_writers: findings.other_writers,
+            unpruned_ms: findings.unpruned_ms,
             ..Default::default()
         };
-        for (id, followed) in all {
-            let (mut progress, stamp) = (followed.progress.lock(), *followed.stamp.borrow());
+        let mut newest = None::<Witness>;
+        let mut are_all_archived = true;
+        for (id, upload) in all {
+            let mut progress = upload.progress.lock();
+            let stamp = *upload.stamp.borrow();
             let name = || {
                 self.volumes
                     .name(*id)
                     .map(|it| it.to_string())
                     .unwrap_or_default()
             };
-            progress.release_if_behind(&stamp, self.every);
+            are_all_archived &= progress.newest.is_some();
+            if are_all_archived {
+                stat.archived_journal = id.0;
+            }
+            let date = |it: &Witness| it.segment.last_ms;
+            if progress.newest.as_ref().map(date) > newest.as_ref().map(date) {
+                newest.clone_from(&progress.newest);
+            }
             if let Some(lag_ms) = progress.lag_ms(&stamp, now) {
                 stat.behind_workers += 1;
                 if lag_ms > stat.lag_ms {
-                    (stat.lag_ms, stat.lagging_worker) = (lag_ms, name());
+                    stat.lag_ms = lag_ms;
+                    stat.lagging_worker = name();
                 }
             }
             problem = problem.or_else(|| {
@@ -205,23 +301,16 @@ impl Shared {
                     .as_ref()
                     .map(|it| format!("{}: {it}", name()))
             });
-            if let Some(gap) = progress
-                .gap
-                .filter(|it| now.saturating_sub(it.to_ms) < GAP_SHOWN_MS)
-            {
+            if let Some(gap) = progress.gap.filter(|it| now.abs_diff(it.to_ms) < DAY_MS) {
                 stat.gap_workers += 1;
-                if stat.gaps.len() < GAPS_NAMED_MAX {
-                    stat.gaps.push(format!(
-                        "{} from {} to {}",
-                        name(),
-                        exact_time(gap.from_ms),
-                        exact_time(gap.to_ms)
-                    ));
+                if stat.gaps.len() < NAMED_MAX {
+                    stat.gaps.push(format!("{} {}", name(), times_of(gap)));
                 }
             }
         }
         pb::ArchiveUploadStat {
             problem: problem.unwrap_or_default(),
+            newest_object: newest.map(|it| it.to_string()).unwrap_or_default(),
             ..stat
         }
     }
@@ -233,24 +322,62 @@ impl Shared {
     /// Lists the chains at first, after each failure, and now and then.
     async fn watch_bucket(self: Arc<Self>) {
         loop {
-            let (began, listed) = (Instant::now(), Box::pin(self.list_chains()).await);
+            let began = Instant::now();
+            let listed = Box::pin(self.list_chains()).await;
             self.chains
-                .send_replace(listed.as_ref().ok().map(|it| (began, it.clone())));
-            let noted = async { self.note_removed(&listed?).await }
-                .await
-                .map_err(Error::for_server);
+                .send_replace(listed.as_ref().ok().map(|it| Listed {
+                    began,
+                    chains: it.clone(),
+                }));
+            // The first chain of a restored cluster is awaited, because it gets the notes about the other clusters.
+            let is_foreign = |it: &Chain| it.id.cluster != self.volumes.cluster();
+            let is_new = listed
+                .as_ref()
+                .is_ok_and(|it| !it.is_empty() && it.iter().all(is_foreign));
+            let pause = if is_new {
+                self.pace.witness
+            } else {
+                self.pace.survey
+            };
+            let noted = async {
+                let chains = listed?;
+                self.note_removed(&chains).await?;
+                self.note_other_clusters(&chains).await
+            };
+            let noted = noted.await.map_err(Error::for_server);
             *self.problem.lock() = noted.as_ref().err().map(explain);
-            time::sleep(self.every).await;
+            time::sleep(self.pace.upload.min(self.pace.survey)).await;
             if noted.is_err() {
                 continue;
             }
             let mut chains = self.chains.subscribe();
             time::timeout(
-                self.every * CHECK_INTERVALS,
+                pause.saturating_sub(self.pace.upload),
                 chains.wait_for(Option::is_none),
             )
             .await
             .ok();
+        }
+    }
+
+    /// Surveys each listing of the chains. It may take many requests, for which no upload waits.
+    async fn survey(self: Arc<Self>) {
+        let mut survey = Survey::default();
+        let mut listed = self.chains.subscribe();
+        listed.mark_changed();
+        while listed.changed().await.is_ok() {
+            let Some(chains) = listed
+                .borrow_and_update()
+                .as_ref()
+                .map(|it| it.chains.clone())
+            else {
+                continue;
+            };
+            match Box::pin(survey.update(&self, &chains)).await {
+                Ok(findings) => *self.findings.lock() = findings,
+                Err(error) => tracing::info!(%error, "the survey of the archive is put off"),
+            }
+            time::sleep(self.pace.survey / 2).await;
         }
     }
 
@@ -276,15 +403,44 @@ impl Shared {
         Ok(())
     }
 
+    /// Notes which other clusters have chains here. Two clusters that saw each other ran side by side, whatever their clocks said.
+    async fn note_other_clusters(&self, chains: &[Chain]) -> Result<(), Error> {
+        let (own, foreign): (Vec<_>, Vec<_>) = chains
+            .iter()
+            .partition(|it| it.id.cluster == self.volumes.cluster());
+        let notes: BTreeSet<_> = foreign
+            .iter()
+            .map(|it| format!("{SAW}{}", it.id.cluster))
+            .collect();
+        for note in notes {
+            if !own.iter().any(|it| it.has_note(&note))
+                && let Some(chain) = own.first()
+            {
+                chain.note(&note).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a listing that began after `since` shows that a chain is gone or damaged.
     fn has_lost(&self, chain: &Chain, since: Instant) -> bool {
         let listed = self.chains.borrow();
-        listed
-            .as_ref()
-            .is_some_and(|(at, all)| match all.iter().find(|it| it.id == chain.id) {
+        listed.as_ref().is_some_and(|listed| {
+            match listed.chains.iter().find(|it| it.id == chain.id) {
                 Some(found) => found.has_note(DAMAGED),
-                None => *at > since,
-            })
+                None => listed.began > since,
+            }
+        })
+    }
+}
+
+fn times_of(gap: Gap) -> String {
+    match gap.from_ms {
+        0 => format!(
+            "before {}, whose objects are lost or unreadable",
+            exact_time(gap.to_ms)
+        ),
+        from_ms => format!("from {} to {}", exact_time(from_ms), exact_time(gap.to_ms)),
     }
 }
 

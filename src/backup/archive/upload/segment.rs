@@ -2,58 +2,81 @@
 
 use prost::Message;
 
-use super::{Shared, transfer::Stop};
+use super::{
+    Shared,
+    plan::{End, Start, Stored},
+    transfer::Stop,
+};
 use crate::{
     backup::{
         archive::{
             chain::Chain,
-            format::{Base, Bookmark, Gap, Header, Mark, Segment},
+            format::{Bookmark, Header, Mark, Segment},
         },
         s3::Folder,
     },
     client::volume::EPOCH_SHIFT,
     codec::ops::{OpReader, OpenGroup, Record},
     console::Failure,
-    domain::{Journal, Offset, State, history::History},
+    domain::{
+        Epoch, Journal, Offset, State,
+        history::{self, History},
+    },
+    node::Stamp,
 };
 
 /// A backlog is cut into segments of about this length.
 const SEGMENT_BYTES: u64 = 32 << 20;
 const SCAN_BYTES: u64 = 1 << 20;
-/// So many of the last bytes identify a chain's end.
+/// This many of the last bytes identify a chain's end.
 const END_BYTES: u64 = 64 << 10;
 /// A new chain begins with the base of so long ago, so that a new worker's first fold costs no state.
 const BEGINS_BEFORE_MS: u64 = 60_000;
 
-/// Where a chain ends.
-pub(super) struct End {
+/// A chain that is being written.
+pub(super) struct OpenChain {
     pub(super) chain: Chain,
-    /// The last segment, if there is one, and its header without marks.
-    pub(super) segment: Option<Segment>,
-    pub(super) header: Header,
-    /// The newest base of the last span, and whether the header does not know it yet.
-    pub(super) base: Option<Base>,
-    pub(super) is_base_new: bool,
-    /// How often the journal's end was cut when it was compared with the chain.
+    pub(super) end: End,
+    /// How often the journal's end had been cut when it was compared with the chain.
     pub(super) cuts: u64,
     /// How far an unfinished group was read, which may be as long as all files.
-    pub(super) scanned: Option<(u64, OpenGroup)>,
+    scanned: Option<(u64, OpenGroup)>,
 }
 
 /// Where the next segment begins, and the journal as it reads from there.
 pub(super) struct Next {
+    pub(super) start: Start,
     pub(super) view: Journal,
-    from: u64,
-    after: Option<u64>,
+    pub(super) stamp: Stamp,
 }
 
-impl Next {
-    pub(super) fn begins_span(&self) -> bool {
-        self.after != Some(self.from)
+/// The records of the next segment.
+struct Records {
+    /// The settled offset at which they end.
+    to: Offset,
+    /// The epoch of the last one.
+    epoch: Epoch,
+    /// Whether more is there to upload.
+    has_more: bool,
+}
+
+fn archived(mark: &history::Mark) -> Mark {
+    Mark {
+        unix_ms: mark.unix_ms,
+        offset: mark.offset.0,
     }
 }
 
-impl End {
+impl OpenChain {
+    pub(super) fn new(chain: Chain, end: End, cuts: u64) -> Self {
+        Self {
+            chain,
+            end,
+            cuts,
+            scanned: None,
+        }
+    }
+
     pub(super) fn next(
         &self,
         state: &State,
@@ -61,94 +84,80 @@ impl End {
         history: &History,
         now: u64,
     ) -> Next {
-        let (from, after) = match self.segment.map(|it| Offset(it.to)) {
-            None => {
-                let mark = history.marks.at(now.saturating_sub(BEGINS_BEFORE_MS));
-                (
-                    state
-                        .view(
-                            journal,
-                            mark.map_or(Offset::ZERO, |it| it.offset)
-                                .max(history.kept_from(journal)),
-                        )
-                        .journal
-                        .own_from(),
-                    None,
-                )
-            }
-            Some(end) => match history.gaps(journal).find(|it| it.from == end) {
-                Some(rewind) => (rewind.to, Some(end.0)),
-                None if state.next_stored(journal, end).from == end => (end, Some(end.0)),
-                // The oldest records are the next to be dropped, so after a gap the newest base is taken.
-                None => (journal.own_from(), None),
-            },
-        };
+        let end = self.end.offset();
+        let recent = history.marks.at(now.saturating_sub(BEGINS_BEFORE_MS));
+        let recent = recent
+            .map_or(Offset::ZERO, |it| it.offset)
+            .max(history.kept_from(journal));
+        let start = self.end.next(&Stored {
+            first_base: state.view(journal, recent).journal.own_from(),
+            newest_base: journal.own_from(),
+            has_next_records: state.next_stored(journal, end).from == end,
+            rewound_to: history
+                .gaps(journal)
+                .find(|it| it.from == end)
+                .map(|it| it.to),
+        });
         Next {
-            view: state.view(journal, from).journal,
-            from: from.0,
-            after,
+            start,
+            view: state.view(journal, start.offset()).journal,
+            stamp: Stamp::of(state, journal, history),
         }
     }
 
     /// The marks of a segment. The last one dates its end.
-    fn marks(&self, history: &History, next: &Next, to: u64) -> Option<Vec<Mark>> {
-        let marks = history.marks.within(
-            Offset(next.from + u64::from(!next.begins_span())),
-            Offset(to),
-        );
-        let mut marks: Vec<_> = marks
-            .map(|it| Mark {
-                unix_ms: it.unix_ms,
-                offset: it.offset.0,
-            })
-            .collect();
-        marks.push(Mark {
-            offset: to,
-            unix_ms: match self.segment.filter(|it| it.to == to) {
-                Some(last) => last.last_ms,
-                None => {
-                    history
-                        .marks
-                        .reaching(Offset(to))
-                        .or(history.marks.last())?
-                        .unix_ms
-                }
-            },
-        });
-        Some(marks)
+    fn marks(&self, history: &History, start: Start, to: Offset) -> Option<Vec<Mark>> {
+        let from = Offset(start.offset().0 + u64::from(!start.begins_span()));
+        let unix_ms = match self.end.segment.filter(|it| it.to == to.0) {
+            Some(last) => last.last_ms,
+            None => history.marks.reaching(to).or(history.marks.last())?.unix_ms,
+        };
+        let marks = history.marks.within(from, to).map(archived);
+        Some(
+            marks
+                .chain([Mark {
+                    unix_ms,
+                    offset: to.0,
+                }])
+                .collect(),
+        )
     }
 
-    /// The segment from `next` to an offset. `written` is the epoch of its last record.
+    /// The name and the header of the segment that has these records.
     fn describe(
         &self,
-        (state, journal, history): (&State, &Journal, &History),
-        next: &Next,
-        to: u64,
-        written: u64,
+        state: &State,
+        journal: &Journal,
+        start: Start,
+        records: &Records,
     ) -> Option<(Segment, Header)> {
+        let history = state.history(journal.id)?;
         let worker = state.worker_by_id(journal.owner)?;
-        let marks = self.marks(history, next, to)?;
-        let segment = Segment {
-            to,
-            number: self.segment.map_or(0, |it| it.number + 1),
-            from: next.from,
-            after: next.after,
-            first_ms: marks.first()?.unix_ms,
-            last_ms: marks.last()?.unix_ms,
-        };
+        let to = records.to;
+        let marks = self.marks(history, start, to)?;
+        let segment = self
+            .end
+            .next_segment(start, &marks, archived(history.marks.first()?))?;
+        let base_mark = self
+            .end
+            .base
+            .and_then(|it| history.marks.reaching(Offset(it.valid_from)));
+        let base_ms = base_mark.map_or(segment.last_ms, |it| it.unix_ms);
         let bookmarks = history
             .timeline
             .bookmarks
             .iter()
-            .filter(|it| it.position <= to);
-        let mut header = Header {
+            .filter(|it| it.position <= to.0);
+        let header = Header {
             first_epoch: state.counters().first_epoch.0,
             // IMPORTANT: with the present epoch on older records, a restored cluster would seem newer than a host's newer copy.
-            epoch: if to >= journal.writer_from.0 {
+            epoch: if to >= journal.writer_from {
                 worker.epoch.0
             } else {
-                written
-                    .max(self.header.epoch)
+                records
+                    .epoch
+                    .0
+                    .max(self.end.header.epoch)
                     .clamp(1, worker.epoch.0.max(1))
             },
             marks,
@@ -162,10 +171,10 @@ impl End {
                     expires: it.expires || it.is_undo,
                 })
                 .collect(),
-            is_doubtful: if next.from < to {
-                history.doubts(Offset(next.from), Offset(to))
+            is_doubtful: if start.offset() < to {
+                history.doubts(start.offset(), to)
             } else {
-                self.header.is_doubtful
+                self.end.header.is_doubtful
             },
             stopped_by: state
                 .lease(worker.id)?
@@ -174,64 +183,26 @@ impl End {
                 .filter(|it| it.stopped)
                 .map(|it| it.by.clone()),
             retired_ms: worker.retired_at_unix_ms,
-            ..self.header.clone()
+            ..self.end.next_header(start, segment, base_ms)
         };
-        self.note_span(history, next, segment, &mut header);
         Some((segment, header))
     }
 
-    /// Notes a new span or base in a header, and the gap that it ends.
-    fn note_span(&self, history: &History, next: &Next, segment: Segment, header: &mut Header) {
-        let mut gap = None;
-        if next.begins_span() {
-            gap = self.segment.and_then(|last| match self.base {
-                None => Some((header.span.unix_ms, segment.first_ms)),
-                Some(_) => next
-                    .after
-                    .is_none()
-                    .then_some((last.last_ms, segment.first_ms)),
-            });
-            header.span = Mark {
-                unix_ms: segment.first_ms,
-                offset: next.from,
-            };
-            header.based_since = (next.from == 0).then_some(segment.number);
-        } else if let Some(base) = self.base.filter(|_| self.is_base_new)
-            && header.based_since.replace(segment.number).is_none()
-            && base.at > header.span.offset
-        {
-            gap = Some((
-                header.span.unix_ms,
-                history
-                    .marks
-                    .reaching(Offset(base.valid_from))
-                    .map_or(segment.last_ms, |it| it.unix_ms),
-            ));
-        }
-        if let Some((from_ms, to_ms)) = gap {
-            let from_ms = header
-                .gap
-                .filter(|it| it.to_ms >= from_ms)
-                .map_or(from_ms, |it| it.from_ms);
-            header.gap = Some(Gap { from_ms, to_ms });
-        }
-    }
-
-    /// The settled offset at which the next segment ends, the epoch of the last record before it, and whether more is there to read.
-    async fn scan(&mut self, shared: &Shared, next: &Next) -> Result<(u64, u64, bool), Stop> {
-        let (mut at, mut group) = self
+    async fn scan(&mut self, shared: &Shared, next: &Next) -> Result<Records, Stop> {
+        let from = next.start.offset();
+        let tail = next.view.tail.0;
+        let scanned = self
             .scanned
             .take()
-            .filter(|(_, group)| group.0 == Some(Offset(next.from)))
-            .unwrap_or((next.from, OpenGroup::default()));
-        let (mut reader, mut settled, mut epoch, tail) =
-            (OpReader::new(at), next.from, 0, next.view.tail.0);
+            .filter(|(_, group)| group.0 == Some(from));
+        let (mut at, mut group) = scanned.unwrap_or((from.0, OpenGroup::default()));
+        let mut reader = OpReader::new(at);
+        let mut settled = from;
+        let mut epoch = Epoch(0);
         let _memory = shared.limits.request((tail - at).min(2 * SCAN_BYTES)).await;
-        while at < tail && settled - next.from < SEGMENT_BYTES {
-            let (_core, to) = (
-                shared.limits.core.acquire().await,
-                tail.min(at + SCAN_BYTES),
-            );
+        while at < tail && settled.since(from) < SEGMENT_BYTES {
+            let _core = shared.limits.core.acquire().await;
+            let to = tail.min(at + SCAN_BYTES);
             reader.push(shared.read(&next.view, at..to, Vec::new()).await?.into());
             while let Some(record) = reader
                 .next_record()
@@ -239,39 +210,42 @@ impl End {
             {
                 group.note(&record);
                 if let Record::Op { record, .. } = record {
-                    epoch = epoch.max(record.tag >> EPOCH_SHIFT);
+                    epoch = epoch.max(Epoch(record.tag >> EPOCH_SHIFT));
                 }
             }
-            (at, settled) = (to, group.0.map_or(reader.offset(), |it| it.0));
+            at = to;
+            settled = group.0.unwrap_or(Offset(reader.offset()));
         }
         self.scanned = Some((reader.offset(), group));
-        Ok((settled, epoch, at < tail))
+        Ok(Records {
+            to: settled,
+            epoch,
+            has_more: at < tail,
+        })
     }
 
     /// Uploads a segment, unless nothing is new. Returns whether more is due at once.
     pub(super) async fn extend(&mut self, shared: &Shared, next: &Next) -> Result<bool, Stop> {
-        let (id, (mut to, written, has_more)) = (next.view.id, self.scan(shared, next).await?);
-        let described = shared.volumes.with(id, |state, journal, history| {
-            // What a rewind has left behind is cut no more, even if it ends within a record.
-            let is_rewound = history.gaps(journal).any(|it| it.from == next.view.tail);
-            if is_rewound && !has_more {
-                to = next.view.tail.0;
-            }
-            let is_valid =
-                journal.end_cuts() == self.cuts && history.kept_from(journal).0 <= next.from;
-            is_valid.then(|| {
-                (
-                    is_rewound,
-                    self.describe((state, journal, history), next, to, written),
-                )
-            })
-        });
-        let (is_rewound, described) = described.flatten().ok_or(Stop::Changed)?;
-        let Some((segment, mut header)) = described.filter(|_| to > 0) else {
+        let mut records = self.scan(shared, next).await?;
+        let described = shared
+            .volumes
+            .with(next.view.id, |state, journal, history| {
+                // No takeover cuts what a rewind has left behind, so all of it is settled, even half a record.
+                if !records.has_more && history.gaps(journal).any(|it| it.from == next.view.tail) {
+                    records.to = next.view.tail;
+                    records.has_more = true;
+                }
+                let is_valid = journal.end_cuts() == self.cuts
+                    && history.kept_from(journal) <= next.start.offset();
+                is_valid.then(|| self.describe(state, journal, next.start, &records))
+            });
+        let described = described.flatten().ok_or(Stop::Changed)?;
+        let Some((segment, mut header)) = described.filter(|_| records.to > Offset::ZERO) else {
             return Ok(false);
         };
+        let Segment { from, to, .. } = segment;
         if segment.after == Some(to)
-            && self.header
+            && self.end.header
                 == (Header {
                     marks: Vec::new(),
                     ..header.clone()
@@ -280,13 +254,13 @@ impl End {
             return Ok(false);
         }
         if segment.after != Some(to) {
-            header.end_from = to.saturating_sub(END_BYTES).max(next.from);
+            header.end_from = to.saturating_sub(END_BYTES).max(from);
             header.end_crc = shared.checksum(&next.view, header.end_from..to).await?;
         }
         if let Some(parts) = segment.parts() {
             shared.put_parts(&self.chain, &next.view, parts).await?;
         }
-        let inline = next.from..next.from + segment.inline_bytes();
+        let inline = from..from + segment.inline_bytes();
         shared
             .put(
                 &self.chain,
@@ -296,24 +270,14 @@ impl End {
                 inline,
             )
             .await?;
-        if header.gap != self.header.gap {
+        if header.gap != self.end.header.gap {
             tracing::warn!(
                 worker = header.worker,
                 "the archive has a gap: the servers have dropped history before it was uploaded"
             );
         }
-        if next.begins_span() {
-            self.base = header.based_since.map(|_| Base::default());
-        }
-        (self.segment, self.header, self.is_base_new) = (
-            Some(segment),
-            Header {
-                marks: Vec::new(),
-                ..header
-            },
-            false,
-        );
-        Ok(has_more || is_rewound)
+        self.end.advance(next.start, segment, header);
+        Ok(records.has_more)
     }
 }
 

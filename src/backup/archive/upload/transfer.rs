@@ -24,10 +24,13 @@ const BYTES_MAX: u32 = 24 << 20;
 const REQUEST_BYTES: u32 = 512 << 10;
 /// Parts under way. They leave memory for the segments of other workers.
 const PARTS_MAX: usize = 4;
+/// Checks under way. Each holds the listing of a chain.
+const CHECKS_MAX: usize = 8;
 
 pub(super) struct Limits {
     bytes: Semaphore,
     parts: Semaphore,
+    pub(super) checks: Semaphore,
     /// Reading and compressing take one core at most.
     pub(super) core: Semaphore,
 }
@@ -37,6 +40,7 @@ impl Default for Limits {
         Self {
             bytes: Semaphore::new(BYTES_MAX as usize),
             parts: Semaphore::new(PARTS_MAX),
+            checks: Semaphore::new(CHECKS_MAX),
             core: Semaphore::new(1),
         }
     }
@@ -51,7 +55,7 @@ impl Limits {
     }
 }
 
-/// Why a follower begins again.
+/// Why an uploader begins again.
 pub(super) enum Stop {
     /// The journal was cut or trimmed meanwhile, or its chain is lost.
     Changed,

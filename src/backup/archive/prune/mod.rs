@@ -1,0 +1,325 @@
+//! Removes the objects of an archive that no kept state needs. [`plan`] decides which those are.
+
+mod plan;
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use serde::Serialize;
+
+use super::{
+    Archive, Head, READS_MAX,
+    chain::{Chain, PRUNED, REMOVED, SAW},
+    listing::Listing,
+};
+use crate::{
+    backup::{
+        Error, Flaw,
+        s3::{Folder, Keep, Object},
+    },
+    console::Failure,
+    env::time,
+};
+pub(crate) use plan::Fate;
+use plan::{Facts, Life};
+
+/// The note of the last run, which is followed by its time. It belongs to no chain.
+const LAST_PRUNE: &str = "last-prune.";
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rules {
+    pub(crate) keep: Keep,
+    pub(crate) within: Duration,
+    pub(crate) discards_removed: bool,
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Pruned {
+    pub(crate) dry_run: bool,
+    pub(crate) chains: Vec<PrunedChain>,
+    pub(crate) removed_workers: Vec<RemovedWorker>,
+    pub(crate) freed_bytes: u64,
+    #[serde(skip)]
+    pub(crate) failures: Vec<Failure>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct PrunedChain {
+    pub(crate) worker: String,
+    pub(crate) cluster_id: String,
+    /// Every state from this time on stays.
+    pub(crate) all_from_unix_ms: u64,
+    /// The times of the earlier states that the rules keep.
+    pub(crate) kept_unix_ms: Vec<u64>,
+    pub(crate) removed_objects: u64,
+    pub(crate) freed_bytes: u64,
+}
+
+/// A chain whose worker was removed.
+#[derive(Debug, Serialize)]
+pub(crate) struct RemovedWorker {
+    /// `None` if no header can be read.
+    pub(crate) worker: Option<String>,
+    pub(crate) folder: String,
+    pub(crate) fate: Fate,
+}
+
+struct Opened {
+    chain: Chain,
+    head: Result<Option<Head>, Error>,
+}
+
+impl Opened {
+    fn head(&self) -> Option<&Head> {
+        self.head.as_ref().ok()?.as_ref()
+    }
+
+    fn life(&self, notes: &[Object]) -> Life {
+        let name = format!("{}.{REMOVED}", self.chain.id);
+        let note = notes.iter().find(|it| it.name == name);
+        let written_ms = self.head().map_or(0, |it| it.written_ms);
+        Life {
+            cluster: self.chain.id.cluster,
+            removed_ms: note.map(|it| it.written_ms().max(written_ms)),
+            is_readable: self.head().is_some(),
+        }
+    }
+}
+
+/// One run of `prune`.
+struct Run {
+    rules: Rules,
+    /// By this machine's clock.
+    now_ms: u64,
+    /// Every state from this time on stays.
+    since_ms: u64,
+    chains: Vec<Chain>,
+    notes: Vec<Object>,
+    pruned: Pruned,
+}
+
+impl Archive {
+    /// Prunes each chain by itself, so that a new, empty cluster does not push out the states of a lost one.
+    pub(crate) async fn prune(&self, rules: Rules) -> Result<Pruned, Error> {
+        let chains = self.chains(None).await?;
+        let workers = chains.chunk_by(|a, b| a.id.worker == b.id.worker).map(open);
+        let workers: Vec<_> = stream::iter(workers).buffered(READS_MAX).collect().await;
+        let now_ms = time::unix_millis();
+        // A clock that is ahead, here or at the store, removes nothing early.
+        let newest_ms = workers
+            .iter()
+            .flatten()
+            .filter_map(|it| Some(it.head()?.written_ms))
+            .max();
+        let mut run = Run {
+            rules,
+            now_ms,
+            since_ms: newest_ms
+                .unwrap_or(0)
+                .min(now_ms)
+                .saturating_sub(time::millis(rules.within)),
+            chains,
+            notes: self.0.folder.list(Folder::Notes, "", |_| false).await?,
+            pruned: Pruned {
+                dry_run: rules.dry_run,
+                ..Pruned::default()
+            },
+        };
+        for worker in workers {
+            run.prune_worker(worker).await;
+        }
+        if !rules.dry_run
+            && run.pruned.failures.is_empty()
+            && let Err(error) = self.renew_note(LAST_PRUNE, now_ms).await
+        {
+            run.pruned.failures.push(error.into());
+        }
+        Ok(run.pruned)
+    }
+
+    /// When `prune` has run, by its own clock and by the store's. Release 0.3.0 left only the notes of chains.
+    pub(super) async fn prune_times(&self) -> Result<Vec<u64>, Error> {
+        let notes = self.0.folder.list(Folder::Notes, "", |_| false).await?;
+        let named = notes
+            .iter()
+            .filter_map(|it| it.name.strip_prefix(LAST_PRUNE)?.parse().ok());
+        let written = notes
+            .iter()
+            .filter(|it| it.name.starts_with(LAST_PRUNE) || it.name.contains(PRUNED));
+        Ok(written.map(Object::written_ms).chain(named).collect())
+    }
+
+    /// Writes a note whose name ends with a time, and removes those with earlier times.
+    async fn renew_note(&self, start: &str, unix_ms: u64) -> Result<(), Error> {
+        let folder = &self.0.folder;
+        let mut old = folder.list(Folder::Notes, start, |_| false).await?;
+        old.retain(|it| {
+            it.name[start.len()..]
+                .parse()
+                .is_ok_and(|at: u64| at < unix_ms)
+        });
+        folder
+            .put(
+                Folder::Notes,
+                &format!("{start}{unix_ms}"),
+                bytes::Bytes::new(),
+            )
+            .await?;
+        folder.remove(Folder::Notes, &names(&old)).await
+    }
+}
+
+/// Opens the chains of one worker. Those without a header come first, and then the oldest.
+async fn open(chains: &[Chain]) -> Vec<Opened> {
+    let mut opened = Vec::new();
+    for chain in chains {
+        let head = chain.head().await;
+        if chain.has_note(REMOVED) || !matches!(head, Ok(None)) {
+            opened.push(Opened {
+                chain: chain.clone(),
+                head,
+            });
+        }
+    }
+    opened.sort_by_key(|it| it.head().map(Head::order));
+    opened
+}
+
+impl Run {
+    async fn prune_worker(&mut self, chains: Vec<Opened>) {
+        let lives: Vec<_> = chains.iter().map(|it| it.life(&self.notes)).collect();
+        let removed_by_ms = self.now_ms.saturating_sub(time::millis(self.rules.within));
+        let fates = plan::fates(&lives, self.rules.discards_removed, removed_by_ms);
+        let worker = chains
+            .iter()
+            .find_map(|it| Some(it.head()?.worker.to_string()));
+        for (nth, (Opened { chain, head }, fate)) in chains.into_iter().zip(fates).enumerate() {
+            let is_replaced = self.chains.iter().any(|it| it.id == chain.id.next());
+            let is_live = fate.is_none() && nth + 1 == lives.len();
+            let done = match head {
+                Err(error) if !error.is_unreadable() => Err(error),
+                _ if fate == Some(Fate::Discarded) => self.discard(&chain).await,
+                Ok(Some(head)) => self.thin(&head, is_live, is_replaced).await,
+                other => other.map(drop),
+            };
+            let folder = chain.id.to_string();
+            // The leader has reported what a replaced chain lacks, and has uploaded the worker anew.
+            if let Some(error) = done.err().filter(|it| !(is_replaced && it.is_unreadable())) {
+                let name = worker.as_deref().unwrap_or("an unknown worker");
+                self.pruned.failures.push(
+                    Failure::from(error).after(&format!("this chain of {name} was not pruned")),
+                );
+                // The fates of the later chains assume that this one is gone.
+                if fate == Some(Fate::Discarded) {
+                    return;
+                }
+            }
+            self.pruned
+                .removed_workers
+                .extend(fate.map(|fate| RemovedWorker {
+                    worker: worker.clone(),
+                    folder,
+                    fate,
+                }));
+        }
+    }
+
+    async fn thin(&mut self, head: &Head, is_live: bool, is_replaced: bool) -> Result<(), Error> {
+        head.require_whole()?;
+        let chain = &head.chain;
+        let listing = Listing::of(chain, 0).await?;
+        // No server ends the bookmarks of a chain that is not written any more.
+        let bookmarks = head
+            .header
+            .bookmarks
+            .iter()
+            .filter(|it| is_live || !it.expires);
+        let facts = Facts {
+            keep: self.rules.keep,
+            now_ms: self.now_ms,
+            since_ms: self.since_ms,
+            end: head.segment.to,
+            bookmarks: bookmarks.map(|it| it.mark.offset).collect(),
+        };
+        let plan = plan::thin(&listing, &facts);
+        if let Some(lack) = plan.missing.filter(|_| !is_replaced) {
+            return Err(chain.damage(lack.folder, &lack.name, Flaw::Missing));
+        }
+        let freed_bytes = self.remove(chain, self.since_ms, &plan.removals).await?;
+        self.pruned.chains.push(PrunedChain {
+            worker: head.worker.to_string(),
+            cluster_id: head.cluster().to_string(),
+            all_from_unix_ms: self.since_ms,
+            kept_unix_ms: plan.kept_ms,
+            removed_objects: plan.removals.iter().map(|it| it.objects.len() as u64).sum(),
+            freed_bytes,
+        });
+        Ok(())
+    }
+
+    /// Removes a whole chain. Its notes go last, so that the worker stays removed after an interruption.
+    async fn discard(&mut self, chain: &Chain) -> Result<(), Error> {
+        let listing = Listing::of(chain, 0).await?;
+        if !self.rules.dry_run {
+            self.hand_on_notes(chain).await?;
+        }
+        self.remove(chain, self.now_ms, &plan::all(&listing))
+            .await?;
+        if self.rules.dry_run {
+            return Ok(());
+        }
+        chain.place().remove_empty().await?;
+        let folder = &chain.archive.0.folder;
+        let notes = folder
+            .list(Folder::Notes, &format!("{}.", chain.id), |_| false)
+            .await?;
+        folder.remove(Folder::Notes, &names(&notes)).await
+    }
+
+    /// Copies the notes about a chain's whole cluster to a chain that stays.
+    async fn hand_on_notes(&self, chain: &Chain) -> Result<(), Error> {
+        let heir = self
+            .chains
+            .iter()
+            .find(|it| it.id.cluster == chain.id.cluster && !it.has_note(REMOVED));
+        for note in chain.notes.iter().filter(|it| it.starts_with(SAW)) {
+            if let Some(heir) = heir.filter(|it| !it.has_note(note)) {
+                heir.note(note).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes objects of the states before a time, and returns their bytes.
+    async fn remove(
+        &mut self,
+        chain: &Chain,
+        before_ms: u64,
+        removals: &[plan::Removal<'_>],
+    ) -> Result<u64, Error> {
+        let objects = || removals.iter().flat_map(|it| &it.objects);
+        if !self.rules.dry_run && objects().next().is_some() {
+            // The note comes first: without it, a restore takes the holes for damage.
+            if before_ms > chain.pruned_ms() {
+                chain
+                    .archive
+                    .renew_note(&format!("{}.{PRUNED}", chain.id), before_ms)
+                    .await?;
+            }
+            for removal in removals {
+                chain
+                    .place()
+                    .remove(removal.folder, &names(removal.objects.iter().copied()))
+                    .await?;
+            }
+        }
+        let bytes = objects().map(|it| it.bytes).sum();
+        self.pruned.freed_bytes += bytes;
+        Ok(bytes)
+    }
+}
+
+fn names<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Vec<String> {
+    objects.into_iter().map(|it| it.name.clone()).collect()
+}
