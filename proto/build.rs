@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.TlsStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.Dating", "#[derive(Eq)]")
         .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.ArchiveUploadStat", "#[derive(serde::Serialize)]")
         .field_attribute(".dos.v1.ArchiveUploadStat.newest_object", "#[serde(skip)]")

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     domain::{
         Addresses, Append, AppendBatch, BeginFold, ChangeLease, ChangeLeases, ChangeTimeline,
-        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, ControlProgram,
+        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, ControlProgram, NoteRestore,
         Endpoint, Epoch, Expire, FencingToken, FoldJournal, GroupId, JobId, JobRecord, Journal,
         JournalId, JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal, OpenWorker,
         PruneJournal, RaiseVersion, RecordBackup, RemoveWorker, ReportCopy, RestorePoint,
@@ -143,6 +143,11 @@ fn with_timeline(history: History) -> History {
     }
 }
 
+fn with_dating() -> History { let dating = pb::Dating {
+ restorations: vec![pb::Restoration { from_unix_ms: 1, to_unix_ms: 2, restored_unix_ms: 3 }],
+ setbacks: vec![pb::Setback { peak_unix_ms: 1, dated_to: 2, position: 3 }] };
+ History { dating, ..History::default() } }
+
 fn history(fold: Option<Fold>) -> History {
     let mut marks = Marks::default();
     marks.push(Mark {
@@ -178,7 +183,7 @@ fn history(fold: Option<Fold>) -> History {
             undo_unix_ms: 4,
         }),
         dropped_at: 5,
-        timeline: pb::Timeline::default(),
+        timeline: pb::Timeline::default(), dating: pb::Dating::default(),
         marks,
     }
 }
@@ -422,8 +427,8 @@ fn commands() -> Vec<(&'static str, Command)> {
                 at_unix_ms: 5,
             }),
         ),
-        (
-            "report-copy",
+        ("note-restore", Command::NoteRestore(NoteRestore { complete_unix_ms: 1, at_unix_ms: 2 })),
+("report-copy",
             Command::ReportCopy(ReportCopy {
                 worker: worker(),
                 host: "h".into(),
@@ -616,7 +621,8 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
             "history-timeline",
             value::history::encode(journal.id, &with_timeline(history(folded.fold)), 0).unwrap(),
         ),
-        ("history-mark", of_history(1)),
+        ("history-dating", value::history::encode(journal.id, &with_dating(), 0).unwrap()),
+("history-mark", of_history(1)),
         (
             "key-history-mark",
             key(Key::Checkpoint(mark_worker, mark_id)),

@@ -30,8 +30,10 @@ impl ClusterVersion {
     pub const BOOKMARKS: Self = Self(9);
     /// Programs can be [stopped](super::ControlProgram), and any bookmark can expire.
     pub const CONTROL: Self = Self(10);
-    /// The newest that this program knows.
-    pub const NEWEST: Self = Self::CONTROL;
+    /// Histories know when the cluster [was restored](super::NoteRestore), and when its clocks went back.
+pub const DATING: Self = Self(11);
+/// The newest that this program knows.
+    pub const NEWEST: Self = Self::DATING;
 }
 
 impl Default for ClusterVersion {

@@ -16,7 +16,7 @@ use std::{
 use crate::{
     domain::{ClusterId, NodeId, State},
     env::{fs, rng, task},
-    raft::{StoppedGroup, begin_alone, end_of_image},
+    raft::{StoppedGroup, begin_restored, end_of_image},
     storage::{
         DataDir, Identity, StorageError, WriteGate, crashsafe,
         identity::{self, OldData, parts},
@@ -341,7 +341,7 @@ impl StoppedNode {
             Ok::<_, StorageError>((dir, wal))
         });
         let (dir, wal) = prepared.await?;
-        let begun = begin_alone(&wal, self.last, member).await;
+        let begun = begin_restored(&wal, self.last, member, self.written_at_unix_ms).await;
         begun.map_err(|source| RecoverError::Read { path, source })?;
         dir.end_recovery()?;
         Ok(ClusterId(identity.cluster_id))

@@ -67,6 +67,7 @@ pub use snapshot::checksum;
 pub use state_check::StateVerdict;
 pub use state_machine::StateView;
 pub use status::{GroupStatus, MemberProgress, Role};
+pub(crate) use stopped::begin_restored;
 pub use stopped::{StoppedGroup, begin_alone, prepare_refill};
 
 use state_machine::StateMachine;

@@ -16,6 +16,7 @@ mod control_program;
 mod delete_journal;
 mod expire;
 mod fold_journal;
+mod note_restore;
 mod open_journal;
 mod open_worker;
 mod outcome;
@@ -46,6 +47,7 @@ pub use commit_checkpoint::CommitCheckpoint;
 pub use control_program::ControlProgram;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
+pub use note_restore::NoteRestore;
 pub use open_journal::{OpenJournal, OpenedJournal};
 pub use open_worker::OpenWorker;
 pub use outcome::{Outcome, outcome_from_pb, outcome_to_pb};
@@ -178,6 +180,8 @@ commands! { |state, log_index, it, changes|
     ChangeTimeline(ChangeTimeline) since BOOKMARKS => state.change_timeline(it, changes);
     /// Stops, starts or restarts the program of a worker of `run`.
     ControlProgram(ControlProgram) since CONTROL => state.control_program(it, changes);
+    /// Notes in each history that the cluster was restored or recovered.
+    NoteRestore(NoteRestore) since DATING => Ok(state.note_restore(it, changes));
 }
 
 #[cfg(feature = "server")]

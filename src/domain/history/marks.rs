@@ -49,7 +49,14 @@ impl Marks {
         self.0.get(later.checked_sub(1)?)
     }
 
-    pub(crate) fn last(&self) -> Option<&Mark> {
+    /// The marks at this time or before, the last one first.
+#[cfg(feature = "server")]
+pub(crate) fn back_from(&self, unix_ms: u64) -> impl Iterator<Item = &Mark> {
+ let later = self.0.partition_point(|mark| mark.unix_ms <= unix_ms);
+ self.0.range(..later).rev()
+}
+
+pub(crate) fn last(&self) -> Option<&Mark> {
         self.0.back()
     }
 

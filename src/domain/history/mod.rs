@@ -10,6 +10,7 @@
 //! A base and the journal's own bytes after it make the files at any offset from its `own_from` on, up to the next gap.
 
 mod bounds;
+mod dating;
 mod marks;
 #[cfg(feature = "server")]
 pub(crate) mod plan;
@@ -103,7 +104,7 @@ pub(crate) struct History {
     pub(crate) rewound: Option<pb::Rewound>,
     /// The log index at which the newest generation was replaced that is gone.
     pub(crate) dropped_at: u64,
-    pub(crate) timeline: pb::Timeline,
+    pub(crate) timeline: pb::Timeline, pub(crate) dating: pb::Dating,
     /// They have records of their own, for one changes with each append.
     pub(crate) marks: Marks,
 }
@@ -324,7 +325,8 @@ impl State {
         let Some(journal) = self.journals.get(&id).filter(|it| self.is_volume(it)) else {
             return;
         };
-        let has_doubts = self.has_bookmarks();
+        let has_dating = self.version() >= ClusterVersion::DATING;
+let has_doubts = self.has_bookmarks();
         let history = self.histories.entry(id).or_insert_with(|| {
             changes.push(changed(id, 0));
             History::default()
@@ -338,7 +340,9 @@ impl State {
         {
             unix_ms = match history.doubts(last.offset, last.offset) {
                 true => last.unix_ms,
-                false => history.marks.add(unix_ms, journal.tail).unix_ms,
+                false => { let peak_unix_ms = history.marks.add(unix_ms, journal.tail).unix_ms;
+ if has_dating { history.dating.add_setback(pb::Setback { peak_unix_ms, dated_to: last.offset.0, position: last.offset.0 }); }
+ peak_unix_ms }
             };
             history.doubt(last.offset.0, journal.tail.0 + 1);
             changes.push(changed(id, 0));
@@ -449,7 +453,7 @@ impl TryFrom<pb::StoredHistory> for History {
             shortened: stored.shortened,
             rewound: stored.rewound,
             dropped_at: stored.dropped_at,
-            timeline: pb::Timeline::default(),
+            timeline: pb::Timeline::default(), dating: pb::Dating::default(),
             marks: Marks::default(),
         })
     }

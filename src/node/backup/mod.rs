@@ -16,7 +16,7 @@ use super::{recover::Position, succession};
 use crate::{
     domain::{ClusterId, Member, NodeId},
     env::{fs, rng, task},
-    raft::{begin_alone, checksum, end_of_image},
+    raft::{begin_restored, checksum, end_of_image},
     storage::{
         Identity, StorageError, WriteGate, crashsafe,
         identity::{self, Recovery, parts},
@@ -298,7 +298,7 @@ impl Restoring {
             peer_address: String::new(),
             http_address: String::new(),
         };
-        let begun = begin_alone(&wal, manifest.last.log_id(), member).await;
+        let begun = begin_restored(&wal, manifest.last.log_id(), member, manifest.made_at_unix_ms).await;
         begun.map_err(StorageError::io("write the log of", &data_dir))?;
         drop(wal);
         let cluster = ClusterId(rng::u128());

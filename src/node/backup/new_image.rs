@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{BackupError, FileEntry, Manifest, OldCluster, Restoring, STATE_BYTES};
 use crate::{
     domain::{Change, ClusterId, Journal, NodeId, Offset, State, history::Revived},
-    env::{task, time},
+    env::task,
     raft::mark_of_image,
     storage::{
         crashsafe,
@@ -45,7 +45,8 @@ impl NewImage {
             crc32c: 0,
         };
         let restoring = Restoring::begin(
-            Manifest::new(from, LAST, time::unix_millis(), vec![size]),
+            // The image has no time of its own: each worker is known up to its last change.
+Manifest::new(from, LAST, 0, vec![size]),
             data_dir.to_owned(),
         )
         .await?;
