@@ -4,7 +4,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use crate::{
-    backup::archive::Archive,
+    backup::archive::{Archive, Search},
     client::{
         Client, ClientError, ClientOptions, ErrorKind, Floor,
         restore::{RestoreOptions, is_unmapped, refusal},
@@ -166,8 +166,9 @@ async fn try_archive(
         }
         fs::create_private_dir_all(&rehearse.dir)
             .map_err(|error| ClientError::local("create", &rehearse.dir, error))?;
+        let mut search = Search::of(&heads[0]);
         tokio::select! {
-            verified = archive.verify(&heads, &rehearse.dir) => verified.map(|_| report(Some(time::unix_millis()), String::new()))?,
+            verified = search.verify(&rehearse.dir) => verified.map(|_| report(Some(time::unix_millis()), String::new()))?,
             why = out_of_room(results) => {
                 tracing::warn!(worker = %heads[0].worker, "the rehearsal of a restore from the archive was stopped, because {why}");
             }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::s3::{ARCHIVE_ADVICE, Folder};
 use crate::{
-    client::ClientError,
+    client::{ClientError, ErrorKind},
     console::{Exit, Failure},
     node::backup::BackupError,
 };
@@ -12,6 +12,13 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Error {
     Unreadable(Unreadable),
+    /// The archive has no state of a worker yet.
+    Unfinished {
+        archive: String,
+        worker: String,
+    },
+    /// The objects of a state are whole, but their records make no files.
+    BadRecords(Failure),
     /// The store has refused a request for good. `code` is its error code; an answer without one may be a proxy's.
     Refused {
         code: String,
@@ -56,12 +63,16 @@ impl Unreadable {
 }
 
 impl Error {
-    pub(crate) fn is_unreadable(&self) -> bool {
-        matches!(self, Self::Unreadable(_))
+    /// Separates an unreadable object, which a caller may do without, from the errors that end its work.
+    pub(super) fn split<T>(result: Result<T, Self>) -> Result<Result<T, Unreadable>, Self> {
+        match result {
+            Err(Self::Unreadable(object)) => Ok(Err(object)),
+            other => other.map(Ok),
+        }
     }
 
-    pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, Self::Unreadable(object) if !object.is_cold())
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Unreadable(_))
     }
 
     /// The failure with advice for a server, whose flags differ from those of the commands.
@@ -97,12 +108,17 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreadable(object) => object.fmt(f),
+            Self::Unfinished { archive, worker } => write!(
+                f,
+                "{archive} has no whole state of worker {worker}: its first upload was not finished"
+            ),
             Self::NoCredentials(names) => {
                 write!(f, "no credentials for S3: set {}", names.join(" and "))
             }
-            Self::Refused { failure, .. } | Self::Slow(failure) | Self::Other(failure) => {
-                f.write_str(&failure.message)
-            }
+            Self::Refused { failure, .. }
+            | Self::Slow(failure)
+            | Self::BadRecords(failure)
+            | Self::Other(failure) => f.write_str(&failure.message),
         }
     }
 }
@@ -111,17 +127,19 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let message = error.to_string();
         match error {
-            Error::Unreadable(object) if object.is_cold() => {
-                Self::new(Exit::Verification, message).try_next(ARCHIVE_ADVICE)
+            Error::Unreadable(object) => {
+                let thaw = object.is_cold().then(|| ARCHIVE_ADVICE.to_owned());
+                thaw.into_iter()
+                    .chain(object.advice)
+                    .fold(Self::new(Exit::Verification, message), Self::try_next)
             }
-            Error::Unreadable(object) => object
-                .advice
-                .into_iter()
-                .fold(Self::new(Exit::Verification, message), Self::try_next),
+            Error::Unfinished { .. } => Self::new(Exit::Verification, message),
             Error::NoCredentials(_) => Self::usage(message)
                 .try_next("--instance-credentials, to use the role of this machine or pod"),
             Error::Slow(failure) => failure.try_next("again, with a longer --timeout"),
-            Error::Refused { failure, .. } | Error::Other(failure) => failure,
+            Error::Refused { failure, .. } | Error::BadRecords(failure) | Error::Other(failure) => {
+                failure
+            }
         }
     }
 }
@@ -134,7 +152,10 @@ impl From<Failure> for Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
-        Self::Other(error.into())
+        match error.kind() {
+            ErrorKind::Verification => Self::BadRecords(error.into()),
+            _ => Self::Other(error.into()),
+        }
     }
 }
 

@@ -15,12 +15,12 @@ use super::{
 use crate::{
     domain::{
         Addresses, Append, AppendBatch, BeginFold, ChangeLease, ChangeLeases, ChangeTimeline,
-        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, ControlProgram, NoteRestore,
+        Checkpoint, CheckpointId, ClusterVersion, Command, CommitCheckpoint, ControlProgram,
         Endpoint, Epoch, Expire, FencingToken, FoldJournal, GroupId, JobId, JobRecord, Journal,
-        JournalId, JournalKind, JournalRef, Member, NodeId, Offset, OpenJournal, OpenWorker,
-        PruneJournal, RaiseVersion, RecordBackup, RemoveWorker, ReportCopy, RestorePoint,
-        Retention, RevokeCertificate, SetEndpoint, SetKeepBytes, SetRetention, State, Takeover,
-        TakeoverInfo, TendHistory, Truncate, Worker, WorkerId, WorkerRef, Writer,
+        JournalId, JournalKind, JournalRef, Member, NodeId, NoteRestore, Offset, OpenJournal,
+        OpenWorker, PruneJournal, RaiseVersion, RecordBackup, RemoveWorker, ReportCopy,
+        RestorePoint, Retention, RevokeCertificate, SetEndpoint, SetKeepBytes, SetRetention, State,
+        Takeover, TakeoverInfo, TendHistory, Truncate, Worker, WorkerId, WorkerRef, Writer,
         history::{self, Generation, History, Mark, Marks, Pending},
         journal::Fold,
         lease::Runner,
@@ -143,10 +143,24 @@ fn with_timeline(history: History) -> History {
     }
 }
 
-fn with_dating() -> History { let dating = pb::Dating {
- restorations: vec![pb::Restoration { from_unix_ms: 1, to_unix_ms: 2, restored_unix_ms: 3 }],
- setbacks: vec![pb::Setback { peak_unix_ms: 1, dated_to: 2, position: 3 }] };
- History { dating, ..History::default() } }
+fn with_dating() -> History {
+    let dating = pb::Dating {
+        restorations: vec![pb::Restoration {
+            from_unix_ms: 1,
+            to_unix_ms: 2,
+            restored_unix_ms: 3,
+        }],
+        setbacks: vec![pb::Setback {
+            peak_unix_ms: 1,
+            dated_to: 2,
+            position: 3,
+        }],
+    };
+    History {
+        dating,
+        ..History::default()
+    }
+}
 
 fn history(fold: Option<Fold>) -> History {
     let mut marks = Marks::default();
@@ -183,7 +197,8 @@ fn history(fold: Option<Fold>) -> History {
             undo_unix_ms: 4,
         }),
         dropped_at: 5,
-        timeline: pb::Timeline::default(), dating: pb::Dating::default(),
+        timeline: pb::Timeline::default(),
+        dating: pb::Dating::default(),
         marks,
     }
 }
@@ -427,8 +442,15 @@ fn commands() -> Vec<(&'static str, Command)> {
                 at_unix_ms: 5,
             }),
         ),
-        ("note-restore", Command::NoteRestore(NoteRestore { complete_unix_ms: 1, at_unix_ms: 2 })),
-("report-copy",
+        (
+            "note-restore",
+            Command::NoteRestore(NoteRestore {
+                complete_unix_ms: 1,
+                at_unix_ms: 2,
+            }),
+        ),
+        (
+            "report-copy",
             Command::ReportCopy(ReportCopy {
                 worker: worker(),
                 host: "h".into(),
@@ -621,8 +643,11 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
             "history-timeline",
             value::history::encode(journal.id, &with_timeline(history(folded.fold)), 0).unwrap(),
         ),
-        ("history-dating", value::history::encode(journal.id, &with_dating(), 0).unwrap()),
-("history-mark", of_history(1)),
+        (
+            "history-dating",
+            value::history::encode(journal.id, &with_dating(), 0).unwrap(),
+        ),
+        ("history-mark", of_history(1)),
         (
             "key-history-mark",
             key(Key::Checkpoint(mark_worker, mark_id)),

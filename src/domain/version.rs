@@ -31,8 +31,8 @@ impl ClusterVersion {
     /// Programs can be [stopped](super::ControlProgram), and any bookmark can expire.
     pub const CONTROL: Self = Self(10);
     /// Histories know when the cluster [was restored](super::NoteRestore), and when its clocks went back.
-pub const DATING: Self = Self(11);
-/// The newest that this program knows.
+    pub const DATING: Self = Self(11);
+    /// The newest that this program knows.
     pub const NEWEST: Self = Self::DATING;
 }
 

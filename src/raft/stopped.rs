@@ -17,8 +17,12 @@ use super::{
 };
 use crate::{
     codec::wire::{decode_command, encode_command},
-    domain::{ClusterVersion, Command, Member, NodeId, NoteRestore, RaiseVersion, State, token::EPOCHS_SKIPPED},
-    env::time, storage::{StorageError, state::StateStore, wal},
+    domain::{
+        ClusterVersion, Command, Member, NodeId, NoteRestore, RaiseVersion, State,
+        token::EPOCHS_SKIPPED,
+    },
+    env::time,
+    storage::{StorageError, state::StateStore, wal},
 };
 
 /// How many of the last entries are looked at for the time of the newest.
@@ -120,11 +124,16 @@ fn newest_record(state: &State) -> u64 {
 /// # Errors
 /// When the log cannot be written.
 pub async fn begin_alone(wal: &wal::Wal, last: wal::LogId, member: Member) -> io::Result<()> {
- begin_restored(wal, last, member, 0).await
+    begin_restored(wal, last, member, 0).await
 }
 
 /// As [`begin_alone`], for data that are known to have all changes up to a time.
-pub(crate) async fn begin_restored(wal: &wal::Wal, last: wal::LogId, member: Member, complete_unix_ms: u64) -> io::Result<()> {
+pub(crate) async fn begin_restored(
+    wal: &wal::Wal,
+    last: wal::LogId,
+    member: Member,
+    complete_unix_ms: u64,
+) -> io::Result<()> {
     let node = member.node.0;
     let term = wal.vote().map_or(0, |vote| vote.term).max(last.term) + 1;
     // As a leader that was elected by itself leaves it. openraft wants no entry from a term without a vote.
@@ -144,10 +153,14 @@ pub(crate) async fn begin_restored(wal: &wal::Wal, last: wal::LogId, member: Mem
         members: vec![NodeId(node)],
         skip_epochs: EPOCHS_SKIPPED,
     });
-    let note = Command::NoteRestore(NoteRestore { complete_unix_ms, at_unix_ms: time::unix_millis() });
-let payloads = [
+    let note = Command::NoteRestore(NoteRestore {
+        complete_unix_ms,
+        at_unix_ms: time::unix_millis(),
+    });
+    let payloads = [
         EntryPayload::Membership(membership),
-        EntryPayload::Normal(Proposal(encode_command(skip).into())), EntryPayload::Normal(Proposal(encode_command(note).into())),
+        EntryPayload::Normal(Proposal(encode_command(skip).into())),
+        EntryPayload::Normal(Proposal(encode_command(note).into())),
     ];
     let entries = (last.index + 1..).zip(payloads).map(|(index, payload)| {
         entry_to_wal(Entry {

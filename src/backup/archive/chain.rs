@@ -19,11 +19,12 @@ use crate::{
 /// The notes on a chain. The last is followed by the time before which its states are thinned.
 pub(super) const REMOVED: &str = "removed";
 pub(super) const DAMAGED: &str = "damaged";
+pub(super) const COLD: &str = "cold";
 pub(super) const PRUNED: &str = "pruned-";
 /// This note is followed by another cluster, whose chains were there while this one ran.
 pub(super) const SAW: &str = "saw-";
 /// So many of the newest segments are tried for a header.
-const HEADS_MAX: usize = 8;
+pub(super) const HEADS_MAX: usize = 8;
 
 /// The name of a chain's folder.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +61,11 @@ impl ChainId {
         (worker.len() == 32 && id.to_string() == name).then_some(id)
     }
 
+    /// Whether both are uploads of one journal.
+    pub(super) fn has_journal_of(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.journal == other.journal
+    }
+
     pub(super) fn next(&self) -> Self {
         Self {
             attempt: self.attempt.wrapping_add(1),
@@ -76,6 +82,7 @@ pub(super) struct Chain {
 }
 
 /// A chain with the newest header that can be read.
+#[derive(Clone)]
 pub(crate) struct Head {
     pub(super) chain: Chain,
     pub(crate) worker: WorkerRef,
@@ -110,7 +117,7 @@ impl Head {
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
-        self.damage.is_some() || self.chain.has_note(DAMAGED)
+        self.damage.as_ref().is_some_and(|it| !it.is_cold()) || self.chain.has_note(DAMAGED)
     }
 
     pub(super) fn require_whole(&self) -> Result<(), Error> {
@@ -119,19 +126,28 @@ impl Head {
             .map_or(Ok(()), |it| Err(Error::Unreadable(it.clone())))
     }
 
-    /// The periods whose every state can be restored, and the bookmarks that can.
-    pub(crate) async fn reach(&self) -> Result<(Vec<(u64, u64)>, Vec<String>), Error> {
+    pub(crate) async fn reach(&self) -> Result<Reach, Error> {
         let index = self.chain.index(|_| false).await?;
         let bookmarks = self
             .header
             .bookmarks
             .iter()
             .filter(|it| index.has(it.mark.offset));
-        Ok((
-            index.periods(),
-            bookmarks.map(|it| it.name.clone()).collect(),
-        ))
+        Ok(Reach {
+            periods: index.periods(),
+            bookmarks: bookmarks.map(|it| it.name.clone()).collect(),
+            is_cold: index.has_cold || self.damage.as_ref().is_some_and(Unreadable::is_cold),
+        })
     }
+}
+
+/// What the listing of a chain offers.
+pub(crate) struct Reach {
+    /// In each, every state can be restored.
+    pub(crate) periods: Vec<(u64, u64)>,
+    pub(crate) bookmarks: Vec<String>,
+    /// Whether some of its segments are in a cold storage class.
+    pub(crate) is_cold: bool,
 }
 
 impl Chain {
@@ -149,6 +165,11 @@ impl Chain {
 
     pub(super) fn has_note(&self, note: &str) -> bool {
         self.notes.iter().any(|it| it == note)
+    }
+
+    /// Whether a check has found its latest state unreadable, so that the worker must be uploaded anew.
+    pub(super) fn is_given_up(&self) -> bool {
+        self.has_note(DAMAGED) || self.has_note(COLD)
     }
 
     pub(super) fn pruned_ms(&self) -> u64 {
@@ -319,11 +340,7 @@ impl Chain {
             Some(segment.to) < needed
         };
         let objects = self.place().list(Folder::Segments, "", is_last).await?;
-        let segments = objects
-            .iter()
-            .filter_map(|it| Segment::parse(&it.name))
-            .collect();
         // IMPORTANT: the bases are listed again, or one that was finished meanwhile would seem to be missing.
-        Ok(Index::new(segments, self.bases().await?))
+        Ok(Index::of(&objects, self.bases().await?))
     }
 }

@@ -197,6 +197,9 @@ pub(crate) struct Header {
     /// The chain's last gap.
     #[prost(message, optional, tag = "14")]
     pub(crate) gap: Option<Gap>,
+    /// The encoded `Dating` of the history: when the cluster was restored, and when its clocks went back.
+    #[prost(bytes = "vec", tag = "20")]
+    pub(crate) dating: Vec<u8>,
 }
 
 /// By this time the journal had reached this offset, which may be within a record.

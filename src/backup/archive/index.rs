@@ -1,8 +1,18 @@
 //! Which states the names of a chain's objects allow. A state needs the newest base before it, and all records in between.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
-use super::format::{Base, Segment};
+use super::{
+    dates::Upload,
+    format::{Base, Parts, Segment},
+};
+use crate::{
+    backup::{
+        Unreadable,
+        s3::{Folder, Object},
+    },
+    client::history::SKEW_MS_MAX,
+};
 
 pub(super) struct Index {
     /// The oldest first. Those of two leaders may overlap.
@@ -10,6 +20,10 @@ pub(super) struct Index {
     pub(super) bases: Vec<Base>,
     /// The first segment and the end of each stretch of records without a hole.
     stretches: Vec<(Segment, u64)>,
+    /// When each segment was uploaded.
+    written_ms: BTreeMap<Segment, u64>,
+    /// Whether a segment is listed in a cold storage class.
+    pub(super) has_cold: bool,
 }
 
 impl Index {
@@ -28,7 +42,61 @@ impl Index {
             segments,
             bases,
             stretches,
+            written_ms: BTreeMap::new(),
+            has_cold: false,
         }
+    }
+
+    pub(super) fn of(segments: &[Object], bases: Vec<Base>) -> Self {
+        let written_ms: BTreeMap<_, _> = segments
+            .iter()
+            .filter_map(|it| Some((Segment::parse(&it.name)?, it.written_ms())))
+            .collect();
+        let index = Self::new(written_ms.keys().copied().collect(), bases);
+        Self {
+            written_ms,
+            has_cold: segments.iter().any(|it| it.is_archived),
+            ..index
+        }
+    }
+
+    /// The bases and records that need none of these objects.
+    pub(super) fn without(&self, objects: &[Unreadable]) -> Self {
+        let names = |folder| {
+            objects
+                .iter()
+                .filter(move |it| it.folder == folder)
+                .map(|it| it.name.as_str())
+        };
+        let lost_segments: Vec<_> = names(Folder::Segments).filter_map(Segment::parse).collect();
+        let lost_bases = names(Folder::Bases)
+            .filter_map(Base::parse)
+            .map(Parts::Base);
+        let lost: Vec<_> = names(Folder::Parts)
+            .filter_map(Parts::of)
+            .chain(lost_bases)
+            .collect();
+        let segments = self.segments.iter().copied().filter(|it| match it.parts() {
+            Some(parts) => !lost.contains(&parts),
+            None => !lost_segments.contains(it),
+        });
+        let bases = self
+            .bases
+            .iter()
+            .copied()
+            .filter(|it| !lost.contains(&Parts::Base(*it)));
+        Self::new(segments.collect(), bases.collect())
+    }
+
+    /// The segments with a new state. One without records only repeats the last mark.
+    pub(super) fn changes(&self) -> impl Iterator<Item = Upload> {
+        self.written_ms
+            .iter()
+            .filter(|(it, _)| it.after != Some(it.to) || self.start_of(it.to) == Some(**it))
+            .map(|(&segment, &written_ms)| Upload {
+                segment,
+                written_ms,
+            })
     }
 
     pub(super) fn base_for(&self, offset: u64) -> Base {
@@ -61,6 +129,13 @@ impl Index {
 
     /// The segment that follows a hole at this offset. A rewind is no hole.
     pub(super) fn hole_at(&self, offset: u64) -> Option<Segment> {
+        // The records go on across a gap in which the servers had dropped only their times.
+        let next = self
+            .segments
+            .get(self.segments.partition_point(|it| it.to <= offset))?;
+        if next.from == offset && next.after.is_none() && next.number > 0 {
+            return Some(*next);
+        }
         let (next, _) = self
             .stretches
             .get(self.stretches.partition_point(|(_, end)| *end <= offset))?;
@@ -88,7 +163,9 @@ impl Index {
                 self.has(segment.to),
                 periods.last_mut(),
             ) {
-                (true, true, Some((_, to))) if goes_on => *to = segment.last_ms,
+                (true, true, Some((_, to))) if goes_on && *to <= segment.last_ms + SKEW_MS_MAX => {
+                    *to = segment.last_ms
+                }
                 (true, true, _) => periods.push((segment.first_ms, segment.last_ms)),
                 (false, true, _) => periods.push((segment.last_ms, segment.last_ms)),
                 (_, false, _) => {}
@@ -126,6 +203,42 @@ pub(super) mod tests {
                 })
                 .collect(),
         )
+    }
+
+    #[test]
+    fn an_earlier_base_or_another_leaders_segment_replaces_an_unreadable_one() {
+        let index = index(
+            &[
+                (None, 0, 10),
+                (Some(10), 10, 15),
+                (Some(10), 10, 20),
+                (Some(20), 20, 30),
+            ],
+            &[20],
+        );
+        let object = |folder, name| Unreadable {
+            chain: None,
+            folder,
+            name,
+            url: String::new(),
+            flaw: crate::backup::Flaw::Cold,
+            advice: None,
+        };
+        let segment = |nth: usize| object(Folder::Segments, index.segments[nth].to_string());
+        let part = || object(Folder::Parts, format!("{}.0", index.bases[0]));
+        for (lost, last) in [
+            (vec![part(), segment(1)], Some(30)),
+            (vec![segment(0)], Some(30)),
+            (vec![segment(3)], Some(20)),
+            (vec![part(), segment(2)], Some(15)),
+            (vec![part(), segment(0)], None),
+        ] {
+            assert_eq!(
+                index.without(&lost).last_state(30).map(|it| it.to),
+                last,
+                "{lost:?}"
+            );
+        }
     }
 
     #[test]

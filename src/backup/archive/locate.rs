@@ -1,337 +1,285 @@
-//! Finds the state that an `--at` means. Where the archive lacks it for a known reason, that is an earlier one, with a warning.
+//! Finds the state that a time or a position means in one chain. Where the chain lacks it for a known reason, that is an earlier one.
 
 use super::{
-    Archive, Head,
-    chain::Chain,
+    dates::{self, Dated},
     format::{Header, Mark, Segment},
     index::Index,
+    reader::Reader,
 };
 use crate::{
-    backup::{Error, Flaw, command, s3::Folder},
-    client::history::{SKEW_MS_MAX, When, exact_time},
-    console::{Exit, Failure},
-    domain::{ClusterId, Epoch, WorkerRef},
-    env::time,
+    backup::{Error, Unreadable, s3::Folder},
+    client::history::{When, exact_time},
+    pb::{self, Dating},
 };
 
-const LATEST: u64 = u64::MAX;
 const THINNED: &str = "`backup prune` has thinned the states of that time";
 
-/// A state that can be restored, if its objects are whole.
-pub(crate) struct Found {
-    pub(crate) worker: WorkerRef,
+/// What a chain says to a request.
+#[derive(Default)]
+pub(super) struct Answer {
+    /// The state that is meant, if the chain can name one. Its objects may be unreadable.
+    pub(super) mark: Option<Mark>,
     /// Why the worker may have had later files.
-    pub(crate) inexact: Option<String>,
-    pub(super) chain: Chain,
-    pub(super) index: Index,
-    pub(super) mark: Mark,
-    pub(super) header: Header,
+    pub(super) inexact: Option<String>,
+    /// Without a mark: the state is at this position or after it, but an unreadable object hides where.
+    pub(super) hidden_from: Option<u64>,
+    /// The object that hides the state, or that its listing lacks.
+    pub(super) obstacle: Option<Unreadable>,
 }
 
-impl Found {
-    fn new(head: &Head, index: Index, mark: Mark, header: Header) -> Self {
+impl Answer {
+    fn hidden(from: u64, object: Unreadable) -> Self {
         Self {
-            worker: head.worker.clone(),
-            inexact: None,
-            chain: head.chain.clone(),
-            index,
-            mark,
-            header,
+            hidden_from: Some(from),
+            obstacle: Some(object),
+            ..Self::default()
         }
     }
 
-    /// The time of its last change.
-    pub(crate) fn unix_ms(&self) -> u64 {
-        self.mark.unix_ms
+    /// The position of the state, or the earliest that it can have.
+    pub(super) fn position(&self) -> Option<u64> {
+        self.mark.map(|it| it.offset).or(self.hidden_from)
     }
 
-    pub(crate) fn cluster(&self) -> ClusterId {
-        self.chain.id.cluster
-    }
-
-    /// How often its cluster was restored before.
-    pub(crate) fn era(&self) -> u64 {
-        Epoch(self.header.first_epoch).era()
-    }
-
-    pub(crate) fn is_damaged_by(&self, error: &Error) -> bool {
-        matches!(error, Error::Unreadable(it) if self.chain.owns(it))
-    }
-
-    /// Of its base and its records.
-    pub(crate) fn bytes(&self) -> u64 {
-        let base = self.index.base_for(self.mark.offset);
-        base.bytes + self.mark.offset - base.at
+    /// Adds a reason, unless it has one.
+    pub(super) fn doubt(&mut self, why: impl Into<String>) {
+        self.inexact.get_or_insert_with(|| why.into());
     }
 }
 
-impl Archive {
-    /// The chains of one worker.
-    pub(crate) async fn worker(
-        &self,
-        worker: &WorkerRef,
-        cluster: Option<ClusterId>,
-    ) -> Result<Vec<Head>, Error> {
-        self.workers(Some(worker), cluster)
-            .await?
-            .pop()
-            .unwrap_or_else(|| Err(self.lacks(&format!("worker {worker}"))))
+/// A request for the newest state that is not later than a time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Time {
+    pub(super) at: u64,
+    pub(super) now: u64,
+    /// No change of the chain is earlier, whatever its date.
+    pub(super) floor_ms: u64,
+}
+
+impl Segment {
+    pub(super) fn end(self) -> Mark {
+        Mark {
+            unix_ms: self.last_ms,
+            offset: self.to,
+        }
+    }
+}
+
+impl Reader {
+    pub(super) async fn latest(&mut self) -> Result<Answer, Error> {
+        let index = self.index(false).await?;
+        let Some(&segment) = index.segments.last() else {
+            return Ok(Answer::hidden(0, self.missing(Folder::Segments, "*")));
+        };
+        let mut answer = Answer {
+            mark: Some(segment.end()),
+            ..Answer::default()
+        };
+        if !index.has(segment.to) {
+            let header = self.header(segment).await?;
+            match header.and_then(|it| self.why_not(&index, segment, &it, u64::MAX)) {
+                Ok(why) => {
+                    answer.mark = index.last_state(segment.to).map(Segment::end);
+                    answer.doubt(why);
+                }
+                Err(object) => answer.obstacle = Some(object),
+            }
+        }
+        Ok(answer)
     }
 
-    /// Finds a state among the chains of one worker, which has at least one. Without `when` it is the latest.
-    pub(crate) async fn locate(&self, heads: &[Head], when: Option<&When>) -> Result<Found, Error> {
-        Head::require_one_history(heads)?;
-        let (now, worker) = (time::unix_millis(), &heads[0].worker);
-        let mut found = match when {
-            None => by_time(heads, LATEST).await?,
-            Some(When::At(at))
-                if *at
-                    > heads
-                        .iter()
-                        .fold(now, |now, it| now.max(it.segment.last_ms))
-                        + SKEW_MS_MAX =>
-            {
-                return Err(
-                    Failure::refused(format!("{} is in the future", exact_time(*at)))
-                        .try_next("no --at, for the latest state")
-                        .into(),
-                );
-            }
-            Some(When::At(at)) => by_time(heads, *at).await?,
-            Some(When::Ago(ago)) => by_time(heads, now.saturating_sub(time::millis(*ago))).await?,
-            Some(When::Bookmark(name)) => by_bookmark(heads, name).await?,
-            Some(When::Position(offset)) => by_offset(&heads[heads.len() - 1], *offset).await?,
-            Some(When::Checkpoint(_)) => None,
+    pub(super) async fn by_position(&mut self, offset: u64) -> Result<Answer, Error> {
+        let index = self.index(true).await?;
+        let Some(&segment) = index.segments.iter().find(|it| it.to >= offset) else {
+            return Ok(Answer::default());
         };
-        // A new cluster must follow the newest one, even if only an earlier one's upload is whole.
-        if let (Some(found), Some(newest)) = (&mut found, heads.last()) {
-            found.header.first_epoch = newest.header.first_epoch;
-        }
-        found.ok_or_else(|| match when {
-            Some(when) => self.lacks(&format!("state of worker {worker} at {when}")),
-            None => Failure::new(Exit::Verification, format!("{self} has no whole state of worker {worker}: its first upload was not finished")).into(),
+        let header = self.header(segment).await?;
+        let reaching = header
+            .iter()
+            .flat_map(|it| &it.marks)
+            .find(|it| it.offset >= offset);
+        let unix_ms = reaching.map_or(segment.last_ms, |it| it.unix_ms);
+        let obstacle = match header {
+            _ if index.has(offset) => None,
+            Ok(header) => match self.why_not(&index, segment, &header, unix_ms) {
+                Err(object) if offset >= header.span.offset => Some(object),
+                _ => return Ok(Answer::default()),
+            },
+            Err(object) => Some(object),
+        };
+        Ok(Answer {
+            mark: Some(Mark { unix_ms, offset }),
+            obstacle,
+            ..Answer::default()
         })
     }
 
-    fn lacks(&self, what: &str) -> Error {
-        Failure::refused(format!("{self} has no {what}"))
-            .try_next(command("list", self))
-            .into()
-    }
-}
-
-impl Head {
-    /// Refuses to guess between clusters unless each was restored after the previous one's last change: the newest may be a new, empty
-    /// cluster, or a copy for a test.
-    pub(crate) fn require_one_history(heads: &[Head]) -> Result<(), Error> {
-        let goes_on = |a: &Head, b: &Head| {
-            a.cluster() == b.cluster() || a.era() < b.era() && a.segment.last_ms < b.header.since_ms
-        };
-        if heads.is_sorted_by(goes_on) {
-            return Ok(());
-        }
-        let message = format!(
-            "worker {} was archived by clusters that do not follow each other: choose one",
-            heads[0].worker
-        );
-        let choices = heads.iter().map(|it| {
-            format!(
-                "--cluster {}, with changes until {}",
-                it.cluster(),
-                exact_time(it.segment.last_ms)
-            )
-        });
-        Err(choices
-            .fold(Failure::refused(message), Failure::try_next)
-            .into())
-    }
-}
-
-async fn by_bookmark(heads: &[Head], name: &str) -> Result<Option<Found>, Error> {
-    let mut wanted = None;
-    for head in heads.iter().rev() {
-        head.require_whole()?;
-        // An earlier chain may have the files, but also an earlier bookmark of that name.
-        if let Some(bookmark) = head.header.bookmarks.iter().find(|it| it.name == name)
-            && *wanted.get_or_insert(bookmark.mark) == bookmark.mark
-            && let Some(found) = by_offset(head, bookmark.mark.offset).await?
+    /// Looks no further than the position `limit`.
+    pub(super) async fn by_time(&mut self, time: Time, mut limit: u64) -> Result<Answer, Error> {
+        let index = self.index(true).await?;
+        let all = dates::judge(index.changes(), time.floor_ms, time.now);
+        let mut answer = Answer::default();
+        while limit > 0
+            && let Some(dated) = dates::find(&all, time.at, limit)
         {
-            return Ok(Some(Found {
-                mark: bookmark.mark,
-                ..found
-            }));
-        }
-    }
-    Ok(None)
-}
-
-async fn by_offset(head: &Head, offset: u64) -> Result<Option<Found>, Error> {
-    let index = head.chain.index(|it| it.from <= offset).await?;
-    let Some(&segment) = index.segments.iter().find(|it| it.to >= offset) else {
-        return Ok(None);
-    };
-    let (header, _) = head.chain.segment(segment).await?;
-    let unix_ms = header
-        .marks
-        .iter()
-        .find(|it| it.offset >= offset)
-        .map_or(segment.last_ms, |it| it.unix_ms);
-    if !index.has(offset) {
-        if offset >= header.span.offset {
-            why_not(&head.chain, &index, segment, &header, unix_ms)?;
-        }
-        return Ok(None);
-    }
-    Ok(Some(Found::new(
-        head,
-        index,
-        Mark { unix_ms, offset },
-        header,
-    )))
-}
-
-async fn by_time(heads: &[Head], at: u64) -> Result<Option<Found>, Error> {
-    let mut inexact = None;
-    let counted = heads.partition_point(|it| it.header.since_ms <= at).max(1);
-    for head in heads[..counted].iter().rev() {
-        let is_newest = !heads
-            .iter()
-            .any(|it| it.cluster() == head.cluster() && it.order() > head.order());
-        let (found, why) = in_chain(head, at, is_newest).await?;
-        inexact = inexact.or(why);
-        if let Some(found) = found {
-            // Only a chain that has ended with its worker is known to have its last changes.
-            let has_ended =
-                counted < heads.len() && at > head.segment.last_ms && !head.is_removed();
-            let inexact = inexact
-                .or(has_ended.then(|| "its chain ends there, and a new one begins later".into()));
-            return Ok(Some(Found { inexact, ..found }));
-        }
-    }
-    Ok(None)
-}
-
-/// The chain's newest state that is not after a time, and why the worker may have had a later one then.
-async fn in_chain(
-    head: &Head,
-    at: u64,
-    is_newest: bool,
-) -> Result<(Option<Found>, Option<String>), Error> {
-    let chain = &head.chain;
-    let index = chain.index(|it| it.first_ms <= at).await?;
-    let advise = |failure, before| advise(failure, (head, is_newest), &index, before);
-    // A segment without records repeats the last mark, so only the latest state needs its header.
-    let is_repeat = |it: &Segment| {
-        at != LATEST && it.after == Some(it.to) && index.start_of(it.to) != Some(*it)
-    };
-    let Some(&segment) = index
-        .segments
-        .iter()
-        .rfind(|it| it.first_ms <= at && !is_repeat(it))
-    else {
-        return Ok((
-            None,
-            index
-                .segments
-                .first()
-                .map(|it| hole(chain, *it, at))
-                .transpose()?,
-        ));
-    };
-    let (header, _) = chain
-        .segment(segment)
-        .await
-        .map_err(|it| advise(it, segment.from))?;
-    let mark = header.marks[header.marks.partition_point(|it| it.unix_ms <= at) - 1];
-    if !index.has(mark.offset) {
-        let why =
-            why_not(chain, &index, segment, &header, at).map_err(|it| advise(it, mark.offset))?;
-        return Ok((last_before(head, index, mark.offset).await?, Some(why)));
-    }
-    let (mut why, mut is_doubtful) = (None, header.is_doubtful && at != LATEST);
-    if at > segment.last_ms
-        && let Some(next) = index.segments.iter().find(|it| it.to > segment.to)
-    {
-        // Only the next segment's own seal proves that it begins after that time.
-        is_doubtful |= chain
-            .segment(*next)
-            .await
-            .map_err(|it| advise(it, segment.to))?
-            .0
-            .is_doubtful;
-        why = index
-            .hole_at(segment.to)
-            .map(|it| hole(chain, it, at))
-            .transpose()
-            .map_err(|it| advise(it, segment.to))?;
-    }
-    let why = why.or(is_doubtful.then(|| "the servers' clocks disagreed then".into()));
-    Ok((Some(Found::new(head, index, mark, header)), why))
-}
-
-async fn last_before(head: &Head, index: Index, offset: u64) -> Result<Option<Found>, Error> {
-    let Some(last) = index.last_state(offset) else {
-        return Ok(None);
-    };
-    let (header, _) = head.chain.segment(last).await?;
-    let mark = Mark {
-        unix_ms: last.last_ms,
-        offset: last.to,
-    };
-    Ok(Some(Found::new(head, index, mark, header)))
-}
-
-/// Names the last state before damage. A position is exact, but always means the cluster's newest chain.
-fn advise(error: Error, (head, is_newest): (&Head, bool), index: &Index, offset: u64) -> Error {
-    match (index.last_state(offset), error) {
-        (Some(it), Error::Unreadable(object)) => Error::Unreadable(crate::backup::Unreadable {
-            advice: Some(format!(
-                "--cluster {} --at {}, for the state before it",
-                head.cluster(),
-                if is_newest {
-                    When::Position(it.to).to_string()
-                } else {
-                    exact_time(it.last_ms)
+            let segment = dated.upload.segment;
+            let header = match self.header(segment).await? {
+                Ok(header) => header,
+                Err(object) => return Ok(self.by_name(&dated, time, limit, object)),
+            };
+            let mut marks = header.marks.iter().copied();
+            let Some(mark) = marks.rfind(|it| it.unix_ms <= time.at && it.offset <= limit) else {
+                limit = segment.from;
+                continue;
+            };
+            if let Some(earlier) = misdated(&dated, &header, mark, time) {
+                answer.doubt(wrong_dates(mark.offset));
+                limit = earlier;
+                continue;
+            }
+            if !index.has(mark.offset) {
+                match self.why_not(&index, segment, &header, time.at) {
+                    Ok(why) => {
+                        answer.doubt(why);
+                        limit = index.last_state(mark.offset).map_or(0, |it| it.to);
+                        continue;
+                    }
+                    Err(object) => answer.obstacle = Some(object),
                 }
-            )),
-            ..object
-        }),
-        (_, error) => error,
+            }
+            answer.mark = Some(mark);
+            if let Some(rival) = dates::rival(&all, mark.offset, time.at, time.now) {
+                answer.doubt(wrong_dates(rival.to));
+            }
+            return match limit {
+                u64::MAX => self.qualify(answer, segment, &header, time.at).await,
+                _ => Ok(answer),
+            };
+        }
+        match index.segments.first().map(|it| self.hole(*it, time.at)) {
+            _ if answer.inexact.is_some() => {}
+            Some(Ok(why)) => answer.doubt(why),
+            Some(Err(object)) => return Ok(Answer::hidden(0, object)),
+            None => return Ok(Answer::hidden(0, self.missing(Folder::Segments, "*"))),
+        }
+        Ok(answer)
     }
-}
 
-/// Why nothing is there before a segment. Fails if something should be.
-fn hole(chain: &Chain, next: Segment, at: u64) -> Result<String, Error> {
-    match next.after {
-        _ if at < chain.pruned_ms() => Ok(THINNED.into()),
-        None => Ok(format!(
-            "the archive has a gap until {}",
-            exact_time(next.first_ms)
-        )),
-        Some(end) => {
-            Err(chain.damage(Folder::Segments, &format!("{:016x}-*", !end), Flaw::Missing))
+    /// Answers without a segment's header. Its name still dates its end, unless the clocks went back.
+    fn by_name(&self, dated: &Dated, time: Time, limit: u64, object: Unreadable) -> Answer {
+        let segment = dated.upload.segment;
+        let has_setbacks = self
+            .known_head()
+            .is_some_and(|it| !it.header.dating().setbacks.is_empty());
+        if has_setbacks || segment.to > limit || !dated.is_reached(segment.last_ms, time.at) {
+            return Answer::hidden(segment.after.unwrap_or(segment.from).min(limit), object);
+        }
+        Answer {
+            mark: Some(segment.end()),
+            inexact: Some(object.to_string()),
+            hidden_from: None,
+            obstacle: Some(object),
+        }
+    }
+
+    /// Adds why the worker may have changed between a state of this segment and the time `at`.
+    async fn qualify(
+        &mut self,
+        mut answer: Answer,
+        segment: Segment,
+        header: &Header,
+        at: u64,
+    ) -> Result<Answer, Error> {
+        let index = self.index(true).await?;
+        let mut is_doubtful = header.is_doubtful;
+        let mut has_missed = header.dating().has_missed(at)
+            || self
+                .known_head()
+                .is_some_and(|it| it.header.dating().has_missed(at));
+        if at > segment.last_ms
+            && let Some(&next) = index.segments.iter().find(|it| it.to > segment.to)
+        {
+            match index.hole_at(segment.to).map(|it| self.hole(it, at)) {
+                Some(Ok(why)) => answer.doubt(why),
+                Some(Err(object)) => return Ok(Answer::hidden(segment.to, object)),
+                None => {}
+            }
+            // Only the next segment's own seal proves that it begins after that time.
+            match self.header(next).await? {
+                Ok(next) => {
+                    is_doubtful |= next.is_doubtful;
+                    has_missed |= next.dating().has_missed(at);
+                }
+                Err(object) => answer.doubt(format!(
+                    "the time of its next change is not proven; {object}"
+                )),
+            }
+        }
+        if has_missed {
+            answer.doubt(Dating::MISSED);
+        }
+        if is_doubtful {
+            answer.doubt("the servers' clocks disagreed then");
+        }
+        Ok(answer)
+    }
+
+    /// Why nothing is there before a segment. Fails if something should be.
+    fn hole(&self, next: Segment, at: u64) -> Result<String, Unreadable> {
+        match next.after {
+            _ if at < self.chain.pruned_ms() => Ok(THINNED.into()),
+            None => Ok(format!(
+                "the archive has a gap until {}",
+                exact_time(next.first_ms)
+            )),
+            Some(end) => Err(self.missing(Folder::Segments, &format!("{:016x}-*", !end))),
+        }
+    }
+
+    /// Why the states of a segment cannot be made. Fails if they should.
+    fn why_not(
+        &self,
+        index: &Index,
+        segment: Segment,
+        header: &Header,
+        at: u64,
+    ) -> Result<String, Unreadable> {
+        let start = index.start_of(segment.to).unwrap_or(segment);
+        if start.from > header.span.offset || at < self.chain.pruned_ms() {
+            return self.hole(start, at);
+        }
+        let base = self.missing(Folder::Bases, &format!("{:x}-*", start.from));
+        match header.based_since {
+            Some(_) => Err(base),
+            None => Ok(format!("the upload of {} was not finished", base.url)),
         }
     }
 }
 
-/// Why the states of a segment cannot be made. Fails if they should.
-fn why_not(
-    chain: &Chain,
-    index: &Index,
-    segment: Segment,
-    header: &Header,
-    at: u64,
-) -> Result<String, Error> {
-    let start = index.start_of(segment.to).unwrap_or(segment);
-    if start.from > header.span.offset || at < chain.pruned_ms() {
-        return hole(chain, start, at);
+/// If a mark may be later than its date says, and than the time that was asked for: the position at which the search goes on.
+fn misdated(dated: &Dated, header: &Header, mark: Mark, time: Time) -> Option<u64> {
+    if !dated.is_reached(mark.unix_ms, time.at) {
+        return Some(dated.upload.segment.from.min(mark.offset.saturating_sub(1)));
     }
-    let base = format!("{:x}-*", start.from);
-    match header.based_since {
-        Some(_) => Err(chain.damage(Folder::Bases, &base, Flaw::Missing)),
-        None => Ok(format!(
-            "the upload of {} was not finished",
-            chain.place().url(Folder::Bases, &base)
-        )),
-    }
+    // The listing does not show a setback of changes that were uploaded only afterwards.
+    let mut dating = header.dating();
+    let is_confirmed = !header.is_doubtful && dated.upload.confirms(mark.unix_ms);
+    dating
+        .setbacks
+        .retain(|it| !is_confirmed && !dated.is_uploaded(it.peak_unix_ms, time.at));
+    dating.limit(
+        pb::Moment {
+            position: mark.offset,
+            unix_ms: mark.unix_ms,
+        },
+        time.at,
+        time.now,
+    )
+}
+
+fn wrong_dates(position: u64) -> String {
+    format!(
+        "the clocks disagreed, so the times of the changes up to {} are not known",
+        When::Position(position)
+    )
 }

@@ -2,19 +2,26 @@
 //!
 //! ```text
 //! format    names and headers                     chain     the objects of one journal
-//! index     which states a listing allows         locate    the state that an `--at` means
-//! upload    the leader's work                     restore   files, or a new cluster
-//! prune     removes what no kept state needs
+//! index     which states a listing allows         dates     which segment a time means
+//! survey    the workers of one history            choice    which clusters and chains answer
+//! reader    one chain during a restore            locate    the state that an `--at` means there
+//! search    that state, from any chain            restore   files, or a new cluster
+//! upload    the leader's work                     prune     removes what no kept state needs
 //! listing   which objects a state lacks
 //! ```
 
 mod chain;
+mod choice;
+mod dates;
 mod format;
 mod index;
 mod listing;
 mod locate;
 pub(crate) mod prune;
+mod reader;
 mod restore;
+mod search;
+mod survey;
 pub(crate) mod upload;
 
 use std::{
@@ -25,13 +32,14 @@ use std::{
     },
 };
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 
-use super::{Error, Key, Kind, Place, s3::Folder, sealing};
-use crate::domain::{ClusterId, WorkerRef};
+use super::{Error, Key, Kind, Place, Unreadable, s3::Folder, sealing};
+use crate::domain::WorkerRef;
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
-pub(crate) use locate::Found;
+pub(crate) use restore::Found;
+pub(crate) use search::{Fallback, Search};
 
 /// Requests of a command that are under way at a time. With the size of a part this bounds its memory.
 const READS_MAX: usize = 8;
@@ -95,22 +103,18 @@ impl Archive {
         Ok(chains.into_values().collect())
     }
 
-    /// The chains of each worker, the oldest first. One that cannot be read fails only its own worker.
-    pub(crate) async fn workers(
-        &self,
-        worker: Option<&WorkerRef>,
-        cluster: Option<ClusterId>,
-    ) -> Result<Vec<Result<Vec<Head>, Error>>, Error> {
-        let mut chains = self.chains(worker).await?;
-        chains.retain(|it| cluster.is_none_or(|cluster| it.id.cluster == cluster));
-        let each: Vec<_> = chains
-            .chunk_by(|a, b| a.id.worker == b.id.worker)
-            .map(|it| heads(it.to_vec()))
-            .collect();
-        let mut workers: Vec<_> = stream::iter(each).buffered(READS_MAX).collect().await;
-        workers.retain(|it| !it.as_ref().is_ok_and(Vec::is_empty));
-        workers.sort_by_key(|it| it.as_ref().ok().map(|heads| heads[0].worker.clone()));
-        Ok(workers)
+    /// The chains that can be read, by worker and age, after the object that hides each of the others.
+    pub(crate) async fn heads(&self) -> Result<Vec<Result<Head, Unreadable>>, Error> {
+        let reads =
+            stream::iter(self.chains(None).await?).map(async |it| Error::split(it.head().await));
+        let heads: Vec<_> = reads.buffered(READS_MAX).try_collect().await?;
+        let mut heads: Vec<_> = heads.into_iter().filter_map(Result::transpose).collect();
+        heads.sort_by_key(|it| {
+            it.as_ref()
+                .ok()
+                .map(|head| (head.worker.clone(), head.order()))
+        });
+        Ok(heads)
     }
 
     /// The newest chain of the `nth` worker of a cluster, counted in a circle, unless its base is still on its way. `None` if the
@@ -129,22 +133,12 @@ impl Archive {
         else {
             return Ok(None);
         };
-        let newest = heads(chains.to_vec()).await?.pop();
+        let newest = match chains.iter().max_by_key(|it| &it.id) {
+            Some(chain) => chain.head().await?,
+            None => None,
+        };
         Ok(Some(Vec::from_iter(
             newest.filter(|it| it.header.based_since.is_some()),
         )))
     }
-}
-
-async fn heads(chains: Vec<Chain>) -> Result<Vec<Head>, Error> {
-    let mut heads = Vec::new();
-    for chain in &chains {
-        match chain.head().await {
-            // The leader has met this damage too, and has begun anew.
-            Err(Error::Unreadable(_)) if chains.iter().any(|it| it.id == chain.id.next()) => {}
-            head => heads.extend(head?),
-        }
-    }
-    heads.sort_by_key(Head::order);
-    Ok(heads)
 }

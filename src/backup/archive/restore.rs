@@ -3,6 +3,7 @@
 use std::{
     ops::Range,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -12,18 +13,32 @@ use futures::{
 };
 
 use super::{
-    Archive, Found, Head, READS_MAX,
-    chain::{Chain, DAMAGED},
-    format::{Base, Parts, Segment},
+    Archive, Fallback, READS_MAX, Search,
+    chain::{COLD, Chain, DAMAGED},
+    format::{Base, Header, Mark, Parts, Segment},
+    index::Index,
 };
 use crate::{
-    backup::{Error, Flaw, s3::Folder, scratch::Scratch},
+    backup::{Error, Flaw, Unreadable, s3::Folder, scratch::Scratch},
     client::restore::VolumeReplay,
-    console::{Failure, Progress},
-    domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, history::Revived},
+    console::Progress,
+    domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef, history::Revived},
     env::task,
     node::backup::{NewImage, OldCluster},
 };
+
+/// A state that can be restored, if its objects are whole.
+pub(crate) struct Found {
+    pub(crate) worker: WorkerRef,
+    /// Why the worker may have had later files.
+    pub(crate) inexact: Option<String>,
+    /// An object that the search has met, and that this state does without.
+    pub(crate) avoided: Option<Unreadable>,
+    pub(super) chain: Chain,
+    pub(super) index: Arc<Index>,
+    pub(super) mark: Mark,
+    pub(super) header: Header,
+}
 
 /// An object with bytes of a journal.
 enum Source {
@@ -67,37 +82,64 @@ fn parts(
         })
 }
 
+/// The base for an offset, once its seal has proven its name.
+async fn base(chain: &Chain, index: &Index, offset: u64) -> Result<Base, Error> {
+    let base = index.base_for(offset);
+    if base != Base::default() {
+        chain.read(Folder::Bases, &base.to_string(), 0).await?;
+    }
+    Ok(base)
+}
+
+/// The bytes of the base, and of the records up to `end`, in order.
+fn journal(
+    chain: &Chain,
+    index: &Index,
+    base: Base,
+    end: u64,
+) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
+    let records = index
+        .records(end)
+        .into_iter()
+        .flat_map(|(segment, wanted)| {
+            let inline = segment
+                .parts()
+                .is_none()
+                .then(|| (Source::Segment(segment), wanted.clone()));
+            parts(segment.parts(), wanted).chain(inline)
+        });
+    let chain = chain.clone();
+    stream::iter(parts(Some(Parts::Base(base)), 0..base.bytes).chain(records))
+        .map(move |(source, wanted)| download(chain.clone(), source, wanted))
+        .buffered(READS_MAX)
+        .boxed()
+}
+
+/// Reads all objects of the state at an offset, and keeps nothing.
+pub(super) async fn check(chain: &Chain, index: &Index, offset: u64) -> Result<(), Error> {
+    let mut pieces = journal(chain, index, base(chain, index, offset).await?, offset);
+    while pieces.try_next().await?.is_some() {}
+    Ok(())
+}
+
 impl Found {
-    /// The base, once its seal has proven its name.
-    async fn base(&self) -> Result<Base, Error> {
-        let base = self.index.base_for(self.mark.offset);
-        if base != Base::default() {
-            self.chain.read(Folder::Bases, &base.to_string(), 0).await?;
-        }
-        Ok(base)
+    /// The time of its last change.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.mark.unix_ms
     }
 
-    /// The bytes of the base, and of the records up to `end`, in order.
+    /// Of its base and its records.
+    pub(crate) fn bytes(&self) -> u64 {
+        let base = self.index.base_for(self.mark.offset);
+        base.bytes + self.mark.offset - base.at
+    }
+
+    async fn base(&self) -> Result<Base, Error> {
+        base(&self.chain, &self.index, self.mark.offset).await
+    }
+
     fn journal(&self, base: Base, end: u64) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
-        let records = self
-            .index
-            .records(end)
-            .into_iter()
-            .flat_map(|(segment, wanted)| {
-                let inline = segment
-                    .parts()
-                    .is_none()
-                    .then(|| (Source::Segment(segment), wanted.clone()));
-                parts(segment.parts(), wanted).chain(inline)
-            });
-        let (chain, all) = (
-            self.chain.clone(),
-            parts(Some(Parts::Base(base)), 0..base.bytes).chain(records),
-        );
-        stream::iter(all)
-            .map(move |(source, wanted)| download(chain.clone(), source, wanted))
-            .buffered(READS_MAX)
-            .boxed()
+        journal(&self.chain, &self.index, base, end)
     }
 
     /// Makes the files in a directory that is empty or missing, and returns their number. `progress` gets the bytes so far.
@@ -143,18 +185,17 @@ impl Found {
     }
 }
 
-impl Archive {
+impl Search {
     /// Restores a worker's latest state into scratch space, and returns it with the number of its files. Damage is noted in the
     /// archive, so that the leader uploads the worker anew.
-    pub(crate) async fn verify(
-        &self,
-        heads: &[Head],
-        scratch: &Path,
-    ) -> Result<(Found, u64), Failure> {
+    pub(crate) async fn verify(&mut self, scratch: &Path) -> Result<(Found, u64), Error> {
         let scratch = scratch.to_owned();
         let scratch = task::blocking(move || Scratch::new(&scratch, 0)).await?;
         let restore = async {
-            let found = self.locate(heads, None).await?;
+            let found = self.find(None, Fallback::Fail).await?;
+            if let Some(object) = found.avoided {
+                return Err(Error::Unreadable(object));
+            }
             let files = found
                 .restore(scratch.dir.join("worker"), &[], |_| {})
                 .await?;
@@ -162,19 +203,26 @@ impl Archive {
         };
         let restored = Box::pin(restore).await;
         task::blocking(move || drop(scratch)).await;
-        match (restored, heads.last()) {
+        match restored {
             // A newer chain, whose upload is under way, is not to blame for an older one.
-            (Err(Error::Unreadable(object)), Some(head)) if head.chain.owns(&object) => {
-                let failure = Failure::from(Error::Unreadable(object));
-                Err(match head.chain.note(DAMAGED).await {
-                    Ok(()) => failure.after("a running cluster will upload the worker anew"),
-                    Err(other) => failure.after(&other.to_string()),
-                })
+            Err(Error::Unreadable(mut object)) if self.newest().owns(&object) => {
+                let note = if object.is_cold() { COLD } else { DAMAGED };
+                object.advice = Some(match self.newest().note(note).await {
+                    Ok(()) => {
+                        "again in an hour: a running cluster will upload the worker anew".into()
+                    }
+                    Err(error) => format!(
+                        "again with the right to write, so that a running cluster learns of it ({error})"
+                    ),
+                });
+                Err(Error::Unreadable(object))
             }
-            (restored, _) => Ok(restored?),
+            restored => restored,
         }
     }
+}
 
+impl Archive {
     /// Makes the data directory of a new cluster's first node, which has these states and follows the cluster `from`.
     pub(crate) async fn restore_cluster(
         &self,

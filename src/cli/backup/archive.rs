@@ -11,12 +11,13 @@ use super::{
 };
 use crate::{
     backup::{
-        archive::{Archive, Found, Head},
+        Error,
+        archive::{Archive, Fallback, Found, Search},
         command,
         workers::{self, WorkerRow},
     },
     client::history::exact_time,
-    console::{Column, Context, Exit, Failure, Progress, fields, or_dash, table},
+    console::{Column, Context, Failure, Progress, counted, fields, or_dash, table},
     domain::ClusterId,
     node::backup::OldCluster,
 };
@@ -25,6 +26,7 @@ pub(super) struct Commands<'a> {
     pub(super) context: &'a Context,
     pub(super) archive: Archive,
     pub(super) cluster: Option<ClusterId>,
+    pub(super) fallback: Fallback,
 }
 
 #[derive(Serialize)]
@@ -53,6 +55,32 @@ struct Period {
     to_unix_ms: u64,
 }
 
+async fn avoid(search: &mut Search, error: Error) -> Result<Found, Error> {
+    let _looking = Progress::spinner(format!("looking for other objects of {}", search.name()));
+    search.avoid(error).await
+}
+
+/// The row of a worker whose own objects are at fault, and which does not hold up the others. Any other error ends the command.
+fn failed(search: &Search, error: Error) -> Result<WorkerRow, Failure> {
+    let is_own = matches!(
+        error,
+        Error::Unreadable(_) | Error::Unfinished { .. } | Error::BadRecords(_)
+    );
+    let failure = Failure::from(error);
+    if !is_own {
+        return Err(failure);
+    }
+    let problem = failure
+        .tries
+        .iter()
+        .fold(failure.message, |text, step| format!("{text}; try: {step}"));
+    Ok(WorkerRow {
+        worker: search.name(),
+        problem: Some(problem),
+        ..WorkerRow::default()
+    })
+}
+
 impl Commands<'_> {
     fn row(&self, found: &Found, files: u64) -> WorkerRow {
         if let Some(why) = &found.inexact {
@@ -62,6 +90,11 @@ impl Commands<'_> {
                 exact_time(found.unix_ms())
             );
             self.context.output.warn(&warning);
+        } else if let Some(object) = &found.avoided {
+            self.context.output.warn(&format!(
+                "warning: {object}; {} is restored without that object",
+                found.worker
+            ));
         }
         WorkerRow {
             worker: found.worker.to_string(),
@@ -101,52 +134,40 @@ impl Commands<'_> {
     pub(super) async fn restore_worker(&self, wanted: Wanted) -> Result<(), Failure> {
         workers::require_empty(&wanted.to)?;
         let finding = Progress::spinner(format!("looking for {}", wanted.worker));
-        let heads = self.archive.worker(&wanted.worker, self.cluster).await?;
-        let found = self.archive.locate(&heads, wanted.when.as_ref()).await?;
+        let mut search = self.archive.worker(&wanted.worker, self.cluster).await?;
+        let mut found = search.find(wanted.when, self.fallback).await?;
         drop(finding);
-        let progress = Progress::bytes(found.bytes(), format!("restoring {}", found.worker));
-        let files = found
-            .restore(wanted.to, &wanted.only, |done| progress.set(done))
-            .await?;
-        drop(progress);
-        self.show(vec![self.row(&found, files)], None)
+        loop {
+            let progress = Progress::bytes(found.bytes(), format!("restoring {}", found.worker));
+            let restored = found
+                .restore(wanted.to.clone(), &wanted.only, |done| progress.set(done))
+                .await;
+            drop(progress);
+            match restored {
+                Ok(files) => return self.show(vec![self.row(&found, files)], None),
+                Err(error) => found = avoid(&mut search, error).await?,
+            }
+        }
     }
 
-    /// Does `work` for each worker that was not removed. One whose own objects are at fault does not hold up the others.
-    async fn each(
-        &self,
-        mut work: impl AsyncFnMut(&[Head]) -> Result<WorkerRow, Failure>,
-    ) -> Result<Vec<WorkerRow>, Failure> {
-        let mut rows = Vec::new();
-        for heads in self.archive.workers(None, self.cluster).await? {
-            let worker = or_dash(heads.as_ref().ok().map(|it| &it[0].worker));
-            let done = match heads {
-                Ok(heads) if heads.last().is_some_and(Head::is_removed) => {
-                    self.context
-                        .output
-                        .talk(&format!("note: {worker} was removed, and is left out"));
-                    continue;
-                }
-                Ok(heads) => {
-                    Head::require_one_history(&heads)?;
-                    work(&heads).await
-                }
-                Err(error) => Err(error.into()),
-            };
-            rows.push(match done {
-                Err(failure) if failure.exit == Exit::Verification => WorkerRow {
-                    worker,
-                    problem: Some(failure.message),
-                    ..WorkerRow::default()
-                },
-                done => done?,
-            });
+    /// The workers that were not removed, and the newest cluster of their history.
+    async fn live_workers(&self) -> Result<(Vec<Search>, ClusterId), Failure> {
+        let output = &self.context.output;
+        let mut survey = self.archive.survey(None, self.cluster).await?;
+        for removed in survey.workers.extract_if(.., |it| it.is_removed()) {
+            output.talk(&format!(
+                "note: {} was removed, and is left out",
+                removed.name()
+            ));
         }
-        match rows.is_empty() {
-            true => Err(Failure::refused(format!("{} has no workers", self.archive))
-                .try_next(command("list", &self.archive))),
-            false => Ok(rows),
+        let Some(newest) = survey.newest_cluster.filter(|_| !survey.workers.is_empty()) else {
+            return Err(Failure::refused(format!("{} has no workers", self.archive))
+                .try_next(command("list", &self.archive)));
+        };
+        if survey.elsewhere > 0 {
+            output.warn(&format!("warning: this leaves out {} that only other clusters have archived; `backup list` shows all", counted(survey.elsewhere, "worker")));
         }
+        Ok((survey.workers, newest))
     }
 
     pub(super) async fn restore_cluster(
@@ -154,90 +175,97 @@ impl Commands<'_> {
         data_dir: &Path,
         old: OldCluster,
     ) -> Result<(), Failure> {
+        let (workers, from) = self.live_workers().await?;
+        let mut searches = Vec::new();
         let mut states = Vec::new();
-        let mut rows = self
-            .each(async |heads| {
-                let found = self.archive.locate(heads, None).await?;
-                let row = self.row(&found, 0);
-                states.push(found);
-                Ok(row)
-            })
-            .await?;
-        let Some(from) = states
-            .iter()
-            .max_by_key(|it| (it.era(), it.unix_ms()))
-            .map(Found::cluster)
-        else {
-            return self.show(rows, None);
-        };
-        // After damage the directory is made anew, without that worker.
+        let mut left_out = Vec::new();
+        for mut search in workers {
+            match search.find(None, self.fallback).await {
+                Ok(found) => {
+                    states.push(found);
+                    searches.push(search);
+                }
+                Err(error) => left_out.push(failed(&search, error)?),
+            }
+        }
+        // After an unreadable object the directory is made anew, with other objects of that worker or without it.
         while !states.is_empty() {
-            let failure = match self
+            let error = match self
                 .archive
                 .restore_cluster(&states, data_dir, from, old)
                 .await
             {
-                Ok(new) => return self.show(rows, Some(Restored::new(data_dir, from, new, old))),
-                Err(failure) => failure,
+                Ok(new) => {
+                    let rows = states.iter().map(|it| self.row(it, 0)).chain(left_out);
+                    return self.show(
+                        rows.collect(),
+                        Some(Restored::new(data_dir, from, new, old)),
+                    );
+                }
+                Err(error) => error,
             };
-            let Some(damaged) = states.iter().position(|it| it.is_damaged_by(&failure)) else {
-                return Err(failure.into());
+            let Some(nth) = searches.iter().position(|it| it.owns(&error)) else {
+                return Err(error.into());
             };
-            let worker = states.remove(damaged).worker.to_string();
-            rows.retain(|it| it.worker != worker);
-            rows.push(WorkerRow {
-                worker,
-                problem: Some(failure.to_string()),
-                ..WorkerRow::default()
+            match avoid(&mut searches[nth], error).await {
+                Ok(found) => states[nth] = found,
+                Err(error) => {
+                    states.remove(nth);
+                    left_out.push(failed(&searches.remove(nth), error)?);
+                }
+            }
+        }
+        self.show(left_out, None)
+    }
+
+    pub(super) async fn verify(&self, scratch: &Path) -> Result<(), Failure> {
+        let mut rows = Vec::new();
+        for mut search in self.live_workers().await?.0 {
+            let progress = Progress::spinner(format!("restoring {}", search.name()));
+            let verified = search.verify(scratch).await;
+            drop(progress);
+            rows.push(match verified {
+                Ok((found, files)) => self.row(&found, files),
+                Err(error) => failed(&search, error)?,
             });
         }
         self.show(rows, None)
     }
 
-    pub(super) async fn verify(&self, scratch: &Path) -> Result<(), Failure> {
-        let rows = self.each(async |heads| {
-            let progress = Progress::spinner(format!("restoring {}", heads[0].worker));
-            let (found, files) = self.archive.verify(heads, scratch).await?;
-            drop(progress);
-            Ok(self.row(&found, files))
-        });
-        self.show(rows.await?, None)
-    }
-
     pub(super) async fn list(&self) -> Result<(), Failure> {
         let (mut chains, output) = (Vec::new(), &self.context.output);
-        for heads in self.archive.workers(None, None).await? {
-            let heads = match heads {
-                Err(error) if error.is_unreadable() => {
-                    output.warn(&format!("warning: {error}"));
+        for head in self.archive.heads().await? {
+            let head = match head {
+                Ok(head) => head,
+                Err(object) => {
+                    output.warn(&format!("warning: {object}"));
                     continue;
                 }
-                heads => heads?,
             };
-            for head in heads {
-                let (periods, bookmarks) = head.reach().await?;
-                let condition = match () {
-                    () if head.is_damaged() => "damaged",
-                    () if head.is_removed() => "removed",
-                    () if periods.is_empty() => "unfinished",
-                    () => "complete",
-                };
-                let periods = periods
-                    .into_iter()
-                    .map(|(from_unix_ms, to_unix_ms)| Period {
-                        from_unix_ms,
-                        to_unix_ms,
-                    })
-                    .collect();
-                chains.push(ChainRow {
-                    worker: head.worker.to_string(),
-                    cluster_id: head.cluster().to_string(),
-                    folder: head.folder(),
-                    condition,
-                    periods,
-                    bookmarks,
-                });
-            }
+            let reach = head.reach().await?;
+            let condition = match () {
+                () if head.is_damaged() => "damaged",
+                () if head.is_removed() => "removed",
+                () if reach.is_cold => "cold",
+                () if reach.periods.is_empty() => "unfinished",
+                () => "complete",
+            };
+            let periods = reach
+                .periods
+                .into_iter()
+                .map(|(from_unix_ms, to_unix_ms)| Period {
+                    from_unix_ms,
+                    to_unix_ms,
+                })
+                .collect();
+            chains.push(ChainRow {
+                worker: head.worker.to_string(),
+                cluster_id: head.cluster().to_string(),
+                folder: head.folder(),
+                condition,
+                periods,
+                bookmarks: reach.bookmarks,
+            });
         }
         let rows = chains
             .iter()

@@ -15,7 +15,7 @@ use clap::{
 use crate::{
     backup::{
         Key, Kind, Location, Place, Source,
-        archive::Archive,
+        archive::{Archive, Fallback},
         directory,
         s3::{self, Bucket, Condition, Stored},
         suggest_with, workers,
@@ -145,6 +145,9 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         /// address of one of them
         #[arg(long)]
         retire_old_cluster: bool,
+        /// If a state needs an object of the archive that cannot be read, take the nearest earlier one, with a warning
+        #[arg(long)]
+        nearest: bool,
     },
 }
 
@@ -161,12 +164,15 @@ struct Which {
     /// Which backup of the bucket, as `backup list` names it [default: the newest]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
-    /// Whose workers are meant, if an archive has those of unrelated clusters
+    /// Whose workers are meant, if an archive has clusters that do not follow each other
     #[arg(long, value_name = "ID")]
     cluster: Option<ClusterId>,
     /// Where a temporary copy of the backup may go [default: $TMPDIR, or /var/tmp]
     #[arg(long, value_name = "DIR", value_parser = local_path())]
     scratch: Option<PathBuf>,
+    /// Only `restore` has this flag.
+    #[arg(skip)]
+    nearest: bool,
 }
 
 impl Which {
@@ -180,8 +186,18 @@ impl Which {
             }
             Opened::Archive(commands) => Found::Archive(archive::Commands {
                 cluster: self.cluster,
+                fallback: if self.nearest {
+                    Fallback::TakeNearest
+                } else {
+                    commands.fallback
+                },
                 ..commands
             }),
+            _ if self.nearest => {
+                return Err(Failure::usage(
+                    "--nearest is for an archive: full backups take --backup",
+                ));
+            }
             _ if self.cluster.is_some() => {
                 return Err(Failure::usage(
                     "--cluster is for an archive: full backups take --backup",
@@ -238,6 +254,7 @@ impl<'a> Opener<'a> {
                 context,
                 archive: Archive::at(place, key),
                 cluster: None,
+                fallback: Fallback::NameNearest,
             })),
             Place::Bucket(bucket) => Ok(Opened::Bucket(bucket.with_key(key))),
             Place::Directory(dir) if key.is_none() => Ok(Opened::Directory(dir.root)),
@@ -322,12 +339,16 @@ impl Verb {
                 worker,
                 data_dir,
                 retire_old_cluster,
-            } => match data_dir {
-                Some(dir) => {
-                    Box::pin(restore_cluster(&opener, from, &dir, retire_old_cluster)).await?
+                nearest,
+            } => {
+                let from = Which { nearest, ..from };
+                match data_dir {
+                    Some(dir) => {
+                        Box::pin(restore_cluster(&opener, from, &dir, retire_old_cluster)).await?
+                    }
+                    None => until_signal(Box::pin(restore_worker(&opener, from, *worker))).await?,
                 }
-                None => until_signal(Box::pin(restore_worker(&opener, from, *worker))).await?,
-            },
+            }
         }
         Ok(Exit::Done)
     }

@@ -219,7 +219,8 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
     else {
         return Err(out_of_reach(found, asked, until));
     };
-    let why = match exact { _ if found.is_doubtful && !found.doubt.is_empty() => Some(&*found.doubt),
+    let why = match exact {
+        _ if found.is_doubtful && !found.doubt.is_empty() => Some(&*found.doubt),
         Some(_) => found.is_doubtful.then_some(
             "the servers' clocks disagreed then, so the state at that time is not known",
         ),
@@ -227,7 +228,10 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
     };
     let inexact = why.map(|why| {
         let later = found
-            .moments().filter(|it| it.unix_ms > asked).chain(found.next).filter(|it| it.position > before.position);
+            .moments()
+            .filter(|it| it.unix_ms > asked)
+            .chain(found.next)
+            .filter(|it| it.position > before.position);
         let named = |it: Moment| {
             format!(
                 "{} ({})",
@@ -263,8 +267,12 @@ fn out_of_reach(found: &pb::LocateResponse, asked: u64, until: u64) -> String {
         .history
         .as_ref()
         .and_then(|it| it.thinned_from_unix_ms.or(it.reach_unix_ms));
-    let clocks = match &*found.doubt { _ if !found.is_doubtful => String::new(), "" => ", by clocks that disagreed".into(), doubt => format!(", but {doubt}"), };
-let archive = if asked < until {
+    let clocks = match &*found.doubt {
+        _ if !found.is_doubtful => String::new(),
+        "" => ", by clocks that disagreed".into(),
+        doubt => format!(", but {doubt}"),
+    };
+    let archive = if asked < until {
         found.in_archive(&When::At(asked))
     } else {
         String::new()

@@ -35,8 +35,10 @@ pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Opti
             .encode_to_vec(),
         );
     }
-    if number == 0 { body.extend(history.dating.encode_to_vec()); }
-Some(seal_as(VERSIONED, std::iter::once(&body[..])))
+    if number == 0 {
+        body.extend(history.dating.encode_to_vec());
+    }
+    Some(seal_as(VERSIONED, std::iter::once(&body[..])))
 }
 
 /// Reads such a record, with its journal and its number.
@@ -48,14 +50,16 @@ pub(crate) fn decode(raw: Bytes) -> Result<(JournalId, u64, HistoryRecord), Code
     let (number, record) = match required(WHAT, stored.record)? {
         Record::History(history) => {
             let dating = pb::Dating::decode(body.clone()).map_err(damaged)?;
-let timeline = pb::StoredTimeline::decode(body)
+            let timeline = pb::StoredTimeline::decode(body)
                 .map_err(damaged)?
                 .timeline
                 .unwrap_or_default();
             (
                 0,
                 HistoryRecord::History(Box::new(History {
-                    timeline, dating, ..history.try_into()?
+                    timeline,
+                    dating,
+                    ..history.try_into()?
                 })),
             )
         }

@@ -122,12 +122,21 @@ impl State {
     /// What is dated in the future has happened by now, but nobody knows when.
     fn redate(&mut self, id: JournalId, now: u64, changes: &mut Vec<Change>) {
         let tail = self.journals[&id].tail;
-let has_dating = self.version() >= ClusterVersion::DATING;
+        let has_dating = self.version() >= ClusterVersion::DATING;
         let history = self.history_mut(id, changes);
         let known = history.marks.at(now).map_or(0, |it| it.offset.0);
-        if let Some(last) = history.marks.last().filter(|it| has_dating && it.unix_ms > now) {
- history.dating.add_setback(pb::Setback { peak_unix_ms: last.unix_ms, dated_to: known, position: tail.0 }); }
- let moved = history.marks.redate(now);
+        if let Some(last) = history
+            .marks
+            .last()
+            .filter(|it| has_dating && it.unix_ms > now)
+        {
+            history.dating.add_setback(pb::Setback {
+                peak_unix_ms: last.unix_ms,
+                dated_to: known,
+                position: tail.0,
+            });
+        }
+        let moved = history.marks.redate(now);
         if !moved.is_empty() {
             history.doubt(known, tail.0);
         }

@@ -16,17 +16,26 @@ pub struct NoteRestore {
 }
 
 impl State {
-    pub(in crate::domain) fn note_restore(&mut self, note: &NoteRestore, changes: &mut Vec<Change>) -> Outcome {
-        let dated = self.histories.iter().filter_map(|(id, history)| Some((*id, history.marks.last()?.unix_ms)));
+    pub(in crate::domain) fn note_restore(
+        &mut self,
+        note: &NoteRestore,
+        changes: &mut Vec<Change>,
+    ) -> Outcome {
+        let dated = self
+            .histories
+            .iter()
+            .filter_map(|(id, history)| Some((*id, history.marks.last()?.unix_ms)));
         for (id, changed_ms) in dated.collect::<Vec<_>>() {
-            self.history_mut(id, changes).dating.add_restoration(pb::Restoration {
-                from_unix_ms: match note.complete_unix_ms {
-                    0 => changed_ms,
-                    known => known,
-                },
-                to_unix_ms: note.at_unix_ms,
-                restored_unix_ms: note.at_unix_ms,
-            });
+            self.history_mut(id, changes)
+                .dating
+                .add_restoration(pb::Restoration {
+                    from_unix_ms: match note.complete_unix_ms {
+                        0 => changed_ms,
+                        known => known,
+                    },
+                    to_unix_ms: note.at_unix_ms,
+                    restored_unix_ms: note.at_unix_ms,
+                });
         }
         Outcome::RECORDED
     }

@@ -196,7 +196,9 @@ impl State {
         changes: &mut Vec<Change>,
     ) -> BTreeMap<JournalName, (JournalId, JournalKind, Offset)> {
         let first_epoch = self.counters.first_epoch;
-if self.workers[&owner].epoch.era() < first_epoch.era() { self.end_restoration(owner, by.at_unix_ms, changes); }
+        if self.workers[&owner].epoch.era() < first_epoch.era() {
+            self.end_restoration(owner, by.at_unix_ms, changes);
+        }
         let worker = self.worker_mut(owner);
         worker.epoch = Epoch(worker.epoch.0 + 1).max(first_epoch);
         worker.succession = by;

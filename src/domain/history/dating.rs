@@ -36,11 +36,14 @@ impl Dating {
 #[cfg(feature = "server")]
 impl Dating {
     pub(crate) const MISSED: &str = "the cluster was restored or recovered after that time, and does not know which files the worker had then";
-    pub(crate) const SET_BACK: &str = "the servers' clocks went back, so the times of later changes are not known";
+    pub(crate) const SET_BACK: &str =
+        "the servers' clocks went back, so the times of later changes are not known";
 
     /// Whether the worker may have had changes at this time that a restore of the cluster has lost, or that were uploaded later.
     pub(crate) fn has_missed(&self, unix_ms: u64) -> bool {
-        self.restorations.iter().any(|it| it.from_unix_ms < unix_ms && unix_ms < it.to_unix_ms)
+        self.restorations
+            .iter()
+            .any(|it| it.from_unix_ms < unix_ms && unix_ms < it.to_unix_ms)
     }
 
     /// If a state may be later than `asked` although its date is not: the last position that is free of this doubt.
@@ -50,7 +53,13 @@ impl Dating {
         self.setbacks
             .iter()
             .filter(|it| (state.unix_ms..=now).contains(&it.peak_unix_ms))
-            .map(|it| if asked < it.peak_unix_ms { it.dated_to } else { it.position })
+            .map(|it| {
+                if asked < it.peak_unix_ms {
+                    it.dated_to
+                } else {
+                    it.position
+                }
+            })
             .filter(|limit| *limit < state.position)
             .min()
     }
@@ -58,7 +67,12 @@ impl Dating {
 
 impl State {
     /// Follows a worker's first takeover in a restored cluster. Until then a host may have had later files than the cluster.
-    pub(in crate::domain) fn end_restoration(&mut self, worker: WorkerId, unix_ms: u64, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn end_restoration(
+        &mut self,
+        worker: WorkerId,
+        unix_ms: u64,
+        changes: &mut Vec<Change>,
+    ) {
         for id in self.workers[&worker].journals.values() {
             if let Some(history) = self.histories.get_mut(id)
                 && let Some(last) = history.dating.restorations.last_mut()

@@ -50,13 +50,13 @@ impl Marks {
     }
 
     /// The marks at this time or before, the last one first.
-#[cfg(feature = "server")]
-pub(crate) fn back_from(&self, unix_ms: u64) -> impl Iterator<Item = &Mark> {
- let later = self.0.partition_point(|mark| mark.unix_ms <= unix_ms);
- self.0.range(..later).rev()
-}
+    #[cfg(feature = "server")]
+    pub(crate) fn back_from(&self, unix_ms: u64) -> impl Iterator<Item = &Mark> {
+        let later = self.0.partition_point(|mark| mark.unix_ms <= unix_ms);
+        self.0.range(..later).rev()
+    }
 
-pub(crate) fn last(&self) -> Option<&Mark> {
+    pub(crate) fn last(&self) -> Option<&Mark> {
         self.0.back()
     }
 

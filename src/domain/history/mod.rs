@@ -104,7 +104,8 @@ pub(crate) struct History {
     pub(crate) rewound: Option<pb::Rewound>,
     /// The log index at which the newest generation was replaced that is gone.
     pub(crate) dropped_at: u64,
-    pub(crate) timeline: pb::Timeline, pub(crate) dating: pb::Dating,
+    pub(crate) timeline: pb::Timeline,
+    pub(crate) dating: pb::Dating,
     /// They have records of their own, for one changes with each append.
     pub(crate) marks: Marks,
 }
@@ -326,7 +327,7 @@ impl State {
             return;
         };
         let has_dating = self.version() >= ClusterVersion::DATING;
-let has_doubts = self.has_bookmarks();
+        let has_doubts = self.has_bookmarks();
         let history = self.histories.entry(id).or_insert_with(|| {
             changes.push(changed(id, 0));
             History::default()
@@ -340,9 +341,17 @@ let has_doubts = self.has_bookmarks();
         {
             unix_ms = match history.doubts(last.offset, last.offset) {
                 true => last.unix_ms,
-                false => { let peak_unix_ms = history.marks.add(unix_ms, journal.tail).unix_ms;
- if has_dating { history.dating.add_setback(pb::Setback { peak_unix_ms, dated_to: last.offset.0, position: last.offset.0 }); }
- peak_unix_ms }
+                false => {
+                    let peak_unix_ms = history.marks.add(unix_ms, journal.tail).unix_ms;
+                    if has_dating {
+                        history.dating.add_setback(pb::Setback {
+                            peak_unix_ms,
+                            dated_to: last.offset.0,
+                            position: last.offset.0,
+                        });
+                    }
+                    peak_unix_ms
+                }
             };
             history.doubt(last.offset.0, journal.tail.0 + 1);
             changes.push(changed(id, 0));
@@ -453,7 +462,8 @@ impl TryFrom<pb::StoredHistory> for History {
             shortened: stored.shortened,
             rewound: stored.rewound,
             dropped_at: stored.dropped_at,
-            timeline: pb::Timeline::default(), dating: pb::Dating::default(),
+            timeline: pb::Timeline::default(),
+            dating: pb::Dating::default(),
             marks: Marks::default(),
         })
     }

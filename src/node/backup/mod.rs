@@ -298,7 +298,13 @@ impl Restoring {
             peer_address: String::new(),
             http_address: String::new(),
         };
-        let begun = begin_restored(&wal, manifest.last.log_id(), member, manifest.made_at_unix_ms).await;
+        let begun = begin_restored(
+            &wal,
+            manifest.last.log_id(),
+            member,
+            manifest.made_at_unix_ms,
+        )
+        .await;
         begun.map_err(StorageError::io("write the log of", &data_dir))?;
         drop(wal);
         let cluster = ClusterId(rng::u128());

@@ -46,7 +46,7 @@ impl NewImage {
         };
         let restoring = Restoring::begin(
             // The image has no time of its own: each worker is known up to its last change.
-Manifest::new(from, LAST, 0, vec![size]),
+            Manifest::new(from, LAST, 0, vec![size]),
             data_dir.to_owned(),
         )
         .await?;

@@ -74,13 +74,38 @@ pub(in crate::node) fn locate(
 ) -> Option<pb::LocateResponse> {
     let (journal, history) = state.volume_of(worker)?;
     let kept_from = history.kept_from(journal).0;
- let is_misdated = |position, date| { let state = pb::Moment { position, unix_ms: date }; history.dating.limit(state, unix_ms, now).is_some() };
- let mark = history.marks.back_from(unix_ms).find(|it| !is_misdated(it.offset.0, it.unix_ms));
- let doubt = if mark != history.marks.at(unix_ms) { pb::Dating::SET_BACK } else if history.dating.has_missed(unix_ms) { pb::Dating::MISSED } else { "" };
- let bookmarks = history.timeline.bookmarks.iter().map(|it| (it.position, it.unix_ms));
- let states = history.timeline.states.iter().map(|it| (it.position, it.unix_ms));
- let misdated = bookmarks.chain(states).filter_map(|(position, date)| is_misdated(position, date).then_some(position));
-let next = history
+    let is_misdated = |position, date| {
+        let state = pb::Moment {
+            position,
+            unix_ms: date,
+        };
+        history.dating.limit(state, unix_ms, now).is_some()
+    };
+    let mark = history
+        .marks
+        .back_from(unix_ms)
+        .find(|it| !is_misdated(it.offset.0, it.unix_ms));
+    let doubt = if mark != history.marks.at(unix_ms) {
+        pb::Dating::SET_BACK
+    } else if history.dating.has_missed(unix_ms) {
+        pb::Dating::MISSED
+    } else {
+        ""
+    };
+    let bookmarks = history
+        .timeline
+        .bookmarks
+        .iter()
+        .map(|it| (it.position, it.unix_ms));
+    let states = history
+        .timeline
+        .states
+        .iter()
+        .map(|it| (it.position, it.unix_ms));
+    let misdated = bookmarks
+        .chain(states)
+        .filter_map(|(position, date)| is_misdated(position, date).then_some(position));
+    let next = history
         .marks
         .reaching(Offset(mark.map_or(0, |it| it.offset.0 + 1)));
     // Programs of 0.2.0 undo a rewind by its time, so that names the bookmark.
@@ -113,10 +138,15 @@ let next = history
             unix_ms: it.unix_ms,
         }),
         is_doubtful: named.is_none()
-            && (!doubt.is_empty() || next.is_some_and(|it| it.is_after(now)) || history.doubts(
-                mark.map_or(Offset(kept_from), |it| it.offset),
-                next.map_or(journal.tail, |it| it.offset),
-            )), doubt: doubt.into(), misdated: misdated.collect(), timeline: state.has_bookmarks().then(|| history.timeline.clone()),
+            && (!doubt.is_empty()
+                || next.is_some_and(|it| it.is_after(now))
+                || history.doubts(
+                    mark.map_or(Offset(kept_from), |it| it.offset),
+                    next.map_or(journal.tail, |it| it.offset),
+                )),
+        doubt: doubt.into(),
+        misdated: misdated.collect(),
+        timeline: state.has_bookmarks().then(|| history.timeline.clone()),
         spans: begins
             .zip(ends)
             .map(|(from, to)| pb::Span { from, to })

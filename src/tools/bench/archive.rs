@@ -105,7 +105,9 @@ pub(super) async fn run(
         Some(key),
     );
     archive
-        .verify(&archive.worker(&one.worker, None).await?, &scratch.0)
+        .worker(&one.worker, None)
+        .await?
+        .verify(&scratch.0)
         .await?;
     let goal = 3.0 * float(BLOCKS << 16) / MIB + 128.0;
     show(

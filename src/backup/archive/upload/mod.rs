@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use super::{
     Archive,
-    chain::{Chain, DAMAGED, REMOVED, SAW},
+    chain::{Chain, REMOVED, SAW},
     format::Gap,
 };
 use crate::{
@@ -427,7 +427,7 @@ impl Shared {
         let listed = self.chains.borrow();
         listed.as_ref().is_some_and(|listed| {
             match listed.chains.iter().find(|it| it.id == chain.id) {
-                Some(found) => found.has_note(DAMAGED),
+                Some(found) => found.is_given_up(),
                 None => listed.began > since,
             }
         })

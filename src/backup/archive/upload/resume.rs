@@ -92,7 +92,7 @@ impl ChainUploader {
 
     /// `None` if the chain cannot be continued.
     async fn open(&self, chain: &Chain) -> Result<Option<OpenChain>, Stop> {
-        if chain.has_note(DAMAGED) || chain.has_note(REMOVED) {
+        if chain.is_given_up() || chain.has_note(REMOVED) {
             return Ok(None);
         }
         let turn = self.shared.limits.request(0).await;

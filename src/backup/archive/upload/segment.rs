@@ -183,6 +183,7 @@ impl OpenChain {
                 .filter(|it| it.stopped)
                 .map(|it| it.by.clone()),
             retired_ms: worker.retired_at_unix_ms,
+            dating: history.dating.encode_to_vec(),
             ..self.end.next_header(start, segment, base_ms)
         };
         Some((segment, header))

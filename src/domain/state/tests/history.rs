@@ -455,18 +455,50 @@ fn a_date_that_goes_back_deletes_no_mark_and_is_doubted() {
 #[test]
 fn no_change_after_a_setback_passes_for_an_earlier_one() {
     let mut run = Run::new();
-    for now in [1_002_000, 5] { run.model.now = now; run.step(&Step::Append(1)); }
+    for now in [1_002_000, 5] {
+        run.model.now = now;
+        run.step(&Step::Append(1));
+    }
     let worker = run.bench.state.workers().next().unwrap().name.clone();
-    run.accept(Command::ChangeTimeline(ChangeTimeline { worker, at_unix_ms: 2_000, change: pb::change_timeline::Change::Redate(2_000) }));
+    run.accept(Command::ChangeTimeline(ChangeTimeline {
+        worker,
+        at_unix_ms: 2_000,
+        change: pb::change_timeline::Change::Redate(2_000),
+    }));
     for (case, position, unix_ms, asked, now, limit) in [
-        ("redated, before the peak", 80, 2_000, 1_001_000, 2_000_000, Some(0)),
-        ("redated, after the peak", 80, 2_000, 1_003_000, 2_000_000, None),
-        ("by the late clock", 120, 2_000, 1_003_000, 2_000_000, Some(80)),
+        (
+            "redated, before the peak",
+            80,
+            2_000,
+            1_001_000,
+            2_000_000,
+            Some(0),
+        ),
+        (
+            "redated, after the peak",
+            80,
+            2_000,
+            1_003_000,
+            2_000_000,
+            None,
+        ),
+        (
+            "by the late clock",
+            120,
+            2_000,
+            1_003_000,
+            2_000_000,
+            Some(80),
+        ),
         ("put right", 160, 1_004_000, 1_005_000, 2_000_000, None),
         ("the clock was ahead", 160, 3_000, 4_000, 5_000, None),
     ] {
         let state = pb::Moment { position, unix_ms };
-        assert_eq!(run.history().dating.limit(state, asked, now), limit, "{case}");
+        assert_eq!(
+            run.history().dating.limit(state, asked, now),
+            limit,
+            "{case}"
+        );
     }
 }
 
@@ -474,9 +506,18 @@ fn no_change_after_a_setback_passes_for_an_earlier_one() {
 fn a_restored_cluster_misses_the_time_from_its_backup_to_the_first_takeover() {
     let mut run = Run::new();
     let members = run.bench.state.members().map(|it| it.node).collect();
-    run.accept(Command::RaiseVersion(RaiseVersion { to: ClusterVersion::NEWEST, members, skip_epochs: crate::domain::token::EPOCHS_SKIPPED }));
-    run.accept(Command::NoteRestore(NoteRestore { complete_unix_ms: 2_000_000, at_unix_ms: 3_000_000 }));
-    let missed = |run: &Run| [1_500_000, 2_500_000, 3_500_000, 4_500_000].map(|at| run.history().dating.has_missed(at));
+    run.accept(Command::RaiseVersion(RaiseVersion {
+        to: ClusterVersion::NEWEST,
+        members,
+        skip_epochs: crate::domain::token::EPOCHS_SKIPPED,
+    }));
+    run.accept(Command::NoteRestore(NoteRestore {
+        complete_unix_ms: 2_000_000,
+        at_unix_ms: 3_000_000,
+    }));
+    let missed = |run: &Run| {
+        [1_500_000, 2_500_000, 3_500_000, 4_500_000].map(|at| run.history().dating.has_missed(at))
+    };
     assert_eq!(missed(&run), [false, true, false, false]);
     for now in [4_000_000, 5_000_000] {
         run.model.now = now;

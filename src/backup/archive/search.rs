@@ -1,0 +1,585 @@
+//! Finds a state among the chains of one worker, and objects that make it. An unreadable object costs only the states that need it.
+
+use std::sync::Arc;
+
+use super::{
+    Found, Head,
+    chain::{Chain, HEADS_MAX, REMOVED},
+    choice::{self, Choice},
+    format::{Header, Mark},
+    index::Index,
+    locate::{Answer, Time},
+    reader::Reader,
+    restore::check,
+};
+use crate::{
+    backup::{Error, Unreadable},
+    client::history::{SKEW_MS_MAX, When, exact_time},
+    console::Failure,
+    domain::{ClusterId, WorkerRef, token::EPOCHS_SKIPPED},
+    env::time,
+};
+
+/// The archive may lack the changes of so long before its end, as the manual says.
+const LOSS_MS: u64 = 10_000;
+/// The changes of one second share a mark, so two chains may date one state so differently.
+const MARK_MS: u64 = 1000;
+
+/// What happens if no chain can make the state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fallback {
+    Fail,
+    /// Fail, and name the nearest earlier state whose objects can be read.
+    NameNearest,
+    TakeNearest,
+}
+
+#[derive(Debug, Clone)]
+enum Request {
+    Latest,
+    Time(Time),
+    Position(u64),
+    Bookmark(String),
+}
+
+pub(crate) struct Search {
+    /// At least one, the oldest first.
+    readers: Vec<Reader>,
+    /// Those of the whole history, the oldest first.
+    clusters: Vec<ClusterId>,
+    worker: Option<WorkerRef>,
+    when: Option<When>,
+    request: Request,
+    fallback: Fallback,
+    /// After a failed download, a state's objects are read once before it is offered.
+    checks: bool,
+}
+
+impl Search {
+    pub(super) fn new(
+        mut readers: Vec<Reader>,
+        clusters: Vec<ClusterId>,
+        worker: Option<WorkerRef>,
+    ) -> Self {
+        let removed: Vec<_> = readers
+            .iter()
+            .filter(|it| it.chain.has_note(REMOVED))
+            .map(|it| it.chain.id.clone())
+            .collect();
+        readers.sort_by_key(|it| choice::rank(&it.chain.id, &clusters, &removed));
+        Self {
+            readers,
+            clusters,
+            worker,
+            when: None,
+            request: Request::Latest,
+            fallback: Fallback::Fail,
+            checks: false,
+        }
+    }
+
+    /// A search in this chain alone.
+    pub(crate) fn of(head: &Head) -> Self {
+        Self::new(
+            vec![head.into()],
+            vec![head.cluster()],
+            Some(head.worker.clone()),
+        )
+    }
+
+    /// Learns the worker's name, which only headers have.
+    pub(super) async fn with_name(mut self) -> Result<Self, Error> {
+        let is_removed = self.is_removed();
+        for reader in self.readers.iter_mut().rev() {
+            if self.worker.is_some() {
+                break;
+            }
+            match reader.head().await {
+                Ok(head) => self.worker = head.as_ref().ok().map(|it| it.worker.clone()),
+                Err(error) if is_removed => tracing::debug!(%error, "a removed worker has no name"),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self)
+    }
+
+    /// The worker's name, or else the folder of its newest chain.
+    pub(crate) fn name(&self) -> String {
+        self.worker
+            .as_ref()
+            .map_or_else(|| self.newest().id.to_string(), ToString::to_string)
+    }
+
+    pub(super) fn newest(&self) -> &Chain {
+        &self.readers[self.readers.len() - 1].chain
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.newest().has_note(REMOVED)
+    }
+
+    /// Finds a state. Without `when` it is the latest.
+    pub(crate) async fn find(
+        &mut self,
+        when: Option<When>,
+        fallback: Fallback,
+    ) -> Result<Found, Error> {
+        let now = time::unix_millis();
+        let last_ms = self
+            .readers
+            .iter()
+            .filter_map(|it| it.newest)
+            .fold(now, |last, it| last.max(it.segment.last_ms));
+        // A time after the present shows that this machine's clock is no judge of dates.
+        let time = |at| {
+            Request::Time(Time {
+                at,
+                now: if at > now + SKEW_MS_MAX {
+                    u64::MAX
+                } else {
+                    now
+                },
+                floor_ms: 0,
+            })
+        };
+        self.when.clone_from(&when);
+        self.fallback = fallback;
+        self.request = match when {
+            None => Request::Latest,
+            Some(When::At(at)) if at > last_ms + SKEW_MS_MAX => {
+                let refusal = Failure::refused(format!("{} is in the future", exact_time(at)));
+                return Err(refusal.try_next("no --at, for the latest state").into());
+            }
+            Some(When::At(at)) => time(at),
+            Some(When::Ago(ago)) => time(now.saturating_sub(time::millis(ago))),
+            Some(When::Bookmark(name)) => Request::Bookmark(name),
+            Some(When::Position(offset)) => Request::Position(offset),
+            Some(When::Checkpoint(_)) => return Err(self.lacks(None)),
+        };
+        Box::pin(self.search()).await
+    }
+
+    pub(crate) fn owns(&self, error: &Error) -> bool {
+        matches!(error, Error::Unreadable(object) if self.readers.iter().any(|it| it.chain.owns(object)))
+    }
+
+    /// Searches again, without the object on which a download has failed. Any other error is returned.
+    pub(crate) async fn avoid(&mut self, error: Error) -> Result<Found, Error> {
+        if !matches!(&error, Error::Unreadable(object) if self.readers.iter_mut().any(|it| it.avoid(object)))
+        {
+            return Err(error);
+        }
+        self.checks = true;
+        Box::pin(self.search()).await
+    }
+
+    async fn search(&mut self) -> Result<Found, Error> {
+        let (choice, doubt) = self.choose().await?;
+        let mut nth = choice.main;
+        let mut answer = self.ask(nth, &choice).await?;
+        for &earlier in &choice.earlier {
+            if answer.position().is_none() {
+                let before = self.ask(earlier, &choice).await?;
+                answer = Answer {
+                    inexact: answer.inexact.or(before.inexact.clone()),
+                    ..before
+                };
+                nth = earlier;
+            }
+        }
+        let mut found = self.source(nth, &answer).await?;
+        if found.as_ref().is_none_or(|it| it.inexact.is_some()) {
+            found = self.ask_others(nth, &choice, &answer).await?.or(found);
+        }
+        if found.is_none() {
+            found = self.copy_of(nth, &choice, &answer).await?;
+        }
+        let obstacle = answer
+            .obstacle
+            .clone()
+            .or(self.readers[nth].unreadable.first().cloned());
+        match (found, obstacle.zip(answer.position())) {
+            (Some(found), obstacle) => Ok(Found {
+                inexact: found.inexact.or(doubt),
+                avoided: obstacle.map(|it| it.0),
+                ..found
+            }),
+            (None, Some((obstacle, position))) => {
+                self.fall_back(nth, &choice, position, obstacle).await
+            }
+            (None, None) => Err(self.lacks(answer.inexact)),
+        }
+    }
+
+    /// Reads headers from the newest chain back to the one that answers. Also returns why a later one might have had the answer.
+    async fn choose(&mut self) -> Result<(Choice, Option<String>), Error> {
+        let mut unreadable = None;
+        for nth in (0..self.readers.len()).rev() {
+            let head = self.readers[nth].head().await?;
+            let at = match &self.request {
+                Request::Time(time) => Some(time.at),
+                Request::Latest | Request::Position(_) => None,
+                Request::Bookmark(name) => {
+                    unreadable = unreadable.or(head
+                        .as_ref()
+                        .map_or_else(Some, |it| it.damage.as_ref())
+                        .cloned());
+                    if bookmark(&self.readers[nth], name).is_none() {
+                        continue;
+                    }
+                    None
+                }
+            };
+            let counted = at.map_or(nth + 1, |_| self.readers.len());
+            let facts: Vec<_> = self.readers[..counted].iter().map(Reader::facts).collect();
+            let choice = choice::choose(&facts, at);
+            if choice.main == nth {
+                return Ok((
+                    choice,
+                    unreadable.map(|it| format!("the bookmark may have been set again; {it}")),
+                ));
+            }
+        }
+        Err(unreadable.map_or_else(|| self.lacks(None), Error::Unreadable))
+    }
+
+    /// Puts the request to one chain.
+    async fn ask(&mut self, nth: usize, choice: &Choice) -> Result<Answer, Error> {
+        self.readers[nth].head().await?;
+        let has_main_journal = self.readers[nth]
+            .chain
+            .id
+            .has_journal_of(&self.readers[choice.main].chain.id);
+        match self.request.clone() {
+            Request::Latest => {
+                let mut answer = self.readers[nth].latest().await?;
+                if let Some(cluster) = self
+                    .clusters
+                    .last()
+                    .filter(|it| **it != self.newest().id.cluster && !self.is_removed())
+                {
+                    answer.doubt(format!(
+                        "the newest cluster, {cluster}, has not archived this worker"
+                    ));
+                }
+                Ok(answer)
+            }
+            Request::Time(time) => {
+                let time = self.time_in(nth, choice, time);
+                let mut answer = self.readers[nth].by_time(time, u64::MAX).await?;
+                answer.inexact = answer
+                    .inexact
+                    .or(self.beyond_end(nth, time.at).map(String::from));
+                Ok(answer)
+            }
+            // Another cluster uses the same positions for other states.
+            Request::Position(_) if !has_main_journal => Ok(Answer::default()),
+            Request::Position(offset) => self.readers[nth].by_position(offset).await,
+            Request::Bookmark(name) => {
+                // An earlier chain may have the files, but also an earlier bookmark of that name.
+                let wanted = bookmark(&self.readers[choice.main], &name);
+                let Some(mark) = wanted
+                    .filter(|_| has_main_journal || bookmark(&self.readers[nth], &name) == wanted)
+                else {
+                    return Ok(Answer::default());
+                };
+                let answer = self.readers[nth].by_position(mark.offset).await?;
+                Ok(Answer {
+                    mark: answer.mark.and(wanted),
+                    ..answer
+                })
+            }
+        }
+    }
+
+    /// A worker that was made again has no change before its first chain counts.
+    fn time_in(&self, nth: usize, choice: &Choice, time: Time) -> Time {
+        let first = *choice.earlier.last().unwrap_or(&choice.main);
+        let is_made_again = first > 0
+            && self.readers[first - 1].chain.id.cluster == self.readers[nth].chain.id.cluster;
+        let floor_ms = if is_made_again {
+            self.readers[first - 1].facts().last_ms
+        } else {
+            0
+        };
+        Time { floor_ms, ..time }
+    }
+
+    /// Why a chain cannot answer for a time after its last change.
+    fn beyond_end(&self, nth: usize, at: u64) -> Option<&'static str> {
+        let reader = &self.readers[nth];
+        let last_ms = reader.newest?.segment.last_ms;
+        if at <= last_ms {
+            None
+        } else if reader.chain.has_note(REMOVED) {
+            Some("they are the last that were archived before the worker was removed")
+        } else if nth + 1 < self.readers.len() {
+            Some("its chain ends there, and a new one begins later")
+        } else {
+            (at > last_ms + LOSS_MS).then_some("the archive ends there, and cannot show whether the worker rested or was no longer archived")
+        }
+    }
+
+    /// An exact answer by another chain, which has uploaded the same part of the history.
+    async fn ask_others(
+        &mut self,
+        asked: usize,
+        choice: &Choice,
+        answer: &Answer,
+    ) -> Result<Option<Found>, Error> {
+        let others = match self.request {
+            Request::Latest => return Ok(None),
+            Request::Time(_) => &choice.later,
+            Request::Position(_) | Request::Bookmark(_) => &choice.earlier,
+        };
+        for &nth in others {
+            let other = self.ask(nth, choice).await?;
+            // A restored cluster answers for an earlier time only if it knows which times it has missed.
+            let reader = &self.readers[nth];
+            let is_witness = nth < asked
+                || reader
+                    .chain
+                    .id
+                    .has_journal_of(&self.readers[asked].chain.id)
+                || reader
+                    .known_head()
+                    .is_some_and(|it| !it.header.dating().restorations.is_empty());
+            if is_witness
+                && other.inexact.is_none()
+                && other.position() >= answer.position()
+                && let Some(found) = self.source(nth, &other).await?
+            {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The answer's state from another chain that has reached the same position at the same time.
+    async fn copy_of(
+        &mut self,
+        asked: usize,
+        choice: &Choice,
+        answer: &Answer,
+    ) -> Result<Option<Found>, Error> {
+        let Some(mark) = answer.mark else {
+            return Ok(None);
+        };
+        for nth in [&choice.later[..], &choice.earlier].concat() {
+            if nth != asked
+                && let Some(same) = self.readers[nth].by_position(mark.offset).await?.mark
+                && same.unix_ms.abs_diff(mark.unix_ms) < MARK_MS
+                && let Some(found) = self.source(nth, answer).await?
+            {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The answer's state, if this chain has objects that make it. An earlier base with more records does as well as the newest.
+    async fn source(&mut self, nth: usize, answer: &Answer) -> Result<Option<Found>, Error> {
+        let Some(mark) = answer.mark else {
+            return Ok(None);
+        };
+        loop {
+            let reader = &mut self.readers[nth];
+            let index = reader.usable(false).await?;
+            if !index.has(mark.offset) {
+                return Ok(None);
+            }
+            if self.checks
+                && let Err(object) = Error::split(check(&reader.chain, &index, mark.offset).await)?
+            {
+                match reader.avoid(&object) {
+                    true => continue,
+                    false => return Err(Error::Unreadable(object)),
+                }
+            }
+            let found = self.found(nth, index, mark).await?;
+            return Ok(found.map(|it| Found {
+                inexact: answer.inexact.clone(),
+                ..it
+            }));
+        }
+    }
+
+    async fn found(
+        &mut self,
+        nth: usize,
+        index: Arc<Index>,
+        mark: Mark,
+    ) -> Result<Option<Found>, Error> {
+        // Only a new cluster needs the header, and that is made of latest states.
+        let mut header = (!matches!(self.request, Request::Latest)).then(Header::default);
+        let reaching = index
+            .segments
+            .iter()
+            .find(|it| it.to >= mark.offset)
+            .map_or(mark.offset, |it| it.to);
+        let end = index.segments.partition_point(|it| it.to <= reaching);
+        for segment in index.segments[..end].iter().rev().take(HEADS_MAX) {
+            if header.is_none() {
+                header = self.readers[nth].header(*segment).await?.ok();
+            }
+        }
+        self.worker = self
+            .worker
+            .take()
+            .or_else(|| header.as_ref()?.worker.parse().ok());
+        let Some((mut header, worker)) = header.zip(self.worker.clone()) else {
+            return Ok(None);
+        };
+        // A new cluster must follow the newest one, even if only an earlier one's objects can be read.
+        let chain = self.readers[nth].chain.clone();
+        let later = self
+            .clusters
+            .iter()
+            .rev()
+            .take_while(|it| **it != chain.id.cluster)
+            .count() as u64;
+        let known = self
+            .readers
+            .iter()
+            .filter_map(|it| Some(it.known_head()?.header.first_epoch));
+        header.first_epoch = known.fold(
+            header.first_epoch.saturating_add(later * EPOCHS_SKIPPED),
+            u64::max,
+        );
+        Ok(Some(Found {
+            worker,
+            inexact: None,
+            avoided: None,
+            chain,
+            index,
+            mark,
+            header,
+        }))
+    }
+
+    async fn fall_back(
+        &mut self,
+        asked: usize,
+        choice: &Choice,
+        position: u64,
+        mut obstacle: Unreadable,
+    ) -> Result<Found, Error> {
+        if self.fallback == Fallback::Fail {
+            return Err(Error::Unreadable(obstacle));
+        }
+        self.checks = true;
+        let mut nearest = self.nearest(asked, choice, position).await?;
+        for &nth in &choice.earlier {
+            let reader = &self.readers[nth];
+            let limit = match self.request {
+                Request::Latest | Request::Time(_) => u64::MAX,
+                _ if reader
+                    .chain
+                    .id
+                    .has_journal_of(&self.readers[asked].chain.id) =>
+                {
+                    position
+                }
+                _ => break,
+            };
+            if nth < asked
+                && nearest
+                    .as_ref()
+                    .is_none_or(|it| it.unix_ms() < reader.facts().last_ms)
+            {
+                let other = self.nearest(nth, choice, limit).await?;
+                nearest = other.into_iter().chain(nearest).max_by_key(Found::unix_ms);
+            }
+        }
+        match nearest {
+            Some(found) if self.fallback == Fallback::TakeNearest => Ok(Found {
+                inexact: Some(obstacle.to_string()),
+                ..found
+            }),
+            nearest => {
+                obstacle.advice = nearest.map(|it| self.advice(&it));
+                Err(Error::Unreadable(obstacle))
+            }
+        }
+    }
+
+    /// The last state of a chain up to a position whose objects can all be read.
+    async fn nearest(
+        &mut self,
+        nth: usize,
+        choice: &Choice,
+        mut limit: u64,
+    ) -> Result<Option<Found>, Error> {
+        while limit > 0
+            && let Some(segment) = self.readers[nth].usable(true).await?.last_state(limit)
+        {
+            let answer = match self.request {
+                Request::Time(time) => {
+                    let time = self.time_in(nth, choice, time);
+                    self.readers[nth].by_time(time, segment.to).await?
+                }
+                _ => Answer {
+                    mark: Some(segment.end()),
+                    ..Answer::default()
+                },
+            };
+            if let Some(found) = self.source(nth, &answer).await? {
+                return Ok(Some(found));
+            }
+            // Reading from the base on finds the first unreadable object, which rules out all states after it at once.
+            let reader = &mut self.readers[nth];
+            let index = reader.usable(true).await?;
+            limit = answer
+                .position()
+                .unwrap_or(0)
+                .min(segment.to.saturating_sub(1));
+            if let Some(next) = index
+                .last_state(limit)
+                .filter(|_| answer.obstacle.is_some())
+                && let Err(object) = Error::split(check(&reader.chain, &index, next.to).await)?
+            {
+                reader.avoid(&object);
+            }
+        }
+        Ok(None)
+    }
+
+    /// A position is exact, but always means the cluster's newest journal.
+    fn advice(&self, nearest: &Found) -> String {
+        let id = &nearest.chain.id;
+        let newest = self
+            .readers
+            .iter()
+            .rfind(|it| it.chain.id.cluster == id.cluster);
+        let at = match newest.is_some_and(|it| it.chain.id.has_journal_of(id)) {
+            true => When::Position(nearest.mark.offset),
+            false => When::At(nearest.unix_ms()),
+        };
+        format!(
+            "--nearest, for the nearest state that can be restored: that of {}, at --cluster {} --at {at}",
+            exact_time(nearest.unix_ms()),
+            id.cluster
+        )
+    }
+
+    fn lacks(&self, why: Option<String>) -> Error {
+        let worker = self.name();
+        let archive = &self.newest().archive;
+        let why = why.map(|it| format!(": {it}")).unwrap_or_default();
+        match &self.when {
+            Some(when) => archive.lacks(&format!("state of worker {worker} at {when}{why}")),
+            None => Error::Unfinished {
+                archive: archive.to_string(),
+                worker,
+            },
+        }
+    }
+}
+
+fn bookmark(reader: &Reader, name: &str) -> Option<Mark> {
+    let bookmarks = &reader.known_head()?.header.bookmarks;
+    bookmarks
+        .iter()
+        .find(|it| it.name == name)
+        .map(|it| it.mark)
+}

@@ -1,0 +1,187 @@
+//! Finds the workers of an archive and their chains, and refuses to guess between two histories.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::{
+    Archive, READS_MAX, Search,
+    chain::{Chain, HEADS_MAX, REMOVED, SAW},
+    choice::{self, ClusterFacts, Origin},
+    reader::Reader,
+};
+use crate::{
+    backup::{Error, command},
+    client::history::exact_time,
+    console::Failure,
+    domain::{ClusterId, WorkerRef},
+};
+
+/// The workers of one history.
+pub(crate) struct Survey {
+    /// In the order of their names.
+    pub(crate) workers: Vec<Search>,
+    pub(crate) newest_cluster: Option<ClusterId>,
+    /// How many workers only other clusters than the chosen one have.
+    pub(crate) elsewhere: u64,
+}
+
+impl Archive {
+    pub(crate) async fn worker(
+        &self,
+        worker: &WorkerRef,
+        cluster: Option<ClusterId>,
+    ) -> Result<Search, Error> {
+        let found = self.survey(Some(worker), cluster).await?.workers.pop();
+        found.ok_or_else(|| self.lacks(&format!("worker {worker}")))
+    }
+
+    /// Finds all workers, or one. Without a `cluster`, all clusters must follow each other.
+    pub(crate) async fn survey(
+        &self,
+        worker: Option<&WorkerRef>,
+        cluster: Option<ClusterId>,
+    ) -> Result<Survey, Error> {
+        let wanted = worker.map(|it| self.id_of(it));
+        let is_wanted = |chain: &Chain| wanted.as_ref().is_none_or(|it| *it == chain.id.worker);
+        let mut chains = self.chains(None).await?;
+        let live: BTreeSet<_> = chains
+            .iter()
+            .filter(|it| !it.has_note(REMOVED) && cluster.is_some_and(|id| it.id.cluster != id))
+            .map(|it| it.id.worker.clone())
+            .collect();
+        chains.retain(|it| cluster.is_none_or(|id| it.id.cluster == id));
+        // Any worker can show that two clusters went on.
+        if chains.is_sorted_by(|a, b| a.id.cluster == b.id.cluster) {
+            chains.retain(is_wanted);
+        }
+        let readers: Vec<_> = stream::iter(chains)
+            .map(Reader::open)
+            .buffered(READS_MAX)
+            .try_collect()
+            .await?;
+        let mut readers: Vec<_> = readers.into_iter().flatten().collect();
+        let clusters = self.succession(&mut readers).await?;
+
+        let mut by_worker = BTreeMap::<_, Vec<_>>::new();
+        for reader in readers.into_iter().filter(|it| is_wanted(&it.chain)) {
+            by_worker
+                .entry(reader.chain.id.worker.clone())
+                .or_default()
+                .push(reader);
+        }
+        let elsewhere = live
+            .iter()
+            .filter(|it| !by_worker.contains_key(*it))
+            .count() as u64;
+        let searches: Vec<_> = by_worker
+            .into_values()
+            .map(|readers| Search::new(readers, clusters.clone(), worker.cloned()).with_name())
+            .collect();
+        let mut workers: Vec<Search> = stream::iter(searches)
+            .buffered(READS_MAX)
+            .try_collect()
+            .await?;
+        workers.sort_by_cached_key(Search::name);
+        Ok(Survey {
+            workers,
+            newest_cluster: clusters.last().copied(),
+            elsewhere,
+        })
+    }
+
+    /// The clusters of these chains, the oldest first.
+    async fn succession(&self, readers: &mut [Reader]) -> Result<Vec<ClusterId>, Error> {
+        if readers.is_sorted_by(|a, b| a.chain.id.cluster == b.chain.id.cluster) {
+            return Ok(Vec::from_iter(
+                readers.first().map(|it| it.chain.id.cluster),
+            ));
+        }
+        // The newest objects are the least likely to be cold.
+        readers.sort_by_key(|it| (it.chain.id.cluster, std::cmp::Reverse(it.facts().last_ms)));
+        let mut clusters = Vec::new();
+        for own in readers.chunk_by_mut(|a, b| a.chain.id.cluster == b.chain.id.cluster) {
+            let origin = origin(own).await?;
+            let notes = own.iter().flat_map(|it| &it.chain.notes);
+            clusters.push(ClusterFacts {
+                id: own[0].chain.id.cluster,
+                origin,
+                last_ms: own[0].facts().last_ms,
+                saw: notes
+                    .filter_map(|it| it.strip_prefix(SAW)?.parse().ok())
+                    .collect(),
+            });
+        }
+        clusters.sort_by_key(|it| it.origin.map(|it| it.restored_ms));
+        choice::succession(&clusters).ok_or_else(|| {
+            let message =
+                format!("{self} was written by clusters that do not follow each other: choose one");
+            clusters
+                .iter()
+                .map(describe)
+                .fold(Failure::refused(message), Failure::try_next)
+                .into()
+        })
+    }
+
+    pub(super) fn lacks(&self, what: &str) -> Error {
+        Failure::refused(format!("{self} has no {what}"))
+            .try_next(command("list", self))
+            .into()
+    }
+}
+
+fn describe(cluster: &ClusterFacts) -> String {
+    let origin = match cluster.origin {
+        None => "which cannot be read".into(),
+        Some(Origin { era: 0, .. }) => "which began empty".into(),
+        Some(it) => format!("which was restored at {}", exact_time(it.restored_ms)),
+    };
+    format!(
+        "--cluster {}, {origin}, with changes until {}",
+        cluster.id,
+        exact_time(cluster.last_ms)
+    )
+}
+
+/// Reads headers of one cluster until they show how it began.
+async fn origin(readers: &mut [Reader]) -> Result<Option<Origin>, Error> {
+    let mut era = None;
+    let mut failures = 0;
+    let mut first_ms = u64::MAX;
+    let mut since_by_worker = BTreeMap::new();
+    for reader in readers {
+        let head = match reader.head().await {
+            Ok(Ok(head)) => head,
+            Err(error @ Error::Slow(_)) => return Err(error),
+            // A restore that needs this chain meets the failure again, and reports it.
+            _ if failures == HEADS_MAX => break,
+            _ => {
+                failures += 1;
+                continue;
+            }
+        };
+        let noted = head
+            .header
+            .dating()
+            .restorations
+            .last()
+            .map(|it| it.restored_unix_ms);
+        if let Some(restored_ms) = noted.or((head.era() == 0).then_some(0)) {
+            let era = head.era();
+            return Ok(Some(Origin {
+                era,
+                restored_ms: reader.believed(restored_ms),
+            }));
+        }
+        era = Some(head.era());
+        first_ms = first_ms.min(head.header.span.unix_ms);
+        let since_ms = since_by_worker
+            .entry(head.worker.clone())
+            .or_insert(u64::MAX);
+        *since_ms = head.header.since_ms.min(*since_ms);
+    }
+    // Release 0.3.0 did not note its restores. They were over when each worker had its first chain.
+    let restored_ms = since_by_worker.into_values().fold(first_ms, u64::max);
+    Ok(era.map(|era| Origin { era, restored_ms }))
+}
