@@ -1,4 +1,4 @@
-//! The continuous archive. Its seeded test is in `moments.rs`.
+//! The continuous archive. Its seeded test is in `moments.rs` and `mishaps.rs`.
 
 use std::{
     process::Command,
@@ -155,6 +155,7 @@ async fn hosts_go_on_in_a_new_cluster_and_a_newer_copy_wins() {
         ["newer", "archived"]
     );
 
+    either_clusters_chain_is_enough(&host).await;
     an_empty_cluster_does_not_hide_the_lost_one(&mut cluster, &host).await;
     cluster.finish().await;
 }
@@ -174,6 +175,7 @@ async fn wrong_keys_and_objects_are_named_and_the_archive_heals() {
     }
     keys_are_never_ignored(&host).await;
     damage_is_named(&host).await;
+    the_nearest_state_is_named_and_taken(&host).await;
 
     phase("the rehearsal finds damage, and a leader uploads the worker anew");
     cluster.allow("uploaded anew");
@@ -380,6 +382,7 @@ async fn only_its_own_damage_keeps_a_worker_out_of_the_archive_or_of_a_new_clust
     });
     host.fails("sh a restore --data-dir node1", 4, &["AccessDenied"])
         .await;
+    cold_objects_are_no_damage(&s3, &host).await;
     s3.fail("/parts/", Fault::Error(404, "NoSuchKey"));
     host.fails(
         "sh a restore --data-dir node1 >&2",
@@ -450,6 +453,53 @@ async fn keys_are_never_ignored(host: &Host) {
     .await;
 }
 
+async fn cold_objects_are_no_damage(s3: &S3, host: &Host) {
+    s3.fail("/parts/", Fault::Error(403, "InvalidObjectState"));
+    for command in ["restore shop/hurt --to /srv/x", "verify"] {
+        let output = host.output(&format!("sh a {command}")).await;
+        let said = output
+            .exits_with(6, &["cold storage class", "have the store restore"])
+            .stderr;
+        assert!(!said.contains("damage"), "{said}");
+    }
+    assert!(s3.requests(".damaged").is_empty());
+}
+
+/// The worker `shop/stopped` has not changed since its cluster was restored.
+async fn either_clusters_chain_is_enough(host: &Host) {
+    for nth in [0, 1] {
+        let script = format!(
+            "rm -rf copy /srv/c; cp -a archive copy
+            chain=$(sh a list -o json | jq -r '[.chains[] | select(.worker == \"shop/stopped\")][{nth}].folder')
+            truncate -s 0 copy/*/$chain/segments/*
+            $BIN backup restore copy shop/stopped --key-file key --to /srv/c >&2; cat /srv/c/f"
+        );
+        assert_eq!(host.sh(&script).await, "stopped\n");
+    }
+}
+
+/// The base of the rewind is lost, so only the states before it are left.
+async fn the_nearest_state_is_named_and_taken(host: &Host) {
+    const RESTORE: &str = "$BIN backup restore copy --key-file key";
+    host.sh("rm -rf copy; cp -a archive copy; cd copy/*/*-0; rm parts/$(ls bases).0")
+        .await;
+    for target in ["shop/db --to /srv/near", "--data-dir /srv/node"] {
+        host.fails(
+            &format!("{RESTORE} {target}"),
+            6,
+            &["is missing", "--nearest", "--at pos:"],
+        )
+        .await;
+        let said = host.sh(&format!("{RESTORE} {target} --nearest 2>&1")).await;
+        assert!(
+            said.contains("may have had later files") && said.contains("restored as of"),
+            "{said}"
+        );
+    }
+    host.sh("test ! -e /srv/near/f; $RUN -- cmp /srv/shop/big /srv/near/big")
+        .await;
+}
+
 async fn damage_is_named(host: &Host) {
     for (harm, folder, why) in [
         ("rm $part.0", "/parts/", "is missing"),
@@ -461,7 +511,7 @@ async fn damage_is_named(host: &Host) {
         ),
         ("rm bases/*", "/bases/", "is missing"),
         (
-            "truncate -s 0 $(ls segments/* | head -1)",
+            "truncate -s 0 $(ls segments/* | cut -d- -f1 | head -1)*",
             "/segments/",
             "was changed",
         ),

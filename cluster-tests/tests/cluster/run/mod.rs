@@ -10,6 +10,7 @@ mod durable;
 mod exec;
 mod file_system;
 mod folds;
+mod mishaps;
 mod moments;
 mod operator;
 mod outages;

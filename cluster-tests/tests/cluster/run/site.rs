@@ -192,7 +192,7 @@ impl Host {
         command
     }
 
-    async fn output(&self, script: &str) -> CliOutput {
+    pub(crate) async fn output(&self, script: &str) -> CliOutput {
         cli::run_within(2 * WITHIN, self.command(script), &[]).await
     }
 

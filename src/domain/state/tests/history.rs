@@ -512,16 +512,16 @@ fn a_restored_cluster_misses_the_time_from_its_backup_to_the_first_takeover() {
         skip_epochs: crate::domain::token::EPOCHS_SKIPPED,
     }));
     run.accept(Command::NoteRestore(NoteRestore {
-        complete_unix_ms: 2_000_000,
-        at_unix_ms: 3_000_000,
+        complete_unix_ms: 1_000,
+        at_unix_ms: 2_000,
     }));
-    let missed = |run: &Run| {
-        [1_500_000, 2_500_000, 3_500_000, 4_500_000].map(|at| run.history().dating.has_missed(at))
-    };
+    let missed =
+        |run: &Run| [500, 1_500, 2_500, 3_500].map(|at| run.history().dating.has_missed(at));
     assert_eq!(missed(&run), [false, true, false, false]);
-    for now in [4_000_000, 5_000_000] {
-        run.model.now = now;
-        run.step(&Step::TakeOver);
+    for now in [3_000, 4_000] {
+        let mut takeover = take_over("j/a", None, RestorePoint::Latest);
+        *takeover.date_mut().unwrap() = now;
+        run.accept(takeover);
         assert_eq!(missed(&run), [false, true, true, false]);
     }
 }
