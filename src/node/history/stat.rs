@@ -92,19 +92,6 @@ pub(in crate::node) fn locate(
     } else {
         ""
     };
-    let bookmarks = history
-        .timeline
-        .bookmarks
-        .iter()
-        .map(|it| (it.position, it.unix_ms));
-    let states = history
-        .timeline
-        .states
-        .iter()
-        .map(|it| (it.position, it.unix_ms));
-    let misdated = bookmarks
-        .chain(states)
-        .filter_map(|(position, date)| is_misdated(position, date).then_some(position));
     let next = history
         .marks
         .reaching(Offset(mark.map_or(0, |it| it.offset.0 + 1)));
@@ -145,7 +132,7 @@ pub(in crate::node) fn locate(
                     next.map_or(journal.tail, |it| it.offset),
                 )),
         doubt: doubt.into(),
-        misdated: misdated.collect(),
+        misdated: kept_positions(&history.timeline, is_misdated),
         timeline: state.has_bookmarks().then(|| history.timeline.clone()),
         spans: begins
             .zip(ends)
@@ -153,6 +140,19 @@ pub(in crate::node) fn locate(
             .collect(),
         ..pb::LocateResponse::default()
     })
+}
+
+/// The positions of the bookmarks and whole states that are chosen by their position and date.
+fn kept_positions(timeline: &pb::Timeline, is_chosen: impl Fn(u64, u64) -> bool) -> Vec<u64> {
+    let bookmarks = timeline
+        .bookmarks
+        .iter()
+        .map(|it| (it.position, it.unix_ms));
+    let states = timeline.states.iter().map(|it| (it.position, it.unix_ms));
+    bookmarks
+        .chain(states)
+        .filter_map(|(position, date)| is_chosen(position, date).then_some(position))
+        .collect()
 }
 
 /// The command that restores a worker from this server's archive; empty if it has none.
