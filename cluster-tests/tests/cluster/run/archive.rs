@@ -328,7 +328,10 @@ async fn a_busy_worker_costs_one_request_in_an_interval_and_an_idle_one_none() {
     let idle = host.hold("", "echo >f; sync .", "").await;
     let mut busy = host.start("$BIN run shop/busy --dir /srv/b -- sh -c 'while :; do date >>/srv/b/f; sync /srv/b; echo wrote; sleep 0.05; done'");
     busy.says("wrote").await;
-    s3.sees(6, "PUT").await;
+    // The first check of each chain ends with its parts. After a slow first upload, the next ones follow at once.
+    s3.sees(2, "parts%2F").await;
+    s3.heal();
+    s3.sees(4, "PUT").await;
     s3.heal();
     let began = Instant::now();
     s3.sees(4, "").await;
