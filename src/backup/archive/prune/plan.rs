@@ -117,23 +117,29 @@ pub(super) fn thin<'a>(listing: &'a Listing, facts: &Facts) -> Plan<'a> {
                 .max(it.segment.after.unwrap_or(0))
         })
         .fold(facts.end, u64::min);
-    let mut kept = Kept(Vec::new());
-    let mut kept_ms = Vec::new();
-    // A state with cold or missing objects stays, but takes the place of no readable one.
-    for index in [listing.index(), listing.readable_index()] {
-        let states = chosen(&dated, &index, facts.keep);
-        let offsets = states
+    let offsets = |states: &[Dated]| -> Vec<u64> {
+        states
             .iter()
             .map(|it| it.segment.to)
-            .chain(facts.bookmarks.iter().copied());
-        kept.0.extend(Kept::new(&index, offsets, recent).0);
-        kept_ms.extend(
-            states
-                .iter()
-                .map(|it| it.changed_ms)
-                .filter(|it| *it < facts.since_ms),
-        );
+            .chain(facts.bookmarks.iter().copied())
+            .collect()
+    };
+    let listed = listing.index();
+    let mut states = chosen(&dated, &listed, facts.keep);
+    let mut kept = Kept::new(&listed, offsets(&states).into_iter(), recent);
+    // A state with cold or missing objects stays, but takes the place of no readable one.
+    let readable = listing.readable_index();
+    if let Some(first) = readable.segments.iter().find(|it| readable.has(it.to)) {
+        states.extend(chosen(&dated, &readable, facts.keep));
+        let offsets = offsets(&states).into_iter().filter(|it| readable.has(*it));
+        kept.0
+            .extend(Kept::new(&readable, offsets, recent.max(first.to)).0);
     }
+    let mut kept_ms: Vec<_> = states
+        .iter()
+        .map(|it| it.changed_ms)
+        .filter(|it| *it < facts.since_ms)
+        .collect();
     kept_ms.sort_unstable();
     kept_ms.dedup();
     let bases = listing.bases.keys().copied().map(Parts::Base);
@@ -340,6 +346,18 @@ mod tests {
         let plan = planned(&listing, "--keep-last=1", &[]);
         assert_eq!(removed(&plan), "123");
         assert_eq!(plan.missing.unwrap().name, part);
+    }
+
+    #[test]
+    fn cold_states_are_thinned_like_others() {
+        let mut listing = chain(RIGHT, RIGHT);
+        for base in listing.bases.values_mut().take(5) {
+            base.is_archived = true;
+        }
+        for segment in listing.segments.values_mut().take(5) {
+            segment.is_archived = true;
+        }
+        assert_eq!(removed(&planned(&listing, "--keep-last=1", &[18])), "134");
     }
 
     #[test]
