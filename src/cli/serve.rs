@@ -95,13 +95,8 @@ impl Serve {
         if let Some(archive) = &archive {
             let client =
                 Client::with_dialer(ClientOptions::new([endpoint.clone()]), node.own_dialer())?;
-            archive::upload::start(
-                archive.clone(),
-                archive_every,
-                node.archive_feed(),
-                client,
-                &data_dir,
-            );
+            let feed = node.archive_feed();
+            archive::upload::start(archive.clone(), archive_every, feed, client, &data_dir);
         }
         if let Some(every) = rehearse_every {
             let rehearse = Rehearse {

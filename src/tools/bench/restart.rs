@@ -61,7 +61,7 @@ pub(super) async fn run(cluster: &mut Cluster, pool: &Pool, bytes: u64) -> Resul
     let number = leader % cluster.endpoints.len() + 1;
     cluster.kill(number).await?;
     let ready = restart(cluster, number).await?;
-    let caught_up = replace(cluster, &client, number).await?;
+    let caught_up = Box::pin(replace(cluster, &client, number)).await?;
     let megabytes = float(bytes) / 1e6;
     Line::of(&Restarts {
         head: Head::new(Name::T1, cluster),
