@@ -10,7 +10,7 @@ async fn a_program_written_against_55a07e0_still_runs() {
         .iter()
         .map(|node| node.address().to_owned())
         .collect();
-    let ran = dos_cluster_compat::program::run(&addresses, cluster.dir()).await;
+    let ran = Box::pin(dos_cluster_compat::program::run(&addresses, cluster.dir())).await;
     ran.unwrap_or_else(|fault| panic!("{fault}: {fault:?}"));
     cluster.finish().await;
 }
