@@ -39,7 +39,7 @@ pub(super) struct Server {
     /// Whether it was ever admitted to a cluster.
     pub(super) has_data: bool,
     pub(super) certificate: Option<Certificate>,
-    /// All but the certificate and the start.
+    /// The steps before installing the certificate and starting the unit.
     steps: Vec<Step>,
     pub(super) restarts: bool,
 }
@@ -232,11 +232,13 @@ impl Server {
     pub(super) async fn set_up(&self, keyring: &Keyring, renews: bool) -> Result<(), Failure> {
         // A replacement does not get the key of the machine that was lost.
         let folder = keyring.server(&self.machine.name, renews || self.certificate.is_none())?;
-        match self.machine.apply(self.steps(Some(&folder))?).await {
-            Err(failure) if failure.message.contains("run systemctl") => {
-                Err(self.with_output(failure).await)
-            }
-            applied => applied,
+        let Err(failure) = self.machine.apply(self.steps(Some(&folder))?).await else {
+            return Ok(());
+        };
+        let is_active = ["systemctl", "is-active", &Unit::server().0];
+        match self.machine.succeeds(&is_active).await {
+            Ok(false) => Err(self.with_output(failure).await),
+            _ => Err(failure),
         }
     }
 

@@ -79,6 +79,9 @@ impl Unit {
             .await
             .unwrap_or_else(|it| Err(it.message));
         let lines = read.unwrap_or_else(|why| format!("(it cannot be read: {why})"));
+        if lines.is_empty() {
+            return lines;
+        }
         format!(
             "\nthe last output on {}:\n  | {}",
             machine.name,

@@ -3,6 +3,7 @@
 mod host;
 mod rollout;
 mod service;
+mod serving;
 mod user;
 
 use std::time::Duration;

@@ -1,18 +1,20 @@
 //! Brings a unit to all hosts while the program goes on, or else puts the previous one back.
 
-use super::{host::Host, service::Service};
+use super::{
+    host::Host,
+    service::Service,
+    serving::{Seen, Verdict, Watch},
+};
 use crate::{
     cli::{ssh::helper::Step, worker::switchover},
     client::Client,
-    console::{Exit, Failure, Progress},
+    console::{Failure, Progress},
     env::time::{self, Duration, Instant},
     pb,
     run::Condition,
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
-/// Many programs listen first, and fail a moment later.
-const SERVES_FOR: Duration = Duration::from_secs(3);
 /// The previous program may still have a port for a moment.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
 
@@ -212,49 +214,53 @@ impl<'a> Rollout<'a> {
     /// Waits until the program serves on a changed host, unless the worker is stopped. Only the program's own start has a time limit.
     async fn await_serving(&mut self) -> Result<(), Failure> {
         let _progress = Progress::spinner("waiting until the program serves");
-        let (mut blocked, mut started, mut serves_since) = (None, None, None);
-        let leaving = self.lease().await?.holder.map(|it| it.id);
+        let leaving = self.lease().await?.holder;
+        let began = Instant::now();
+        let mut watch = Watch::new(self.wait);
+        let mut blocked = None;
         loop {
             let lease = self.poll(&mut blocked).await?;
-            if lease.stop().is_some() {
-                return Ok(());
+            let seen = self.see(&lease, leaving.as_ref());
+            if let Seen::Preparing(place) | Seen::Started(place) | Seen::Serving(place) = seen {
+                self.suspect = place;
             }
-            let Some(holder) = &lease.holder else {
-                continue;
-            };
-            let Some(place) = self.hosts[..self.changed]
-                .iter()
-                .position(|it| it.is(&holder.host))
-            else {
-                if Some(holder.id) != leaving {
+            match watch.judge(seen, began.elapsed()) {
+                Verdict::Wait => {}
+                Verdict::Done => return Ok(()),
+                Verdict::TakenByOther => {
+                    // If a changed host has failed, that is the better explanation.
                     self.poll(&mut blocked).await?;
-                    return Err(Failure::error(format!(
-                        "{} has taken the program",
-                        holder.host
-                    )));
+                    let holder = lease.holder.unwrap_or_default().host;
+                    return Err(Failure::error(format!("{holder} has taken the program")));
                 }
-                continue;
-            };
-            self.suspect = place;
-            let host = &self.hosts[place];
-            serves_since = lease
-                .serves()
-                .then(|| serves_since.unwrap_or_else(Instant::now));
-            started = (host.state.status == Condition::Running.as_str())
-                .then(|| started.unwrap_or_else(Instant::now));
-            match serves_since {
-                Some(since) if since.elapsed() >= SERVES_FOR => return Ok(()),
-                None if started.is_some_and(|it| it.elapsed() >= self.wait) => {
-                    let why = format!(
-                        "{}: the program does not serve after {}",
-                        host.machine.name,
-                        humantime::format_duration(self.wait)
-                    );
-                    return Err(Failure::new(Exit::Error, why)
+                Verdict::TooSlow => {
+                    let wait = humantime::format_duration(self.wait);
+                    return Err(self.hosts[self.suspect]
+                        .machine
+                        .failure(format!("the program does not serve after {wait}"))
                         .try_next("a longer --wait, if it is only slow to start"));
                 }
-                _ => {}
             }
+        }
+    }
+
+    /// `leaving` held the lease when the wait began.
+    fn see(&self, lease: &pb::Lease, leaving: Option<&pb::Runner>) -> Seen {
+        if lease.stop().is_some() {
+            return Seen::Stopped;
+        }
+        let Some(holder) = &lease.holder else {
+            return Seen::HandingOver;
+        };
+        let changed = &self.hosts[..self.changed];
+        match changed.iter().position(|it| it.is(&holder.host)) {
+            None if leaving.is_some_and(|it| it.id == holder.id) => Seen::HandingOver,
+            None => Seen::OtherHolder,
+            Some(place) if lease.serves() => Seen::Serving(place),
+            Some(place) if changed[place].state.status == Condition::Running.as_str() => {
+                Seen::Started(place)
+            }
+            Some(place) => Seen::Preparing(place),
         }
     }
 }
