@@ -16,7 +16,7 @@ UNIT = "dos-run-shop.web"
 
 
 def deploy(rest: str = "-- /opt/shop/app", hosts: str = "root@n1,root@n2") -> str:
-    return f"dos-cluster deploy --ssh {hosts} --user shop shop/web --dir /srv/shop --publish 80=3000 {rest}"
+    return f"dos-cluster deploy --ssh {hosts} --user shop shop/web --dir /srv/shop --publish 80=3000,from=host {rest}"
 
 
 def expect(script: str, code: int, *words: str) -> str:

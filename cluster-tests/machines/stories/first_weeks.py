@@ -27,6 +27,7 @@ def play() -> None:
     copy_shop(n1, n2)
     manual("Deploy a new version")
     assert holder() is n2 and "/opt/shop-2/shop.py" in n2.sh(f"systemctl status --full {UNIT}")
+    assert "from=host" in n2.sh(f"systemctl cat {UNIT}"), "the manual has dropped a part of the README's command"
     assert [it["expires"] for it in ask("worker bookmark shop/web --list")["bookmarks"]] == [True]
     assert n2.sh("dos-cluster exec --dir /srv/shop -- sh -c 'id -un; ls db'") == "shop\ndb\n"
     expect("ssh root@n1 dos-cluster exec --dir /srv/shop -- true", 4, "the holder is n2")

@@ -40,7 +40,7 @@ const WAIT: Duration = Duration::from_secs(60);
 #[command(after_help = "\
 Examples:
   dos-cluster deploy --ssh root@n1,root@n2 --user shop shop/web --dir /srv/shop \\
-    --publish 80=3000 -- /opt/shop/app
+    --publish 80=3000,from=host -- /opt/shop/app
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --remove
 
 Gives each host a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and the standbys
