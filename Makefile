@@ -224,10 +224,10 @@ csi-program: packages
 machines-test: build
 	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster first_weeks
 
-MACHINES_STORIES = obstacles upgrades deploys archive
+MACHINES_STORIES = obstacles upgrades deploys archive disaster
 machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
-machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB)
+machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB) $(DOS_TEST_SERVERS)
 	@.ci/packages dpkg-shlibdeps=dpkg-dev
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/debug/dos-cluster $(DOS_TEST_PACKAGE) --fast
 	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster $(MACHINES_STORIES)

@@ -53,10 +53,10 @@ def blocks(heading: str, page: str = "kubernetes.md", language: str = "bash") ->
     return found
 
 
-def follow(heading: str, page: str = "kubernetes.md", before: str = "") -> str:
+def follow(heading: str, page: str = "kubernetes.md", before: str = "", language: str = "bash") -> str:
     """Runs the commands of a section, and returns their output."""
     say(heading)
     strict = 'kubectl() { command kubectl --warnings-as-errors "$@"; }'
-    said = "".join(sh(f"{strict}\n{before}\n{it}") for it in blocks(heading, page))
+    said = "".join(sh(f"{strict}\n{before}\n{it}") for it in blocks(heading, page, language))
     print(said, flush=True)
     return said

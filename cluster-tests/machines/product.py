@@ -3,12 +3,15 @@
 import http.client
 import itertools
 import json
+import os
+import signal
 import subprocess
 import threading
+import time
 from typing import Any
 
 from machines import RUNNING, Machine
-from shell import ROOT, follow, say, sh, wait_until
+from shell import ROOT, attempt, follow, say, sh, wait_until
 
 VARIABLES = ". ~/.config/dos-cluster/env"
 INIT = "dos-cluster init --ssh root@n1,root@n2,root@n3"
@@ -36,6 +39,21 @@ def expect(script: str, code: int, *words: str) -> str:
     return ended.stdout
 
 
+def interrupt(command: str) -> int:
+    """Kills a command and its ssh later and later, until it finishes. Returns how often."""
+    for times in itertools.count():
+        process = subprocess.Popen(command.split(), stderr=subprocess.PIPE, text=True, start_new_session=True)
+        assert process.stderr and any("n3" in line for line in process.stderr)
+        time.sleep(0.1 * times)
+        if process.poll() is not None:
+            assert process.returncode == 0, process.stderr.read()
+            break
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+    say(f"it was interrupted {times} times")
+    return times
+
+
 def manual(heading: str) -> str:
     return follow(heading, "cluster.md", VARIABLES)
 
@@ -46,6 +64,13 @@ def ask(command: str) -> Any:
 
 def holder() -> Machine:
     return RUNNING[ask("worker show shop/web")["holder"].split()[0]]
+
+
+def await_archived(archive: str, bookmark: str) -> None:
+    """Waits until an archive, which is named with its --key-file, has all that the shop has now."""
+    ask(f"worker bookmark shop/web {bookmark}")
+    restore = f"rm -rf proof; dos-cluster backup restore {archive} shop/web --at {bookmark} --to proof"
+    wait_until("it is archived", lambda: attempt(restore)[0], 60)
 
 
 def make_shop() -> None:

@@ -10,7 +10,7 @@ skip() { echo "skipped: the stories on machines: needs $1" >&2 && exit; }
 command -v apt-get >/dev/null || skip 'apt: it makes a clean Debian'
 unshare --net --mount --pid --fork true 2>/dev/null || skip 'root: each machine has its own namespaces'
 [ -c /dev/fuse ] || skip 'fuse: there is no /dev/fuse'
-NO_RECOMMENDS=1 ../../.ci/packages systemd-nspawn=systemd-container ssh=openssh-client ip=iproute2 nft=nftables pgrep=procps python3=python3
+NO_RECOMMENDS=1 ../../.ci/packages systemd-nspawn=systemd-container ssh=openssh-client ip=iproute2 nft=nftables pgrep=procps python3=python3 curl=curl
 
 # The machines lack fuse3, but can install it without a network.
 umask 022
@@ -50,7 +50,7 @@ strip -o "$work/dos-cluster" "$program"
 for story in "$@"; do
 	mkdir "$work/story" && cd "$work/story"
 	env -i PATH="$work:$PATH:/usr/sbin" HOME="$PWD" DOS_TEST_IMAGE="$image" DOS_TEST_CGROUPS="${cgroups[*]}" \
-		DOS_TEST_RELEASED="${DOS_TEST_RELEASED:-}" DOS_TEST_PACKAGE="${DOS_TEST_PACKAGE:-}" \
+		DOS_TEST_RELEASED="${DOS_TEST_RELEASED:-}" DOS_TEST_PACKAGE="${DOS_TEST_PACKAGE:-}" DOS_TEST_SERVERS="${DOS_TEST_SERVERS:-}" \
 		timeout --verbose --foreground --signal=KILL 15m unshare --net --pid --kill-child --mount-proc python3 -B "$here/story.py" "$story"
 	cd "$here" && clean_up
 done

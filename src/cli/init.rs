@@ -17,6 +17,8 @@ use crate::{
 Examples:
   dos-cluster init --ssh root@n1,root@n2,root@n3
   dos-cluster init --ssh root@n1,root@n2,root@n3 --upgrade
+  dos-cluster init --ssh root@n1,root@n2,root@n3 --restore \\
+    --archive s3://backups/archive --archive-key-file archive.key
   dos-cluster init --nodes n1:7420,n2:7420,n3:7420
   dos-cluster --endpoints n1:7420,n2:7420,n3:7420 init
 
@@ -24,7 +26,10 @@ Clusters usually have three or five nodes: three survive the loss of one node, f
 
 With --ssh, all machines are checked first. Then each gets this program, a user, a certificate, settings and a systemd unit. The CA's key
 stays in --ca-dir, beside the file `env` with the variables that other commands need. The command can be repeated, and then continues. It
-overwrites no data, no other cluster and no edited setting.")]
+overwrites no data, no other cluster and no edited setting.
+
+--restore needs only the archive's key and the AWS_* variables, and prints the time that each worker has reached. If it has to leave a worker
+out, the cluster serves the others, and the exit code is 6.")]
 pub(super) struct Init {
     /// Client addresses of all waiting nodes [default: those of --endpoints]
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...", conflicts_with_all = ["ssh", "ca_dir", "dry_run"])]
@@ -36,6 +41,8 @@ pub(super) struct Init {
     upgrade: bool,
     #[command(flatten)]
     archive: ssh::ArchiveFlags,
+    #[command(flatten)]
+    restore: ssh::RestoreFlags,
 }
 
 #[derive(Debug, Serialize)]
@@ -45,10 +52,21 @@ struct Formed {
     /// The file that `--ssh` leaves.
     #[serde(skip_serializing_if = "Option::is_none")]
     variables: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    workers: Vec<ssh::RestoredWorker>,
 }
 
 impl Init {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        if self.restore.restore {
+            return Box::pin(ssh::cluster::restore(
+                context,
+                &self.targets,
+                &self.archive,
+                &self.restore,
+            ))
+            .await;
+        }
         if self.targets.are_given() {
             return Box::pin(ssh::cluster::init(
                 context,
@@ -73,6 +91,7 @@ impl Init {
             cluster_id: formed.cluster_id,
             members: formed.members.iter().map(MemberRow::voter).collect(),
             variables: None,
+            workers: Vec::new(),
         }
         .show(context)?;
         Ok(Exit::Done)
@@ -84,21 +103,27 @@ impl Formed {
         let mut header = vec![("cluster", self.cluster_id.clone())];
         header.extend(self.variables.clone().map(|it| ("variables", it)));
         context.output.show(self, |it| {
-            format!("{}\n{}", fields(&header), MemberRow::table(&it.members))
+            let cluster = format!("{}\n{}", fields(&header), MemberRow::table(&it.members));
+            match it.workers.is_empty() {
+                true => cluster,
+                false => format!("{cluster}\n\n{}", ssh::RestoredWorker::table(&it.workers)),
+            }
         })
     }
 }
 
-/// Shows a cluster that was set up through ssh.
+/// Shows a cluster that was set up through ssh, and the workers that were restored into it.
 pub(super) fn show(
     context: &Context,
     status: &pb::StatusResponse,
     variables: &Path,
+    workers: Vec<ssh::RestoredWorker>,
 ) -> Result<(), Failure> {
     let formed = Formed {
         cluster_id: status.cluster_id.clone(),
         members: status.members.iter().filter_map(MemberRow::of).collect(),
         variables: Some(variables.display().to_string()),
+        workers,
     };
     formed.show(context)
 }

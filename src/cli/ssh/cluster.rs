@@ -1,4 +1,4 @@
-//! Forms, grows and upgrades a cluster through ssh.
+//! Forms, restores, grows and upgrades a cluster through ssh.
 
 use futures::future::join_all;
 
@@ -8,7 +8,8 @@ use super::{
     checks::Problems,
     helper, machine,
     program::VERSION,
-    server::{self, Server},
+    restore::{Restore, RestoreFlags},
+    server::{self, Purpose, Server},
     site::{self, Site},
 };
 use crate::{
@@ -31,13 +32,18 @@ pub(in crate::cli) async fn init(
     upgrades: bool,
 ) -> Result<Exit, Failure> {
     let site = Site::find(context, targets)?;
-    let archive = Archive::find(context, &site, archive).await?;
+    let purpose = if upgrades {
+        Purpose::Upgrade
+    } else {
+        Purpose::SetUp
+    };
+    let archive = Archive::find(&site, archive, purpose)?;
     let (mut servers, mut problems) =
-        survey(context, targets, &site, archive.as_ref(), upgrades).await?;
+        survey(context, targets, &site, archive.as_ref(), purpose).await?;
     for Server { machine, .. } in servers.iter().filter(|it| !it.has_data) {
         if !site.endpoints.is_empty() {
             problems.add(&machine.name, format!(
-                "it is no member of the cluster that {} names; add it with `dos-cluster join --ssh`, or give another --ca-dir for a new cluster",
+                "it is no member of the cluster that {} names; add it with `dos-cluster join --ssh`, give another --ca-dir for a new cluster, or --restore if all servers are lost",
                 site.file().display()
             ));
         } else if upgrades {
@@ -84,43 +90,126 @@ pub(in crate::cli) async fn init(
         }
         await_caught_up(&client, server).await?;
     }
-    init::show(context, &status, &site.file())?;
+    init::show(context, &status, &site.file(), Vec::new())?;
+    advise(context, &site, &status, purpose);
+    Ok(Exit::Done)
+}
+
+fn advise(context: &Context, site: &Site, status: &pb::StatusResponse, purpose: Purpose) {
     if status.members.len() < 3 {
         context.output.warn("warning: fewer than three servers survive the loss of none; add more with `dos-cluster join --ssh`");
     }
-    context.output.talk(&match upgrades {
-        true => "the hosts of `run` get this version and new certificates with their next `dos-cluster deploy`".into(),
-        false => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
+    context.output.talk(&match purpose {
+        Purpose::Upgrade => "the hosts of `run` get this version and new certificates with their next `dos-cluster deploy`".into(),
+        _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
     });
-    Ok(Exit::Done)
+    if purpose == Purpose::Restore {
+        context.output.talk("next: `deploy` each program again, and repeat any `job set` and `certs revoke`, which an archive does not have");
+    }
+}
+
+/// Restores the archive on one server, and lets the others join it.
+pub(in crate::cli) async fn restore(
+    context: &Context,
+    targets: &Targets,
+    archive: &ArchiveFlags,
+    flags: &RestoreFlags,
+) -> Result<Exit, Failure> {
+    let site = Site::find(context, targets)?;
+    if flags.drill && Archive::remembered(&site)?.is_some() {
+        return Err(Failure::refused(format!(
+            "{} belongs to a cluster that has an archive",
+            site.keyring.dir.display()
+        ))
+        .try_next("a new --ca-dir for the drill"));
+    }
+    let archive = Archive::find(&site, archive, Purpose::Restore)?;
+    let archive = &archive.ok_or_else(|| Failure::usage("--restore needs --archive"))?;
+    let restore = Restore {
+        context,
+        archive,
+        flags,
+    };
+    if flags.drill {
+        archive.check_bucket(context, Purpose::Restore).await?;
+    }
+    // The servers of a drill do not go on with the archive.
+    let continued = (!flags.drill).then_some(archive);
+    let (mut servers, mut problems) =
+        survey(context, targets, &site, continued, Purpose::Restore).await?;
+    let begun = restore.survey(&servers, &mut problems).await?;
+    match begun {
+        Some(place) => servers[..=place].rotate_right(1),
+        None => check_lost(&site, &servers, &mut problems).await,
+    }
+    problems.refuse()?;
+    if targets.dry_run {
+        let then = format!(
+            "have {} restore {} before its server starts, and admit the others",
+            servers[0].machine.name,
+            archive.target()
+        );
+        return plan(&site, &servers, &then)?.show(context);
+    }
+    site.keyring.prepare(false)?;
+    if begun.is_none() {
+        servers[0].install(&site.keyring).await?;
+        restore.start(&servers[0].machine).await?;
+    }
+    let report = restore.finish(&servers[0].machine).await?;
+    if let Some(archive) = continued {
+        archive.remember(context, &site)?;
+    }
+    set_up(&site, &servers).await?;
+    let admin = site.admin(context, vec![servers[0].addresses[0].clone()]);
+    let client = admin.client()?;
+    await_caught_up(&client, &servers[0]).await?;
+    let status = client.status().await?;
+    site.remember(&status)?;
+    let mut problems = Problems::default();
+    check_addresses(&site, &status, &servers[1..], &mut problems);
+    problems.refuse_after("the archive is restored, and the same command continues")?;
+    admit(&admin, &client, &status, &servers).await?;
+    let status = client.status().await?;
+    site.remember(&status)?;
+    init::show(context, &status, &site.file(), report.workers)?;
+    for warning in &report.warnings {
+        context.output.warn(warning);
+    }
+    advise(context, &site, &status, Purpose::Restore);
+    match report.failure {
+        None => Ok(Exit::Done),
+        Some(failure) => Err(Failure::new(failure.exit, failure.message)
+            .after("the cluster serves the other workers")
+            .try_next("`backup restore --at TIME --to DIR` of an earlier state, and `deploy --import` of those files")),
+    }
+}
+
+/// A restore beside a cluster that still runs would give the archive two writers, and make this machine forget that cluster.
+async fn check_lost(site: &Site, servers: &[Server], problems: &mut Problems) {
+    let others = site
+        .endpoints
+        .iter()
+        .filter(|address| !servers.iter().any(|it| it.addresses[0] == **address));
+    let answering = others.map(async |it| helper::connect(it, true).await.is_ok().then_some(it));
+    for address in join_all(answering).await.into_iter().flatten() {
+        problems.add(address, format!(
+            "this server of {} still answers; stop it, keep its data with `dos-cluster recover`, or practise with --drill and a new --ca-dir",
+            site.file().display()
+        ));
+    }
 }
 
 pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result<Exit, Failure> {
     let site = Site::find(context, targets)?;
     let admin = site.cluster(context)?;
     let client = admin.client()?;
-    let archive = Archive::find(context, &site, &ArchiveFlags::default()).await?;
-    let (servers, mut problems) = survey(context, targets, &site, archive.as_ref(), false).await?;
+    let archive = Archive::remembered(&site)?;
+    let (servers, mut problems) =
+        survey(context, targets, &site, archive.as_ref(), Purpose::SetUp).await?;
     client.find_leader().await;
     let status = client.status().await?;
-    let member = |server: &Server| {
-        status.members.iter().find_map(|it| {
-            Some((
-                NodeId(
-                    it.member
-                        .as_ref()
-                        .filter(|it| it.client_address == server.addresses[0])?
-                        .node_id,
-                ),
-                it.voter,
-            ))
-        })
-    };
-    for server in servers.iter().filter(|it| !it.has_data) {
-        if let Some((node, _)) = member(server) {
-            problems.add(&server.machine.name, format!("member {node} has its address; if this machine replaces that, run: {} && dos-cluster member remove {node}", site.source()));
-        }
-    }
+    check_addresses(&site, &status, &servers, &mut problems);
     let peers: Vec<_> = site::live_members(&status)
         .map(|it| it.peer_address.clone())
         .collect();
@@ -132,19 +221,50 @@ pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result
         return plan(&site, &servers, "admit each server, and wait for its vote")?.show(context);
     }
     set_up(&site, &servers).await?;
-    for server in servers
-        .iter()
-        .filter(|it| !member(it).is_some_and(|(_, votes)| votes))
-    {
-        let asked = format!("the member that has tried it is {}", status.client_address);
-        join::admit(&admin, &client, &server.addresses[0])
-            .await
-            .map_err(|it| it.after(&asked))?;
-    }
+    admit(&admin, &client, &status, &servers).await?;
     let status = client.status().await?;
     site.remember(&status)?;
-    init::show(context, &status, &site.file())?;
+    init::show(context, &status, &site.file(), Vec::new())?;
     Ok(Exit::Done)
+}
+
+/// An empty server cannot join at the address of a member.
+fn check_addresses(
+    site: &Site,
+    status: &pb::StatusResponse,
+    servers: &[Server],
+    problems: &mut Problems,
+) {
+    for server in servers.iter().filter(|it| !it.has_data) {
+        if let Some(member) =
+            site::members(status).find(|it| it.client_address == server.addresses[0])
+        {
+            let node = NodeId(member.node_id);
+            problems.add(&server.machine.name, format!("member {node} has its address; if this machine replaces that, run: {} && dos-cluster member remove {node}", site.source()));
+        }
+    }
+}
+
+/// Admits the servers that have no vote in `status`.
+async fn admit(
+    admin: &Context,
+    client: &Client,
+    status: &pb::StatusResponse,
+    servers: &[Server],
+) -> Result<(), Failure> {
+    for address in servers.iter().map(|it| &it.addresses[0]) {
+        let voters = status.members.iter().filter(|it| it.voter);
+        if !voters
+            .flat_map(|it| &it.member)
+            .any(|it| it.client_address == *address)
+        {
+            let asked = format!("the member that has tried it is {}", status.client_address);
+            join::admit(admin, client, address)
+                .await
+                .map_err(|it| it.after(&asked))?;
+        }
+    }
+    Ok(())
 }
 
 async fn survey(
@@ -152,17 +272,21 @@ async fn survey(
     targets: &Targets,
     site: &Site,
     archive: Option<&Archive>,
-    upgrades: bool,
+    purpose: Purpose,
 ) -> Result<(Vec<Server>, Problems), Failure> {
     if targets.ssh.len() > MEMBERS_MAX {
         return Err(Failure::usage(format!(
             "a cluster has at most {MEMBERS_MAX} servers; three or five are usual"
         )));
     }
+    if let Some(archive) = archive {
+        archive.warn_of_expiry(context);
+        archive.check_bucket(context, purpose).await?;
+    }
     let (mut servers, mut problems) = (Vec::new(), Problems::default());
     for machine in machine::connect_all(context, &targets.ssh, &mut problems).await? {
         servers
-            .push(Server::survey(machine, &site.keyring, archive, upgrades, &mut problems).await?);
+            .push(Server::survey(machine, &site.keyring, archive, purpose, &mut problems).await?);
     }
     check_links(&servers, |it| &it.listening, &mut problems).await?;
     Ok((servers, problems))

@@ -5,7 +5,8 @@
 //! checks    problems, ports and names               unit      systemd's units and their states
 //! site      what the user's machine keeps           program   this program on a machine
 //! server    what one server has, and lacks          cluster   forms, grows and upgrades a cluster
-//! deploy    puts a program under `run`             archive   its settings and key for the servers
+//! deploy    puts a program under `run`              archive   its settings and key for the servers
+//! restore   the archive into a first server         report    what that restore has printed
 //! ```
 
 mod archive;
@@ -15,6 +16,8 @@ mod deploy;
 mod helper;
 mod machine;
 mod program;
+mod report;
+mod restore;
 mod server;
 mod site;
 mod unit;
@@ -28,6 +31,8 @@ use crate::console::{Column, Context, Exit, Failure, table};
 pub(super) use archive::ArchiveFlags;
 pub(super) use deploy::Deploy;
 pub(super) use helper::SshHelper;
+pub(super) use report::RestoredWorker;
+pub(super) use restore::RestoreFlags;
 
 /// The machines that a command works on.
 #[derive(Debug, Args)]

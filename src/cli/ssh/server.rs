@@ -24,11 +24,19 @@ use crate::{
     node::config::{ConfigLayer, NodeConfig},
 };
 
-const SETTINGS: &str = "/etc/dos-cluster.toml";
+pub(super) const SETTINGS: &str = "/etc/dos-cluster.toml";
 const CERTS: &str = "/etc/dos-cluster/certs";
-const DATA: &str = "/var/lib/dos-cluster";
+pub(super) const DATA: &str = "/var/lib/dos-cluster";
 const SYSUSERS: &str = "/etc/sysusers.d/dos-cluster.conf";
 pub(super) const USER: &str = "dos-cluster";
+
+/// What a command does with its servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    SetUp,
+    Upgrade,
+    Restore,
+}
 
 pub(super) struct Server {
     pub(super) machine: Machine,
@@ -41,6 +49,8 @@ pub(super) struct Server {
     pub(super) certificate: Option<Certificate>,
     /// The steps before installing the certificate and starting the unit.
     steps: Vec<Step>,
+    /// These wait for a restore, so that one with a wrong key or prefix leaves neither behind.
+    archive_steps: Vec<Step>,
     pub(super) restarts: bool,
 }
 
@@ -49,13 +59,15 @@ impl Server {
         machine: Machine,
         keyring: &Keyring,
         archive: Option<&Archive>,
-        upgrades: bool,
+        purpose: Purpose,
         problems: &mut Problems,
     ) -> Result<Self, Failure> {
+        let upgrades = purpose == Purpose::Upgrade;
         let has_data = machine.has(&format!("{DATA}/IDENTITY")).await?;
         let pem = machine.read(&format!("{CERTS}/{CERTIFICATE_FILE}")).await?;
         let certificate = pem.as_ref().and_then(|it| keyring.own(it));
-        if certificate.is_none() && (has_data || pem.is_some()) {
+        // A machine that has lost only its data may still have a certificate of a CA that was lost too.
+        if certificate.is_none() && (has_data || pem.is_some() && purpose != Purpose::Restore) {
             let (place, ca) = (if has_data { DATA } else { CERTS }, keyring.dir.display());
             problems.add(&machine.name, format!("{place} belongs to another cluster than that of {ca}; give that one's --ca-dir, or choose another machine"));
         }
@@ -73,6 +85,7 @@ impl Server {
             has_data,
             certificate,
             steps: Vec::new(),
+            archive_steps: Vec::new(),
             restarts: !has_data,
         };
         server.plan_program(state.pid, upgrades, problems).await?;
@@ -80,7 +93,7 @@ impl Server {
         server.plan_settings(state.pid.is_some(), problems).await?;
         if let Some(archive) = archive {
             server
-                .plan_archive(archive, state.pid, upgrades, problems)
+                .plan_archive(archive, state.pid, purpose, problems)
                 .await?;
         }
         Ok(server)
@@ -126,7 +139,7 @@ impl Server {
         &mut self,
         archive: &Archive,
         pid: Option<u32>,
-        upgrades: bool,
+        purpose: Purpose,
         problems: &mut Problems,
     ) -> Result<(), Failure> {
         let steps = archive.steps(&self.machine, problems).await?;
@@ -134,11 +147,11 @@ impl Server {
             && (!steps.is_empty() || Archive::is_pending(&self.machine, pid).await?)
         {
             self.restarts = true;
-            if !upgrades {
+            if purpose == Purpose::SetUp {
                 problems.add(&self.machine.name, "its server must restart for the archive; add --upgrade, which restarts one at a time");
             }
         }
-        self.steps.extend(steps);
+        self.archive_steps = steps;
         Ok(())
     }
 
@@ -222,11 +235,26 @@ impl Server {
 
     /// All steps. The certificate comes from a `folder`, which a dry run lacks.
     pub(super) fn steps(&self, folder: Option<&Path>) -> Result<Vec<Step>, Failure> {
-        let (unit, mut steps) = (Unit::server(), self.steps.clone());
+        let unit = Unit::server();
+        let mut steps = [&self.steps[..], &self.archive_steps].concat();
         steps.extend(certificate_steps(folder)?);
         steps.extend(unit.enable());
         steps.push(unit.step(if self.restarts { "restart" } else { "start" }));
         Ok(steps)
+    }
+
+    /// Takes the steps that a restore needs, and leaves the archive's settings and the start to [`Self::set_up`].
+    pub(super) async fn install(&mut self, keyring: &Keyring) -> Result<(), Failure> {
+        let folder = keyring.server(&self.machine.name, self.certificate.is_none())?;
+        let mut steps = std::mem::take(&mut self.steps);
+        steps.extend(certificate_steps(Some(&folder))?);
+        self.machine.apply(steps).await?;
+        let pem = self
+            .machine
+            .read(&format!("{CERTS}/{CERTIFICATE_FILE}"))
+            .await?;
+        self.certificate = pem.and_then(|it| keyring.own(&it));
+        Ok(())
     }
 
     pub(super) async fn set_up(&self, keyring: &Keyring, renews: bool) -> Result<(), Failure> {
