@@ -3,11 +3,8 @@
 import http.client
 import itertools
 import json
-import os
-import signal
 import subprocess
 import threading
-import time
 from typing import Any
 
 from machines import RUNNING, Machine
@@ -37,21 +34,6 @@ def expect(script: str, code: int, *words: str) -> str:
     assert ended.returncode == code, (script, ended.returncode)
     assert not (missing := [it for it in words if it not in ended.stdout]), missing
     return ended.stdout
-
-
-def interrupt(command: str) -> int:
-    """Kills a command and its ssh later and later, until it finishes. Returns how often."""
-    for times in itertools.count():
-        process = subprocess.Popen(command.split(), stderr=subprocess.PIPE, text=True, start_new_session=True)
-        assert process.stderr and any("n3" in line for line in process.stderr)
-        time.sleep(0.1 * times)
-        if process.poll() is not None:
-            assert process.returncode == 0, process.stderr.read()
-            break
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
-    say(f"it was interrupted {times} times")
-    return times
 
 
 def manual(heading: str) -> str:

@@ -63,7 +63,7 @@ def without_the_ca(servers: list[Machine], host: Machine) -> None:
     servers[0].sh("rm /etc/dos-cluster/archive.key")
     alone = RESTORE.replace(",root@n2,root@n3", "")
     expect(f"{alone} --archive-key-file wrong.key", 4, "n1: ", "is encrypted with key")
-    expect(f"{RESTORE} --archive-key-file archive.key --cluster {'1' * 32}", 4, "n1: ")
+    expect(f"{RESTORE} --archive-key-file archive.key --cluster {'1' * 32}", 4, "--key-file archive.key")
     expect(f"{RESTORE} --archive-key-file archive.key", 0, "shop/web  restored as of")
     expect(deploy(hosts="root@n4"), 4, "delete the file")
     host.sh("rm /etc/dos-cluster/workers/*.pem")
@@ -82,7 +82,11 @@ def with_damage(servers: list[Machine]) -> None:
     lose_data(servers)
     chains = json.loads(sh(f"dos-cluster backup list {ARCHIVE} -o json"))["chains"]
     folder = next(it["folder"] for it in chains if it["worker"] == "shop/mail")
-    sh(f"cd '{folder}/segments'; truncate -s -1 $(ls | head -n 1)")
+    sh(f"cd share/*/*/{folder}/segments; truncate -s -1 $(ls | head -n 1)")
     for _ in range(2):
         expect(RESTORE, 6, "shop/web", "restored as of", "serves the other workers")
     assert [it["worker"] for it in ask("worker list")["workers"]] == ["shop/web"]
+    expect(f"{RESTORE} --nearest", 4, "another restore")
+    await_archived(ARCHIVE, "fourth")
+    lose_data(servers)
+    expect(f"{RESTORE} --nearest", 0, "warning: shop/mail", "shop/mail  restored as of")

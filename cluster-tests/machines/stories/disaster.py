@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from machines import SUBNET, Machine, boot
-from product import INIT, Customers, ask, await_archived, copy_shop, deploy, expect, interrupt, request
+from product import INIT, Customers, ask, await_archived, copy_shop, deploy, expect, request
 from shell import ROOT, attempt, blocks, follow, say, sh, spawn, wait_until
 
 ARCHIVE = "s3://backups/archive --key-file archive.key"
@@ -49,11 +49,12 @@ def play() -> None:
             echo '/srv/disk /var/lib/dos-cluster none bind' >>/etc/fstab; mount /var/lib/dos-cluster""")
     mistakes(n1)
     lose_power(n1)
-    assert interrupt(RESTORE) >= 3
+    for line in "n1: restoring", "n1: the server runs", "n3: the server runs", "n2:7420 is", "n3:7420 is":
+        interrupt(RESTORE, line)
+    expect(RESTORE, 0, "an earlier command", "shop/web  restored as of")
 
     say("a repeated command changes nothing, and has the times")
     pids = [it.pid() for it in servers]
-    expect(RESTORE, 0, "shop/web  restored as of")
     shown = json.loads(sh(RESTORE.replace("n1,root@n2", "n2,root@n1") + " -o json"))
     assert pids == [it.pid() for it in servers]
     assert [it["role"] for it in shown["members"]] == ["voter"] * 3
@@ -113,14 +114,22 @@ def mistakes(n1: Machine) -> None:
     assert os.listdir("empty") == [] and n1.sh("find /etc /usr/local -name 'dos-cluster*'") == ""
 
 
+def interrupt(command: str, line: str) -> None:
+    """Kills a command when it has printed a line."""
+    with subprocess.Popen(shlex.split(command), stderr=subprocess.PIPE, text=True) as process:
+        for said in process.stderr or []:
+            print(said, end="", flush=True)
+            if line in said:
+                return process.kill()
+    raise AssertionError(f"it has ended before {line!r}")
+
+
 def lose_power(n1: Machine) -> None:
     say("the restore outlasts its command, and then its machine loses power")
     n1.firewall("tcp sport 9000 drop")
     pids = set()
     for _ in range(2):
-        with subprocess.Popen([*shlex.split(RESTORE), "--timeout=5m"], stderr=subprocess.PIPE, text=True) as process:
-            assert process.stderr and any("n1: restoring" in it for it in process.stderr)
-            process.kill()
+        interrupt(f"{RESTORE} --timeout=5m", "n1: restoring")
         pids.add(n1.pid("dos-cluster-restore"))
     assert len(pids) == 1 and pids != {0} and n1.sh(SECRETS)
     n1.switch_off()

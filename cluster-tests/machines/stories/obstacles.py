@@ -1,9 +1,13 @@
 """`init --ssh` and `join --ssh` on machines that are not as they should be, and with interruptions."""
 
+import itertools
 import os
+import signal
+import subprocess
+import time
 
 from machines import SUBNET, Machine, boot
-from product import INIT, ask, deploy, expect, interrupt
+from product import INIT, ask, deploy, expect
 from shell import say, sh
 
 FILES = "find /etc /usr/local /var/lib /var/tmp -name '*dos-cluster*' -o -name 'tmp.*'"
@@ -76,3 +80,18 @@ def unreachable(n1: Machine, n3: Machine) -> None:
     n1.sh("systemctl stop other.socket")
     n1.firewall("")
     n3.sh("mv /etc/hosts.old /etc/hosts; rm /etc/dos-cluster.toml")
+
+
+def interrupt(command: str) -> int:
+    """Kills a command and its ssh later and later, until it finishes. Returns how often."""
+    for times in itertools.count():
+        process = subprocess.Popen(command.split(), stderr=subprocess.PIPE, text=True, start_new_session=True)
+        assert process.stderr and any("n3" in line for line in process.stderr)
+        time.sleep(0.1 * times)
+        if process.poll() is not None:
+            assert process.returncode == 0, process.stderr.read()
+            break
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+    say(f"it was interrupted {times} times")
+    return times

@@ -77,6 +77,8 @@ pub(super) struct Archive {
     /// An environment file of systemd.
     pub(super) variables: String,
     pub(super) key: Key,
+    /// Where this machine has the key.
+    pub(super) key_file: PathBuf,
     /// The texts of the keys that this machine keeps. Only these may be replaced on a server.
     kept_keys: Vec<String>,
     /// Whether this command has asked for it.
@@ -94,6 +96,7 @@ impl Archive {
         Ok(Some(Self {
             variables,
             key: Key::read(&key)?,
+            key_file: key,
             kept_keys: kept_keys(site)?,
             is_given: false,
         }))
@@ -158,6 +161,7 @@ impl Archive {
         Ok(Some(Self {
             variables,
             key,
+            key_file: flags.archive_key_file.clone().unwrap_or(kept),
             kept_keys: kept_keys(site)?,
             is_given: true,
         }))

@@ -104,7 +104,7 @@ fn advise(context: &Context, site: &Site, status: &pb::StatusResponse, purpose: 
         _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
     });
     if purpose == Purpose::Restore {
-        context.output.talk("next: `deploy` each program again, and repeat any `job set` and `certs revoke`, which an archive does not have");
+        context.output.talk("next: `deploy` each program again, with the same --ca-dir if you gave one, and repeat any `job set` and `certs revoke`, which an archive does not have");
     }
 }
 
@@ -155,34 +155,53 @@ pub(in crate::cli) async fn restore(
     if begun.is_none() {
         servers[0].install(&site.keyring).await?;
         restore.start(&servers[0].machine).await?;
+    } else {
+        servers[0]
+            .machine
+            .say("continuing the restore that an earlier command has begun");
     }
     let report = restore.finish(&servers[0].machine).await?;
     if let Some(archive) = continued {
         archive.remember(context, &site)?;
     }
     set_up(&site, &servers).await?;
+    let status = join_first(context, &site, &servers).await?;
+    init::show(context, &status, &site.file(), report.workers)?;
+    for warning in &report.warnings {
+        context.output.warn(warning);
+    }
+    advise(context, &site, &status, Purpose::Restore);
+    report
+        .failure
+        .map_or(Ok(Exit::Done), |it| Err(incomplete(it)))
+}
+
+/// The failure of a restore that has left workers out, with the steps that fit a cluster that runs.
+fn incomplete(failure: Failure) -> Failure {
+    Failure::new(failure.exit, failure.message)
+        .after("the cluster serves the other workers")
+        .try_next("`backup restore --nearest --to DIR` for each missing worker, and `deploy --import` of those files")
+        .try_next(format!("stop the servers, empty their {}, and add --nearest to this command", server::DATA))
+}
+
+/// Admits the other servers to the cluster of the first.
+async fn join_first(
+    context: &Context,
+    site: &Site,
+    servers: &[Server],
+) -> Result<pb::StatusResponse, Failure> {
     let admin = site.admin(context, vec![servers[0].addresses[0].clone()]);
     let client = admin.client()?;
     await_caught_up(&client, &servers[0]).await?;
     let status = client.status().await?;
     site.remember(&status)?;
     let mut problems = Problems::default();
-    check_addresses(&site, &status, &servers[1..], &mut problems);
+    check_addresses(site, &status, &servers[1..], &mut problems);
     problems.refuse_after("the archive is restored, and the same command continues")?;
-    admit(&admin, &client, &status, &servers).await?;
+    admit(&admin, &client, &status, servers).await?;
     let status = client.status().await?;
     site.remember(&status)?;
-    init::show(context, &status, &site.file(), report.workers)?;
-    for warning in &report.warnings {
-        context.output.warn(warning);
-    }
-    advise(context, &site, &status, Purpose::Restore);
-    match report.failure {
-        None => Ok(Exit::Done),
-        Some(failure) => Err(Failure::new(failure.exit, failure.message)
-            .after("the cluster serves the other workers")
-            .try_next("`backup restore --at TIME --to DIR` of an earlier state, and `deploy --import` of those files")),
-    }
+    Ok(status)
 }
 
 /// A restore beside a cluster that still runs would give the archive two writers, and make this machine forget that cluster.

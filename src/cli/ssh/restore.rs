@@ -18,6 +18,7 @@ use crate::{
     console::{Context, Failure, Progress},
     domain::ClusterId,
     env::time::{self, Duration},
+    health::words::quoted,
 };
 
 const UNIT: &str = "dos-cluster-restore.service";
@@ -41,6 +42,9 @@ pub(in crate::cli) struct RestoreFlags {
     /// The cluster to restore, if the archive has several histories
     #[arg(long, value_name = "ID", requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     cluster: Option<ClusterId>,
+    /// Give a worker whose latest state cannot be read the nearest earlier one, instead of leaving it out
+    #[arg(long, requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
+    nearest: bool,
     /// Make the lost servers stop if they come back, and find a new server at the address of one of them
     #[arg(long, requires = "restore", conflicts_with_all = ["drill", "upgrade", "nodes"])]
     retire_old_cluster: bool,
@@ -50,6 +54,7 @@ impl RestoreFlags {
     /// The flags that `backup restore` gets.
     fn choices(&self) -> Vec<String> {
         let mut flags = Vec::from_iter(self.cluster.map(|id| format!("--cluster={id}")));
+        flags.extend(self.nearest.then(|| "--nearest".into()));
         flags.extend(
             self.retire_old_cluster
                 .then(|| "--retire-old-cluster".into()),
@@ -225,6 +230,9 @@ impl Restore<'_> {
         if report.cluster.is_some() {
             return Ok(report);
         }
+        for warning in &report.warnings {
+            self.context.output.warn(warning);
+        }
         let mut failure = match report.failure {
             Some(failure) => failure,
             None => {
@@ -236,6 +244,10 @@ impl Restore<'_> {
             }
         };
         failure.message = format!("{}: {}", machine.name, failure.message);
+        // The server's copy of the key is gone, so suggested commands get the user's.
+        for step in &mut failure.tries {
+            *step = step.replace(KEY, &quoted(&self.archive.key_file.to_string_lossy()));
+        }
         Err(failure)
     }
 }
