@@ -287,12 +287,7 @@ impl Archive {
         );
         self.check_paths(machine, problems).await?;
         if let Some(dir) = self.directory() {
-            drop_in += &format!(
-                "ReadWritePaths=\"-{}\"\n",
-                dir.replace('\\', "\\\\")
-                    .replace('"', "\\\"")
-                    .replace('%', "%%")
-            );
+            drop_in += &format!("ReadWritePaths={}\n", unit::path_word(&format!("-{dir}")));
         }
         for (path, text, owner) in [
             (KEY, self.key.text(), Some(USER)),

@@ -2,13 +2,42 @@
 
 use std::{fmt::Display, net::SocketAddr};
 
-use futures::future::try_join_all;
+use futures::{StreamExt, future::try_join_all, stream::FuturesUnordered};
 
-use super::{helper::Request, machine::Machine};
+use super::{
+    Plan,
+    helper::{self, Request},
+    machine::Machine,
+};
 use crate::{
-    console::{Failure, counted},
+    console::{Exit, Failure, counted},
     env::tls,
 };
+
+/// Fails unless this machine reaches one of a cluster's client addresses.
+pub(super) async fn require_reachable(addresses: &[String]) -> Result<(), Failure> {
+    let mut attempts: FuturesUnordered<_> = addresses
+        .iter()
+        .map(async |address| {
+            helper::connect(address, true)
+                .await
+                .map_err(|why| format!("cannot reach {address}: {why}"))
+        })
+        .collect();
+    let mut problems = Problems::default();
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(()) => return Ok(()),
+            Err(why) => problems.add(Plan::HERE, why),
+        }
+    }
+    problems.refuse().map_err(|it| Failure {
+        exit: Exit::CannotConnect,
+        ..it.try_next(
+            "start the servers, or open that port to this machine: ssh alone is not enough",
+        )
+    })
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Problems(Vec<String>);

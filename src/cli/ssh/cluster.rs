@@ -5,7 +5,7 @@ use futures::future::join_all;
 use super::{
     Plan, Targets,
     archive::{Archive, ArchiveFlags},
-    checks::Problems,
+    checks::{self, Problems},
     helper, machine,
     program::VERSION,
     restore::{Restore, RestoreFlags},
@@ -223,6 +223,7 @@ pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result
     let site = Site::find(context, targets)?;
     let admin = site.cluster(context)?;
     let client = admin.client()?;
+    checks::require_reachable(&client.addresses()).await?;
     let archive = Archive::remembered(&site)?;
     let (servers, mut problems) =
         survey(context, targets, &site, archive.as_ref(), Purpose::SetUp).await?;

@@ -1,5 +1,5 @@
 //! This program at the other end of ssh. It answers requests, each a line of JSON, until its input ends. So no name, argument or key
-//! passes a shell, and a list of steps is finished even if the connection is lost.
+//! passes a shell, and a list of steps is finished even if the connection is lost. Empty lines show that the command is still there.
 
 use std::{
     fmt,
@@ -31,10 +31,13 @@ use crate::{
 pub(super) const READY: &str = "dos-cluster: ready";
 /// Written when the helper begins.
 pub(super) const LOCK: &str = "/run/dos-cluster-ssh.lock";
-/// The helper of an interrupted command may still be finishing its steps.
-const LOCK_WITHIN: Duration = Duration::from_secs(15);
+/// After so long without a line the helper ends, and frees its lock. The machine's sshd may take hours to notice a dead connection.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(super) const HEARTBEAT_EVERY: Duration = Duration::from_secs(5);
+/// The helper of an interrupted command may still be finishing its steps, or waiting for a line.
+const LOCK_WITHIN: Duration = Duration::from_secs(40);
 const CONNECT_WITHIN: Duration = Duration::from_secs(4);
-const RESOLVE_WITHIN: Duration = Duration::from_secs(15);
+pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(15);
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -135,7 +138,14 @@ impl SshHelper {
         let _lock = lock().await?;
         context.output.raw(format!("\n{READY}\n").as_bytes())?;
         let (mut lines, mut listeners) = (BufReader::new(tokio::io::stdin()).lines(), Vec::new());
-        while let Some(line) = lines.next_line().await.context("cannot read a request")? {
+        while let Some(line) = time::timeout(SILENCE_MAX, lines.next_line())
+            .await
+            .context("the command has been silent for too long")?
+            .context("cannot read a request")?
+        {
+            if line.is_empty() {
+                continue;
+            }
             let request = serde_json::from_str(&line).context("a request is incomplete")?;
             let reply: Reply = answer(request, &mut listeners)
                 .await

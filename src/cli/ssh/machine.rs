@@ -1,6 +1,6 @@
 //! One connection through the system's `ssh` to the [helper](super::helper) on a machine.
 
-use std::{io, process::Stdio, time::Duration};
+use std::{io, process::Stdio, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow, bail};
 use ring::digest::{SHA256, digest};
@@ -36,10 +36,14 @@ pub(super) struct Machine {
 
 struct Link {
     _ssh: Child,
-    requests: ChildStdin,
+    requests: Arc<Mutex<ChildStdin>>,
+    /// Its task ends with the link.
+    heartbeat: task::JoinSet<()>,
     replies: BufReader<ChildStdout>,
     /// The end of ssh's stderr.
     said: watch::Receiver<Vec<u8>>,
+    /// The last line that the login has printed in place of the helper's, such as a cloud image's advice to use another user.
+    greeting: Option<String>,
 }
 
 /// Returns the machines that have systemd, and on which this program runs as root. They are connected in turn, because ssh may ask questions.
@@ -96,7 +100,7 @@ fn script(program: &[u8]) -> String {
     )
 }
 
-/// The name of a machine, and the command that connects to it. Adds the time limits that the user's configuration lacks.
+/// The name of a machine, and the command that connects to it.
 async fn configure(destination: &str) -> anyhow::Result<(String, Command)> {
     let settings = helper::run(&["ssh", "-G", "-T", "--", destination].map(String::from)).await?;
     let name = settings
@@ -107,11 +111,10 @@ async fn configure(destination: &str) -> anyhow::Result<(String, Command)> {
         certs::host(name).map_err(|why| anyhow!("{name:?} cannot be a machine's name: {why}"))?;
     let mut ssh = Command::new("ssh");
     ssh.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes"]);
-    for (unset, option) in [
-        ("connecttimeout none", "-oConnectTimeout=15"),
-        ("serveraliveinterval 0", "-oServerAliveInterval=10"),
-    ] {
-        ssh.args(settings.lines().any(|it| it == unset).then_some(option));
+    // This end gives a dead connection up about when the helper does. With BatchMode, Debian's ssh would wait for 20 minutes.
+    ssh.args(["-oServerAliveInterval=5", "-oServerAliveCountMax=6"]);
+    if settings.lines().any(|it| it == "connecttimeout none") {
+        ssh.arg("-oConnectTimeout=15");
     }
     ssh.args(["--", destination, "sh"]);
     Ok((name, ssh))
@@ -138,7 +141,9 @@ impl Link {
             }
         });
         Ok(Self {
-            requests: ssh.stdin.take().expect("it is piped"),
+            requests: Arc::new(Mutex::new(ssh.stdin.take().expect("it is piped"))),
+            heartbeat: task::JoinSet::new(),
+            greeting: None,
             replies: BufReader::new(ssh.stdout.take().expect("it is piped")),
             said,
             _ssh: ssh,
@@ -146,22 +151,32 @@ impl Link {
     }
 
     async fn start_helper(&mut self, name: &str, script: &str, program: &[u8]) -> io::Result<()> {
-        self.requests.write_all(script.as_bytes()).await?;
+        self.requests
+            .lock()
+            .await
+            .write_all(script.as_bytes())
+            .await?;
         loop {
             match self.line().await?.trim_end() {
-                READY => return Ok(()),
+                READY => {
+                    self.greeting = None;
+                    self.heartbeat.spawn(send_heartbeats(self.requests.clone()));
+                    return Ok(());
+                }
                 UPLOAD => {
+                    self.greeting = None;
                     let (progress, mut sent) = (
                         Progress::bytes(program.len() as u64, format!("copy to {name}")),
                         0,
                     );
                     for part in program.chunks(1 << 18) {
-                        self.requests.write_all(part).await?;
+                        self.requests.lock().await.write_all(part).await?;
                         sent += part.len() as u64;
                         progress.set(sent);
                     }
                 }
-                _ => {}
+                "" => {}
+                other => self.greeting = Some(other.chars().take(SAID_BYTES_MAX).collect()),
             }
         }
     }
@@ -180,6 +195,8 @@ impl Link {
 
     async fn exchange(&mut self, request: &Request) -> io::Result<Reply> {
         self.requests
+            .lock()
+            .await
             .write_all((serde_json::to_string(request)? + "\n").as_bytes())
             .await?;
         Ok(serde_json::from_str(&self.line().await?)?)
@@ -191,7 +208,18 @@ impl Link {
         time::timeout(Duration::from_secs(1), self.said.wait_for(|_| false))
             .await
             .ok();
-        helper::last_words(&self.said.borrow()).unwrap_or_else(|| error.to_string())
+        let why = helper::last_words(&self.said.borrow()).unwrap_or_else(|| error.to_string());
+        match &self.greeting {
+            Some(greeting) => format!("{why}; its login has printed: {greeting}"),
+            None => why,
+        }
+    }
+}
+
+/// Ends when the connection is lost, which the next request reports.
+async fn send_heartbeats(requests: Arc<Mutex<ChildStdin>>) {
+    while requests.lock().await.write_all(b"\n").await.is_ok() {
+        time::sleep(helper::HEARTBEAT_EVERY).await;
     }
 }
 

@@ -60,16 +60,21 @@ fn destination(text: &str) -> Result<String, String> {
     let is_plain = text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "@.-_:/[]".contains(c));
-    let has_bare_port = !text.starts_with("ssh://") && text.matches(':').count() == 1;
+    let has_bare_port =
+        !text.starts_with("ssh://") && (text.matches(':').count() == 1 || text.contains("]:"));
     if !is_plain
         || has_bare_port
         || text
             .split('@')
-            .any(|part| part.is_empty() || part.starts_with('-'))
+            .any(|part| part.is_empty() || part.trim_start_matches(['[', ']']).starts_with('-'))
     {
         return Err("expected HOST, USER@HOST or ssh://USER@HOST:PORT".into());
     }
-    Ok(text.into())
+    // Ssh takes the brackets of an IPv6 address only in a URL.
+    match text.starts_with("ssh://") {
+        true => Ok(text.into()),
+        false => Ok(text.replace(['[', ']'], "")),
+    }
 }
 
 /// What `--dry-run` prints.
@@ -109,6 +114,7 @@ mod tests {
         for good in ["n1", " root@n1.example", "ssh://a@n1:2222", "root@fd00::1"] {
             assert_eq!(super::destination(good).unwrap(), good.trim());
         }
+        assert_eq!(super::destination("a@[fd00::1]").unwrap(), "a@fd00::1");
         for bad in [
             "",
             "-oProxyCommand",
@@ -117,6 +123,8 @@ mod tests {
             "n1;id",
             "$(id)",
             "n1:22",
+            "[fd00::1]:22",
+            "[-o]",
             "a b",
         ] {
             assert!(super::destination(bad).is_err(), "{bad}");

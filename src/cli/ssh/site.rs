@@ -14,6 +14,8 @@ use crate::{
 };
 
 const ENDPOINTS: &str = "export DOS_CLUSTER_ENDPOINTS=";
+/// Ends each line of [`Site::relocation`].
+const IF_MOVED: &str = " # if this folder was moved\n";
 
 pub(super) struct Site {
     pub(super) keyring: Keyring,
@@ -94,19 +96,40 @@ impl Site {
         Ok(self.admin(context, endpoints.clone()))
     }
 
+    /// The lines by which a copy of the directory finds its own identity. Only bash and zsh, which have `declare`, know the path of a file that
+    /// they source. Other shells find the same place below another home.
+    fn relocation(&self) -> String {
+        let admin = self.keyring.admin();
+        let name = IDENTITY_VARIABLE;
+        let mut lines = String::new();
+        if let Some(below) = std::env::home_dir().and_then(|home| admin.strip_prefix(home).ok()) {
+            let below = below.to_string_lossy();
+            lines += &format!(
+                r#"test -r "${name}" || export {name}="$HOME"/{}{IF_MOVED}"#,
+                quoted(&below)
+            );
+        }
+        let beside = r#""$(dirname -- "${BASH_SOURCE:-$0}")/admin.pem""#;
+        lines
+            + &format!(
+                r#"! command -v declare >/dev/null || eval '{name}=$(realpath -qse -- {beside} || echo "${name}")'{IF_MOVED}"#
+            )
+    }
+
     /// Writes the two variables, and keeps any other line.
     pub(super) fn remember(&self, status: &pb::StatusResponse) -> Result<(), Failure> {
         let identity = format!("export {IDENTITY_VARIABLE}=");
         let own = format!(
-            "{ENDPOINTS}{}\n{identity}{}\n",
+            "{ENDPOINTS}{}\n{identity}{}\n{}",
             quoted(&endpoints(status).join(",")),
-            quoted(&self.keyring.admin().to_string_lossy())
+            quoted(&self.keyring.admin().to_string_lossy()),
+            self.relocation()
         );
         let merge = |old: Vec<u8>| {
             let old = String::from_utf8_lossy(&old);
-            let others = old
-                .split_inclusive('\n')
-                .filter(|it| !it.starts_with(ENDPOINTS) && !it.starts_with(&identity));
+            let others = old.split_inclusive('\n').filter(|it| {
+                !it.starts_with(ENDPOINTS) && !it.starts_with(&identity) && !it.ends_with(IF_MOVED)
+            });
             others.fold(own, |all, line| all + line).into_bytes()
         };
         update(&self.file(), |old| old.map(merge)).map(drop)

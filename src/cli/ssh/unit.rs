@@ -73,7 +73,8 @@ impl Unit {
 
     /// Its last output since this command began, as lines to add to a message.
     pub(super) async fn last_output(&self, machine: &Machine) -> String {
-        let script = r#"journalctl --sync; journalctl --unit "$0" --since "@$(stat -c %Y "$1")" --lines 30 --output cat --no-pager | cut -c -500"#;
+        // With --since, the --lines of systemd 252 gives the first lines.
+        let script = r#"journalctl --sync; journalctl --unit "$0" --since "@$(stat -c %Y "$1")" --output cat --no-pager | tail -n 30 | cut -c -500"#;
         let read = machine
             .output(&["sh", "-c", script, &self.0, LOCK])
             .await
@@ -98,6 +99,15 @@ pub(super) fn stamped(text: &str) -> String {
 pub(super) fn is_unedited(file: &str) -> bool {
     file.split_once('\n')
         .is_some_and(|(_, text)| stamped(text) == file)
+}
+
+/// One word of a setting that lists paths. It must have no control character.
+pub(super) fn path_word(path: &str) -> String {
+    let escaped = path
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('%', "%%");
+    format!("\"{escaped}\"")
 }
 
 /// One argument of `ExecStart`, in which systemd expands nothing.

@@ -1,6 +1,6 @@
 //! What a machine has of a worker, and whether it can run a line.
 
-use std::path::Path;
+use std::{net::SocketAddr, path::Path};
 
 use super::service::Service;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
         run::line::Line,
         ssh::{
             checks::Problems,
-            helper::Step,
+            helper::{RESOLVE_WITHIN, Step},
             machine::Machine,
             program::Installed,
             unit::{self, Unit, UnitState},
@@ -17,6 +17,7 @@ use crate::{
     },
     client::{restore::mounts, volume::format::RUN_DIR},
     console::Failure,
+    env::net,
     health::words::quoted,
 };
 
@@ -276,9 +277,24 @@ impl Host {
                 && problems.check_port(&self.machine, *address).await?
                 && is_public
             {
-                open.push(self.machine.address(address.port()));
+                let port = address.port();
+                let own = self.machine.address(port);
+                let takes_ipv6 = line
+                    .published
+                    .iter()
+                    .any(|it| it.port() == port && it.is_ipv6());
+                if !takes_ipv6 && is_only_ipv6(&own).await {
+                    problems.add(&self.machine.name, format!("it is reached by IPv6, but port {port} is published only for IPv4; write --publish '[::]:{port}=LOCAL'. On a host without IPv4, from=host needs a program that listens at [::1]"));
+                } else {
+                    open.push(own);
+                }
             }
         }
         Ok(open)
     }
+}
+
+async fn is_only_ipv6(address: &str) -> bool {
+    let found = net::resolve(address, RESOLVE_WITHIN).await;
+    found.is_ok_and(|all| all.iter().all(SocketAddr::is_ipv6))
 }

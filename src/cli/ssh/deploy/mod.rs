@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::{
     Plan, Targets,
-    checks::Problems,
+    checks::{self, Problems},
     machine,
     site::{self, Site},
 };
@@ -104,6 +104,9 @@ impl Deploy {
             site.cluster(context)?.client()?,
             Service::of(self.flags.worker()?),
         );
+        if !self.remove {
+            checks::require_reachable(&client.addresses()).await?;
+        }
         let (mut hosts, mut problems) = (Vec::new(), Problems::default());
         for machine in machine::connect_all(context, &self.targets.ssh, &mut problems).await? {
             hosts.push(Host::survey(machine, &service, &site.keyring, &mut problems).await?);

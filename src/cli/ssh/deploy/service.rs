@@ -81,6 +81,7 @@ impl Service {
 Description=A program on files that dos-cluster keeps
 After=network-online.target dos-cluster.service
 Wants=network-online.target
+RequiresMountsFor={dir}
 StartLimitIntervalSec=0
 
 [Service]
@@ -90,6 +91,7 @@ EnvironmentFile={variables}
 ExecStart=dos-cluster run {words}
 AmbientCapabilities={capability}
 KillMode=mixed
+OOMPolicy=continue
 SuccessExitStatus=143
 TimeoutStartSec=infinity
 TimeoutStopSec={seconds}
@@ -99,6 +101,7 @@ RestartSec=2
 [Install]
 WantedBy=multi-user.target
 ",
+            dir = unit::path_word(&line.dir.replace(char::is_control, "_")),
             variables = self.variables,
             capability = if line.has_low_port {
                 "CAP_NET_BIND_SERVICE"
