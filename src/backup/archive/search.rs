@@ -396,7 +396,12 @@ impl Search {
                     false => return Err(Error::Unreadable(object)),
                 }
             }
+            let known = reader.unreadable.len();
             let found = self.found(nth, index, mark).await?;
+            // A segment whose header has just failed may also have records of this state.
+            if self.readers[nth].unreadable.len() > known {
+                continue;
+            }
             return Ok(found.map(|it| Found {
                 inexact: answer.inexact.clone(),
                 ..it
