@@ -16,6 +16,7 @@ use crate::{
         ClientError,
         lease::{Claim, HolderSilence, RENEW_EVERY, WorkerWatch},
     },
+    domain::Epoch,
     env::time::uptime,
     health::words::argument,
     pb::{self, change_lease::Action},
@@ -23,6 +24,9 @@ use crate::{
 
 /// How often a wait for something else than the lease is decided anew.
 const DECIDE_EVERY: Duration = Duration::from_millis(100);
+
+/// After so long a silence of the holder, the copy is proven, so that a takeover need not wait for that.
+const DOUBT_AFTER: Duration = Duration::from_millis(900);
 
 /// For so long a stage of a switchover is attended to.
 const HURRY_MS: u64 = 15_000;
@@ -42,6 +46,8 @@ pub(super) struct Candidate<'a> {
     pub(super) stands_by: bool,
     /// The cluster in which the worker was last seen in its job. If it is removed there, this process must not bring it back.
     active_in: Option<String>,
+    /// Whether this process has asked to bring a removed worker back.
+    has_revived: bool,
     /// Whether this process has seen another cluster before the present one.
     has_seen_former: bool,
     /// The uptime at the first answer of the present cluster, and its id.
@@ -72,6 +78,7 @@ impl<'a> Candidate<'a> {
             seizes: run.take_over && held_in.is_none(),
             stands_by: false,
             active_in: held_in,
+            has_revived: false,
             has_seen_former: false,
             began: None,
             seen: Default::default(),
@@ -108,7 +115,13 @@ impl<'a> Candidate<'a> {
                 Chance::Removed => return Err(host.refuse("it was removed")),
                 wait => wait,
             };
+            if let Some(stat) = &heard.worker {
+                self.revive(stat).await?;
+            }
             self.tell(wait);
+            if facts.holder.is_some_and(|it| it.silent_for >= DOUBT_AFTER) {
+                self.disk.iter().for_each(Disk::prove_ahead);
+            }
             let left = match facts.holder {
                 Some(it) if wait == Chance::AfterLease => {
                     wait_for(it.lease_ms).saturating_sub(it.silent_for)
@@ -128,6 +141,24 @@ impl<'a> Candidate<'a> {
                 self.volume.send_replace(heard.volume.take());
             }
         }
+    }
+
+    /// Brings back a worker that was removed before this process began. A takeover does that too, but may come after its data has expired.
+    async fn revive(&mut self, stat: &pb::WorkerStat) -> Result<(), ClientError> {
+        if stat.retired_at_unix_ms.is_none() || self.has_revived {
+            return Ok(());
+        }
+        let Host { client, worker, .. } = self.host;
+        match client.open_worker(worker, Some(Epoch(stat.epoch))).await {
+            Ok(_) => self
+                .host
+                .note(format!("worker {worker} was removed, and is brought back")),
+            // It has changed meanwhile, which the watch tells next.
+            Err(error) if error.rejected().is_some() => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        self.has_revived = true;
+        Ok(())
     }
 
     /// `is_news`: whether the cluster has just said this.
@@ -217,6 +248,9 @@ impl<'a> Candidate<'a> {
             self.announce(lease.holder.as_ref());
             self.seen.1 = uptime();
         }
+        if self.seen.0.serves() && !lease.serves() {
+            self.disk.iter().for_each(Disk::prove_ahead);
+        }
         self.seen.0 = lease;
     }
 
@@ -269,10 +303,9 @@ impl<'a> Candidate<'a> {
         self.host.note(step + if *guarded { "" } else { warning });
     }
 
-    /// Asks for the lease as it was last read, once this host's disk has worked.
+    /// Asks for the lease as it was last read, once this host's disk and copy are proven.
     pub(super) async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {
         if let Some(disk) = &self.disk {
-            disk.settled().await;
             disk.prove().await?;
         }
         let (lease, _) = &self.seen;

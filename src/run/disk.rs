@@ -6,8 +6,11 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Weak},
-    thread,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    thread::{self, Thread},
     time::Duration,
 };
 
@@ -53,6 +56,20 @@ struct Shared {
     /// Whether what an earlier process has left was synced, or found damaged.
     is_settled: watch::Sender<bool>,
     failure: watch::Sender<Option<ClientError>>,
+    /// How often the copy was changed, and how often before the beginning of the last sync that has ended.
+    changes: AtomicU64,
+    proven_changes: AtomicU64,
+    /// The thread that syncs in the background.
+    syncing: OnceLock<Thread>,
+}
+
+/// While this lives, the copy is being written. It must be synced after that to be [proven](Disk::prove).
+pub(super) struct Changing(Disk);
+
+impl Drop for Changing {
+    fn drop(&mut self) {
+        self.0.0.changes.fetch_add(1, SeqCst);
+    }
 }
 
 /// A moment by the clock that dates files, in seconds, and by the uptime.
@@ -112,6 +129,9 @@ impl Disk {
             statistics: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)).into(),
             waiting: Mutex::default(),
             failure: watch::Sender::default(),
+            changes: AtomicU64::default(),
+            proven_changes: AtomicU64::default(),
+            syncing: OnceLock::new(),
         });
         repeat(
             Arc::downgrade(&shared),
@@ -119,9 +139,10 @@ impl Disk {
             Shared::probe_in_time,
         )?;
         let mut is_first = true;
-        repeat(Arc::downgrade(&shared), SYNC_EVERY, move |it| {
+        let syncing = repeat(Arc::downgrade(&shared), SYNC_EVERY, move |it| {
             it.sync_in_background(std::mem::take(&mut is_first))
         })?;
+        shared.syncing.get_or_init(|| syncing);
         Ok(Self(shared))
     }
 
@@ -142,15 +163,43 @@ impl Disk {
         false
     }
 
-    /// Waits until the disk has made a write durable.
+    pub(super) fn changing(&self) -> Changing {
+        Changing(self.clone())
+    }
+
+    /// Waits until the disk has made a write durable, and [the copy is proven](Disk::prove_copy).
     pub(super) async fn prove(&self) -> Result<(), ClientError> {
         let shared = self.0.clone();
         task::blocking(move || shared.probe()).await;
+        self.prove_copy().await
+    }
+
+    /// Waits until it is known that no write to the copy was dropped. That takes a sync, unless one has begun since its last change.
+    pub(super) async fn prove_copy(&self) -> Result<(), ClientError> {
+        self.settled().await;
+        if !self.0.is_proven() {
+            let shared = self.0.clone();
+            task::blocking(move || {
+                // The sync that is under way may be enough.
+                drop(shared.file_system.lock());
+                if !shared.is_proven() {
+                    shared.sync(Shared::fail);
+                }
+            })
+            .await;
+        }
         self.check()
     }
 
+    /// Begins to prove the copy, because it may soon be promoted.
+    pub(super) fn prove_ahead(&self) {
+        if let Some(syncing) = self.0.syncing.get().filter(|_| !self.0.is_proven()) {
+            syncing.unpark();
+        }
+    }
+
     /// Waits until it is known whether the pages that an earlier process has left could be written.
-    pub(super) async fn settled(&self) {
+    async fn settled(&self) {
         self.0.is_settled.subscribe().wait_for(|is| *is).await.ok();
     }
 
@@ -189,6 +238,10 @@ impl Disk {
 }
 
 impl Shared {
+    fn is_proven(&self) -> bool {
+        self.proven_changes.load(SeqCst) == self.changes.load(SeqCst)
+    }
+
     /// A full disk has answered, and the program is told of it.
     fn probe(&self) {
         let written = match &self.probed {
@@ -228,6 +281,7 @@ impl Shared {
         let (file_system, last) = &mut *self.file_system.lock();
         let since = std::mem::replace(last, Moment::now()).earliest_change();
         let is_settled = *self.is_settled.borrow();
+        let changes = self.changes.load(SeqCst);
         match file_system.sync() {
             Ok(true) => {}
             // Only each file knows of its failed writes here, and the kernel may have forgotten those of an earlier process.
@@ -241,6 +295,7 @@ impl Shared {
             }
             Err(error) => failed(self, &error),
         }
+        self.proven_changes.store(changes, SeqCst);
     }
 
     fn distrust(&self, cause: &dyn Display) {
@@ -265,7 +320,7 @@ fn repeat(
     shared: Weak<Shared>,
     pause: Duration,
     mut work: impl FnMut(&Shared) + Send + 'static,
-) -> io::Result<()> {
+) -> io::Result<Thread> {
     let repeating = move || {
         while let Some(shared) = shared.upgrade() {
             work(&shared);
@@ -276,7 +331,7 @@ fn repeat(
     thread::Builder::new()
         .name("disk".into())
         .spawn(repeating)
-        .map(drop)
+        .map(|it| it.thread().clone())
 }
 
 #[cfg(test)]

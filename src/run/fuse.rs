@@ -4,7 +4,7 @@
 //! cache expires. Locks stay in the kernel. It also turns `O_SYNC` into an `fsync`, and the default answer ENOSYS into the usual errno.
 
 use std::{
-    ffi::{OsStr, OsString},
+    ffi::OsStr,
     io,
     os::unix::ffi::OsStrExt,
     path::Path,
@@ -25,9 +25,9 @@ use glob::{MatchOptions, Pattern};
 use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, Timespec};
 
 use super::{
-    live::{LiveVolume, Volume},
+    live::{LiveVolume, Volume, Wait, Waited},
     rhythm::Rhythm,
-    volume::{Stat, now},
+    volume::{Stat, Undo, now},
 };
 use crate::{
     client::volume::format::{Inode, ROOT},
@@ -66,13 +66,25 @@ macro_rules! answer {
     };
 }
 
-/// Makes a change of the tree, and answers when the backlog has room. A wait that is given up is no error: the kernel's cache must
-/// learn of the change.
+/// Makes a change for which the kernel has `$locked` an inode, and answers when the backlog has room. A wait that is given up is no error:
+/// the change stays.
 macro_rules! change {
-    ($self:ident, $request:ident, $reply:ident, $work:expr, $value:pat => $ok:expr) => {
-        answer!($reply, $self.live.change($work), ($value, room) => $self.live.when_durable(room, $request.pid(), move |_| $ok))
+    ($self:ident, $request:ident, $locked:ident, $reply:ident, $work:expr, $value:pat => $ok:expr) => {
+        answer!($reply, $self.live.change($work), ($value, room) => $self.live.when_durable(wait($request, $locked, room), move |_| $ok))
     };
 }
+
+fn wait(request: &Request, locked: INodeNo, end: Offset) -> Wait {
+    Wait {
+        end,
+        caller: request.pid(),
+        locked: number(locked),
+        undo: None,
+    }
+}
+
+/// The end of a commit in the journal, and how to take it back.
+type Commit = (Offset, Undo);
 
 impl Requests {
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
@@ -101,64 +113,37 @@ impl Requests {
         FileHandle(handle)
     }
 
-    /// Removes a name, or moves it to a second one. If that is a commit, it waits and fails like an `fsync`.
-    fn change_names(
+    /// Changes the names in `parent`. If that is a commit, it waits and fails like an `fsync`.
+    fn change_names<T: Send + 'static>(
         &self,
-        thread: u32,
-        names: &[(INodeNo, &OsStr)],
-        work: impl FnOnce(&mut Volume) -> io::Result<()>,
-        reply: ReplyEmpty,
+        request: &Request,
+        parent: INodeNo,
+        work: impl FnOnce(&mut Volume) -> io::Result<(T, Option<Commit>)>,
+        answer: impl FnOnce(io::Result<T>) + Send + 'static,
     ) {
-        let changed = self.live.change(|volume| {
-            let inodes: Vec<_> = names
-                .iter()
-                .flat_map(|(parent, name)| volume.lookup(number(*parent), name))
-                .collect();
-            let is_commit = inodes
-                .iter()
-                .any(|inode| volume.is_commit(*inode, thread, names.len() > 1));
-            work(volume)?;
-            Ok(is_commit.then(|| {
-                inodes
-                    .iter()
-                    .for_each(|inode| volume.announce_removal(*inode));
-                volume.journal().send()
-            }))
-        });
-        let end = match changed {
-            Ok((Some(end), _)) => end,
-            Ok((None, room)) => return self.live.when_durable(room, thread, |_| reply.ok()),
-            Err(error) => return reply.error(error.into()),
-        };
-        let names: Vec<_> = names
-            .iter()
-            .map(|(parent, name)| (*parent, name.to_os_string()))
-            .collect();
-        let live = self.live.clone();
-        self.live.when_durable(end, thread, move |is_durable| {
-            if is_durable {
-                return reply.ok();
+        match self.live.change(work) {
+            Err(error) => answer(Err(error)),
+            Ok(((value, None), room)) => self
+                .live
+                .when_durable(wait(request, parent, room), |_| answer(Ok(value))),
+            Ok(((value, Some((end, undo))), _)) => {
+                let wait = Wait {
+                    undo: Some(undo),
+                    ..wait(request, parent, end)
+                };
+                self.live
+                    .when_durable(wait, |waited| answer(kept(waited).map(|()| value)));
             }
-            fail_commit(live, names, || reply.error(Errno::EIO));
-        });
+        }
     }
 }
 
-/// Fails a change of names that was made. The kernel takes it for not made, and so must look them up anew.
-fn fail_commit(
-    live: Arc<LiveVolume>,
-    names: Vec<(INodeNo, OsString)>,
-    fail: impl FnOnce() + Send + 'static,
-) {
-    live.runtime.clone().spawn_blocking(move || {
-        fail();
-        for (parent, name) in names {
-            live.intake
-                .kernel
-                .get()
-                .inspect(|kernel| kernel.forget_name(parent, &name));
-        }
-    });
+/// Whether a change that can be taken back has stayed.
+fn kept(waited: Waited) -> io::Result<()> {
+    match waited {
+        Waited::Durable | Waited::Killed => Ok(()),
+        Waited::GivenUp(errno) => Err(errno.into()),
+    }
 }
 
 impl Filesystem for Requests {
@@ -243,7 +228,7 @@ impl Filesystem for Requests {
             }
             volume.stat(number)
         };
-        change!(self, request, reply, set, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
+        change!(self, request, inode, reply, set, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
     }
 
     fn readlink(&self, request: &Request, inode: INodeNo, reply: ReplyData) {
@@ -271,7 +256,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let make = |volume: &mut Volume| create(volume, parent, name, (mode, device), owner, &[]);
-        change!(self, request, reply, make, stat => entry(reply, &stat));
+        change!(self, request, parent, reply, make, stat => entry(reply, &stat));
     }
 
     fn mkdir(
@@ -299,7 +284,7 @@ impl Filesystem for Requests {
     ) {
         let (mode, target) = (typed(Kind::Symlink, 0o777), target.as_os_str().as_bytes());
         let make = |volume: &mut Volume| create(volume, parent, name, (mode, 0), owner, target);
-        change!(self, request, reply, make, stat => entry(reply, &stat));
+        change!(self, request, parent, reply, make, stat => entry(reply, &stat));
     }
 
     fn create(
@@ -319,7 +304,7 @@ impl Filesystem for Requests {
             Ok((attributes(&stat), self.handle(volume, stat.number, flags)))
         };
         let flags = FopenFlags::FOPEN_KEEP_CACHE;
-        change!(self, request, reply, make, (file, handle) => reply.created(&CACHED_FOR, &file, Generation(0), handle, flags));
+        change!(self, request, parent, reply, make, (file, handle) => reply.created(&CACHED_FOR, &file, Generation(0), handle, flags));
     }
 
     fn link(
@@ -330,32 +315,33 @@ impl Filesystem for Requests {
         name: &OsStr,
         reply: ReplyEntry,
     ) {
+        let inode = number(inode);
         let link = |volume: &mut Volume| {
-            volume.link(number(inode), number(parent), name)?;
-            let is_commit = volume.is_commit(number(inode), request.pid(), false);
-            Ok((
-                volume.hold(number(inode))?,
-                is_commit.then(|| volume.journal().send()),
-            ))
+            volume.link(inode, number(parent), name)?;
+            let commit = volume.is_commit(inode, request.pid(), false).then(|| {
+                let entry = (number(parent), name.into());
+                (volume.journal().send(), Undo::Link { inode, entry })
+            });
+            Ok((volume.hold(inode)?, commit))
         };
-        // After an error, the file keeps its space until the next start even if it is removed: the kernel has not counted this lookup.
-        answer!(reply, self.live.change(link), ((stat, commit), room) => {
-            let (live, names) = (self.live.clone(), vec![(parent, name.to_owned())]);
-            let answer = move |is_durable| match is_durable || commit.is_none() {
-                true => entry(reply, &stat),
-                false => fail_commit(live, names, || reply.error(Errno::EIO)),
-            };
-            self.live.when_durable(commit.unwrap_or(room), request.pid(), answer);
-        });
+        let answer = |linked| answer!(reply, linked, stat => entry(reply, &stat));
+        self.change_names(request, parent, link, answer);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change_names(
-            request.pid(),
-            &[(parent, name)],
-            |volume| volume.unlink(number(parent), name),
-            reply,
-        );
+        let unlink = |volume: &mut Volume| {
+            let inode = volume.lookup(number(parent), name)?;
+            let is_commit = volume.is_commit(inode, request.pid(), false);
+            volume.unlink(number(parent), name)?;
+            let commit = is_commit.then(|| {
+                volume.announce_removal(inode);
+                let entry = (number(parent), name.into());
+                (volume.journal().send(), Undo::Unlink { inode, entry })
+            });
+            Ok(((), commit))
+        };
+        let answer = |removed| answer!(reply, removed, () => reply.ok());
+        self.change_names(request, parent, unlink, answer);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -377,12 +363,28 @@ impl Filesystem for Requests {
             return reply.error(Errno::EINVAL);
         }
         let (from, to) = ((number(parent), name), (number(new_parent), new_name));
-        self.change_names(
-            request.pid(),
-            &[(parent, name), (new_parent, new_name)],
-            |volume| volume.rename(from, to, flags.is_empty()),
-            reply,
-        );
+        let rename = |volume: &mut Volume| {
+            let inode = volume.lookup(from.0, from.1)?;
+            let replaced = volume.lookup(to.0, to.1).ok();
+            let is_commit = [inode]
+                .into_iter()
+                .chain(replaced)
+                .any(|it| volume.is_commit(it, request.pid(), true));
+            volume.rename(from, to, flags.is_empty())?;
+            let commit = is_commit.then(|| {
+                replaced.inspect(|it| volume.announce_removal(*it));
+                let undo = Undo::Rename {
+                    inode,
+                    from: (from.0, from.1.into()),
+                    to: (to.0, to.1.into()),
+                    replaced,
+                };
+                (volume.journal().send(), undo)
+            });
+            Ok(((), commit))
+        };
+        let answer = |moved| answer!(reply, moved, () => reply.ok());
+        self.change_names(request, parent, rename, answer);
     }
 
     fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -462,6 +464,7 @@ impl Filesystem for Requests {
             .intake
             .take_write((!is_mapped).then_some(number(inode)));
         let written = self.live.change(|volume| {
+            let length = volume.length(number(inode))?;
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
             if bytes < data.len() && is_mapped {
@@ -473,15 +476,18 @@ impl Filesystem for Requests {
             if handle.0 & SYNCED != 0 {
                 volume.commits.note_sync(number(inode), request.pid());
             }
-            Ok((
-                u32::try_from(bytes).unwrap_or(0),
-                (handle.0 & SYNCED != 0).then(|| volume.journal().send()),
-            ))
+            // The kernel keeps a file locked during a write that extends it.
+            let undo = (offset + bytes as u64 > length && !is_mapped).then_some(Undo::Write {
+                inode: number(inode),
+                length,
+            });
+            let synced = (handle.0 & SYNCED != 0).then(|| volume.journal().send());
+            Ok((u32::try_from(bytes).unwrap_or(0), synced, undo))
         });
         drop(writing);
-        answer!(reply, written, ((bytes, synced), room) => {
-            let answer = move |is_durable| if is_durable { reply.written(bytes) } else { reply.error(Errno::EIO) };
-            self.live.when_durable(synced.unwrap_or(room), request.pid(), answer);
+        answer!(reply, written, ((bytes, synced, undo), room) => {
+            let wait = Wait { undo, ..wait(request, inode, synced.unwrap_or(room)) };
+            self.live.when_durable(wait, move |waited| answer!(reply, kept(waited), () => reply.written(bytes)));
         });
     }
 
@@ -511,8 +517,11 @@ impl Filesystem for Requests {
         }
         answer!(reply, sent, end => {
             let Some(end) = end else { return reply.ok() };
-            let answer = |is_durable| if is_durable { reply.ok() } else { reply.error(Errno::EIO) };
-            self.live.when_durable(end, request.pid(), answer);
+            self.live.when_durable(wait(request, inode, end), |waited| match waited {
+                Waited::Durable => reply.ok(),
+                Waited::Killed => reply.error(Errno::EIO),
+                Waited::GivenUp(errno) => reply.error(io::Error::from(errno).into()),
+            });
         });
     }
 
@@ -578,7 +587,7 @@ impl Filesystem for Requests {
         if mode.cast_unsigned() & !FallocateFlags::KEEP_SIZE.bits() != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        change!(self, request, reply, |volume| volume.allocate(number(inode), offset, bytes, mode != 0), () => reply.ok());
+        change!(self, request, inode, reply, |volume| volume.allocate(number(inode), offset, bytes, mode != 0), () => reply.ok());
     }
 
     /// The kernel asks only for data and holes.

@@ -91,10 +91,12 @@ impl Host {
     }
 
     /// The time to which the worker was rewound, if that is the last that has happened to it.
-    pub(super) async fn rewound_to(&self) -> Option<u64> {
-        let stat = self.stat().await.ok()??;
-        let rewound = stat.history?.rewound?;
-        (rewound.epoch == stat.epoch).then_some(rewound.to_unix_ms)
+    pub(super) async fn rewound_to(&self) -> Result<Option<u64>, ClientError> {
+        let stat = self.stat().await?.unwrap_or_default();
+        let rewound = stat.history.and_then(|it| it.rewound);
+        Ok(rewound
+            .filter(|it| it.epoch == stat.epoch)
+            .map(|it| it.to_unix_ms))
     }
 
     /// Says who has the worker now.

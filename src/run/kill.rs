@@ -71,15 +71,17 @@ impl PendingKill {
         })
     }
 
-    /// Repeats the command until it has succeeded here or elsewhere, or until the caller `gives_up` after a failure.
-    pub(super) async fn complete(&self, gives_up: impl Fn() -> bool, warn: &dyn Fn(&str)) {
+    /// Repeats the command until it has succeeded here or elsewhere; false if the caller `gives_up` after a failure. Does not wait for the
+    /// disk.
+    pub(super) async fn repeat(&self, gives_up: impl Fn() -> bool, warn: &dyn Fn(&str)) -> bool {
         let (mut pauses, mut warn_at) = (
             Backoff::new(REPEAT_AFTER.0, REPEAT_AFTER.1),
             time::Instant::now(),
         );
-        while let Err(why) = self.attempt().await
-            && !gives_up()
-        {
+        while let Err(why) = self.attempt().await {
+            if gives_up() {
+                return false;
+            }
             if time::Instant::now() >= warn_at {
                 warn(&format!(
                     "--kill-command has failed ({why}), so the program may still run here; repeating it until it exits with 0"
@@ -88,6 +90,7 @@ impl PendingKill {
             }
             time::sleep(pauses.pause()).await;
         }
+        true
     }
 
     async fn attempt(&self) -> io::Result<()> {
@@ -95,17 +98,28 @@ impl PendingKill {
         if !fs::lock_exclusive(&file.0)? {
             return Err(io::Error::other("an earlier attempt has not ended"));
         }
-        // A disk that has failed must not keep the command from being run.
-        if file.0.metadata().is_ok_and(|it| it.len() == 0) {
+        if self.is_settled() {
             return Ok(());
         }
         shell::run(&self.kill.command, self.kill.timeout)
             .await
-            .map_err(io::Error::other)?;
-        if let Err(error) = task::blocking(move || file.0.set_len(0)).await {
+            .map_err(io::Error::other)
+    }
+
+    /// A disk that has failed must not keep the command from being run.
+    fn is_settled(&self) -> bool {
+        self.file.metadata().is_ok_and(|it| it.len() == 0)
+    }
+
+    /// Notes that the command has succeeded.
+    pub(super) async fn settle(&self) {
+        if self.is_settled() {
+            return;
+        }
+        let file = self.file.try_clone();
+        if let Err(error) = task::blocking(move || file?.set_len(0)).await {
             tracing::warn!(%error, "--kill-command has succeeded, but will be run again");
         }
-        Ok(())
     }
 
     /// Whether the directory was removed. A `run` in a new one knows nothing of this duty.

@@ -1,7 +1,10 @@
 //! A [lease](crate::client::lease) that this process holds, and what it tells the cluster meanwhile.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -78,15 +81,37 @@ pub(super) enum Handover {
     Restart,
 }
 
-/// A lease that is renewed while the disk works, until this is dropped.
+/// What the renewals of a lease depend on.
+#[derive(Debug, Default)]
+struct Conditions {
+    disk: OnceLock<Disk>,
+    epoch: OnceLock<Epoch>,
+    /// Whether the program may run although it was killed. Then the lease is kept with a disk that does not work.
+    is_unkilled: AtomicBool,
+}
+
+impl Conditions {
+    /// Fails if no renewal may be sent.
+    fn check_disk(&self) -> Result<(), RenewalFailure> {
+        match self.is_unkilled.load(Relaxed) || self.disk.get().is_none_or(Disk::works) {
+            true => Ok(()),
+            false => Err(RenewalFailure {
+                reason: "disk",
+                text: "this host's disk does not work".into(),
+            }),
+        }
+    }
+}
+
+/// A lease that is renewed while the disk works, until this is dropped. A takeover of the worker ends the `tenure`, but other hosts must
+/// still wait until the program is gone.
 #[derive(Debug)]
 pub(super) struct Held {
     claim: Claim,
-    disk: Arc<OnceLock<Disk>>,
+    conditions: Arc<Conditions>,
     pub(super) tenure: Tenure,
     /// The [`uptime`] until which the previous holder's program may run.
     free_from: Duration,
-    epoch: Arc<OnceLock<Epoch>>,
     /// Whether the previous holder has handed over in order.
     pub(super) was_released: bool,
     /// Whether the cluster knew of a failed program when this was acquired, or an operator may wait for the new start.
@@ -102,27 +127,31 @@ impl Held {
         disk: Option<Disk>,
         (sent, free_from): (Duration, Duration),
     ) -> Self {
-        let disk = Arc::new(disk.map(OnceLock::from).unwrap_or_default());
-        let (epoch, mut renewing) = (Arc::<OnceLock<_>>::default(), JoinSet::new());
-        let ((client, runtime), status) = (host.renewals.clone(), host.status.clone());
-        let (bound, watched) = (epoch.clone(), disk.clone());
-        let condition = move || match watched.get().is_none_or(Disk::works) {
-            true => Ok(bound.get().copied()),
-            false => Err(RenewalFailure {
-                reason: "disk",
-                text: "this host's disk does not work".into(),
-            }),
-        };
-        let (tenure, renewals) = Claim {
+        let conditions = Arc::new(Conditions {
+            disk: disk.map(OnceLock::from).unwrap_or_default(),
+            ..Conditions::default()
+        });
+        let (client, runtime) = host.renewals.clone();
+        let renewed = Claim {
             client,
             ..claim.clone()
-        }
-        .keep(
+        };
+        let (bound, status) = (conditions.clone(), host.status.clone());
+        let (tenure, renewals) = renewed.clone().keep(
             host.client.cluster_id(),
             (sent, free_from),
-            condition,
+            move || bound.check_disk().map(|()| bound.epoch.get().copied()),
             move |it| status.count(it),
         );
+        let (unbound, ended) = (conditions.clone(), tenure.clone());
+        let renewals = async move {
+            renewals.await;
+            let cluster = renewed.client.cluster_id();
+            let times = (uptime(), ended.deadline().max(free_from));
+            let condition = || unbound.check_disk().map(|()| None);
+            renewed.keep(cluster, times, condition, |_| {}).1.await;
+        };
+        let mut renewing = JoinSet::new();
         renewing.spawn_on(renewals, &runtime);
         if !claim.runner.guarded {
             let claim = claim.clone();
@@ -134,10 +163,9 @@ impl Held {
         }
         Self {
             claim,
-            disk,
+            conditions,
             tenure,
             free_from,
-            epoch,
             was_released: false,
             reports_success: false,
             renewing,
@@ -146,12 +174,17 @@ impl Held {
 
     /// For a lease that was seized to get the directory.
     pub(super) fn depend_on(&self, disk: &Disk) {
-        self.disk.get_or_init(|| disk.clone());
+        self.conditions.disk.get_or_init(|| disk.clone());
     }
 
-    /// From now on a takeover of the worker ends the lease, too.
+    /// From now on a takeover of the worker ends the tenure, too.
     pub(super) fn bind_to(&self, epoch: Epoch) {
-        self.epoch.get_or_init(|| epoch);
+        self.conditions.epoch.get_or_init(|| epoch);
+    }
+
+    /// Says whether `--kill-command` has yet to end the program.
+    pub(super) fn set_unkilled(&self, is_unkilled: bool) {
+        self.conditions.is_unkilled.store(is_unkilled, Relaxed);
     }
 
     /// Waits until the previous holder's program is gone.
@@ -188,7 +221,7 @@ impl Held {
 
     /// Tells the cluster why the program has failed.
     pub(super) async fn report_failure(&self, why: String) {
-        let epoch = self.epoch.get().copied().unwrap_or_default().0;
+        let epoch = self.conditions.epoch.get().copied().unwrap_or_default().0;
         let report = Report::Failed(pb::ProgramFailure {
             epoch,
             why,
@@ -255,6 +288,7 @@ impl Held {
                 return Handover::Stop;
             }
             if self
+                .conditions
                 .epoch
                 .get()
                 .is_some_and(|it| it.0 <= answer.restart_epoch)
@@ -276,7 +310,7 @@ impl Held {
             ..Self::keep(
                 host,
                 claim,
-                self.disk.get().cloned(),
+                self.conditions.disk.get().cloned(),
                 (sent, self.free_from),
             )
         })

@@ -81,10 +81,20 @@ impl Kernel {
             || polled[0].revents().contains(PollFlags::IN)
     }
 
-    /// Makes it look a name up anew. Blocks while a request has locked the directory.
-    pub(super) fn forget_name(&self, parent: INodeNo, name: &OsStr) {
-        if let Err(error) = self.notifier.inval_entry(parent, name) {
-            tracing::debug!(%error, "the kernel keeps a name in its cache");
+    /// Makes it ask for an inode's attributes anew. Takes no lock.
+    pub(super) fn forget_attributes(&self, inode: usize) {
+        if let Err(error) = self.notifier.inval_inode(INodeNo(inode as u64), -1, 0) {
+            tracing::debug!(%error, "the kernel keeps attributes in its cache");
+        }
+    }
+
+    /// Blocks while somebody has locked the directory that has this name. At most, the kernel then looks the name up once more.
+    pub(super) fn await_directory(&self, parent: usize, name: &OsStr) {
+        let parent = INodeNo(parent as u64);
+        let expired = self.notifier.expire_entry(parent, name);
+        // Linux before 6.2 can only drop a name, but takes the lock even for one that cannot exist.
+        if expired.is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::NOTSUP)) {
+            self.notifier.inval_entry(parent, "/".as_ref()).ok();
         }
     }
 }

@@ -111,8 +111,14 @@ impl Program {
     }
 
     /// False if somebody has stopped the guard.
-    pub(super) fn is_guarded(&self) -> bool {
+    fn is_guarded(&self) -> bool {
         !self.guard().is_some_and(processes::is_stopped)
+    }
+
+    /// Whether the guard can keep it frozen. A hidden process is killed, but may need this one to end its wait in the mount.
+    pub(super) fn can_be_frozen(&self) -> bool {
+        let mut all = processes::descendants(&self.others).into_iter();
+        self.is_guarded() && !all.any(processes::is_hidden)
     }
 
     /// Whether [`Program::wait`] has returned.
@@ -129,8 +135,8 @@ impl Program {
         guard::code_of(self.guard.wait().await.ok()?)
     }
 
-    /// Kills what is left of the program, without relying on the guard, and waits until it is gone.
-    pub(super) async fn end(mut self) {
+    /// Kills what is left of the program, without relying on the guard. Does not wait for processes that hang.
+    pub(super) async fn kill(&mut self) {
         // The guard may be running `--kill-command` already, which must not be cut short.
         if let Some(timeout) = self.kill_timeout {
             self.pipe.expire();
@@ -138,10 +144,11 @@ impl Program {
                 time::timeout(timeout, self.wait()).await.ok();
             }
         }
-        // The guard goes last, in case this process is killed meanwhile.
-        for pid in processes::descendants(&self.others).into_iter().rev() {
-            process::kill_process(pid, process::Signal::KILL).ok();
-        }
+        processes::doom_descendants(&self.others);
+    }
+
+    /// Waits until a program that was killed is gone.
+    pub(super) async fn await_end(mut self) {
         self.wait().await;
         processes::end_descendants(&self.others).await;
     }

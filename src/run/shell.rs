@@ -47,6 +47,8 @@ async fn wait_for(command: &str, said: &mut Vec<u8>) -> io::Result<ExitStatus> {
     let child = Command::new("/bin/sh")
         .args(["-c", command])
         .env_remove("NOTIFY_SOCKET")
+        // A shell compares this path with its working directory, and would wait for the mount.
+        .env_remove("PWD")
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())

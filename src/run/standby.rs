@@ -17,6 +17,8 @@ use crate::{
 /// The pauses after an error, and after which a copy that does not follow is tried again.
 const AFTER_ERROR: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A switchover waits so long for the proof of the copy while the program still serves.
+const PROVEN_WITHIN: Duration = Duration::from_secs(3);
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// What a waiting host's copy is worth.
@@ -126,11 +128,16 @@ impl Standby<'_> {
         mut volume: watch::Receiver<Option<pb::StatResponse>>,
     ) -> Result<(), ClientError> {
         let mut creation = self.creation.as_ref();
+        let mut followed_to = None;
         // The candidate has the sender.
         while volume.changed().await.is_ok() {
             self.disk.check_place()?;
             let (began, heard) = (time::Instant::now(), volume.borrow_and_update().clone());
+            let tail = heard.as_ref().and_then(|it| Some(it.stat.as_ref()?.tail));
+            let is_unchanged = tail.is_some() && std::mem::replace(&mut followed_to, tail) == tail;
+            let changing = (!is_unchanged).then(|| self.disk.changing());
             let follows = copy.follow(heard.as_ref(), self.run.verify_every).await?;
+            drop(changing);
             if follows
                 && let Some(unfinished) = creation
                 && unfinished.catch_up().await?
@@ -196,7 +203,12 @@ async fn report(
                 claim.report(Report::Offer(position)).await?;
             }
             let asked = switchover.filter(|it| it.stage() == pb::SwitchoverStage::Asked);
-            if let Some(mut step) = asked.filter(|_| caught_up && works) {
+            if let Some(mut step) = asked.filter(|_| caught_up && works)
+                && !matches!(
+                    time::timeout(PROVEN_WITHIN, disk.prove_copy()).await,
+                    Ok(Err(_))
+                )
+            {
                 step.set_stage(pb::SwitchoverStage::Accepted);
                 claim.report(Report::Switchover(step)).await?;
             }

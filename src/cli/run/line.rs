@@ -31,6 +31,7 @@ pub(in crate::cli) struct Line {
     pub(in crate::cli) warnings: Vec<String>,
     pub(in crate::cli) has_low_port: bool,
     pub(in crate::cli) stops_within: Duration,
+    pub(in crate::cli) kill_command: Option<String>,
     /// As `--check-start`, if that is given.
     pub(in crate::cli) starts_within: Option<Duration>,
 }
@@ -176,6 +177,7 @@ impl RunFlags {
                 .check()
                 .filter(|_| self.is_given("check_start"))
                 .map(|it| it.start_within),
+            kill_command: run.kill.kill_command,
             command: run.command,
         })
     }

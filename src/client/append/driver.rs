@@ -60,6 +60,8 @@ pub(super) struct Driver {
     /// Whether an open was sent that has not been answered, since the last one that was. It may have been carried out, or may yet
     /// be. So may an earlier one, late; that one then fences nobody but this stream, or whoever has replaced it.
     pub(super) unanswered: bool,
+    /// The last refusal of an open since the last session, with the server that gave it. It says more than that another one is down.
+    pub(super) explained: Option<(String, Failure)>,
     /// Pauses before the next open. They grow until something becomes durable. Otherwise a session that opens and fails at once
     /// would flood the cluster with replicated opens.
     pub(super) backoff: Backoff,
@@ -162,7 +164,8 @@ impl Driver {
         // Bytes that only the lost leader had may be lost with it.
         self.state.send_modify(|state| {
             state.progress.written = state.progress.durable;
-            state.is_full |= failure.kind == FailureKind::DiskFull;
+            state.is_refused = failure.kind == FailureKind::DiskFull;
+            state.is_full |= state.is_refused;
         });
         if failure.kind == FailureKind::DiskFull && failure.effect == Effect::None {
             stream.window.dropped();
@@ -247,7 +250,7 @@ impl Driver {
                 }
                 return Err(failure.into_error(self.what(), tried, began.elapsed(), effect));
             }
-            self.report_reconnecting(&failure);
+            self.report_reconnecting(&address, &failure);
             self.check_patience(patience, since, &failure, &tried, effect)
                 .await?;
             if failure.kind != FailureKind::Connect || queue.is_empty() {
@@ -287,6 +290,7 @@ impl Driver {
     /// Takes over an opened session.
     fn admit(&mut self, stream: &mut Option<Stream>, session: &Session) {
         self.unanswered = false;
+        self.explained = None;
         let stream = stream.get_or_insert_with(|| Stream {
             held: session.token,
             window: Window::new(session.tail),
@@ -321,6 +325,7 @@ impl Driver {
             state.progress.written = session.tail;
             state.opened.get_or_insert(session.tail);
             state.is_full &= session.tail < self.makes_room.until();
+            state.is_refused = false;
             state.phase = AppendPhase::Streaming {
                 address: session.address.clone(),
             };
@@ -546,9 +551,17 @@ impl Driver {
             .await)
     }
 
-    fn report_reconnecting(&self, failure: &Failure) {
+    fn report_reconnecting(&mut self, address: &str, failure: &Failure) {
+        match failure.kind {
+            FailureKind::Connect | FailureKind::Timeout | FailureKind::Lost => {
+                self.explained.take_if(|(by, _)| by == address);
+            }
+            _ => self.explained = Some((address.to_owned(), failure.clone())),
+        }
+        let failure = self.explained.as_ref().map_or(failure, |(_, it)| it);
         self.state.send_modify(|state| {
-            state.is_full |= failure.kind == FailureKind::DiskFull;
+            state.is_refused = failure.kind == FailureKind::DiskFull;
+            state.is_full |= state.is_refused;
             let attempts = match &state.phase {
                 AppendPhase::Reconnecting { attempts, .. } => *attempts,
                 _ => 0,

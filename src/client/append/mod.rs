@@ -122,6 +122,8 @@ struct StreamState {
     opened: Option<Offset>,
     /// Whether the cluster takes no new data, as far as the stream knows.
     is_full: bool,
+    /// Whether that is why the stream has no session at the moment.
+    is_refused: bool,
 }
 
 /// A writer of one journal. If it is dropped without [`AppendStream::close`], the bytes that are not durable yet may or may not
@@ -180,6 +182,7 @@ impl AppendStream {
                 phase: AppendPhase::Opening,
                 opened: None,
                 is_full: false,
+                is_refused: false,
             })
             .0,
         );
@@ -200,6 +203,7 @@ impl AppendStream {
             permits: permits.clone(),
             state,
             unanswered: false,
+            explained: None,
             makes_room,
             backoff: Backoff::of_streams(),
         };
@@ -333,6 +337,12 @@ impl AppendWatch {
     #[cfg(feature = "cli")]
     pub(super) fn is_full(&self) -> bool {
         self.receiver.borrow().is_full
+    }
+
+    /// Whether a full cluster refuses the stream's next bytes at the moment.
+    #[cfg(feature = "cli")]
+    pub(super) fn is_refused(&self) -> bool {
+        self.receiver.borrow().is_refused
     }
 
     /// Waits for a change; false when the stream is gone and there will be none.

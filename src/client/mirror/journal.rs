@@ -159,6 +159,12 @@ impl MirrorHandle {
         self.stream.is_full()
     }
 
+    /// Whether a full cluster refuses the next bytes at the moment.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_refused(&self) -> bool {
+        self.stream.is_refused()
+    }
+
     /// The error that stopped the mirror for good, if any.
     #[must_use]
     pub fn failure(&self) -> Option<ClientError> {

@@ -57,6 +57,22 @@ impl Workers {
         Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
+    /// Refuses to stop a running program for a restart if the disks may not even take its last changes.
+    fn check_restart(&self, worker: Option<pb::WorkerRef>) -> Result<(), NodeError> {
+        let (worker, active) = (worker_from_pb(worker)?, self.context.active()?);
+        let group = active.router.group();
+        let state = group.view().read();
+        let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
+        let runs = lease.is_some_and(|it| it.holder.is_some() && !it.is_stopped());
+        match &*group.peers().disks().watch().borrow() {
+            Some(full) if runs && full.no_folding => Err(NodeError::Refused(format!(
+                "a restart may not finish, so nothing was stopped: {}",
+                full.why
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// The list that a request asks for, and the other fields of its answer.
     async fn listed(
         &self,
@@ -169,6 +185,9 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::ControlProgram>,
     ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        if request.get_ref().restart_epoch > 0 {
+            self.check_restart(request.get_ref().worker.clone())?;
+        }
         decide(
             &self.context,
             request,

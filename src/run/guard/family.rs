@@ -1,16 +1,12 @@
 //! The program's processes as the guard has them: it passes signals on to them, and gives those that are left time to exit.
 
-use std::{
-    collections::{HashMap, HashSet},
-    io,
-    path::Path,
-    time::Duration,
-};
+use std::{io, path::Path, time::Duration};
 
-use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus};
 use signal_hook::consts::SIGSTOP;
 
 use super::{
+    courier::Courier,
     freezer::{Frozen, Thawed},
     send,
 };
@@ -30,10 +26,7 @@ pub(super) struct Family<'a> {
     has_terminal: bool,
     stop_timeout: Duration,
     note: &'a dyn Fn(&str),
-    /// Those that got SIGTERM from the guard.
-    terminated: HashSet<Pid>,
-    /// For each signal, those that were seen to handle it. They may not show that while they act on it.
-    handlers: HashMap<i32, HashSet<Pid>>,
+    courier: Courier,
     is_asked_to_stop: bool,
     has_stopped_run: bool,
     /// The exit code of the main process, and the uptime at which the others are killed.
@@ -46,6 +39,7 @@ impl<'a> Family<'a> {
     pub(super) fn new(
         run: Option<Pid>,
         main: Pid,
+        courier: Courier,
         stop_timeout: Duration,
         note: &'a dyn Fn(&str),
     ) -> Self {
@@ -55,8 +49,7 @@ impl<'a> Family<'a> {
             has_terminal: fs::open(Path::new("/dev/tty")).is_ok(),
             stop_timeout,
             note,
-            terminated: HashSet::new(),
-            handlers: HashMap::new(),
+            courier,
             is_asked_to_stop: false,
             has_stopped_run: false,
             exited: None,
@@ -67,7 +60,7 @@ impl<'a> Family<'a> {
 
     /// Freezes the program, or checks that it still is frozen. If it must be killed instead, says why and returns false.
     pub(super) fn keep_frozen(&mut self) -> bool {
-        let kept = match &self.frozen {
+        let kept = match &mut self.frozen {
             Some(frozen) => frozen.check(),
             None if self.exited.is_some() => Err("its main process has exited".into()),
             None if processes::is_stopped(self.main) => {
@@ -89,10 +82,6 @@ impl<'a> Family<'a> {
         self.thawed.take_if(|it| it.settle());
     }
 
-    fn recipients(&mut self, signal: Signal) -> Vec<Pid> {
-        processes::recipients(signal, self.handlers.entry(signal.as_raw()).or_default())
-    }
-
     /// A shell script does not pass a request to stop on to its server, so that gets it too. A server stops its own processes.
     pub(super) fn pass_on(&mut self, signal: Signal) {
         if signal == Signal::CONT && self.frozen.is_some() {
@@ -100,17 +89,21 @@ impl<'a> Family<'a> {
         }
         let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
         self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
-        let pids = if is_for_all || self.exited.is_some() {
-            self.recipients(signal)
-        } else {
-            vec![self.main]
-        };
-        for pid in &pids {
-            send(*pid, signal);
+        // IMPORTANT: the courier might deliver SIGCONT after the next freeze. The processes that are left were continued before.
+        if is_for_all || self.exited.is_some() && signal != Signal::CONT {
+            self.courier.send(signal);
+        } else if self.exited.is_none() {
+            send(self.main, signal);
         }
-        if signal == Signal::TERM {
-            self.terminated = pids.into_iter().collect();
+    }
+
+    /// Sends SIGKILL to all processes, and waits for none.
+    pub(super) fn kill(self) {
+        // The main process is known even where `/proc` neither shows nor lists it. Its id is its own until it is reaped.
+        if is_child(WaitId::Pid(self.main)) {
+            send(self.main, Signal::KILL);
         }
+        processes::doom_descendants(&[]);
     }
 
     /// Returns the program's exit code once its last process has exited, or has had its time.
@@ -132,7 +125,7 @@ impl<'a> Family<'a> {
                 Ok(Some((_, status)))
                     if self.exited.is_some() && (status.exited() || status.signaled()) =>
                 {
-                    self.terminate()
+                    self.courier.terminate()
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => break,
@@ -150,15 +143,6 @@ impl<'a> Family<'a> {
             ));
         }
         Ok(Some(code))
-    }
-
-    /// Sends SIGTERM to those that no other process will stop, once.
-    fn terminate(&mut self) {
-        for pid in self.recipients(Signal::TERM) {
-            if self.terminated.insert(pid) {
-                send(pid, Signal::TERM);
-            }
-        }
     }
 
     /// Lets `run` stop and continue with the main process, because a shell sees only `run`. Begins the end when that has exited.
@@ -188,11 +172,28 @@ impl<'a> Family<'a> {
                 "the program has exited and left {names} running; sending SIGTERM. A daemon must be told to stay in the foreground"
             ));
         }
-        self.terminate();
+        self.courier.terminate();
         for pid in rest {
             send(pid, Signal::CONT);
         }
     }
+}
+
+/// Kills what is left of the program, until the kernel says that the guard has no child any more.
+pub(super) fn await_end() {
+    loop {
+        processes::kill_descendants(&[]);
+        while let Ok(Some(_)) = process::wait(WaitOptions::NOHANG) {}
+        if !is_child(WaitId::All) {
+            return;
+        }
+        std::thread::park_timeout(Duration::from_millis(5));
+    }
+}
+
+fn is_child(id: WaitId<'_>) -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    process::waitid(id, options).is_ok()
 }
 
 /// The exit code, if the process has ended.

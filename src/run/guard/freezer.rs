@@ -2,6 +2,9 @@
 //!
 //! SIGSTOP to a process is not enough. The kernel hands it to one thread, and while that waits in `fsync` the others run on. The freezer of
 //! cgroups would need a delegated cgroup, which most hosts of `run` do not have.
+//!
+//! A thread that has stopped gets a second SIGSTOP, which stays pending. That tells a thread that a debugger wakes for a moment from one
+//! that somebody has continued.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -13,65 +16,87 @@ use rustix::{
 use super::send;
 use crate::{
     env::{sys, time::uptime},
-    run::processes::{self, descendants},
+    run::processes::{self, Activity, descendants},
 };
 
-/// The program is killed if it still starts threads after this time. Standbys wait half a second beyond the lease.
+/// The program is killed if a thread is not halted after this time. Standbys wait half a second beyond the lease.
 const FREEZES_WITHIN: Duration = Duration::from_millis(300);
 /// For so long the next process is stopped only when the last one has: a parent that is still in `wait` would see its child stop.
 const PARENTS_STOP_WITHIN: Duration = Duration::from_millis(100);
 const SETTLES_WITHIN: Duration = Duration::from_secs(2);
 
-/// A program of which no thread can run.
-#[derive(Debug)]
+/// A program of which no thread can run. Its errors say why the program must be killed.
+#[derive(Debug, Default)]
 pub(super) struct Frozen {
-    /// All threads, each after its process.
-    threads: Vec<(Pid, Pid)>,
+    /// The threads that were seen.
+    threads: HashSet<Pid>,
     /// The processes that were not stopped before, parents first.
     stopped: Vec<Pid>,
+    /// Until then, a thread that runs is only stopped again.
+    is_complete: bool,
 }
 
 impl Frozen {
-    /// Parents are stopped first, so that none reacts to the stop of its child. The error says why the program must be killed.
     pub(super) fn freeze() -> Result<Self, String> {
-        let (began, mut stopped, mut known) = (uptime(), Vec::new(), HashSet::new());
-        // One pass may miss a process whose parent is exiting.
-        let mut was_quiet = false;
-        loop {
-            let (is_late, mut is_quiet, mut threads) =
-                (uptime() > began + FREEZES_WITHIN, true, Vec::new());
-            for process in descendants(&[]) {
-                for thread in processes::threads(process) {
-                    threads.push((process, thread));
-                    if processes::can_run(process, thread) {
-                        stop(process, thread)?;
-                        stopped.extend(known.insert(process).then_some(process));
-                        is_quiet = false;
-                    }
+        let began = uptime();
+        let mut frozen = Self::default();
+        let mut was_halted = false;
+        // One sweep may miss a process whose parent is exiting.
+        while !frozen.is_complete {
+            let is_late = uptime() > began + FREEZES_WITHIN;
+            let is_halted = frozen.sweep(began + PARENTS_STOP_WITHIN)?;
+            if !is_halted {
+                if is_late {
+                    return Err("it could not be frozen in time".into());
                 }
-                while processes::is_runnable(process) && uptime() < began + PARENTS_STOP_WITHIN {
-                    std::thread::park_timeout(Duration::from_micros(100));
-                }
+                std::thread::park_timeout(Duration::from_millis(1));
             }
-            if is_late && !is_quiet {
-                return Err("it could not be frozen in time".into());
-            }
-            if std::mem::replace(&mut was_quiet, is_quiet) && is_quiet {
-                return Ok(Self { threads, stopped });
-            }
+            frozen.is_complete = std::mem::replace(&mut was_halted, is_halted) && is_halted;
         }
+        Ok(frozen)
     }
 
-    /// Fails if somebody else has continued a process.
-    pub(super) fn check(&self) -> Result<(), String> {
-        match self
-            .threads
-            .iter()
-            .find(|(process, thread)| processes::can_run(*process, *thread))
-        {
-            Some((process, _)) => Err(format!("somebody else has continued {}", name(*process))),
-            None => Ok(()),
+    /// Fails if somebody else has continued a process. Stops one whose `fork` had been asleep in the kernel.
+    pub(super) fn check(&mut self) -> Result<(), String> {
+        self.sweep(Duration::ZERO).map(drop)
+    }
+
+    /// Stops all threads, and returns whether all were halted before. Parents go first, so that none reacts to the stop of its child;
+    /// until the uptime `patient_until`, each is waited for.
+    fn sweep(&mut self, patient_until: Duration) -> Result<bool, String> {
+        let mut is_halted = true;
+        for process in descendants(&[]) {
+            if processes::is_hidden(process) {
+                return Err(format!(
+                    "/proc hides pid {process} (hidepid, or ProtectProc in the unit), so it cannot be frozen"
+                ));
+            }
+            for thread in processes::threads(process) {
+                is_halted &= self.halt(process, thread)?;
+            }
+            while uptime() < patient_until && processes::is_runnable(process) {
+                std::thread::park_timeout(Duration::from_micros(100));
+            }
         }
+        Ok(is_halted)
+    }
+
+    /// Stops a thread, and returns whether it was halted before.
+    fn halt(&mut self, process: Pid, thread: Pid) -> Result<bool, String> {
+        let activity = processes::activity(process, thread);
+        let is_new = self.threads.insert(thread);
+        match activity {
+            Activity::Ended | Activity::Halted => return Ok(true),
+            Activity::Stopping => return Ok(false),
+            Activity::Running if self.is_complete && !is_new => {
+                return Err(format!("somebody else has continued {}", name(process)));
+            }
+            Activity::Running | Activity::Traced if !self.stopped.contains(&process) => {
+                self.stopped.push(process);
+            }
+            Activity::Running | Activity::Traced | Activity::Stopped => {}
+        }
+        stop(process, thread).map(|()| activity == Activity::Stopped)
     }
 
     pub(super) fn thaw(self) -> Thawed {
@@ -116,5 +141,5 @@ fn stop(process: Pid, thread: Pid) -> Result<(), String> {
 }
 
 fn name(process: Pid) -> String {
-    processes::names(&[process]).unwrap_or_else(|| format!("pid {}", process.as_raw_pid()))
+    processes::names(&[process]).unwrap_or_else(|| format!("pid {process}"))
 }

@@ -5,6 +5,7 @@
 //! It is a subreaper, so no descendant escapes. It has a name and a session of its own, so what is sent to `run` by name or by
 //! group does not reach it. The program stays in the group of `run`, and with it at the terminal.
 
+mod courier;
 mod family;
 mod freezer;
 mod pipe;
@@ -31,10 +32,11 @@ use signal_hook::consts::SIGCHLD;
 use super::{
     Run,
     kill::PendingKill,
-    processes::{self, kill_descendants},
+    processes,
     signals::{exit_code, passed_on},
 };
 use crate::{
+    client::restore::mounts,
     domain::WorkerRef,
     env::{
         fs::{self, File},
@@ -42,6 +44,7 @@ use crate::{
     },
     planted::{self, Bug},
 };
+use courier::Courier;
 use family::Family;
 pub(super) use pipe::GuardPipe;
 use pipe::Message;
@@ -112,21 +115,29 @@ pub(crate) fn guard(
     if let Message::Deadline(deadline) = Message::read(&pipe)?
         && uptime() < deadline
     {
+        let courier = Courier::start()?;
+        let is_in_a_mount = kill.is_some() && works_in_a_mount();
         if processes::is_in_a_container() {
             processes::skip_to_round_id();
         }
         let child = command(&[format!("--parent={}", std::process::id())], program).spawn()?;
-        let mut family = Family::new(run, Pid::from_child(&child), stop_timeout, note);
+        let mut family = Family::new(run, Pid::from_child(&child), courier, stop_timeout, note);
         let watched = watch(&pipe, &mut family, deadline, freeze_for);
+        family.kill();
         if let Some((kill, runtime)) = kill {
-            kill_descendants(&[]);
-            // `run` repeats a command that has failed, if it can.
             let has_run = || process::getppid() == run && !run.is_some_and(processes::is_stopped);
-            runtime.block_on(kill.complete(|| has_run() || kill.is_removed(), note));
+            // The mount may never answer again.
+            if is_in_a_mount && !(matches!(watched, Ok(Some(_))) && has_run()) {
+                process::chdir("/").ok();
+            }
+            runtime.block_on(async {
+                // `run` repeats a command that has failed, if it can.
+                if kill.repeat(|| has_run() || kill.is_removed(), note).await {
+                    kill.settle().await;
+                }
+            });
         }
-        while !kill_descendants(&[]).is_empty() {
-            std::thread::park_timeout(Duration::from_millis(5));
-        }
+        family::await_end();
         code = watched.or_else(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => Ok(Some(exit_code(Signal::KILL.as_raw()))),
             _ => Err(error),
@@ -136,6 +147,13 @@ pub(crate) fn guard(
         signal_hook::low_level::emulate_default_handler(EXPIRED.as_raw())?;
     }
     Ok(code.unwrap_or(u8::MAX))
+}
+
+/// Whether the working directory is in a mount of `run`.
+fn works_in_a_mount() -> bool {
+    let is_mount =
+        |path: &Path| mounts::source_at(path).is_some_and(|it| it.starts_with(mounts::RUN_SOURCE));
+    std::env::current_dir().is_ok_and(|it| it.ancestors().any(is_mount))
 }
 
 /// Returns the exit code of the program, or `None` if it must be killed for lack of a lease.

@@ -85,10 +85,9 @@ impl Ownership {
 
     /// Fails with the name of a listener's owner, unless that is the program.
     fn judge(&self, listener: &Socket) -> Result<(), String> {
-        let own: Vec<_> = processes::descendants(&[])
-            .into_iter()
-            .map(processes::open_files)
-            .collect();
+        let descendants = processes::descendants(&[]);
+        let own = descendants.iter().copied().map(processes::open_files);
+        let own: Vec<_> = own.collect();
         if own
             .iter()
             .flatten()
@@ -101,7 +100,7 @@ impl Ownership {
         let is_hidden = own.iter().any(|it| {
             it.as_ref()
                 .is_err_and(|e| e.kind() == io::ErrorKind::PermissionDenied)
-        });
+        }) || descendants.into_iter().any(processes::is_hidden);
         match owner_of(listener) {
             Some((_, files)) if files.iter().any(|it| it.starts_with(&self.mount)) => Ok(()),
             None if is_hidden => Ok(()),

@@ -76,9 +76,10 @@ impl Relay {
                 .read_buf(&mut buffer)
                 .await
                 .map_err(|_| Broken::Source)?;
-            // Without a lease, the guard may kill the program before `run` has cut anything.
-            if read == 0 && gate.is_some_and(Gate::is_frozen) {
-                return Err(Broken::Source);
+            // Without a lease, the guard may kill the program before `run` has cut anything. So only a program that goes on has
+            // certainly ended its answer itself.
+            if let Some(gate) = gate.filter(|_| read == 0) {
+                gate.thawed().await;
             }
             if let Some(gate) = gate.filter(|_| self.is_gated) {
                 self.is_awaited.store(true, Relaxed);

@@ -5,9 +5,11 @@
 //! acquire     the lease; a standby's copy follows meanwhile
 //! promote     take the worker over, and complete the local copy
 //! serve       mount, and run the program until it exits, is fenced, or is without a lease for too long
+//! end         kill what is left of the program, in the same way whatever the reason
 //! hand over   wait until all is durable, release the lease, and only then unmount and sync; a standby that was ended begins again
 //! ```
 
+mod ending;
 mod lapse;
 mod turn;
 mod wait;
@@ -42,7 +44,7 @@ use crate::{
         retry::Backoff,
         volume::{LocalVolume, VolumeCopy},
     },
-    env::time::{self, uptime},
+    env::time::{self, Instant, uptime},
 };
 use turn::Ended;
 
@@ -70,6 +72,10 @@ struct Supervisor<'a> {
     /// The cluster in which this process has last held the lease.
     held_in: Option<String>,
     restarts: Backoff,
+    /// The duty to run `--kill-command` for the last program of this directory.
+    pending_kill: Option<PendingKill>,
+    /// Since when the next start of the program has been waiting for the cluster.
+    outage_since: Option<Instant>,
 }
 
 /// Runs the program, or stands by. Returns its exit code, once all that it wrote is durable.
@@ -103,6 +109,8 @@ pub(crate) async fn supervise(
         is_stopping: false,
         held_in: None,
         restarts: Backoff::new(RESTART_AFTER.0, RESTART_AFTER.1),
+        pending_kill: None,
+        outage_since: None,
     };
     let ended = Box::pin(supervisor.run(held)).await;
     supervisor.mounted = None;
@@ -125,21 +133,29 @@ impl Supervisor<'_> {
     async fn run(&mut self, mut seized: Option<Held>) -> Result<u8, ClientError> {
         let (run, host) = (self.run, self.host);
         self.check()?;
+        self.find_pending_kill()?;
         self.complete_kill().await?;
         let mut not_before = Duration::ZERO;
         loop {
             let mut copy = self.copy();
             let mut held = match seized.take() {
                 Some(held) => held,
-                None => match self.wait(&mut copy, not_before).await? {
-                    ControlFlow::Continue(held) => held,
-                    ControlFlow::Break(code) => return Ok(code),
+                None => match self.wait(&mut copy, not_before).await {
+                    Ok(ControlFlow::Continue(held)) => held,
+                    Ok(ControlFlow::Break(code)) => return Ok(code),
+                    Err(error) => {
+                        self.outwait(error).await?;
+                        continue;
+                    }
                 },
             };
             self.held_in = Some(host.client.cluster_id().unwrap_or_default());
             host.status.set(Role::Promoting);
             held.report_program(host, self.ports);
             let ended = Box::pin(self.hold(copy, &held)).await;
+            if let Err(Ended::Unkilled(error)) = ended {
+                return Err(error);
+            }
             self.complete_kill().await?;
             if self.starts_again(ended.as_ref().err()).await {
                 host.status.restarts.inc();
@@ -169,7 +185,7 @@ impl Supervisor<'_> {
                 Err(ended) => self.explain(ended, &tenure).await?,
             };
             match error {
-                Some(error) if !run.standby || self.is_stopping => return Err(error),
+                Some(error) if !run.standby || self.is_stopping => self.outwait(error).await?,
                 Some(error) => host.note(format!("{error}; standing by")),
                 None if tenure.answer().stopped => {}
                 None => host.note("the lease was handed over; standing by".into()),
@@ -178,17 +194,48 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Returns the error, unless it is an outage and this process has held the lease: then only `--sync-timeout` or a signal ends the wait.
+    async fn outwait(&mut self, error: ClientError) -> Result<(), ClientError> {
+        if !error.kind().is_outage() || self.held_in.is_none() || self.is_stopping {
+            return Err(error);
+        }
+        let is_first = self.outage_since.is_none();
+        let since = *self.outage_since.get_or_insert_with(Instant::now);
+        let waited = since.elapsed() + self.host.client.options().timeout;
+        if self.run.sync_timeout.is_some_and(|it| waited >= it) {
+            return Err(error);
+        }
+        if is_first {
+            self.host.note(format!("waiting for the cluster: {error}"));
+        }
+        time::sleep(CHECK_EVERY).await;
+        Ok(())
+    }
+
     /// Whether this host keeps the lease, and starts the program again at once.
-    async fn starts_again(&self, ended: Option<&Ended>) -> bool {
+    async fn starts_again(&mut self, ended: Option<&Ended>) -> bool {
         if let Some(Ended::Fenced) = ended
-            && !self.is_stopping
-            && let Some(to) = self.host.rewound_to().await
+            && let Some(to) = self.rewound_to().await
         {
             let (worker, to) = (&self.host.worker, exact_time(to));
             self.host.note(format!("worker {worker} was rewound to {to}; the program was ended, and starts again on those files"));
             return true;
         }
         matches!(ended, Some(Ended::HandedOver(Handover::Restart)))
+    }
+
+    /// The time of the rewind that has fenced this host, if it was one. A standby can do without the answer, but any other host would exit.
+    async fn rewound_to(&mut self) -> Option<u64> {
+        while !self.is_stopping {
+            tokio::select! {
+                rewound = self.host.rewound_to() => match rewound {
+                    Err(error) if !self.run.standby => self.outwait(error).await.ok()?,
+                    rewound => return rewound.ok()?,
+                },
+                _ = self.signals.stop() => self.is_stopping = true,
+            }
+        }
+        None
     }
 
     /// What has gone wrong in a turn, if anything. Fails with an error after which a standby cannot go on either.
@@ -211,7 +258,7 @@ impl Supervisor<'_> {
                 tenure.why_late()
             ))),
             Ended::Failed(error) if is_transient(&error) => Some(error),
-            Ended::Failed(error) => return Err(error),
+            Ended::Failed(error) | Ended::Unkilled(error) => return Err(error),
         })
     }
 
@@ -241,25 +288,6 @@ impl Supervisor<'_> {
                 held.release().await;
                 ControlFlow::Break(code)
             }
-        }
-    }
-
-    /// Waits until `--kill-command` has ended the last program of this directory. After an error the lease must not be released.
-    async fn complete_kill(&mut self) -> Result<(), ClientError> {
-        let Some(kill) = &self.run.kill else {
-            return Ok(());
-        };
-        let pending = PendingKill::find(kill, &self.directory);
-        let Some(pending) =
-            pending.map_err(|e| ClientError::local("read", self.directory.own(), e))?
-        else {
-            return Ok(());
-        };
-        let warn = |text: &str| tracing::error!("{text}");
-        tokio::select! {
-            biased;
-            () = pending.complete(|| false, &warn) => Ok(()),
-            _ = self.signals.stop() => Err(self.host.refuse("--kill-command has not succeeded, so the program may still run on this host; end it by hand")),
         }
     }
 

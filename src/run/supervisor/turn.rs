@@ -16,14 +16,12 @@ use tokio::sync::Notify;
 use super::{CHECK_EVERY, Supervisor, lapse::Lapse};
 use crate::{
     client::{
-        ClientError, Effect, Tried,
+        ClientError,
         volume::{VolumeCopy, format::Tree},
     },
-    domain::Offset,
     env::{
         fs,
         sync::Mutex,
-        task,
         time::{self, Instant},
     },
     pb::ProgramStage,
@@ -58,6 +56,8 @@ pub(super) enum Ended {
     HandedOver(Handover),
     Fenced,
     Expired,
+    /// A signal came before `--kill-command` had succeeded, so the lease must run out.
+    Unkilled(ClientError),
     Failed(ClientError),
 }
 
@@ -99,7 +99,9 @@ impl Supervisor<'_> {
     ) -> Result<(u8, Volume), Ended> {
         let (run, host) = (self.run, self.host);
         let volume = self.prepare(copy, held).await?;
+        let _changing = self.disk.changing();
         let (serving, mut program) = self.start(volume, held)?;
+        self.outage_since = None;
         let connections = self.ports.lead_to_program(serving.gate.clone());
         host.status
             .set(Role::Holder(serving.gate.clone(), held.tenure.clone()));
@@ -112,15 +114,9 @@ impl Supervisor<'_> {
             true => connections.soon(),
             false => connections.now(),
         }
-        // The kill comes first. A process that is exiting may wait for the volume.
-        let live = serving.live.clone();
-        let ((), (), volume) = futures::join!(
-            self.commands.end(),
-            program.end(),
-            task::blocking(move || live.stop())
-        );
-
-        let mut volume = volume.expect("a volume is stopped once");
+        let mut volume = self
+            .end_program(program, serving.live.clone(), held)
+            .await?;
         self.held_in = volume
             .journal()
             .affiliation()
@@ -128,9 +124,7 @@ impl Supervisor<'_> {
             .or(self.held_in.take());
         let (exit, is_asked) = (exit?, self.is_stopping);
         self.is_stopping |= matches!(exit, Exit::Code(_));
-        volume.tidy().ok();
-        self.drain(volume.journal().send(), stall).await?;
-        volume.journal().affiliation().update().await;
+        self.drain(&mut volume, stall).await?;
         match exit {
             Exit::Code(code) if is_asked => Ok((code, volume)),
             Exit::Code(code) => {
@@ -164,6 +158,7 @@ impl Supervisor<'_> {
         let kill = kill
             .transpose()
             .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
+        self.find_pending_kill()?;
         let serving = self.mount(volume, held)?;
         if let Some(path) = &run.workdir {
             fs::metadata(path).map_err(|e| ClientError::local("enter", path, e))?;
@@ -187,7 +182,7 @@ impl Supervisor<'_> {
             directory: &self.directory,
         };
         let prepare = async {
-            self.disk.settled().await;
+            self.disk.prove_copy().await?;
             let mut volume = promote(creation, copy, held).await?;
             if let Some(bytes) = run.max_size.clone() {
                 volume
@@ -310,7 +305,7 @@ impl Supervisor<'_> {
                 (Some(code), Some((Exit::Terminated, _)) | None) => return Ok(Exit::Code(code)),
                 (Some(_), Some((exit, _))) => return Ok(exit.clone()),
             }
-            lapse.check(|| is_watched && !self.is_stopping && program.is_guarded())?;
+            lapse.check(|| is_watched && !self.is_stopping && program.can_be_frozen())?;
             if let Some((exit, _)) = stopping.take_if(|(_, until)| Instant::now() >= *until) {
                 host.note("killing the program, which has not stopped".into());
                 return Ok(exit);
@@ -338,6 +333,9 @@ impl Supervisor<'_> {
         if let Some(failure) = serving.live.failure() {
             return Err(failure.into());
         }
+        if let Some(error) = serving.live.disagreement() {
+            return Err(ClientError::local("take back a change in", &self.run.dir, error).into());
+        }
         if serving.is_unmounted.load(Ordering::Relaxed)
             || !self.mounted.as_ref().is_some_and(Mounted::is_in_place)
         {
@@ -347,32 +345,6 @@ impl Supervisor<'_> {
                 .into());
         }
         Ok(())
-    }
-
-    /// Waits until `end` is durable. `--sync-timeout` ends that wait, and so does a signal once the user was told of it.
-    async fn drain(&mut self, end: Offset, mut stall: Stall<'_>) -> Result<(), ClientError> {
-        let (began, mirror) = (Instant::now(), stall.mirror);
-        while self
-            .run
-            .sync_timeout
-            .is_none_or(|timeout| began.elapsed() < timeout)
-        {
-            tokio::select! {
-                durable = mirror.wait_durable(end) => return durable.map(drop),
-                _ = self.signals.stop(), if stall.is_reported => break,
-                () = time::sleep(CHECK_EVERY) => stall.check(),
-            }
-        }
-        let kept = "it has the changes, and the next run there sends them";
-        Err(ClientError::Timeout {
-            what: format!(
-                "make the last changes of worker {} durable",
-                self.host.worker
-            ),
-            after: began.elapsed(),
-            tried: Tried(vec![(self.run.dir.display().to_string(), kept.into())]),
-            effect: Effect::Unknown,
-        })
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use crate::run::processes;
+use crate::run::processes::Status;
 
 /// The kernel's id for all threads outside this PID namespace. They count as one process.
 const HIDDEN: u32 = 0;
@@ -73,7 +73,7 @@ fn has_thread(process: u32, thread: u32) -> bool {
 }
 
 fn process_of(thread: u32) -> u32 {
-    processes::status_of(thread, "Tgid:")
-        .and_then(|id| id.parse().ok())
+    Status::of_caller(thread)
+        .and_then(|it| it.field("Tgid")?.parse().ok())
         .unwrap_or(HIDDEN)
 }

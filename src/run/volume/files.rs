@@ -135,7 +135,7 @@ impl<J: Journal> Files<J> {
     }
 
     /// Counts a file anew, if the size is bounded.
-    fn account(&mut self, path: &str) -> io::Result<()> {
+    pub(super) fn account(&mut self, path: &str) -> io::Result<()> {
         let Some(quota) = &self.quota else {
             return Ok(());
         };

@@ -11,6 +11,7 @@ mod quota;
 mod rewrite;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use std::{
     collections::BTreeSet,
@@ -35,6 +36,7 @@ use crate::{
 };
 use files::Files;
 pub(super) use files::Journal;
+pub(super) use undo::Undo;
 
 /// The longest file of ext4: every host must be able to restore it.
 const FILE_BYTES_MAX: u64 = (1 << 44) - 4096;
@@ -270,6 +272,10 @@ impl<J: Journal> Volume<J> {
 
     fn content(&mut self, number: usize) -> io::Result<Arc<File>> {
         self.files.file(&data_path(number))
+    }
+
+    pub(super) fn length(&mut self, number: usize) -> io::Result<u64> {
+        Ok(self.content(number)?.metadata()?.len())
     }
 
     /// Returns the bytes written, which on a full disk may be fewer.

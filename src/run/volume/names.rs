@@ -151,7 +151,7 @@ impl<J: Journal> Volume<J> {
         Ok(())
     }
 
-    fn find(&self, parent: usize, name: &OsStr) -> io::Result<Option<usize>> {
+    pub(super) fn find(&self, parent: usize, name: &OsStr) -> io::Result<Option<usize>> {
         if name.len() > Name::BYTES_MAX {
             return Err(Errno::NAMETOOLONG.into());
         }
@@ -165,7 +165,7 @@ impl<J: Journal> Volume<J> {
         }
     }
 
-    fn add_name(&mut self, inode: usize, parent: usize, name: &OsStr) -> io::Result<()> {
+    pub(super) fn add_name(&mut self, inode: usize, parent: usize, name: &OsStr) -> io::Result<()> {
         if self.find(parent, name)?.is_some() {
             return Err(Errno::EXIST.into());
         }
@@ -189,7 +189,7 @@ impl<J: Journal> Volume<J> {
         self.files.write_slot(slot, name)
     }
 
-    fn enter(&mut self, slot: usize, name: Name) {
+    pub(super) fn enter(&mut self, slot: usize, name: Name) {
         self.touch(name.parent, true);
         self.tree.names[slot] = Some(name);
         self.tree.add_entry(slot);
@@ -207,7 +207,7 @@ impl<J: Journal> Volume<J> {
     }
 
     /// Undoes [`Volume::enter`]; returns the entry's inode.
-    fn leave(&mut self, slot: usize) -> usize {
+    pub(super) fn leave(&mut self, slot: usize) -> usize {
         let Name { parent, inode, .. } = *self.tree.name(slot);
         self.tree.remove_entry(slot);
         self.tree.names[slot] = None;

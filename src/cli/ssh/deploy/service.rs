@@ -76,6 +76,12 @@ impl Service {
             .chain(command)
             .collect::<Vec<_>>()
             .join(" ");
+        // When `run` is killed, systemd kills its guard too, which would have run the command.
+        let after_kill = line.kill_command.as_ref().map_or_else(String::new, |it| {
+            let script = format!("[ \"$EXIT_CODE\" != exited ] || exit 0; {it}");
+            let script = unit::argument(script.as_bytes());
+            format!("ExecStopPost=-/bin/sh -c {script}\n")
+        });
         unit::stamped(&format!(
             "[Unit]
 Description=A program on files that dos-cluster keeps
@@ -89,7 +95,7 @@ Type=notify
 User={user}
 EnvironmentFile={variables}
 ExecStart=dos-cluster run {words}
-AmbientCapabilities={capability}
+{after_kill}AmbientCapabilities={capability}
 KillMode=mixed
 OOMPolicy=continue
 SuccessExitStatus=143

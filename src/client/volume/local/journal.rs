@@ -230,6 +230,11 @@ impl VolumeJournal {
         }
     }
 
+    /// Asks a full cluster to take the changes up to `end`, because no file can be removed before they are durable.
+    pub(crate) fn insist(&self, end: Offset) {
+        self.dir.makes_room.extend(end);
+    }
+
     /// Fails for good if a file is shorter than its changes have made it: the program would append over what the cluster has.
     pub(crate) fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
         let mut local = self.dir.local();

@@ -1,4 +1,9 @@
 //! What `/proc` says of processes. Finds, names and kills the descendants of this one.
+//!
+//! With `hidepid`, `/proc` hides a process that has changed its user or gained a capability. Its parent still lists it, so a descendant
+//! never counts as gone only because it is not seen.
+
+mod status;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -6,32 +11,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::process::{self, Pid, Signal, WaitOptions};
+use rustix::{
+    io::Errno,
+    process::{self, Pid, Signal, WaitOptions},
+};
 
 use crate::env::{fs, time};
+pub(super) use status::{Activity, Status};
 
 /// Most processes that a message names.
 const NAMED_MAX: usize = 8;
 /// In a container the program's id is the next multiple of this.
 const ID_STEP: i32 = 256;
-
-/// What `/proc` says of a process.
-struct Stat {
-    name: String,
-    state: char,
-    parent: Option<Pid>,
-}
-
-fn stat(pid: Pid) -> Option<Stat> {
-    let text = fs::read(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
-    let text = String::from_utf8_lossy(&text);
-    let (name, rest) = text.split_once('(')?.1.rsplit_once(") ")?;
-    Some(Stat {
-        name: name.to_owned(),
-        state: rest.chars().next()?,
-        parent: Pid::from_raw(rest.split(' ').nth(1)?.parse().ok()?),
-    })
-}
 
 /// All processes that this one can see.
 pub(super) fn all() -> impl Iterator<Item = Pid> {
@@ -50,7 +41,7 @@ fn ids_in(directory: PathBuf) -> impl Iterator<Item = Pid> {
 }
 
 pub(super) fn name(pid: Pid) -> Option<String> {
-    stat(pid).map(|it| it.name)
+    Status::of(pid).map(|it| it.name().to_owned())
 }
 
 /// What a process has open, and its working directory. Fails if this user may not know.
@@ -69,7 +60,7 @@ pub(super) fn open_files(pid: Pid) -> io::Result<Vec<PathBuf>> {
 
 /// Whether a process descends from a guard with this argument.
 pub(super) fn is_guarded_with(pid: Pid, argument: &str) -> bool {
-    std::iter::successors(Some(pid), |pid| stat(*pid)?.parent).any(|pid| {
+    std::iter::successors(Some(pid), |pid| Status::of(*pid)?.parent()).any(|pid| {
         let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).unwrap_or_default();
         line.starts_with(b"dos-guard\0")
             && line
@@ -78,54 +69,39 @@ pub(super) fn is_guarded_with(pid: Pid, argument: &str) -> bool {
     })
 }
 
-/// A field of a thread's status, such as `Tgid:`.
-pub(super) fn status_of(thread: u32, field: &str) -> Option<String> {
-    let status = fs::read(format!("/proc/{thread}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    status
-        .lines()
-        .find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
-}
-
 pub(super) fn is_runnable(pid: Pid) -> bool {
-    stat(pid).is_some_and(|it| it.state == 'R')
+    Status::of(pid).is_some_and(|it| it.is_in_state('R'))
 }
 
 pub(super) fn is_stopped(pid: Pid) -> bool {
-    stat(pid).is_some_and(|it| it.state == 'T')
+    Status::of(pid).is_some_and(|it| it.is_in_state('T'))
 }
 
-/// Whether a thread may execute its program: it has neither ended nor stopped, and no signal waits that stops it before.
-pub(super) fn can_run(process: Pid, thread: Pid) -> bool {
-    let path = format!(
-        "/proc/{}/task/{}/status",
-        process.as_raw_pid(),
-        thread.as_raw_pid()
-    );
-    let is_halted = |line: &str| match line.split_once(":\t") {
-        Some(("State", state)) => state.starts_with(['T', 'Z', 'X']),
-        Some(("SigPnd", mask)) => is_in(mask, Signal::STOP),
-        Some(("ShdPnd", mask)) => is_in(mask, Signal::KILL),
-        _ => false,
-    };
+/// Whether a process exists, although `/proc` does not show it.
+pub(super) fn is_hidden(pid: Pid) -> bool {
+    let exists = || process::test_kill_process(pid) != Err(Errno::SRCH);
+    // A process that is just being reaped is in neither list for long.
+    (0..2).all(|_| Status::of(pid).is_none() && exists())
+}
+
+/// What a thread does; its process must not be [hidden](is_hidden).
+pub(super) fn activity(process: Pid, thread: Pid) -> Activity {
+    let look = || Status::of_thread(process, thread).map_or(Activity::Ended, |it| it.activity());
     // The kernel reports the state before the signals, so a thread that is just stopping shows neither once.
-    (0..2).all(|_| {
-        fs::read(&path).is_ok_and(|it| !String::from_utf8_lossy(&it).lines().any(is_halted))
-    })
-}
-
-fn is_in(mask: &str, signal: Signal) -> bool {
-    u64::from_str_radix(mask.trim(), 16).is_ok_and(|it| it >> (signal.as_raw() - 1) & 1 == 1)
+    match look() {
+        Activity::Running => look(),
+        activity => activity,
+    }
 }
 
 /// Such as `redis-server (pid 12), sh (pid 9)`; `None` if all have exited.
 pub(super) fn names(pids: &[Pid]) -> Option<String> {
-    let alive = pids
-        .iter()
-        .filter_map(|pid| Some((pid, stat(*pid).filter(|it| it.state != 'Z')?)));
-    let mut names: Vec<_> = alive
-        .map(|(pid, it)| format!("{} (pid {})", it.name.escape_debug(), pid.as_raw_pid()))
-        .collect();
+    let name = |pid: &Pid| match Status::of(*pid) {
+        Some(status) if status.is_in_state('Z') => None,
+        Some(status) => Some(format!("{} (pid {pid})", status.name().escape_debug())),
+        None => is_hidden(*pid).then(|| format!("pid {pid}")),
+    };
+    let mut names: Vec<_> = pids.iter().filter_map(name).collect();
     if let Some(more @ 1..) = names.len().checked_sub(NAMED_MAX) {
         names.splice(NAMED_MAX.., [format!("{more} more")]);
     }
@@ -133,6 +109,7 @@ pub(super) fn names(pids: &[Pid]) -> Option<String> {
 }
 
 /// Whether a process stops its own children at this signal, as far as that shows: it catches or awaits the signal, and is no shell.
+/// This may wait for a process that is inside `execve`.
 fn handles(pid: Pid, signal: Signal) -> bool {
     const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
     let proc = Path::new("/proc").join(pid.as_raw_pid().to_string());
@@ -142,13 +119,8 @@ fn handles(pid: Pid, signal: Signal) -> bool {
         .and_then(|it| it.to_str())
         .unwrap_or_default();
     let is_shell = SHELLS.contains(&name.trim_end_matches(" (deleted)"));
-    let status = fs::read(proc.join("status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let mut masks = status.lines().filter_map(|line| {
-        line.strip_prefix("SigCgt:")
-            .or(line.strip_prefix("SigBlk:"))
-    });
-    let is_caught = masks.any(|mask| is_in(mask, signal));
+    let is_caught =
+        Status::of(pid).is_some_and(|it| it.has("SigCgt", signal) || it.has("SigBlk", signal));
     // The masks do not show what `sigwait` is waiting for.
     let awaits = || {
         fs::read(proc.join("wchan"))
@@ -158,7 +130,7 @@ fn handles(pid: Pid, signal: Signal) -> bool {
 }
 
 /// The descendants that must get a request to stop: all but those below a process that handles it. Adds such processes to the
-/// known `handlers`.
+/// known `handlers`. This may wait for the mount.
 pub(super) fn recipients(signal: Signal, handlers: &mut HashSet<Pid>) -> Vec<Pid> {
     walk(process::getpid(), &[], |pid| {
         handlers.extend(handles(pid, signal).then_some(pid));
@@ -172,21 +144,60 @@ pub(super) fn descendants(spared: &[Pid]) -> Vec<Pid> {
 }
 
 fn walk(top: Pid, spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pid> {
-    let mut children = HashMap::<_, Vec<_>>::new();
-    for pid in all().filter(|pid| !spared.contains(pid)) {
-        children
-            .entry(stat(pid).and_then(|it| it.parent))
-            .or_default()
-            .push(pid);
-    }
-    let (mut found, mut next) = (vec![top], 0);
+    let mut by_parent = None;
+    let mut found = vec![top];
+    let mut next = 0;
     while let Some(&parent) = found.get(next) {
         if next == 0 || enters(parent) {
-            found.extend(children.remove(&Some(parent)).unwrap_or_default());
+            let children = listed_children(parent).unwrap_or_else(|| {
+                let by_parent = by_parent.get_or_insert_with(visible_by_parent);
+                by_parent.remove(&parent).unwrap_or_default()
+            });
+            found.extend(children.into_iter().filter(|it| !spared.contains(it)));
         }
         next += 1;
     }
     found.split_off(1)
+}
+
+/// The children of a process, with the hidden ones. `None` if it is hidden itself or gone, or if the kernel has no such lists.
+fn listed_children(process: Pid) -> Option<Vec<Pid>> {
+    let lists = threads(process)
+        .filter_map(|thread| fs::read(format!("/proc/{process}/task/{thread}/children")).ok());
+    let lists = lists.reduce(|all, list| [all, list].concat())?;
+    let lists = String::from_utf8_lossy(&lists);
+    let ids = lists.split_whitespace();
+    Some(
+        ids.filter_map(|id| Pid::from_raw(id.parse().ok()?))
+            .collect(),
+    )
+}
+
+fn visible_by_parent() -> HashMap<Pid, Vec<Pid>> {
+    let mut children = HashMap::<_, Vec<_>>::new();
+    for pid in all() {
+        if let Some(parent) = Status::of(pid).and_then(|it| it.parent()) {
+            children.entry(parent).or_default().push(pid);
+        }
+    }
+    children
+}
+
+/// Sends SIGKILL to the [`descendants`], also to those that they start meanwhile. Waits for none, because one may hang in the mount.
+pub(super) fn doom_descendants(spared: &[Pid]) {
+    let mut doomed = HashSet::new();
+    loop {
+        let before = doomed.len();
+        // Children go first, in case this process is killed meanwhile: their parent may be the guard.
+        for pid in descendants(spared).into_iter().rev() {
+            if process::kill_process(pid, Signal::KILL).is_ok() {
+                doomed.insert(pid);
+            }
+        }
+        if doomed.len() == before {
+            return;
+        }
+    }
 }
 
 /// Kills the [`descendants`], and reaps those that have exited. To be repeated until it returns none.
@@ -220,15 +231,15 @@ pub(super) fn user_of_program(guard: Pid) -> Option<(u32, u32)> {
         "sudo",
     ];
     let mut all = walk(guard, &[], |_| true).into_iter();
-    let program = all.find(|pid| name(*pid).is_some_and(|it| !WRAPPERS.contains(&&*it)))?;
-    let effective = |field| {
-        status_of(program.as_raw_pid().cast_unsigned(), field)?
-            .split('\t')
-            .nth(1)?
-            .parse()
-            .ok()
+    let program =
+        all.find(|pid| name(*pid).map_or_else(|| is_hidden(*pid), |it| !WRAPPERS.contains(&&*it)))?;
+    let Some(status) = Status::of(program) else {
+        // Nothing is hidden from root, and other users run commands only as themselves.
+        let own = (process::geteuid().as_raw(), process::getegid().as_raw());
+        return (own.0 != 0).then_some(own);
     };
-    effective("Uid:").zip(effective("Gid:"))
+    let effective = |field| status.field(field)?.split('\t').nth(1)?.parse().ok();
+    effective("Uid").zip(effective("Gid"))
 }
 
 /// Whether this process has a PID namespace of its own.

@@ -1,11 +1,14 @@
 //! A volume in use: sends its changes to the cluster, and delays the answers that must wait for them.
 
+mod full;
+mod wait;
+
 use std::{
     collections::HashSet,
     fmt::Display,
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
     },
     thread::{self, JoinHandle},
@@ -16,15 +19,17 @@ use prometheus_client::metrics::histogram::Histogram;
 use rustix::io::Errno;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::{intake::Intake, processes, volume};
+use super::{intake::Intake, volume};
 use crate::{
     client::{
         ClientError, MirrorHandle,
         volume::{Affiliation, VolumeJournal},
     },
     domain::Offset,
-    env::{sync::Mutex, time},
+    env::sync::Mutex,
 };
+use full::Allowance;
+pub(super) use wait::{Wait, Waited};
 
 pub(super) type Volume = volume::Volume<VolumeJournal>;
 
@@ -38,8 +43,6 @@ const BACKLOG_BYTES_FOR_REMOVALS: u64 = BACKLOG_BYTES_MAX * 3 / 2;
 const GATHER_FOR: Duration = Duration::from_millis(2);
 /// How often times are journaled and the local journal is trimmed.
 const TIDY_EVERY: Duration = Duration::from_millis(500);
-/// How often a waiting request checks whether its process was killed.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 const CAUSES_MAX: usize = 64;
 /// Answers that any file system gives in its normal work.
@@ -63,10 +66,13 @@ pub(super) struct LiveVolume {
     mirror: MirrorHandle,
     pub(super) affiliation: Arc<Affiliation>,
     pub(super) intake: Arc<Intake>,
-    pub(super) runtime: Handle,
+    runtime: Handle,
     sync_timeout: Option<Duration>,
     waits: Histogram,
-    causes: Arc<Causes>,
+    causes: Causes,
+    allowance: Mutex<Allowance>,
+    /// Why a change could not be taken back. The kernel's cache is wrong then, so no request is served any more.
+    disagreement: OnceLock<Errno>,
 }
 
 /// Logs why requests fail, each cause once.
@@ -105,7 +111,9 @@ impl LiveVolume {
             affiliation: journal.affiliation().clone(),
             intake: Arc::default(),
             runtime: Handle::current(),
-            causes: Arc::default(),
+            causes: Causes::default(),
+            allowance: Mutex::default(),
+            disagreement: OnceLock::new(),
             waits,
             sync_timeout,
         });
@@ -146,10 +154,21 @@ impl LiveVolume {
             .or_else(|| self.open.try_lock()?.as_ref()?.volume.journal().failure())
     }
 
+    /// Why a change could not be taken back, after which the turn must end.
+    pub(super) fn disagreement(&self) -> Option<io::Error> {
+        self.disagreement.get().map(|errno| (*errno).into())
+    }
+
+    /// Does the work of a request.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Volume) -> io::Result<T>) -> io::Result<T> {
         self.intake.take();
-        let done = work(&mut self.open.lock().as_mut().ok_or(Errno::IO)?.volume);
-        done.inspect_err(|error| self.log(error))
+        self.lock(|open| work(&mut open.volume).inspect_err(|error| self.log(error)))
+    }
+
+    fn lock<T>(&self, work: impl FnOnce(&mut Open) -> io::Result<T>) -> io::Result<T> {
+        let mut open = self.open.lock();
+        let open = open.as_mut().filter(|_| self.disagreement.get().is_none());
+        work(open.ok_or(Errno::IO)?)
     }
 
     /// Logs why a request has failed, unless that is ordinary or was logged before.
@@ -165,70 +184,22 @@ impl LiveVolume {
         work: impl FnOnce(&mut Volume) -> io::Result<T>,
     ) -> io::Result<(T, Offset)> {
         self.intake.take();
-        let mut open = self.open.lock();
-        let open = open.as_mut().ok_or(Errno::IO)?;
-        let end = open.volume.journal().end();
-        if end.since(self.mirror.durable()) > 2 * BACKLOG_BYTES_MAX {
-            self.causes
-                .log(&"too many changes are waiting for the cluster");
-            return Err(Errno::IO.into());
-        }
-        let done = work(&mut open.volume).inspect_err(|error| self.log(error));
-        open.changed.try_send(()).ok();
-        let backlog = match open.volume.take_has_removed() {
-            true => BACKLOG_BYTES_FOR_REMOVALS,
-            false if self.mirror.is_full() => BACKLOG_BYTES_IF_FULL,
-            false => BACKLOG_BYTES_MAX,
-        };
-        Ok((done?, Offset(end.0.saturating_sub(backlog))))
-    }
-
-    /// Calls `answer` with true once `end` is durable, or with false when the wait of the thread `caller` is given up. Returns at once.
-    pub(super) fn when_durable(
-        &self,
-        end: Offset,
-        caller: u32,
-        answer: impl FnOnce(bool) + Send + 'static,
-    ) {
-        if self.mirror.durable() >= end && self.affiliation.is_up_to_date() {
-            return answer(true);
-        }
-        let (mirror, mut is_stopped) = (self.mirror.clone(), self.is_stopped.subscribe());
-        let deadline = time::deadline(self.sync_timeout.unwrap_or(Duration::MAX));
-        let causes = self.causes.clone();
-        let given_up = async move {
-            loop {
-                time::sleep_until(deadline.min(time::deadline(CHECK_EVERY))).await;
-                if time::Instant::now() >= deadline {
-                    return causes.log(&"the cluster has not answered within --sync-timeout");
-                }
-                if is_killed(caller) {
-                    return;
-                }
+        self.lock(|open| {
+            let end = open.volume.journal().end();
+            if end.since(self.mirror.durable()) > 2 * BACKLOG_BYTES_MAX {
+                self.causes
+                    .log(&"too many changes are waiting for the cluster");
+                return Err(Errno::IO.into());
             }
-        };
-        let (causes, waits, began) = (
-            self.causes.clone(),
-            self.waits.clone(),
-            time::Instant::now(),
-        );
-        let affiliation = self.affiliation.clone();
-        let durable = async move {
-            let durable = mirror.wait_durable(end).await;
-            if durable.is_ok() {
-                affiliation.update().await;
-            }
-            durable
-        };
-        self.runtime.spawn(async move {
-            answer(tokio::select! {
-                biased;
-                durable = durable => durable.inspect_err(|error| causes.log(error)).is_ok(),
-                _ = is_stopped.wait_for(|is_stopped| *is_stopped) => false,
-                () = given_up => false,
-            });
-            waits.observe(began.elapsed().as_secs_f64());
-        });
+            let done = work(&mut open.volume).inspect_err(|error| self.log(error));
+            open.changed.try_send(()).ok();
+            let backlog = match open.volume.take_has_removed() {
+                true => BACKLOG_BYTES_FOR_REMOVALS,
+                false if self.mirror.is_full() => BACKLOG_BYTES_IF_FULL,
+                false => BACKLOG_BYTES_MAX,
+            };
+            Ok((done?, Offset(end.0.saturating_sub(backlog))))
+        })
     }
 
     /// What fails here, on a full disk, is repeated the next time.
@@ -254,13 +225,4 @@ fn send_unsynced(journal: &VolumeJournal, changes: &Receiver<()>) {
             journal.send();
         }
     }
-}
-
-/// Whether a thread has a fatal signal pending. It cannot exit before its request is answered. Other signals interrupt no `fsync`,
-/// as on a disk.
-fn is_killed(thread: u32) -> bool {
-    const SIGKILL: u64 = 1 << 8;
-    processes::status_of(thread, "SigPnd:")
-        .and_then(|mask| u64::from_str_radix(&mask, 16).ok())
-        .is_some_and(|mask| mask & SIGKILL != 0)
 }
