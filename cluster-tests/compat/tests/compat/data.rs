@@ -367,6 +367,17 @@ async fn what_bb3fed0_has_stored_opens_whole_and_stays_so() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn what_1d9bdee_has_stored_opens_whole_and_stays_so() {
+    let (cluster, _) = open_whole("version-10.tar.xz", Duration::ZERO).await;
+    assert_volume(&cluster).await;
+
+    phase("the undo of its rewind is a bookmark");
+    let script = "grep -q undo- undo; $BIN restore shop/w1 --copy --at $(cat undo) --to out >&2; [ ! -e out/pages ]; cat out/soft";
+    assert_eq!(sh(&cluster, script).await, "tea\n");
+    cluster.finish().await;
+}
+
 #[tokio::test]
 async fn format_1_of_the_continuous_archive_is_restored() {
     use dos_cluster_tests::cli;
