@@ -437,7 +437,7 @@ impl Shared {
 fn times_of(gap: Gap) -> String {
     match gap.from_ms {
         0 => format!(
-            "before {}, whose objects are lost or unreadable",
+            "before {} that the servers no longer had: their objects are lost, damaged, or in a cold storage class",
             exact_time(gap.to_ms)
         ),
         from_ms => format!("from {} to {}", exact_time(from_ms), exact_time(gap.to_ms)),

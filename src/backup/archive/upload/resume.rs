@@ -118,7 +118,10 @@ impl ChainUploader {
     ) -> Result<Option<End>, Stop> {
         let _memory = self.shared.limits.request(last.inline_bytes()).await;
         let header = match chain.segment(last).await {
-            Err(error) if error.is_unreadable() => return Ok(None),
+            Err(error) if error.is_unreadable() => {
+                tracing::warn!(%error, "the chain cannot be read");
+                return Ok(None);
+            }
             read => Header {
                 marks: Vec::new(),
                 ..read?.0
