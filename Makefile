@@ -362,7 +362,7 @@ story-programs:
 # What the other tests on real processes run.
 programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS) $(NGINX) $(ETCD)
 	@NO_RECOMMENDS=1 .ci/packages chromium=chromium curl=curl git=git haproxy=haproxy redis-cli=redis-tools /usr/bin/time=time openssl=openssl \
-		crun=crun mkfs.xfs=xfsprogs mosquitto=mosquitto podman=podman
+		crun=crun mkfs.xfs=xfsprogs mosquitto=mosquitto podman=podman strace=strace
 	@# That is the server too, without the service that its own package would start.
 	@mkdir -p $(TOOLS)/bin && ln -sf /usr/bin/redis-check-rdb $(TOOLS)/bin/redis-server
 	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || .ci/packages initdb=postgresql

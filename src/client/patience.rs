@@ -57,7 +57,7 @@ impl Wait {
 enum Reason {
     /// No majority follows a leader.
     NoQuorum(String),
-    /// A majority does, but syncs or round trips take long.
+    /// A majority does, but syncs or round trips take long, or its disks are full.
     Slow,
     Unknown,
 }
@@ -194,6 +194,12 @@ impl Client {
             let silence = leader.quorum_acknowledged_ms.map(Duration::from_millis);
             let is_heard = silence.is_none_or(|silence| silence < QUORUM_SILENCE);
             if is_heard || is_followed(leader, &nodes) {
+                // A member whose disk is spent follows the leader, but takes no entries.
+                if !leader.no_new_data.is_empty() {
+                    *tried = Tried::default();
+                    tried.record(address, &leader.no_new_data);
+                    return Reason::Slow;
+                }
                 if !leader.slow.is_empty() {
                     *tried = Tried::default(); // the others said the same
                     tried.record(

@@ -113,6 +113,9 @@ fn cluster(report: &Report, found: &mut Finding) {
         if report.lacks_majority() {
             found.title = "The cluster has lost its majority";
             found.add(way_back());
+        } else if report.takes_no_data {
+            found.title = "Writes have stopped";
+            found.command("or make room on the full disk", JOBS);
         }
     } else if report.takes_no_data {
         found.title = "The cluster is full";

@@ -318,7 +318,7 @@ impl Report {
             Some(Witness::Leader(leader)) => {
                 let silence = leader.quorum_acknowledged_ms.unwrap_or(0);
                 if following * 2 > all {
-                    self.syncs_nothing = silence > SYNC_SILENCE_MS;
+                    self.syncs_nothing = silence > SYNC_SILENCE_MS && leader.no_new_data.is_empty();
                     self.syncs_nothing.then(|| {
                         format!("the disks of the cluster hang: {following} of {all} voters follow its leader, but no majority has synced anything for {silence} ms")
                     })

@@ -6,11 +6,17 @@ use super::Host;
 use crate::{
     client::{AppendPhase, MirrorHandle},
     domain::Offset,
-    env::time::Instant,
+    env::{
+        task::JoinSet,
+        time::{self, Instant},
+    },
 };
 
 /// How long changes may wait for the cluster before the user is told.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
+/// Meanwhile the servers are asked so often whether they are full, and get so long to answer.
+const ASK_EVERY: Duration = Duration::from_secs(2);
+const ASK_WITHIN: Duration = Duration::from_millis(500);
 
 pub(super) struct Stall<'a> {
     host: &'a Host,
@@ -19,6 +25,8 @@ pub(super) struct Stall<'a> {
     progress: (Offset, Instant),
     /// Once the user was told: whether a full cluster was named as the reason.
     told_of_full: Option<bool>,
+    /// Finds out why the cluster takes no new data, if that is so.
+    asking: JoinSet<Option<String>>,
 }
 
 impl<'a> Stall<'a> {
@@ -28,6 +36,7 @@ impl<'a> Stall<'a> {
             mirror,
             progress: (mirror.durable(), Instant::now()),
             told_of_full: None,
+            asking: JoinSet::new(),
         }
     }
 
@@ -39,20 +48,41 @@ impl<'a> Stall<'a> {
         let status = self.mirror.status();
         if status.lag_bytes() == 0 || status.progress.durable > self.progress.0 {
             self.progress = (status.progress.durable, Instant::now());
+            self.asking = JoinSet::new();
             if self.told_of_full.take().is_some() {
                 self.host.note("the cluster takes changes again".into());
             }
-        } else if self.progress.1.elapsed() >= STALLED_AFTER {
-            let (why, is_full) = match status.phase {
-                AppendPhase::Reconnecting { reason, .. } => (reason, self.mirror.is_refused()),
-                _ => ("see `dos-cluster status`".into(), false),
-            };
-            // A full cluster needs the operator, so that is told even if the wait began for another reason.
-            if self.told_of_full.is_none_or(|told| is_full && !told) {
-                self.told_of_full = Some(is_full);
-                self.host
-                    .note(format!("changes are waiting for the cluster: {why}"));
+        } else if self.progress.1.elapsed() >= STALLED_AFTER && self.told_of_full != Some(true) {
+            match self.asking.try_join_next() {
+                Some(full) => self.tell(full.ok().flatten(), status.phase),
+                None if self.asking.is_empty() => self.ask(),
+                None => {}
             }
         }
+    }
+
+    fn ask(&mut self) {
+        let client = self.host.client.clone();
+        let pause = self.told_of_full.map_or(Duration::ZERO, |_| ASK_EVERY);
+        self.asking.spawn(async move {
+            time::sleep(pause).await;
+            let status = time::timeout(ASK_WITHIN, client.status())
+                .await
+                .ok()?
+                .ok()?;
+            Some(status.no_new_data).filter(|why| !why.is_empty())
+        });
+    }
+
+    /// A full cluster needs the operator, so that is told even if the wait began for another reason.
+    fn tell(&mut self, full: Option<String>, phase: AppendPhase) {
+        let was_told = self.told_of_full.replace(full.is_some()).is_some();
+        let waiting = "changes are waiting for the cluster";
+        self.host.note(match (full, phase) {
+            (Some(full), _) => format!("writes have stopped, and {waiting}: {full}"),
+            _ if was_told => return,
+            (None, AppendPhase::Reconnecting { reason, .. }) => format!("{waiting}: {reason}"),
+            (None, _) => format!("{waiting}: see `dos-cluster status`"),
+        });
     }
 }

@@ -24,6 +24,7 @@ def names() -> None:
 
     def sync(name: str) -> None:
         with open(name, "w") as file:
+            print(name, file=file, flush=True)
             os.fsync(file)
 
     os.mkdir("directory")
@@ -49,6 +50,17 @@ def names() -> None:
             getattr(os, verb)(*paths)
         except OSError as error:
             print(change, error.errno, end=", ")
+
+
+def publish(draft: str, name: str) -> None:
+    """Writes and syncs a draft, adds to it after the end of its input, and gives it its name."""
+    with open(draft, "w", buffering=1) as file:
+        print(name, file=file)
+        os.fsync(file)
+        print("synced", flush=True)
+        sys.stdin.read()
+        print("end", file=file)
+    os.rename(draft, name)
 
 
 def selects() -> None:

@@ -145,11 +145,16 @@ fn nobody_answers(asked: &[Asked]) -> Failure {
 }
 
 fn text(report: &Report) -> String {
-    let header = fields(&[
+    let mut header = vec![
         ("cluster", or_dash(report.cluster_id.as_ref())),
         ("leader", or_dash(report.leader.as_ref())),
         ("term", or_dash(report.term)),
-    ]);
+    ];
+    // Such a cluster has a leader, which must not pass for a sign of health.
+    if let Some(why) = report.problem.as_ref().filter(|_| report.takes_no_data) {
+        header.push(("writes", format!("have stopped: {why}")));
+    }
+    let header = fields(&header);
     let mut problems = String::new();
     // What is critical is the command's error.
     let findings = health::findings(report).into_iter();

@@ -188,15 +188,24 @@ impl Folding {
         if own_from > self.begin {
             self.trim().await?;
         }
-        let length = self.local.lock().journal.length();
+        if options.times == 0 {
+            return Ok(());
+        }
+        // A change that hangs on the disk holds this lock, and must not block the runtime.
+        let local = self.local.clone();
+        let length = task::blocking(move || local.lock().journal.length()).await;
         let history = base_end.0 + length.since(own_from);
         let least = options.bytes_min.max(*measured + *measured / 4);
-        if options.times == 0 || history < least {
+        if history < least {
             return Ok(());
         }
         *measured = history;
-        let (made, map) = (self.local.lock().made.paths(), self.map.clone());
-        let files = task::blocking(move || bytes_of(&map, &made)).await;
+        let (local, map) = (self.local.clone(), self.map.clone());
+        let files = task::blocking(move || {
+            let made = local.lock().made.paths();
+            bytes_of(&map, &made)
+        })
+        .await;
         // Else a history that is no longer than its files would be folded again and again.
         let has_grown = length.since(own_from) >= history / 4;
         if history / options.times < files || (history / 2 < files && !has_grown) {

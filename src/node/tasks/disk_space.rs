@@ -234,7 +234,13 @@ fn voters(status: &GroupStatus, disks: &Disks, me: NodeId, is_new: bool) -> Vec<
                         true => room.is_none(),
                         false => !members::answers(member),
                     },
-                band: room.map_or(DiskBand::Unspecified, |room| room.band()),
+                band: room.map_or(DiskBand::Unspecified, |room| {
+                    // Whatever space it has, it cannot follow the log.
+                    match room.lacks_room_for_snapshot {
+                        true => DiskBand::Spent,
+                        false => room.band(),
+                    }
+                }),
                 shortage: room.unwrap_or_default().shortage(),
             }
         })
@@ -287,6 +293,9 @@ fn no_new_data(
         let _ = write!(why, "; job {job} holds {percent} % of the {data} of data");
     }
     why.push_str("; it goes on by itself once there is room: enlarge the disks, or remove what is not needed (`dos-cluster job list`)");
+    if !silent.is_empty() && are_enough(&|voter| !voter.is_full()) {
+        let _ = write!(why, "; or start {silent}");
+    }
     Some(NoNewData {
         why: why.into(),
         no_folding: !are_enough(&|voter| !voter.is_silent && voter.band < DiskBand::Spent),
@@ -360,6 +369,7 @@ mod tests {
             "{}",
             one.why
         );
+        assert!(one.why.ends_with("; or start n3"), "{}", one.why);
         assert!(one.no_folding);
     }
 }

@@ -149,9 +149,10 @@ impl LiveVolume {
 
     /// The error after which nothing becomes durable any more. Does not wait for a busy volume.
     pub(super) fn failure(&self) -> Option<ClientError> {
-        self.mirror
-            .failure()
-            .or_else(|| self.open.try_lock()?.as_ref()?.volume.journal().failure())
+        self.mirror.failure().or_else(|| {
+            let open = self.open.try_lock()?;
+            open.as_ref()?.volume.journal().known_failure()
+        })
     }
 
     /// Why a change could not be taken back, after which the turn must end.

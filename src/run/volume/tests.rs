@@ -193,6 +193,68 @@ fn a_removed_file_counts_against_the_limit_until_it_is_closed_and_not_until_it_i
     }
 }
 
+#[test]
+fn a_change_of_names_is_taken_back_by_one_write_whatever_came_in_between() {
+    let at = |name: &str| (ROOT, name.into());
+    let rename = |to: &str, replaced| Undo::Rename {
+        inode: 2,
+        from: at("a"),
+        to: at(to),
+        replaced,
+    };
+    let (inode_of_a, entry) = (2, at("a"));
+    let undos = [
+        rename("b", Some(3)),
+        rename("c", None),
+        Undo::Unlink {
+            inode: inode_of_a,
+            entry,
+        },
+        Undo::Link {
+            inode: inode_of_a,
+            entry: at("c"),
+        },
+    ];
+    for (undo, is_tidied) in undos.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let [live, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (mut volume, journal) = created(live.path(), 99);
+        for name in ["a", "b"] {
+            let number = volume.create(ROOT, name.as_ref(), inode(0o100_644), &[]);
+            let number = volume.hold(number.unwrap()).unwrap().number;
+            volume.write(number, 0, name.as_bytes()).unwrap();
+        }
+        let before = exported(live.path());
+        match undo {
+            Undo::Rename { from, to, .. } => volume.rename((ROOT, &from.1), (ROOT, &to.1), true),
+            Undo::Unlink { entry, .. } => volume.unlink(ROOT, &entry.1),
+            Undo::Link { inode, entry } => volume
+                .hold(*inode)
+                .and_then(|_| volume.link(*inode, ROOT, &entry.1)),
+            Undo::Write { .. } => unreachable!(),
+        }
+        .unwrap();
+        if is_tidied {
+            volume.tidy().unwrap();
+        }
+        let (changed, first) = (exported(live.path()), journal.ops.lock().len());
+        assert_ne!(changed, before);
+        volume.undo(undo).unwrap();
+        volume.tidy().unwrap();
+        let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
+        let mut states = Vec::new();
+        for (nth, op) in journal.ops.lock().drain(..).enumerate() {
+            replayer.apply(0, &OpRecord { tag: 0, op }).unwrap();
+            states.extend((nth + 1 >= first).then(|| exported(copy.path())));
+        }
+        states.dedup();
+        assert_eq!(states, [changed, before], "{undo:?}");
+        for (name, number) in [("a", 2), ("b", 3)] {
+            assert_eq!(volume.lookup(ROOT, name.as_ref()).unwrap(), number);
+            assert_eq!(volume.stat(number).unwrap().links, 1);
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 

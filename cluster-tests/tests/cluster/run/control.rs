@@ -109,6 +109,51 @@ async fn a_host_without_standby_waits_for_the_start_and_failures_are_reported() 
 }
 
 #[tokio::test]
+async fn a_new_run_brings_a_removed_worker_back_although_it_is_stopped() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- touch /srv/shop/kept; $BIN worker stop shop/db; $BIN worker rm shop/db --yes")
+        .await;
+    let mut run = b.start("$RUN -- ls /srv/shop");
+    run.says("the worker is stopped").await;
+    let retired = "$BIN worker list shop -o json | jq '.workers[0] | with_entries(select(.key | test(\"retired\")))[]'";
+    assert_eq!(a.sh(retired).await, "null\n");
+    assert!(!run.said().contains("kept"));
+    a.sh("$BIN worker start shop/db || true").await;
+    run.exits_with(0, "kept").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_run_that_has_held_the_lease_waits_through_an_outage_between_two_starts() {
+    let Some((mut cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let program = "sh -c 'trap \"echo stopping; until [ -e go ]; do sleep 0.05; done; exit\" TERM; echo up; sleep 1000 & wait'";
+    let mut runs = ["", "--sync-timeout 1s"].map(|flags| {
+        let name = format!("w{}", flags.len());
+        let line = format!("$BIN run shop/{name} --dir /srv/{name} --timeout 3s {flags}");
+        (a.start(&format!("{line} -- {program}")), name)
+    });
+    let mut commands = Vec::new();
+    for (run, name) in &mut runs {
+        run.says("up\n").await;
+        commands.push(a.start(&format!("$BIN worker restart shop/{name}")));
+        run.says("stopping\n").await;
+    }
+    cluster.kill9_all();
+    a.sh("touch go").await;
+    let [(mut patient, _), (mut impatient, _)] = runs;
+    assert!(!impatient.exits().await.success());
+    patient.says("note: waiting for the cluster").await;
+    cluster.start_all();
+    patient.says_again("up\n", 2).await;
+    drop((patient, commands));
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn every_command_takes_job_and_worker_as_one_word() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;

@@ -97,6 +97,36 @@ async fn a_copy_whose_pages_could_not_be_written_is_restored() {
 }
 
 #[tokio::test]
+async fn a_standby_whose_disk_has_dropped_a_write_does_not_start_the_program() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    // A thin volume: only blocks that were never written need space in its pool.
+    b.sh("cd /srv; mkdir pool shop; mount -t tmpfs -o size=410M none pool; truncate -s 400M pool/image
+        mkfs.ext4 -q -b 4096 -E lazy_itable_init=0,lazy_journal_init=0 pool/image; fallocate -l 400M pool/image
+        mount -o loop,dioread_lock pool/image shop; fstrim shop").await;
+    let mut holder = a.hold("--standby", "touch f; sync f", "").await;
+    let standby = b.stand_by("").await;
+    b.sh("sync -f /srv/shop; cat /dev/zero > /srv/pool/others || true")
+        .await;
+    a.sh("yes | head -c 4M >> /srv/shop/f; sync /srv/shop/f")
+        .await;
+    b.sh(&format!(
+        "until [ $(stat -c %s {STORE}/data/2) = 4194304 ]; do sleep 0.05; done
+        while yes | head -c 4M | cmp -s - {STORE}/data/2; do dd if={STORE}/data/2 iflag=nocache count=0; done; rm /srv/pool/others"
+    ))
+    .await;
+    holder.go_on();
+    holder.exits_with(0, "").await;
+    standby
+        .exits_with(1, "a write to its disk has failed")
+        .await;
+    b.sh("$RUN -- sh -c 'yes | head -c 4M | cmp - /srv/shop/f'")
+        .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_stale_copy_gives_its_space_to_the_restore() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;

@@ -29,16 +29,66 @@ async fn a_change_of_names_waits_only_in_the_process_that_has_synced_the_file() 
         "10\n"
     );
 
-    phase("without a cluster, each commit fails like an fsync");
-    let _holder = b.hold("--sync-timeout 2s", "", "").await;
+    phase("without a cluster, each commit fails like an fsync, and is taken back");
+    let _holder = b
+        .hold("--sync-timeout 2s --sync-writes log", "echo one > log", "")
+        .await;
     let mut names = b.start(&format!("{COMMITS} names"));
     names.says("synced").await;
     cluster.nodes[0].pause();
     names.go_on();
     names.exits_with(0, "synced\nunlink removed 5, rename moved there 5, link linked twice 5, rename new replaced 5, rename directory folder 5, ").await;
-    b.sh("cd /srv/shop; test ! -e removed; test ! -e moved; rm -r there twice folder")
-        .await;
+    let kept = "cd /srv/shop; if env echo too long >> log; then exit 1; fi
+        grep . removed moved linked replaced directory/f; ls new; stat -c %h linked
+        for name in there twice folder; do test ! -e $name; done";
+    assert_eq!(
+        b.sh(kept).await,
+        "removed:removed\nmoved:moved\nlinked:linked\nreplaced:replaced\ndirectory/f:directory/f\nnew\n1\n"
+    );
     cluster.nodes[0].resume();
+    let same = "until sync /srv/shop; do :; done; echo two >> /srv/shop/log
+        $BIN restore shop/db --copy --to copy >&2; diff -r copy /srv/shop; cat copy/log";
+    assert_eq!(b.sh(same).await, "one\ntwo\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_successor_of_a_committer_that_was_killed_gets_no_old_name() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let _holder = a.hold("", "", "").await;
+    let publish = |names| a.start(&format!("{COMMITS} publish {names}"));
+    let mut waiting = [publish("draft orders"), publish("other stock")];
+    for committer in &mut waiting {
+        committer.says("synced").await;
+    }
+    cluster.nodes[0].pause();
+    // The second one waits for the directory's lock, and gets it as soon as the first is killed.
+    for committer in &mut waiting {
+        committer.go_on();
+        let pid = committer.pid();
+        a.sh(&format!(
+            "until grep -q 'rename\\|request_wait' /proc/{pid}/stack; do sleep 0.05; done"
+        ))
+        .await;
+    }
+    waiting[0].signal(Signal::KILL);
+    waiting[0].exits().await;
+    let mut successor = publish("draft users");
+    successor.go_on();
+    let pid = successor.pid();
+    a.sh(&format!(
+        "until grep -q 'openat\\|fsync' /proc/{pid}/stack; do sleep 0.05; done"
+    ))
+    .await;
+    cluster.nodes[0].resume();
+    successor.exits_with(0, "").await;
+    assert_eq!(
+        a.sh("$BIN restore shop/db --copy --to copy >&2; cd copy; head -qn1 orders users")
+            .await,
+        "orders\nusers\n"
+    );
     cluster.finish().await;
 }
 

@@ -10,6 +10,8 @@ mod durable;
 mod exec;
 mod file_system;
 mod folds;
+mod freezes;
+mod full;
 mod mishaps;
 mod moments;
 mod operator;

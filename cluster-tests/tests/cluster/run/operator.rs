@@ -1,13 +1,21 @@
-//! An operator's commands in a random order, among wrong clocks and short disks. After each the program serves the right files, and
-//! every bookmark has its own. `DOS_TEST_SEED` chooses another order, and `DOS_TEST_STEPS` another number of commands.
+//! An operator's commands in a random order, among wrong clocks, short disks, outages and a kill command that fails. After each the program
+//! serves the right files, and every bookmark has its own. `DOS_TEST_SEED` chooses another order, and `DOS_TEST_STEPS` another number of commands.
+
+use std::time::Duration;
 
 use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::check};
 use serde_json::Value;
 
-use super::site::{self, Host, Running, WITHIN, next_second, noise, setting, shown, shows};
+use super::{
+    full::{FULL, SPENT, fill},
+    site::{self, Host, Running, WITHIN, next_second, noise, setting, shown, shows},
+};
 use crate::{disk_full::allow_full_disks, operator::servers};
 
 const COPY: &str = "rm -rf /srv/out; $BIN restore --job shop --worker db --copy --to /srv/out";
+/// Notes each start of the program, and each attempt to kill it. Those fail while the file `broken` exists.
+const RUN: &str = "$RUN --standby --fold-from 200KiB --kill-timeout 1s --kill-command 'echo >> tries; test ! -e broken' \
+    -- sh -c 'echo >> starts; exec sleep infinity'";
 
 #[derive(Debug, Clone, Copy)]
 enum Command {
@@ -21,6 +29,23 @@ enum Command {
     Recover,
     ReplaceMember,
     FillServers,
+    Control(Order, Obstacle),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    StopAndStart,
+    Restart,
+    Remove,
+    Exec,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Obstacle {
+    Nothing,
+    FullCluster,
+    Outage,
+    FailingKill,
 }
 
 struct Shop {
@@ -39,9 +64,37 @@ impl Shop {
         usize::try_from(self.random % end as u64).unwrap()
     }
 
-    /// Waits until the program runs on the right files in this cluster, beside a standby. Returns its host.
+    /// Each command once. The four orders meet the four obstacles in a random way.
+    fn deck(&mut self) -> Vec<Command> {
+        use {Command::*, Obstacle::*, Order::*};
+        let mut deck = vec![
+            Bookmark,
+            Rewind,
+            RewindByTime,
+            Undo,
+            Switchover,
+            Import,
+            RestoreBackup,
+            Recover,
+            ReplaceMember,
+            FillServers,
+        ];
+        let mut obstacles = vec![Nothing, FullCluster, Outage, FailingKill];
+        for order in [StopAndStart, Restart, Remove, Exec] {
+            let obstacle = obstacles.swap_remove(self.below(obstacles.len()));
+            deck.push(Control(order, obstacle));
+        }
+        deck
+    }
+
     async fn serving(&mut self) -> &Host {
-        let holder = eventually("the program serves", WITHIN, async || {
+        let holder = self.holder().await;
+        &self.hosts[holder]
+    }
+
+    /// Waits until the program runs on the right files in this cluster, beside a standby. Returns its host.
+    async fn holder(&mut self) -> usize {
+        eventually("the program serves", WITHIN, async || {
             self.runs.iter_mut().for_each(Running::assert_alive);
             let shown = shown(&self.cluster).await;
             let holder = usize::from(shown["holder"].to_string().contains("host2"));
@@ -53,8 +106,8 @@ impl Shop {
                 format!("{files} {shown}")
             })
             .map(|()| holder)
-        });
-        &self.hosts[holder.await]
+        })
+        .await
     }
 
     /// Changes the files by enough for a fold.
@@ -167,17 +220,78 @@ impl Shop {
             }
             Command::ReplaceMember => servers::replace_member(&mut self.cluster, place).await,
             Command::FillServers => self.fill_servers().await,
+            Command::Control(order, obstacle) => self.control(order, obstacle).await,
         }
+    }
+
+    async fn control(&mut self, order: Order, obstacle: Obstacle) {
+        let holder = self.holder().await;
+        let line = match order {
+            Order::StopAndStart => "$BIN worker stop shop/db; $BIN worker start shop/db",
+            Order::Restart => "$BIN worker restart shop/db",
+            Order::Remove => "$BIN worker rm shop/db --yes",
+            Order::Exec => "$BIN exec --if-holder --dir /srv/shop -- touch .mark",
+        };
+        let give = |host: &Host| host.start(&format!("sh -ec '{line}'"));
+        let count = |file: &str| format!("$(cat {file} | wc -l)");
+        match obstacle {
+            Obstacle::Nothing => give(&self.hosts[holder]).exits_with(0, "").await,
+            Obstacle::FullCluster => {
+                fill(&mut self.cluster, FULL).await;
+                // A start may write a MiB, so this leaves a backlog.
+                let backlog =
+                    "timeout --foreground -s KILL 1 cat /dev/urandom > /srv/shop/.backlog || true";
+                self.hosts[holder].sh(backlog).await;
+                let mut given = give(&self.hosts[holder]);
+                // Like an `fsync`, `exec` waits for room.
+                if order != Order::Exec {
+                    assert!(given.exits().await.success());
+                }
+                self.start_servers_again().await;
+                given.exits().await;
+            }
+            Obstacle::Outage => {
+                let mut given = give(&self.hosts[holder]);
+                tokio::time::sleep(Duration::from_millis(self.below(700) as u64)).await;
+                self.cluster.kill9_all();
+                tokio::time::sleep(Duration::from_secs(self.below(6) as u64)).await;
+                self.start_servers_again().await;
+                if !given.exits().await.success() {
+                    give(&self.hosts[holder]).exits_with(0, "").await;
+                }
+            }
+            Obstacle::FailingKill => {
+                let host = &self.hosts[holder];
+                host.sh(": > tries; : > starts; touch broken").await;
+                let given = give(host);
+                // So many attempts take longer than a standby waits.
+                let tries = if order == Order::Exec { 0 } else { 10 };
+                host.sh(&format!(
+                    "until [ {} -ge {tries} ]; do sleep 0.1; done; [ {} = 0 ]; rm broken",
+                    count("tries"),
+                    count("starts")
+                ))
+                .await;
+                given.exits_with(0, "").await;
+            }
+        }
+        if order == Order::Remove {
+            for run in std::mem::take(&mut self.runs) {
+                run.exits_with(4, "removed").await;
+            }
+            self.runs = self.hosts.iter().map(|it| it.start(RUN)).collect();
+        }
+    }
+
+    async fn start_servers_again(&mut self) {
+        self.cluster.kill9_all();
+        self.cluster.start_all();
+        self.cluster.ready().await;
     }
 
     /// All old records go, and whatever would stop the program is refused.
     async fn fill_servers(&mut self) {
-        self.cluster.kill9_all();
-        for node in &mut self.cluster.nodes {
-            node.start_after(
-                "export DOS_CLUSTER_DISK_FULL_BYTES=1024TiB DOS_CLUSTER_DISK_RESERVE_BYTES=0",
-            );
-        }
+        fill(&mut self.cluster, SPENT).await;
         let bytes = |states: &Value| {
             states
                 .as_array()
@@ -190,16 +304,6 @@ impl Shop {
             it["history"]["old_bytes"].as_u64() == bytes(&it["history"]["states"])
         })
         .await;
-        eventually("all servers know", WITHIN, async || {
-            for place in 0..3 {
-                check(
-                    !self.cluster.status(place).await?.no_new_data.is_empty(),
-                    String::new,
-                )?;
-            }
-            Ok(())
-        })
-        .await;
         shows(&self.cluster, "a standby", |it| {
             it["standbys"][0]["caught_up"] == true
         })
@@ -208,6 +312,7 @@ impl Shop {
             "bookmark shop/db more",
             "rewind shop/db --at mark0 --yes",
             "switchover shop/db",
+            "restart shop/db",
         ] {
             self.hosts[0]
                 .fails(&format!("$BIN worker {line}"), 4, &["disk"])
@@ -220,15 +325,12 @@ impl Shop {
                 .stdout
                 .contains("shop/db: mark0")
         );
-        self.cluster.kill9_all();
-        self.cluster.start_all();
-        self.cluster.ready().await;
+        self.start_servers_again().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_any_command_the_program_serves_and_every_bookmark_has_its_files() {
-    use Command::*;
     if !site::is_possible() {
         return;
     }
@@ -245,10 +347,7 @@ async fn after_any_command_the_program_serves_and_every_bookmark_has_its_files()
     let files = hosts[0]
         .sh("cd /srv/shop; touch table; md5sum *; cd /; $RUN --import -- true")
         .await;
-    let runs = hosts
-        .iter()
-        .map(|it| it.start("$RUN --standby --fold-from 200KiB -- sleep infinity"))
-        .collect();
+    let runs = hosts.iter().map(|it| it.start(RUN)).collect();
     let seed = setting("DOS_TEST_SEED", 1);
     let mut shop = Shop {
         runs,
@@ -258,21 +357,10 @@ async fn after_any_command_the_program_serves_and_every_bookmark_has_its_files()
         bookmarks: Vec::new(),
         random: seed,
     };
-    let (wrong, mut deck) = (shop.below(3), vec![Bookmark]);
-    for step in 0..=setting("DOS_TEST_STEPS", 10) {
+    let (wrong, mut deck) = (shop.below(3), vec![Command::Bookmark]);
+    for step in 0..=setting("DOS_TEST_STEPS", 14) {
         if deck.is_empty() {
-            deck = vec![
-                Bookmark,
-                Rewind,
-                RewindByTime,
-                Undo,
-                Switchover,
-                Import,
-                RestoreBackup,
-                Recover,
-                ReplaceMember,
-                FillServers,
-            ];
+            deck = shop.deck();
         }
         let (command, shift) = (
             deck.swap_remove(shop.below(deck.len())),

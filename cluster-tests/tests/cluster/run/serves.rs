@@ -5,6 +5,7 @@ use rustix::process::Signal;
 
 use super::{
     clients::{SHOP, answers, start, three_hosts},
+    copies::Frozen,
     site::{SUBNET, finds, shown, two_hosts},
 };
 
@@ -136,6 +137,38 @@ async fn until_the_kill_command_has_succeeded_nobody_starts_the_program() {
     assert!(!next.said().contains("holding"));
     a.sh("touch /srv/engine").await;
     next.says("holding").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_failing_kill_command_keeps_the_lease_after_a_rewind_and_with_a_hanging_disk() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.add_disk(100).await;
+    let flags = "--standby --lease 2s --disk-timeout 3s --kill-timeout 1s --kill-command 'echo >> /srv/tries; test -e /srv/engine'";
+    let mut holder = a.hold(flags, "sync .", "").await;
+    let mut standby = b.stand_by("").await;
+    // So many attempts take longer than a standby waits.
+    let fails = "until [ $(cat /srv/tries | wc -l) -gt 8 ]; do sleep 0.1; done";
+    a.sh("$BIN worker bookmark shop/db early").await;
+    let rewind = a.start("$BIN worker rewind shop/db --at early --yes");
+    a.sh(fails).await;
+    assert!(!standby.said().contains("holding"));
+    a.sh("touch /srv/engine").await;
+    rewind.exits_with(0, "").await;
+    holder.says_again("holding", 2).await;
+
+    phase("the disk hangs in the middle of a write");
+    a.sh("rm /srv/engine /srv/tries").await;
+    let frozen = Frozen::new(&a).await;
+    let writer = a.start("touch /srv/shop/new");
+    a.sh(fails).await;
+    assert!(!standby.said().contains("holding"));
+    a.sh("touch /srv/engine").await;
+    standby.says("holding").await;
+    drop(frozen);
+    drop((writer, holder, standby));
     cluster.finish().await;
 }
 

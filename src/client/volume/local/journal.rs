@@ -164,6 +164,14 @@ impl VolumeJournal {
             .or_else(|| self.dir.local().broken.clone())
     }
 
+    /// The same, as far as that is known without waiting for the disk.
+    pub(crate) fn known_failure(&self) -> Option<ClientError> {
+        self.dir
+            .handle
+            .failure()
+            .or_else(|| self.dir.local.try_lock()?.broken.clone())
+    }
+
     /// Journals a change, and has `apply` make it by one system call, which returns the bytes written. The journal keeps exactly what
     /// was applied: nothing after an error, and a part after a short write.
     pub(crate) fn record(
