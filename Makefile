@@ -107,10 +107,10 @@ test: story-programs
 
 # The cheap checks come first.
 test-long: python
-	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test kubernetes-test jepsen-short
+	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test jepsen-short
 
 test-release: python
-	@$(RUNNER) parts features sim-soak $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
+	@$(RUNNER) parts features sim-soak recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -169,9 +169,15 @@ compat: build runner
 timed: build runner story-programs
 	@$(TEST) --test cluster -E 'test(/^timed::/)'
 
+# The same failovers under load as for SQLite, PostgreSQL and a container, with the other programs and settings of the recipes.
+MORE_RECIPES = test(/^run::recipes::(etcd|git|mosquitto|prometheus|redis|nginx_loses|postgresql_without|sqlite_.*_gate)/) | \
+	test(/^run::rounds::(bytewax|postgres|rocksdb)/)
+recipes: build runner programs
+	@$(TEST) --test cluster -E '$(MORE_RECIPES)'
+
 # All other tests on real processes.
 cluster: build runner programs
-	@$(TEST) --test cluster -E 'not (test(/^timed::/) $(foreach story,$(STORIES),| test(=$(story))))'
+	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) $(foreach story,$(STORIES),| test(=$(story))))'
 
 # make one T=NAME runs the tests that have NAME in their path, and compiles only their kinds.
 one: runner
@@ -342,7 +348,7 @@ corpus: packages $(CARGO_FUZZ)
 # What `make test-long` installs once for a machine. One tool is compiled while the others are downloaded.
 tools: build
 	@$(MAKE) --silent $(SEMVER_CHECKS) & tool=$$!; \
-		$(MAKE) --silent programs $(DOS_TEST_NODES)/installed $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(RELEASED_API); others=$$?; \
+		$(MAKE) --silent programs $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(RELEASED_API); others=$$?; \
 		wait $$tool && exit $$others
 	rm -rf $(CARGO_TARGET_DIR)-released
 
