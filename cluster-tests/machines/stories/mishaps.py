@@ -4,7 +4,7 @@ import shlex
 import subprocess
 
 from machines import SUBNET, Machine, boot
-from product import INIT, UNIT, Customers, copy_shop, deploy, expect, manual, request
+from product import INIT, UNIT, Customers, copy_shop, deploy, expect, holder, manual, request
 from shell import follow, say, sh
 
 
@@ -30,6 +30,7 @@ def play() -> None:
     sh(deploy())
     n1.sh(f"systemctl stop {UNIT} srv-shop.mount; systemctl start {UNIT}; findmnt /srv/shop | grep /disk")
     assert n1.sh(f"systemctl show --value --property OOMPolicy {UNIT}") == "continue\n"
+    killed_with_its_guard()
     customers = Customers()
     lost_connection(n1)
 
@@ -41,6 +42,13 @@ def play() -> None:
     follow("If the CA is lost", "cluster.md")
     manual("Deploy a program")
     customers.check("n1", "n2")
+
+
+def killed_with_its_guard() -> None:
+    say("the kill command runs although systemd kills the guard together with run")
+    sh(deploy("--kill-command 'echo $EXIT_CODE >>/tmp/kills' -- /opt/shop/app"))
+    holder().sh(f"systemctl kill --signal KILL {UNIT}; until grep -s killed /tmp/kills; do sleep 0.1; done")
+    sh(deploy())
 
 
 def only_ipv6(n4: Machine) -> None:

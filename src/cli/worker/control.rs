@@ -149,7 +149,17 @@ impl Control {
             if lease.revision != before.revision {
                 return Ok(());
             }
-            if lease.standbys.is_empty() && Instant::now() >= deadline {
+            if Instant::now() < deadline {
+                continue;
+            }
+            if let Ok(Some(stat)) = client.stat_worker(&self.worker).await
+                && stat.retired_at_unix_ms.is_some()
+            {
+                return Err(Failure::error(
+                    "it was removed; a new `run` of it brings it back",
+                ));
+            }
+            if lease.standbys.is_empty() {
                 return Err(Failure::error(
                     "no host has a `run` of it; the next one starts the program",
                 ));

@@ -1,6 +1,6 @@
 //! The end of a turn, whatever has caused it: the program is gone first, and then all that it wrote becomes durable.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use super::{CHECK_EVERY, Supervisor, turn::Ended};
 use crate::{
@@ -17,6 +17,9 @@ use crate::{
         stall::Stall,
     },
 };
+
+/// A stream that a full cluster has refused asks again within this time, which `--sync-timeout` does not count.
+const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(5);
 
 impl Supervisor<'_> {
     /// Ends the program, its containers and the commands beside it, and takes the volume from the mount.
@@ -60,7 +63,11 @@ impl Supervisor<'_> {
         volume.journal().insist(end);
         let began = Instant::now();
         let mirror = stall.mirror;
-        while self.run.sync_timeout.is_none_or(|it| began.elapsed() < it) {
+        let waited = || match mirror.is_full() {
+            true => began.elapsed().saturating_sub(ASKS_AGAIN_WITHIN),
+            false => began.elapsed(),
+        };
+        while self.run.sync_timeout.is_none_or(|it| waited() < it) {
             tokio::select! {
                 durable = mirror.wait_durable(end) => {
                     durable?;

@@ -67,7 +67,7 @@ async fn every_way_of_ending_a_turn_completes_or_is_refused_before_anything_stop
     let Some((mut cluster, a, b)) = two_hosts().await else {
         return;
     };
-    let mut run = a.hold("--standby --lease 30s", "", "").await;
+    let mut run = a.hold("--lease 30s --sync-timeout 1s", "", "").await;
     fill(&mut cluster, FULL).await;
     let backlog = "timeout --foreground -s KILL 2 cat /dev/urandom >> /srv/shop/log || true; md5sum < /srv/shop/log";
     for command in ["restart shop/db", "stop shop/db; $BIN worker start shop/db"] {
