@@ -162,9 +162,11 @@ fn walk(top: Pid, spared: &[Pid], mut enters: impl FnMut(Pid) -> bool) -> Vec<Pi
 
 /// The children of a process, with the hidden ones. `None` if it is hidden itself or gone, or if the kernel has no such lists.
 fn listed_children(process: Pid) -> Option<Vec<Pid>> {
-    let lists = threads(process)
-        .filter_map(|thread| fs::read(format!("/proc/{process}/task/{thread}/children")).ok());
-    let lists = lists.reduce(|all, list| [all, list].concat())?;
+    let mut lists = threads(process)
+        .filter_map(|thread| fs::read(format!("/proc/{process}/task/{thread}/children")).ok())
+        .peekable();
+    lists.peek()?;
+    let lists: Vec<u8> = lists.flatten().collect();
     let lists = String::from_utf8_lossy(&lists);
     let ids = lists.split_whitespace();
     Some(

@@ -27,7 +27,7 @@ pub(in crate::run) enum Activity {
 impl Status {
     /// `None` if it is gone, or hidden from this user.
     pub(in crate::run) fn of(pid: Pid) -> Option<Self> {
-        Self::read(&format!("/proc/{}/status", pid.as_raw_pid()))
+        Self::of_caller(pid.as_raw_pid().cast_unsigned())
     }
 
     /// The same for the number by which a request to the mount names its thread.

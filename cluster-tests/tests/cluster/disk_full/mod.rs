@@ -21,6 +21,12 @@ use crate::folding::Worker;
 
 const MIB: u64 = 1 << 20;
 const WITHIN: Duration = Duration::from_secs(60);
+/// For a server's start: its disk is full, but has space for removals.
+pub(crate) const FULL: &str = "export DOS_CLUSTER_DISK_RESERVE_BYTES=0 \
+    DOS_CLUSTER_DISK_FULL_BYTES=$(($(df -B1 --output=avail ${TMPDIR:-/tmp} | tail -n1) * 3 / 2))";
+/// The same, with less than half of the space that it needs.
+pub(crate) const SPENT: &str =
+    "export DOS_CLUSTER_DISK_RESERVE_BYTES=0 DOS_CLUSTER_DISK_FULL_BYTES=1024TiB";
 /// As fast as it gets.
 const FAST: LoadOptions = LoadOptions {
     piece: 64 << 10,
@@ -124,10 +130,9 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
     load.advance(1).await;
 
     phase("one full disk is no matter, and its node does not lead");
-    let full = "export DOS_CLUSTER_DISK_FULL_BYTES=1024TiB DOS_CLUSTER_DISK_RESERVE_BYTES=0";
     let leader = cluster.leader().await;
     cluster.nodes[leader].kill9();
-    cluster.nodes[leader].start_after(full);
+    cluster.nodes[leader].start_after(SPENT);
     cluster.ready().await;
     eventually("another node leads", WITHIN, async || {
         check(cluster.leader().await != leader, String::new)
@@ -143,7 +148,7 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
         second
     };
     cluster.nodes[second].kill9();
-    cluster.nodes[second].start_after(full);
+    cluster.nodes[second].start_after(SPENT);
     eventually("no new data is taken", WITHIN, async || {
         let refused = append(&cluster, "bids/w/log").await;
         check(refused.code == 4, || format!("{refused:?}"))

@@ -3,10 +3,9 @@
 use dos_cluster_tests::ports::free_address;
 use rustix::process::Signal;
 
-use super::site::two_hosts;
+use super::{outages::FROZEN, site::two_hosts};
 
 const FREEZES: &str = "python3 $PROGRAMS/freezes.py";
-const FROZEN: &str = "the program is frozen";
 
 #[tokio::test]
 async fn a_child_that_is_born_during_the_freeze_does_not_run() {

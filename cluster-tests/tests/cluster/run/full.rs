@@ -3,16 +3,11 @@
 use dos_cluster_tests::{TestCluster, eventually, phase, wait::check};
 
 use super::site::{Host, WITHIN, is_possible, noise, two_hosts};
-use crate::disk_full::allow_full_disks;
+use crate::disk_full::{FULL, SPENT, allow_full_disks};
 
-/// For a server's start: its disk is full, but has space for removals. The second leaves it none.
-pub(super) const FULL: &str = "export DOS_CLUSTER_DISK_RESERVE_BYTES=0 \
-    DOS_CLUSTER_DISK_FULL_BYTES=$(($(df -B1 --output=avail ${TMPDIR:-/tmp} | tail -n1) * 3 / 2))";
-pub(super) const SPENT: &str =
-    "export DOS_CLUSTER_DISK_RESERVE_BYTES=0 DOS_CLUSTER_DISK_FULL_BYTES=1024TiB";
 const STOPPED: &str = "writes have stopped";
 
-/// Starts all servers again with one of those settings, and waits until they take no new data.
+/// Starts all servers again with [`FULL`] or [`SPENT`], and waits until they take no new data.
 pub(super) async fn fill(cluster: &mut TestCluster, setting: &str) {
     allow_full_disks(cluster);
     cluster.kill9_all();

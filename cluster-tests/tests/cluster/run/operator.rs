@@ -7,10 +7,13 @@ use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::ch
 use serde_json::Value;
 
 use super::{
-    full::{FULL, SPENT, fill},
+    full::fill,
     site::{self, Host, Running, WITHIN, next_second, noise, setting, shown, shows},
 };
-use crate::{disk_full::allow_full_disks, operator::servers};
+use crate::{
+    disk_full::{FULL, SPENT, allow_full_disks},
+    operator::servers,
+};
 
 const COPY: &str = "rm -rf /srv/out; $BIN restore --job shop --worker db --copy --to /srv/out";
 /// Notes each start of the program, and each attempt to kill it. Those fail while the file `broken` exists.
@@ -233,7 +236,6 @@ impl Shop {
             Order::Exec => "$BIN exec --if-holder --dir /srv/shop -- touch .mark",
         };
         let give = |host: &Host| host.start(&format!("sh -ec '{line}'"));
-        let count = |file: &str| format!("$(cat {file} | wc -l)");
         match obstacle {
             Obstacle::Nothing => give(&self.hosts[holder]).exits_with(0, "").await,
             Obstacle::FullCluster => {
@@ -267,9 +269,7 @@ impl Shop {
                 // So many attempts take longer than a standby waits.
                 let tries = if order == Order::Exec { 0 } else { 10 };
                 host.sh(&format!(
-                    "until [ {} -ge {tries} ]; do sleep 0.1; done; [ {} = 0 ]; rm broken",
-                    count("tries"),
-                    count("starts")
+                    "until [ $(wc -l < tries) -ge {tries} ]; do sleep 0.1; done; [ $(wc -l < starts) = 0 ]; rm broken"
                 ))
                 .await;
                 given.exits_with(0, "").await;

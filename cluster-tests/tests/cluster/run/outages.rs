@@ -12,7 +12,7 @@ use super::{
 };
 
 const TICKS: &str = "python3 $PROGRAMS/ticks.py";
-const FROZEN: &str = "the program is frozen";
+pub(super) const FROZEN: &str = "the program is frozen";
 
 /// The pid that a process of `ticks.py` has printed.
 async fn pid_of(run: &mut Running, role: &str) -> String {
