@@ -261,14 +261,15 @@ backup-soak: build runner $(DOS_TEST_SERVERS)
 	DOS_TEST_BACKUP_MIB=4096 $(SOAK) backup::s3::the_next_backup
 
 # The formula for a server's disk, at its peak: MiB of files, MiB of old history, and folds after the first of it is dropped. As root.
-# Needs 65 GB of temporary space.
-DISK_BENCH = 32,1024,10 2048,4608,0 10240,1024,0
+# Needs 35 GB of temporary space. Then the most files that a volume can have are counted.
+DISK_BENCH = 32,1024,10 2048,4096,5 10240,1024,5
 disk-bench: build runner programs
 	$(MAKE) release
 	@set -e; for case in $(DISK_BENCH); do IFS=,; set -- $$case; \
 		DOS_CLUSTER_BIN=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_KEEP_MIB=$$2 DOS_TEST_FOLDS=$$3 \
 			$(SOAK) run::space::a_servers_disk; \
 	done
+	NEXTEST_PROFILE=soak $(TEST) --lib --run-ignored only the_most_files
 
 # Nodes of a release and of this build in one cluster.
 upgrade-test: upgrade-from-$(LAST_RELEASE)
@@ -295,6 +296,8 @@ sim sim-soak: runner
 	$(LIMITED) $(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
 	$(LIMITED) $(DOS_SIM) --seed 1 --links
 	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation releases_early --expect-violation
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation fold_drops_truncation --expect-violation
 
 # Ten minutes of real faults on real processes, as root: each node has a network and a disk of its own.
 jepsen: jepsen-program

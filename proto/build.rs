@@ -7,6 +7,17 @@
 
 use std::{env, fs, path::PathBuf};
 
+/// Messages that only the servers make, and that may grow.
+const NON_EXHAUSTIVE: [&str; 7] = [
+    "BaseChoice",
+    "GroupEffect",
+    "StoredList",
+    "StoredPiece",
+    "StoredRange",
+    "StoredSharing",
+    "TendPieces",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let proto = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("proto");
     println!("cargo:rerun-if-changed={}", proto.display());
@@ -21,6 +32,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.btree_map(["."]); // the same order on every run
     config.bytes(["."]); // payloads are slices of the receive buffer, never copies
+    for name in NON_EXHAUSTIVE {
+        config.type_attribute(format!(".dos.v1.{name}"), "#[non_exhaustive]");
+    }
     fs::write(
         out.join("dos.v1.bin"),
         prost::Message::encode_to_vec(&descriptors),
@@ -34,6 +48,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.Dating", "#[derive(Eq)]")
+        .type_attribute(".dos.v1.BaseChoice", "#[derive(Eq)]")
+        .enum_attribute(".dos.v1.TendPieces.step", "#[derive(Eq)]")
         .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.ArchiveUploadStat", "#[derive(serde::Serialize)]")
         .field_attribute(".dos.v1.ArchiveUploadStat.newest_object", "#[serde(skip)]")

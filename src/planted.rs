@@ -1,4 +1,4 @@
-//! Bugs on purpose, to see that `make jepsen` finds them. Only a build with the feature `planted-bugs` can have one.
+//! Bugs on purpose, to see that `make jepsen` and the simulation find them. Only a build with the feature `planted-bugs` can have one.
 
 /// One way to break a promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +19,10 @@ pub(crate) enum Bug {
     PurgeTooFar,
     /// A fold leaves out some writes.
     FoldDropsRecord,
+    /// A fold forgets a truncation that hides data in an older piece.
+    FoldDropsTruncation,
+    /// Bytes are released that a base still has.
+    ReleasesEarly,
     /// `run` answers an `fsync` before the cluster has the data.
     #[cfg(feature = "cli")]
     FsyncReturnsEarly,
@@ -49,6 +53,8 @@ pub(crate) fn has(bug: Bug) -> bool {
             "vote-not-synced" => Bug::VoteNotSynced,
             "purge-too-far" => Bug::PurgeTooFar,
             "fold-drops-record" => Bug::FoldDropsRecord,
+            "fold-drops-truncation" => Bug::FoldDropsTruncation,
+            "releases-early" => Bug::ReleasesEarly,
             #[cfg(feature = "cli")]
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
             #[cfg(feature = "cli")]

@@ -1,7 +1,9 @@
 //! The standing rehearsal: a server restores each worker now and then into scratch space, and throws that away. So it is known that a
-//! restore works, and how long it takes, before one is needed.
+//! restore works, and how long it takes, before one is needed. A volume that does not fit is read and checked without writing its content.
 
 use std::{path::PathBuf, time::Duration};
+
+use tokio::sync::oneshot;
 
 use crate::{
     backup::archive::{Archive, Search},
@@ -122,26 +124,49 @@ async fn round(
         .filter(|_| has_turn)
     {
         let began = time::Instant::now();
-        let bytes = bytes_at_most(client, &worker).await?;
-        if let Err(why) = results.check_room(bytes).await {
-            results.skip(
-                &worker,
-                format!("it needs up to {}, but {why}", ByteSize(bytes)),
-                false,
-            );
-            continue;
-        }
-        // Appends go on meanwhile, and many small files take more than their bytes.
-        tokio::select! {
-            () = try_worker(client, rehearse, results, &worker) => {}
-            why = out_of_room(results) => results.skip(&worker, format!("it was stopped, because {why}"), true),
-        }
+        rehearse_one(client, rehearse, results, &worker).await?;
         save(rehearse, results).await;
         clean_up(rehearse).await;
         time::sleep(began.elapsed() * REST).await;
     }
     // A replay that was stopped may have written its last files since.
     clean_up(rehearse).await;
+    Ok(())
+}
+
+/// Tries one worker in the way that the free space allows.
+async fn rehearse_one(
+    client: &Client,
+    rehearse: &Rehearse,
+    results: &Rehearsals,
+    worker: &WorkerRef,
+) -> Result<(), ClientError> {
+    let bytes = bytes_at_most(client, worker).await?;
+    let is_volume = client
+        .stat_worker(worker)
+        .await?
+        .is_some_and(|it| it.history.is_some());
+    // Appends go on meanwhile, and many small files take more than their bytes.
+    let (why, is_stopped) = match results.check_room(bytes).await {
+        Err(why) => (
+            format!("it needs up to {}, but {why}", ByteSize(bytes)),
+            false,
+        ),
+        Ok(()) => tokio::select! {
+            () = try_worker(client, rehearse, results, worker) => return Ok(()),
+            why = out_of_room(results) => (format!("it was stopped, because {why}"), true),
+        },
+    };
+    if !is_volume {
+        results.skip(worker, why, is_stopped);
+        return Ok(());
+    }
+    clean_up(rehearse).await;
+    let began = time::Instant::now();
+    tokio::select! {
+        tried = client.rehearse_dry(worker, rehearse.dir.join("tables")) => note(results, worker, tried.map(|_| Ok(began.elapsed()))),
+        () = nearly_full(results) => results.skip(worker, why, is_stopped),
+    }
     Ok(())
 }
 
@@ -167,9 +192,22 @@ async fn try_archive(
         fs::create_private_dir_all(&rehearse.dir)
             .map_err(|error| ClientError::local("create", &rehearse.dir, error))?;
         let mut search = Search::of(&heads[0]);
+        let (tell, writes_files) = oneshot::channel();
+        let has_room = |bytes| async move {
+            let has_room = results.check_room(bytes).await.is_ok();
+            tell.send(has_room).ok();
+            has_room
+        };
+        let is_short = async {
+            if writes_files.await == Ok(true) {
+                return out_of_room(results).await;
+            }
+            nearly_full(results).await;
+            "the disk is nearly full".to_owned()
+        };
         tokio::select! {
-            verified = search.verify(&rehearse.dir) => verified.map(|_| report(Some(time::unix_millis()), String::new()))?,
-            why = out_of_room(results) => {
+            verified = search.verify_within(&rehearse.dir, has_room) => verified.map(|_| report(Some(time::unix_millis()), String::new()))?,
+            why = is_short => {
                 tracing::warn!(worker = %heads[0].worker, "the rehearsal of a restore from the archive was stopped, because {why}");
             }
         }
@@ -222,6 +260,13 @@ async fn out_of_room(results: &Rehearsals) -> String {
     }
 }
 
+/// Resolves when there is no room even for the tables of a volume.
+async fn nearly_full(results: &Rehearsals) {
+    while results.has_room_for_tables().await {
+        time::sleep(CHECK_EVERY).await;
+    }
+}
+
 /// Restores one worker, and notes the result.
 async fn try_worker(
     client: &Client,
@@ -237,16 +282,24 @@ async fn try_worker(
         Ok(()) => client.rehearse_restore(options).await,
         Err(error) => Err(ClientError::local("create", &rehearse.dir, error)),
     };
-    match tried {
-        Ok(rehearsal) => {
-            let refused = rehearsal.refused.iter();
-            let mut refused = refused.filter(|refused| !is_unmapped(&refused.why));
-            let result = match refused.next() {
-                None => Ok(rehearsal.elapsed),
-                Some(first) => Err(refusal(1 + refused.count(), &first.path, &first.why)),
-            };
-            results.note(worker, result);
+    let result = tried.map(|rehearsal| {
+        let refused = rehearsal.refused.iter();
+        let mut refused = refused.filter(|refused| !is_unmapped(&refused.why));
+        match refused.next() {
+            None => Ok(rehearsal.elapsed),
+            Some(first) => Err(refusal(1 + refused.count(), &first.path, &first.why)),
         }
+    });
+    note(results, worker, result);
+}
+
+fn note(
+    results: &Rehearsals,
+    worker: &WorkerRef,
+    tried: Result<Result<Duration, String>, ClientError>,
+) {
+    match tried {
+        Ok(result) => results.note(worker, result),
         Err(error) if error.kind() == ErrorKind::Verification => {
             tracing::error!(%worker, %error, "a rehearsal shows that this worker cannot be restored");
             results.note(worker, Err(error.to_string()));

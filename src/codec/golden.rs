@@ -197,9 +197,8 @@ fn history(fold: Option<Fold>) -> History {
             undo_unix_ms: 4,
         }),
         dropped_at: 5,
-        timeline: pb::Timeline::default(),
-        dating: pb::Dating::default(),
         marks,
+        ..History::default()
     }
 }
 
@@ -587,7 +586,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
     let key = |key: Key| key.encode(GroupId(0));
     let of_history =
         |number| value::history::encode(journal.id, &history(folded.fold), number).unwrap();
-    let (mark_worker, mark_id) = history::key(journal.id, 1);
+    let (mark_worker, mark_id) = history::Item::History(journal.id, 1).key();
     vec![
         ("journal", value::encode_journal(&journal)),
         ("journal-scanned", value::encode_journal(&scanned_journal())),
@@ -655,6 +654,70 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// The commands and records of version 12.
+fn of_pieces() -> Vec<(&'static str, Vec<u8>)> {
+    use history::{Item, Piece, Shared, StoredRange};
+    use pb::tend_pieces::{AddIndex, Step};
+    let journal = JournalId(1);
+    let range = StoredRange::new(JournalId(2), Offset(3), Offset(4));
+    let span = pb::Span { from: 5, to: 6 };
+    let groups = pb::GroupEffect {
+        begins: true,
+        ends: true,
+        open_at: Some(7),
+    };
+    let choice = pb::BaseChoice {
+        base: 1,
+        source: 2,
+        position: 3,
+        kept: vec![span],
+        files_bytes: 4,
+        copied_bytes: 5,
+    };
+    let shared = Shared {
+        lists: [(journal, history::List::from_iter([range]).into())].into(),
+        pieces: [(
+            range,
+            Piece {
+                index: span,
+                groups,
+            },
+        )]
+        .into(),
+        indexes: Some(JournalId(8)),
+        choice: Some(choice.clone()),
+    };
+    let command = |step| {
+        encode_command(Command::TendPieces(crate::domain::TendPieces {
+            journal,
+            step,
+        }))
+        .to_vec()
+    };
+    let entry = |item: Item| {
+        let (worker, id) = item.key();
+        [
+            Key::Checkpoint(worker, id).encode(GroupId(0)),
+            value::history::encode_shared(&shared, item).unwrap(),
+        ]
+        .concat()
+    };
+    let add = AddIndex {
+        cuts: 9,
+        range: Some(range.into()),
+        groups: Some(groups),
+        index: super::ops::fold::tests::sample_index(),
+    };
+    vec![
+        ("add-index", command(Step::AddIndex(add))),
+        ("drop-index", command(Step::DropIndex(5))),
+        ("choose", command(Step::Choose(choice))),
+        ("history-sharing", entry(Item::Sharing(journal))),
+        ("history-list", entry(Item::List(journal))),
+        ("history-piece", entry(Item::Piece(range))),
+    ]
+}
+
 fn line(name: &str, bytes: &[u8]) -> String {
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{name} {hex}")
@@ -667,7 +730,7 @@ fn every_command_and_stored_value_has_the_bytes_that_were_released() {
         assert_eq!(decode_command(encoded.clone()), Ok(command));
         line(name, &encoded)
     });
-    let records = records();
+    let records = [records(), of_pieces()].concat();
     let records = records.iter().map(|(name, bytes)| line(name, bytes));
     let found: Vec<String> = commands.chain(records).collect();
     let expected: Vec<&str> = EXPECTED.lines().collect();

@@ -86,7 +86,7 @@ pub struct Journal {
 pub struct Fold {
     /// How often the journal was folded.
     pub count: u64,
-    /// The journal that holds the first bytes.
+    /// The nameless journal that stands for the first bytes. It holds those that no earlier base or record has.
     pub base: JournalId,
     /// Where these end, and padding begins.
     pub base_end: Offset,
@@ -233,7 +233,8 @@ impl Journal {
         }
     }
 
-    /// Where the first bytes of a range are, which is not empty.
+    /// Where the first bytes of a range are, which is not empty. Offsets in a base are those at which it is read: if it shares bytes, they
+    /// are stored elsewhere.
     #[must_use]
     pub fn part(&self, range: OffsetRange) -> Part {
         let up_to = |end: Offset| OffsetRange {

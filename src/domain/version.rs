@@ -32,8 +32,10 @@ impl ClusterVersion {
     pub const CONTROL: Self = Self(10);
     /// Histories know when the cluster [was restored](super::NoteRestore), and when its clocks went back.
     pub const DATING: Self = Self(11);
+    /// Bases [share](super::TendPieces) the bytes that have not changed.
+    pub const PIECES: Self = Self(12);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::DATING;
+    pub const NEWEST: Self = Self::PIECES;
 }
 
 impl Default for ClusterVersion {

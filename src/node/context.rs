@@ -430,6 +430,11 @@ impl NodeContext {
         self.in_data_dir(DataDir::is_being_refilled).await
     }
 
+    pub(super) async fn has_data_set_aside(&self) -> bool {
+        self.in_data_dir(|dir| crate::env::fs::exists(&dir.set_aside_dir()).unwrap_or(false))
+            .await
+    }
+
     pub(super) async fn end_refill(&self) -> Result<(), StorageError> {
         self.in_data_dir(DataDir::end_refill).await
     }

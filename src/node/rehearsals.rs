@@ -73,6 +73,13 @@ impl Rehearsals {
         }
     }
 
+    /// Whether a rehearsal may write the tables of a volume. They are small, so the disk may be low.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn has_room_for_tables(&self) -> bool {
+        let disk = self.disk.clone();
+        task::blocking(move || disk.is_none_or(|it| it.has_margin())).await
+    }
+
     /// Notes that a worker was skipped, and logs it the first time. It stays due, unless the attempt has `used_room`.
     pub fn skip(&self, worker: &WorkerRef, why: String, used_room: bool) {
         let mut results = self.results.lock();

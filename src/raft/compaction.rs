@@ -7,9 +7,16 @@
 //! most about two such stretches. A leader keeps more for members that are behind, as [`retention`](super::retention) says.
 //!
 //! Snapshots and log also keep what was removed from the state since. So while there is little room on a disk, snapshots are built every
-//! few seconds, and the log is purged up to the newest.
+//! few seconds, and the log is purged up to the newest. The node [asks](super::Group::reclaim) for the same when that frees much.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::{async_runtime::WatchReceiver, metrics::RaftMetrics};
 use tokio::sync::Notify;
@@ -65,6 +72,8 @@ pub(super) struct Compaction {
     pub(super) transfers: Transfers,
     pub(super) receiver: SnapshotReceiver,
     pub(super) builder: SnapshotBuilder,
+    /// Set until a snapshot is built that the node has asked for.
+    pub(super) reclaims: Arc<AtomicBool>,
 }
 
 /// Raft has stopped.
@@ -109,18 +118,17 @@ impl Compaction {
             let written = found.saturating_add(synced - synced_at_snapshot);
             let is_due = written >= stretch || self.entries_since_snapshot() >= start.log_entries;
             let is_short = self.disks.are_short();
+            let reclaims = self.reclaims.load(Ordering::Relaxed);
+            let is_wanted = reclaims || is_short && built_at.elapsed() >= SHORT_PERIOD;
             let is_due = is_due
-                || is_short
-                    && self.disks.fit_a_snapshot()
-                    && built_at.elapsed() >= SHORT_PERIOD
-                    && self.entries_since_snapshot() > 0;
+                || is_wanted && self.disks.fit_a_snapshot() && self.entries_since_snapshot() > 0;
             if is_due && self.build().await? {
                 tracing::debug!(index = self.snapshot_index(), is_short, "built a snapshot");
                 (found, synced_at_snapshot) = (0, synced);
                 built_at = Instant::now();
                 purge.marks.allowed = purge.marks.newest;
                 purge.marks.newest = self.snapshot_index();
-                if is_short {
+                if self.reclaims.swap(false, Ordering::Relaxed) || is_short {
                     purge.marks.allowed = purge.marks.newest;
                 }
                 purge.image_bytes = self.image_bytes().await;

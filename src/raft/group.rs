@@ -1,6 +1,14 @@
 //! One replicated group: start it, propose to it, read from it, change its members, stop it.
 
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::{
     ChangeMembers, Config, ReadPolicy, ServerState, SnapshotPolicy,
@@ -150,6 +158,7 @@ pub struct Group {
     election_timeout: Duration,
     fast_election: FastElection,
     stop: Arc<Notify>,
+    reclaims: Arc<AtomicBool>,
 }
 
 fn config(options: &GroupOptions) -> Result<Config, StartError> {
@@ -236,7 +245,9 @@ impl Group {
             tracing::warn!("{lost}");
         }
         let stop = Arc::new(Notify::new());
+        let reclaims = Arc::<AtomicBool>::default();
         let compaction = Compaction {
+            reclaims: reclaims.clone(),
             disks: peers.disks().clone(),
             raft: raft.clone(),
             wal: wal.clone(),
@@ -260,7 +271,7 @@ impl Group {
             heartbeat: options.heartbeat,
             election_timeout: options.election_timeout,
         };
-        Ok(Self::run(timers, view, promises, receiver, stop))
+        Ok(Self::run(timers, view, promises, receiver, stop, reclaims))
     }
 
     /// Starts the tasks that keep the members in touch.
@@ -270,6 +281,7 @@ impl Group {
         promises: Promises,
         receiver: SnapshotReceiver,
         stop: Arc<Notify>,
+        reclaims: Arc<AtomicBool>,
     ) -> Self {
         promises::keep(promises.clone(), timers.peers.clone(), stop.clone());
         let metrics = timers.raft.metrics();
@@ -295,6 +307,7 @@ impl Group {
             leader_contact: timers.contact,
             election_timeout: timers.election_timeout,
             stop,
+            reclaims,
         }
     }
 
@@ -529,6 +542,15 @@ impl Group {
     #[must_use]
     pub fn lacks_room_for_snapshot(&self) -> bool {
         self.receiver.lacks_room(self.view.applied_index())
+    }
+
+    /// Has a snapshot built once anything new is applied, and the log purged up to it. That frees what the state has removed.
+    pub(crate) fn reclaim(&self) {
+        self.reclaims.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_reclaiming(&self) -> bool {
+        self.reclaims.load(Ordering::Relaxed)
     }
 
     /// Whether this node leads and no majority answers it.

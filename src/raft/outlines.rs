@@ -14,7 +14,11 @@ use tokio::sync::Notify;
 
 use crate::{
     codec::ops::{LongWrite, Outline},
-    domain::{Change, Journal, JournalId, JournalKind, Offset, State, journal::Fold},
+    domain::{
+        Change, Journal, JournalId, JournalKind, Offset, OffsetRange, State,
+        history::{Layout, StoredRange},
+        journal::Fold,
+    },
     env::sync::Mutex,
 };
 
@@ -85,7 +89,7 @@ impl Outlines {
         *self.known() = Known::default();
     }
 
-    /// The long writes in a folded journal, as far as they are known, in order.
+    /// The long writes in a journal whose base is a whole copy, as far as they are known, in order.
     #[must_use]
     pub fn writes(&self, journal: JournalId, fold: &Fold) -> Vec<LongWrite> {
         let known = self.known();
@@ -98,6 +102,30 @@ impl Outlines {
         };
         let own = of(journal).filter(|write| write.record.from >= fold.own_from);
         of(fold.base).chain(own).cloned().collect()
+    }
+
+    /// The same for a base that may share bytes.
+    pub(crate) fn writes_in(&self, journal: JournalId, layout: &Layout) -> Vec<LongWrite> {
+        let known = self.known();
+        let own = StoredRange::new(journal, layout.own_from, Offset(u64::MAX));
+        let mut writes = Vec::new();
+        for (at, range) in layout.base.placed().chain([(own.from, own)]) {
+            let moved = |stored: Offset| Offset(at.0 + stored.since(range.from));
+            let within = known
+                .outlines
+                .get(&range.holder)
+                .into_iter()
+                .flat_map(|it| it.writes_in(range.offsets()));
+            writes.extend(within.map(|it| LongWrite {
+                record: OffsetRange {
+                    from: moved(it.record.from),
+                    to: moved(it.record.to),
+                },
+                data_at: moved(it.data_at),
+                ..it.clone()
+            }));
+        }
+        writes
     }
 
     /// Waits until a journal is to be read again; returns it, and where its own bytes begin.
@@ -189,18 +217,27 @@ impl Known {
             return false;
         };
         let earlier = state.history(journal.id).into_iter();
-        for replaced in earlier.flat_map(|it| it.old_bases()) {
+        let list = state.layout(journal).base;
+        let first_in = |holder| {
+            list.ranges()
+                .find(|it| it.holder == holder)
+                .map(|it| it.from)
+        };
+        for replaced in earlier
+            .flat_map(|it| it.old_bases())
+            .filter(|it| first_in(it.base).is_none())
+        {
             self.remove(replaced.base);
         }
-        self.trim(journal.id, journal.own_from());
+        self.trim(journal.id, first_in(journal.id), journal.own_from());
         true
     }
 
-    /// The journal was folded: a record begins at `to`.
-    fn trim(&mut self, journal: JournalId, to: Offset) {
+    /// The journal was folded: a record begins at `to`. Its base may have records from `shared_from` on.
+    fn trim(&mut self, journal: JournalId, shared_from: Option<Offset>, to: Offset) {
         let follows = |outline: &Outline| outline.follows();
         if self.outlines.get(&journal).is_some_and(follows) {
-            self.change(journal, |outline| outline.trim(to));
+            self.change(journal, |outline| outline.trim(shared_from.unwrap_or(to)));
             return;
         }
         self.remove(journal);

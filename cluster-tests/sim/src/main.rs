@@ -4,6 +4,7 @@ mod admin;
 mod clients;
 mod disk;
 mod fleet;
+mod images;
 mod leases;
 mod links;
 mod log;

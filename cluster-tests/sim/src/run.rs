@@ -10,7 +10,7 @@ use dos_jepsen::workload::Phase;
 use turmoil::Sim;
 
 use crate::{
-    admin, clients, links, log,
+    admin, clients, images, links, log,
     nemesis::Nemesis,
     plan::{CLIENT_PORT, NODES, Plan, address},
     recorder::{Recorder, Report, Shared},
@@ -25,6 +25,10 @@ const RUN_MAX: Duration = Duration::from_secs(3_600);
 pub enum Mutation {
     /// The log answers before it syncs.
     AckBeforeSync,
+    /// Bytes are released that a base still has.
+    ReleasesEarly,
+    /// A fold forgets a truncation.
+    FoldDropsTruncation,
 }
 
 thread_local! {
@@ -126,6 +130,7 @@ pub async fn serve(plan: Plan, recorder: Shared, name: &'static str) -> turmoil:
     let data_dir = disk.data_dir();
     recorder.note(format!("{name} starts on {disk:?}"));
     recorder.disks.borrow_mut().insert(name, disk);
+    tokio::task::spawn_local(images::check(data_dir.clone(), recorder.clone()));
     let listen = |port: u16| format!("0.0.0.0:{port}");
     let dial = |port: u16| Some(format!("{name}:{port}"));
     let config = NodeConfig {
@@ -140,6 +145,7 @@ pub async fn serve(plan: Plan, recorder: Shared, name: &'static str) -> turmoil:
         election_timeout: Duration::from_millis(1500),
         snapshot_log_bytes: plan.snapshot_log_bytes,
         segment_bytes: plan.segment_bytes,
+        piece_bytes: 1024,
         state_memory_bytes: 1 << 20,
         request_timeout: Duration::from_secs(5),
         legacy_listen: LegacyListen::Off,

@@ -203,6 +203,8 @@ impl Host {
         command.args([
             "--legacy-listen",
             "off",
+            "--piece-bytes",
+            "16KiB",
             "--segment-bytes",
             "4MiB",
             "--snapshot-log-bytes",

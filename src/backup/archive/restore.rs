@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     backup::{Error, Flaw, Unreadable, s3::Folder, scratch::Scratch},
-    client::restore::VolumeReplay,
+    client::restore::{DryReplay, VolumeReplay},
     console::Progress,
     domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef, history::Revived},
     env::task,
@@ -142,6 +142,16 @@ impl Found {
         journal(&self.chain, &self.index, base, end)
     }
 
+    /// Checks the state without writing the content of its files, and returns their number.
+    async fn replay_dry(&self, dir: PathBuf) -> Result<u64, Error> {
+        let mut replay = DryReplay::begin(self.worker.clone(), dir).await?;
+        let mut journal = self.journal(self.base().await?, self.mark.offset);
+        while let Some((at, data)) = journal.try_next().await? {
+            replay = replay.push(at, data).await?;
+        }
+        Ok(replay.finish().await?)
+    }
+
     /// Makes the files in a directory that is empty or missing, and returns their number. `progress` gets the bytes so far.
     pub(crate) async fn restore(
         &self,
@@ -189,6 +199,16 @@ impl Search {
     /// Restores a worker's latest state into scratch space, and returns it with the number of its files. Damage is noted in the
     /// archive, so that the leader uploads the worker anew.
     pub(crate) async fn verify(&mut self, scratch: &Path) -> Result<(Found, u64), Error> {
+        self.verify_within(scratch, |_| std::future::ready(true))
+            .await
+    }
+
+    /// The same, but the content of the files is written only if the scratch space `has_room` for so many bytes.
+    pub(crate) async fn verify_within<F: Future<Output = bool>>(
+        &mut self,
+        scratch: &Path,
+        has_room: impl FnOnce(u64) -> F,
+    ) -> Result<(Found, u64), Error> {
         let scratch = scratch.to_owned();
         let scratch = task::blocking(move || Scratch::new(&scratch, 0)).await?;
         let restore = async {
@@ -196,9 +216,11 @@ impl Search {
             if let Some(object) = found.avoided {
                 return Err(Error::Unreadable(object));
             }
-            let files = found
-                .restore(scratch.dir.join("worker"), &[], |_| {})
-                .await?;
+            let to = scratch.dir.join("worker");
+            let files = match has_room(found.bytes()).await {
+                true => found.restore(to, &[], |_| {}).await?,
+                false => found.replay_dry(to).await?,
+            };
             Ok::<_, Error>((found, files))
         };
         let restored = Box::pin(restore).await;

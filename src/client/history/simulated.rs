@@ -1,4 +1,4 @@
-//! Bookmarks and rewinds for the simulation, of a volume that has one file with one number.
+//! Bookmarks and rewinds for the simulation.
 
 use bytes::BytesMut;
 
@@ -10,12 +10,12 @@ use crate::{
 };
 
 impl Client {
-    /// Stores a number, and bookmarks the result.
+    /// Stores some changes, and bookmarks the result.
     pub async fn simulate_bookmark(
         &self,
         worker: &WorkerRef,
         name: &str,
-        number: u8,
+        changes: Vec<Op>,
     ) -> Result<(), ClientError> {
         self.free_lease(worker, 0, "the simulation").await?;
         let epoch = self
@@ -23,12 +23,9 @@ impl Client {
             .await?
             .epoch;
         let (journal, mut record) = (worker.journal(format::journal_name()), BytesMut::new());
-        let op = Op::WriteV {
-            offset: 0,
-            path: "number".into(),
-            data: vec![number].into(),
-        };
-        ops::encode(&OpRecord { tag: 1, op }, &mut record).expect("it is short");
+        for op in changes {
+            ops::encode(&OpRecord { tag: 1, op }, &mut record).expect("it is short");
+        }
         let mut stream = AppendStream::open(
             self,
             &journal,
@@ -43,24 +40,24 @@ impl Client {
         self.add_bookmark(worker, name, false).await.map(drop)
     }
 
-    /// The number at a bookmark.
+    /// The changes that make the files at a bookmark.
     pub async fn simulate_copy(
         &self,
         worker: &WorkerRef,
         name: &str,
-    ) -> Result<Option<u8>, ClientError> {
+    ) -> Result<Vec<Op>, ClientError> {
         let located = self
             .locate(worker, &When::Bookmark(name.into()), None)
             .await?;
-        self.number_at(worker, located.offset).await
+        self.changes_at(worker, located.offset).await
     }
 
-    /// Rewinds to a bookmark, and returns the number that the worker has got.
+    /// Rewinds to a bookmark, and returns the changes that make the new files.
     pub async fn simulate_rewind(
         &self,
         worker: &WorkerRef,
         name: &str,
-    ) -> Result<Option<u8>, ClientError> {
+    ) -> Result<Vec<Op>, ClientError> {
         let to = self
             .locate(worker, &When::Bookmark(name.into()), None)
             .await?;
@@ -74,14 +71,14 @@ impl Client {
             .and_then(|it| it.rewound)
             .is_some_and(|it| it.id == id)
         {
-            true => self.number_at(worker, Offset(found.offset)).await,
+            true => self.changes_at(worker, Offset(found.offset)).await,
             false => Err(ClientError::JournalCut {
                 journal: worker.journal(format::journal_name()),
             }),
         }
     }
 
-    async fn number_at(&self, worker: &WorkerRef, at: Offset) -> Result<Option<u8>, ClientError> {
+    async fn changes_at(&self, worker: &WorkerRef, at: Offset) -> Result<Vec<Op>, ClientError> {
         let journal = worker.journal(format::journal_name());
         let stat = self
             .with_beginning(at)
@@ -89,7 +86,7 @@ impl Client {
             .await?
             .stat
             .unwrap_or_default();
-        let (mut records, mut number) = (OpReader::new(0), None);
+        let mut records = OpReader::new(0);
         for part in [
             (
                 Offset::ZERO,
@@ -102,19 +99,10 @@ impl Client {
                 records.push(data);
             }
         }
-        while let Ok(Some(record)) = records.next_record() {
-            if let Record::Op {
-                record:
-                    OpRecord {
-                        op: Op::WriteV { data, .. },
-                        ..
-                    },
-                ..
-            } = record
-            {
-                number = data.first().copied().or(number);
-            }
+        let mut changes = Vec::new();
+        while let Ok(Some(Record::Op { record, .. })) = records.next_record() {
+            changes.push(record.op);
         }
-        Ok(number)
+        Ok(changes)
     }
 }

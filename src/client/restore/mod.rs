@@ -24,6 +24,8 @@
 
 mod copy;
 #[cfg(feature = "cli")]
+mod dry_replay;
+#[cfg(feature = "cli")]
 mod earlier;
 mod fetch;
 mod job;
@@ -51,6 +53,8 @@ pub(super) mod takeover;
 #[cfg(feature = "cli")]
 pub(super) mod volume;
 
+#[cfg(feature = "cli")]
+pub(crate) use dry_replay::DryReplay;
 #[cfg(feature = "cli")]
 pub(crate) use earlier::Earlier;
 pub use job::JobRestoreOptions;

@@ -147,6 +147,17 @@ impl Outline {
         self.writes.drain(..kept.unwrap_or(self.writes.len()));
     }
 
+    /// The writes that lie within a range.
+    #[cfg(feature = "server")]
+    pub(crate) fn writes_in(&self, range: OffsetRange) -> impl Iterator<Item = &LongWrite> {
+        let first = self
+            .writes
+            .partition_point(|it| it.record.from < range.from);
+        self.writes
+            .range(first..)
+            .take_while(move |it| it.record.to <= range.to.min(self.tail))
+    }
+
     /// Forgets the older half.
     pub fn halve(&mut self) {
         self.writes.drain(..self.writes.len().div_ceil(2));

@@ -7,14 +7,52 @@ use super::{VERSIONED, open_up_to, seal_as};
 use crate::{
     codec::CodecError,
     domain::{
-        JournalId,
-        history::{History, HistoryRecord},
+        JournalId, State,
+        history::{History, HistoryRecord, Item, Piece, Shared},
         wire::required,
     },
     pb::{self, stored_history_record::Record},
 };
 
 const WHAT: &str = "history record";
+
+/// The present value of an item; `None` if it has none.
+pub(crate) fn encode_item(state: &State, item: Item) -> Option<Vec<u8>> {
+    let history = state.history(state.named_journal(item.journal())?.id)?;
+    match item {
+        Item::History(journal, number) => encode(journal, history, number),
+        _ => encode_shared(&history.shared, item),
+    }
+}
+
+pub(crate) fn encode_shared(shared: &Shared, item: Item) -> Option<Vec<u8>> {
+    let body = match item {
+        Item::Sharing(journal) if shared.indexes.is_some() || shared.choice.is_some() => {
+            pb::StoredSharing {
+                journal: journal.0,
+                indexes: shared.indexes.map(|it| it.0),
+                choice: shared.choice.clone(),
+            }
+            .encode_to_vec()
+        }
+        Item::List(base) => pb::StoredList {
+            base: base.0,
+            ranges: shared.lists.get(&base)?.ranges().map(Into::into).collect(),
+        }
+        .encode_to_vec(),
+        Item::Piece(range) => {
+            let piece = shared.pieces.get(&range)?;
+            pb::StoredPiece {
+                range: Some(range.into()),
+                index: Some(piece.index),
+                groups: Some(piece.groups),
+            }
+            .encode_to_vec()
+        }
+        _ => return None,
+    };
+    Some(seal_as(VERSIONED, std::iter::once(&body[..])))
+}
 
 /// A history's own record (`number` 0), or one of its marks; `None` if there is no such mark.
 pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Option<Vec<u8>> {
@@ -41,11 +79,43 @@ pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Opti
     Some(seal_as(VERSIONED, std::iter::once(&body[..])))
 }
 
-/// Reads such a record, with its journal and its number.
-pub(crate) fn decode(raw: Bytes) -> Result<(JournalId, u64, HistoryRecord), CodecError> {
-    let (body, damaged) = (open_up_to(VERSIONED, WHAT, raw)?, |error| {
-        CodecError::damaged(WHAT, error)
-    });
+fn damaged(error: prost::DecodeError) -> CodecError {
+    CodecError::damaged(WHAT, error)
+}
+
+/// Reads the value that is stored for an item. Returns it with the item that it names itself.
+pub(crate) fn decode(item: Item, raw: Bytes) -> Result<(Item, HistoryRecord), CodecError> {
+    let body = open_up_to(VERSIONED, WHAT, raw)?;
+    Ok(match item {
+        Item::History(..) => decode_history(body)?,
+        Item::Sharing(_) => {
+            let stored = pb::StoredSharing::decode(body).map_err(damaged)?;
+            (
+                Item::Sharing(JournalId(stored.journal)),
+                HistoryRecord::Sharing(stored),
+            )
+        }
+        Item::List(_) => {
+            let stored = pb::StoredList::decode(body).map_err(damaged)?;
+            let list = stored.ranges.into_iter().map(Into::into).collect();
+            (
+                Item::List(JournalId(stored.base)),
+                HistoryRecord::List(list),
+            )
+        }
+        Item::Piece(_) | Item::Release(_) => {
+            let stored = pb::StoredPiece::decode(body).map_err(damaged)?;
+            let range = required(WHAT, stored.range)?.into();
+            let piece = Piece {
+                index: required(WHAT, stored.index)?,
+                groups: required(WHAT, stored.groups)?,
+            };
+            (Item::Piece(range), HistoryRecord::Piece(range, piece))
+        }
+    })
+}
+
+fn decode_history(body: Bytes) -> Result<(Item, HistoryRecord), CodecError> {
     let stored = pb::StoredHistoryRecord::decode(body.clone()).map_err(damaged)?;
     let (number, record) = match required(WHAT, stored.record)? {
         Record::History(history) => {
@@ -65,5 +135,5 @@ pub(crate) fn decode(raw: Bytes) -> Result<(JournalId, u64, HistoryRecord), Code
         }
         Record::Mark(mark) => (mark.number, HistoryRecord::Mark(mark.try_into()?)),
     };
-    Ok((JournalId(stored.journal), number, record))
+    Ok((Item::History(JournalId(stored.journal), number), record))
 }

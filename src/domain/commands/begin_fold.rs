@@ -70,18 +70,9 @@ impl State {
         rewind: Option<&pb::Rewind>,
         changes: &mut Vec<Change>,
     ) {
-        let (journal, base) = (&self.journals[&id], JournalId(self.counters.next_journal));
-        let name = (journal.name.clone(), JournalKind::Ops);
-        let record = Journal {
-            scan: None,
-            base_of: Some(id),
-            ..Journal::empty(base, journal.owner, name, FencingToken::default())
-        };
         self.abandon_fold(id, changes);
         self.drop_fold_copy(id, changes);
-        self.counters.next_journal += 1;
-        self.put_journal(record);
-        changes.push(Change::Journal(base));
+        let base = self.add_nameless(id, changes);
         let history = self.history_mut(id, changes);
         history.pending = Some(Pending {
             files_bytes: history.size.bytes,
@@ -94,6 +85,21 @@ impl State {
             }),
             own_from: None,
         });
+    }
+
+    /// Adds an empty journal that belongs to the history of another one.
+    pub(super) fn add_nameless(&mut self, of: JournalId, changes: &mut Vec<Change>) -> JournalId {
+        let id = JournalId(self.counters.next_journal);
+        self.counters.next_journal += 1;
+        let journal = &self.journals[&of];
+        let name = (journal.name.clone(), JournalKind::Ops);
+        self.put_journal(Journal {
+            scan: None,
+            base_of: Some(of),
+            ..Journal::empty(id, journal.owner, name, FencingToken::default())
+        });
+        changes.push(Change::Journal(id));
+        id
     }
 
     /// Nobody has asked a restored or recovered cluster for the rewinds that were under way in the old one.

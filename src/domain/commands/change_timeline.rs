@@ -56,8 +56,10 @@ impl State {
                 self.history_mut(id, changes).timeline.bookmarks.push(new);
             }
             Step::RemoveBookmark(old) => {
-                let bookmarks = &mut self.history_mut(id, changes).timeline.bookmarks;
-                bookmarks.retain(|it| (&it.name, it.id) != (&old.name, old.id));
+                self.releasing(id, changes, |state, changes| {
+                    let bookmarks = &mut state.history_mut(id, changes).timeline.bookmarks;
+                    bookmarks.retain(|it| (&it.name, it.id) != (&old.name, old.id));
+                });
             }
             Step::HostSpace(space) => {
                 let (hosts, host) = (
@@ -79,24 +81,27 @@ impl State {
                     self.history_mut(id, changes).timeline.making = Some(*moment);
                 }
             }
-            Step::DropState(base) => {
-                let read = history.pending.as_ref().map(|it| it.at.0);
-                if history
-                    .loose_states()
-                    .any(|it| it.base == *base && Some(it.own_from) != read)
-                {
-                    self.history_mut(id, changes)
-                        .timeline
-                        .states
-                        .retain(|it| it.base != *base);
-                    self.drop_journal(JournalId(*base), changes);
-                }
-            }
+            Step::DropState(base) => self.drop_state(id, *base, changes),
             Step::DoubtFrom(from) => self.history_mut(id, changes).doubt(*from, tail.0),
             // IMPORTANT: appends that are dated rightly may have overtaken this command.
             Step::Redate(now) => self.redate(id, it.at_unix_ms.max(*now), changes),
         }
         Ok(Outcome::RECORDED)
+    }
+
+    /// Drops a whole state, unless a bookmark or a rewind needs it.
+    fn drop_state(&mut self, id: JournalId, base: u64, changes: &mut Vec<Change>) {
+        let history = &self.histories[&id];
+        let read = history.pending.as_ref().map(|it| it.at.0);
+        if history
+            .loose_states()
+            .any(|it| it.base == base && Some(it.own_from) != read)
+        {
+            self.releasing(id, changes, |state, changes| {
+                let states = &mut state.history_mut(id, changes).timeline.states;
+                states.retain(|it| it.base != base);
+            });
+        }
     }
 
     /// Refuses one more bookmark of a kind.

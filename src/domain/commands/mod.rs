@@ -33,6 +33,7 @@ mod set_keep_bytes;
 mod set_retention;
 mod takeover;
 mod tend_history;
+mod tend_pieces;
 mod truncate;
 
 use bytes::Bytes;
@@ -62,6 +63,9 @@ pub use set_keep_bytes::SetKeepBytes;
 pub use set_retention::SetRetention;
 pub use takeover::{RestorePoint, TakenOver, Takeover};
 pub use tend_history::TendHistory;
+#[cfg(feature = "server")]
+pub(crate) use tend_pieces::CHOSEN_CRC32C;
+pub use tend_pieces::TendPieces;
 pub use truncate::Truncate;
 
 use super::{
@@ -182,6 +186,8 @@ commands! { |state, log_index, it, changes|
     ControlProgram(ControlProgram) since CONTROL => state.control_program(it, changes);
     /// Notes in each history that the cluster was restored or recovered.
     NoteRestore(NoteRestore) since DATING => Ok(state.note_restore(it, changes));
+    /// One step of the servers' work on the pieces of a journal.
+    TendPieces(TendPieces) since PIECES => state.tend_pieces(it, changes);
 }
 
 #[cfg(feature = "server")]

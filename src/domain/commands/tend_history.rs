@@ -5,7 +5,7 @@ use crate::{
     domain::{
         Change, Checkpoint, CheckpointId, Journal, JournalId, Offset, Rejected, State,
         TakeoverInfo,
-        history::{Generation, Pending, UNDO, changed},
+        history::{Generation, Item, List, Pending, StoredRange, UNDO, changed},
         journal::Fold,
         limits::{GENERATIONS_MAX, PADDING_BYTES_MIN},
         wire::{CodecError, required},
@@ -42,9 +42,13 @@ impl State {
             Step::Measure(size) => self.measure(id, *size, changes),
             Step::Extend(extend) => self.extend_fold(id, extend, changes)?,
             Step::Finish(finish) => {
-                needed_by = self.finish_fold(id, finish, (log_index, tend.at_unix_ms), changes)?;
+                needed_by = self.releasing(id, changes, |state, changes| {
+                    state.finish_fold(id, finish, (log_index, tend.at_unix_ms), changes)
+                })?;
             }
-            Step::Trim(trim) => self.trim_history(id, trim, tend.at_unix_ms, changes),
+            Step::Trim(trim) => self.releasing(id, changes, |state, changes| {
+                state.trim_history(id, trim, tend.at_unix_ms, changes);
+            }),
             Step::Report(report) => {
                 let mut rewind = None;
                 if report.base != 0 {
@@ -144,14 +148,15 @@ impl State {
         changes: &mut Vec<Change>,
     ) -> Result<Option<CheckpointId>, Rejected> {
         let (pending, base) = self.pending(id, finish.base)?;
-        if (finish.base_end, finish.crc32c) != (base.tail.0, pending.crc32c) {
-            return Err(base.wrong_offset(Offset(finish.base_end)));
-        }
+        let list = self.finished_list(id, finish)?;
+        let base_end = list.as_ref().map_or(base.tail, List::end);
         if let Some(moment) = self.histories[&id].timeline.making {
-            self.finish_state(id, (base.id, base.tail), moment, changes);
+            self.finish_state(id, (base.id, base_end), moment, changes);
+            self.keep_pending(id, list, changes);
             return Ok(None);
         }
-        let (journal, least) = (&self.journals[&id], base.tail.0 + PADDING_BYTES_MIN);
+        let journal = &self.journals[&id];
+        let least = base_end.0 + PADDING_BYTES_MIN;
         let (end, own_from) = match pending.rewind {
             Some(_) => (
                 journal.tail,
@@ -174,19 +179,25 @@ impl State {
         let fold = Fold {
             count: journal.fold.map_or(1, |before| before.count + 1),
             base: base.id,
-            base_end: base.tail,
+            base_end,
             own_from,
             cut_min: own_from,
         };
         let (rewind, files_bytes) = (pending.rewind.clone(), pending.files_bytes);
+        let rewound_bytes = if list.is_some() {
+            files_bytes
+        } else {
+            base_end.0
+        };
         // All checks have passed: from here on the state changes.
+        self.keep_pending(id, list, changes);
         let journal = self.journal_mut(id);
         journal.cuts += 1;
         let replaced = journal.fold.replace(fold);
         // The outlines learn of the fold by the change of its base.
         changes.extend([id, fold.base].map(Change::Journal));
         let history = self.history_mut(id, changes);
-        (history.pending, history.problem) = (None, String::new());
+        history.problem.clear();
         let peak_bytes = files_bytes.max(history.size.bytes);
         history.earlier.push(Generation {
             fold: replaced,
@@ -195,10 +206,36 @@ impl State {
             replaced_at: log_index,
         });
         if let Some(rewind) = rewind {
-            self.finish_rewind(id, rewind, (log_index, unix_ms), changes);
+            self.finish_rewind(id, rewind, rewound_bytes, (log_index, unix_ms), changes);
         }
         self.merge_generations(id, changes);
         Ok(None)
+    }
+
+    /// Checks that the new base is complete, and returns its list; `None` for a whole copy.
+    fn finished_list(&self, id: JournalId, finish: &Finish) -> Result<Option<List>, Rejected> {
+        let (pending, base) = self.pending(id, finish.base)?;
+        let choice = self.histories[&id].shared.choice.as_ref();
+        if (finish.base_end, finish.crc32c) != (base.tail.0, pending.crc32c)
+            || choice.is_some_and(|it| it.position != finish.own_from)
+        {
+            return Err(base.wrong_offset(Offset(finish.base_end)));
+        }
+        let kept = choice
+            .map(|it| self.kept_by(&self.journals[&id], pending.at, it))
+            .transpose()?;
+        let patch = StoredRange::new(base.id, Offset::ZERO, base.tail);
+        Ok(kept.map(|kept| kept.into_iter().chain([patch]).collect()))
+    }
+
+    fn keep_pending(&mut self, id: JournalId, list: Option<List>, changes: &mut Vec<Change>) {
+        if let Some((pending, list)) = self.take_pending(id, changes).zip(list) {
+            self.history_mut(id, changes)
+                .shared
+                .lists
+                .insert(pending.base, list.into());
+            changes.push(Item::List(pending.base).change());
+        }
     }
 
     fn finish_state(
@@ -219,7 +256,6 @@ impl State {
             own_from.0 += 1;
         }
         let history = self.history_mut(id, changes);
-        (history.pending, history.timeline.making) = (None, None);
         let fold = Fold {
             count,
             base,
@@ -234,13 +270,14 @@ impl State {
         &mut self,
         id: JournalId,
         rewind: pb::Rewind,
+        bytes: u64,
         (log_index, unix_ms): (u64, u64),
         changes: &mut Vec<Change>,
     ) {
         let undone = self.has_bookmarks().then_some(self.journals[&id].tail.0);
         let journal = self.journal_mut(id);
         (journal.tail, journal.cuts) = (journal.own_from(), journal.cuts + 1);
-        let (owner, tail, bytes) = (journal.owner, journal.tail, journal.stored_bytes());
+        let (owner, tail) = (journal.owner, journal.tail);
         let by = TakeoverInfo {
             by: rewind.by,
             at_unix_ms: unix_ms,
@@ -296,9 +333,6 @@ impl State {
             peak_bytes: earlier[first].peak_bytes.max(second.peak_bytes),
             ..second
         };
-        if let Some(fold) = second.fold {
-            self.drop_journal(fold.base, changes);
-        }
     }
 
     /// The marks of a journal that its job keeps no longer, or no longer so close together.
@@ -365,22 +399,21 @@ impl State {
         self.drop_checkpoints(journal.owner, checkpoints, changes);
         let history = self.history_mut(id, changes);
         history.dropped_at = history.earlier[last].replaced_at;
-        let mut bases: Vec<_> = history
+        let bases: Vec<_> = history
             .earlier
             .drain(..=last)
             .filter_map(|it| it.fold)
             .collect();
-        bases.retain(|fold| {
+        for fold in bases {
             let at = fold.own_from;
             let stays = has_states
                 && history.state_at(at.0).is_none()
                 && (cause == TrimCause::Bytes || history.is_bookmarked(at.0));
             if stays {
                 let unix_ms = history.marks.reaching(at).map_or(u64::MAX, |it| it.unix_ms);
-                history.add_state(pb::WholeState::of(*fold, at, unix_ms));
+                history.add_state(pb::WholeState::of(fold, at, unix_ms));
             }
-            !stays
-        });
+        }
         if let Some(first) = history
             .marks
             .first()
@@ -389,15 +422,11 @@ impl State {
             history.timeline.first_unix_ms = first.unix_ms;
         }
         let marks = history.marks.drop_before(to);
-        for fold in bases {
-            self.drop_journal(fold.base, changes);
-        }
-        changes.push(Change::Trim { journal: id, to });
         changes.extend(marks.iter().map(|number| changed(id, *number)));
         !marks.is_empty()
     }
 
-    fn journal_mut(&mut self, id: JournalId) -> &mut Journal {
+    pub(super) fn journal_mut(&mut self, id: JournalId) -> &mut Journal {
         let journal = self.journals.get_mut(&id);
         journal.expect("a history goes with its journal, and a base with its history")
     }

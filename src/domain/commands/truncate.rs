@@ -63,7 +63,9 @@ impl State {
         let is_cut = journal.cut(at);
         if is_cut {
             changes.push(Change::Cut { journal: id, at });
-            self.cut_history(id, at, changes);
+            self.releasing(id, changes, |state, changes| {
+                state.cut_history(id, at, changes)
+            });
         }
         is_cut
     }

@@ -1,76 +1,41 @@
-//! How long a history may become: when the servers fold it, and how much of what folds have replaced stays.
+//! How long a history may become: how much of what folds have replaced stays, and when a writer is too far ahead of them.
 #![cfg_attr(
     not(feature = "server"),
     expect(dead_code, reason = "the servers decide by it")
 )]
 
 use super::History;
-use crate::{
-    domain::{Journal, Offset},
-    pb,
-};
+use crate::domain::{Journal, Offset};
 
 /// A shorter history is not folded.
 pub(crate) const FOLD_BYTES_MIN: u64 = 64 << 20;
-/// The same while disks are short of space.
-const FOLD_BYTES_MIN_IF_SHORT: u64 = 4 << 20;
 /// The least bound of the old history, unless the job sets one.
 const KEEP_BYTES_MIN: u64 = 1 << 30;
 
-/// What decides whether the journal of a worker of `run` is to be folded.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Due {
-    pub(crate) base_bytes: u64,
-    pub(crate) own_bytes: u64,
-    pub(crate) size: pb::FilesSize,
-}
-
-impl Due {
-    pub(crate) fn of(journal: &Journal, size: pb::FilesSize) -> Self {
-        Self {
-            base_bytes: journal.fold.map_or(0, |fold| fold.base_end.0),
-            own_bytes: size.at.saturating_sub(journal.own_from().0),
-            size,
-        }
-    }
-
-    /// A history is folded at twice the size of its files; sooner while disks are short of space.
-    pub(crate) fn is_due(self, is_short: bool) -> bool {
-        let (history, files) = (self.base_bytes + self.own_bytes, self.size.bytes);
-        let is_long = match is_short {
-            true => history >= FOLD_BYTES_MIN_IF_SHORT && history / 4 * 3 >= files,
-            false => history >= FOLD_BYTES_MIN && history / 2 >= files,
-        };
-        // Files of many small parts have a base that is longer than they are, which must not be folded again and again.
-        let has_grown = self.own_bytes >= self.base_bytes / if is_short { 4 } else { 2 };
-        let has_shrunk = files <= self.size.peak_bytes / 4 * 3;
-        is_long && self.own_bytes > 0 && (has_grown || has_shrunk)
-    }
-}
-
 impl History {
-    /// How many of the earlier generations count as old history. The others were replaced early, because files were removed or
-    /// rewound: they count once the journal would have been folded anyway, so that a removal never shortens the reach.
+    /// How many of the earlier generations count as old history. The others have files that were removed since: they count once as
+    /// much has been written again, so that a removal never shortens the reach. Nor do those count that were too short for a fold.
     fn counted(&self, journal: &Journal) -> usize {
-        let mut own_bytes = journal.tail.since(journal.own_from());
-        let mut peak = self.size.peak_bytes;
-        let early = self.earlier.iter().rev().take_while(|generation| {
-            own_bytes += generation.own_bytes();
-            peak = peak.max(generation.peak_bytes);
-            let removed = peak.saturating_sub(self.size.bytes);
-            generation.base_bytes() + own_bytes < FOLD_BYTES_MIN.max(2 * (peak + removed))
-        });
-        self.earlier.len() - early.count()
+        let mut written = journal.tail.since(journal.own_from());
+        let mut counted = self.earlier.len();
+        for (nth, generation) in self.earlier.iter().enumerate().rev() {
+            let removed = generation.peak_bytes.saturating_sub(self.size.bytes);
+            let has_removed_files = removed > written.max(self.costs.of_generation(generation) / 8);
+            written += generation.own_bytes();
+            if has_removed_files || generation.base_bytes() + written < FOLD_BYTES_MIN {
+                counted = nth;
+            }
+        }
+        counted
     }
 
-    /// The bound of the old history, given the job's setting. The default has room for one whole generation, which is a little longer
-    /// than twice its files.
+    /// The bound of the old history, given the job's setting. The default always has room for one generation.
     pub(crate) fn old_bytes_max(&self, journal: &Journal, keep_bytes: Option<u64>) -> u64 {
         keep_bytes.unwrap_or_else(|| {
             let peaks = self.earlier.iter().map(|it| it.peak_bytes);
             let peak = peaks.fold(self.size.peak_bytes, u64::max);
             let newest = self.earlier[..self.counted(journal)].last();
-            let newest = newest.map_or(0, super::Generation::bytes);
+            let newest = newest.map_or(0, |it| self.costs.of_generation(it));
             KEEP_BYTES_MIN.max(2 * peak).max(newest)
         })
     }
@@ -80,7 +45,7 @@ impl History {
         let limit = self.old_bytes_max(journal, keep_bytes);
         let newest = self.earlier[..self.counted(journal)]
             .last()
-            .map(super::Generation::bytes);
+            .map(|it| self.costs.of_generation(it));
         newest
             .and_then(|it| limit.checked_sub(it))
             .map_or(limit, |left| left.min(limit / 2))
@@ -89,7 +54,7 @@ impl History {
     /// The offset from which on the generations stay within so many bytes.
     pub(super) fn within_bytes_from(&self, journal: &Journal, limit: u64) -> Offset {
         let counted = &self.earlier[..self.counted(journal)];
-        let bytes: u64 = counted.iter().map(super::Generation::bytes).sum();
+        let bytes: u64 = counted.iter().map(|it| self.costs.of_generation(it)).sum();
         let excess = bytes.saturating_sub(limit);
         self.without(journal, excess)
     }
@@ -98,7 +63,7 @@ impl History {
     pub(crate) fn without(&self, journal: &Journal, mut bytes: u64) -> Offset {
         let gone = self.with_next(journal).take_while(|(generation, _)| {
             let goes = bytes > 0;
-            bytes = bytes.saturating_sub(generation.bytes());
+            bytes = bytes.saturating_sub(self.costs.of_generation(generation));
             goes
         });
         gone.last().map_or(Offset::ZERO, |(_, next)| next)
@@ -107,7 +72,10 @@ impl History {
     /// Whether the part since the last fold is longer than it should be even while it is folded. Only the files of `run` are measured;
     /// for other workers the last fold tells their size.
     pub(crate) fn is_ahead_of_folds(&self, journal: &Journal) -> bool {
-        self.exceeds(journal, 3, 4 * FOLD_BYTES_MIN)
+        match self.is_measured() && self.shared.indexes.is_some() {
+            true => journal.stored_bytes() > self.size.peak_bytes / 2 * 3 + 4 * FOLD_BYTES_MIN,
+            false => self.exceeds(journal, 3, 4 * FOLD_BYTES_MIN),
+        }
     }
 
     /// Whether the size of the files is known.

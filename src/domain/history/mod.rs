@@ -7,31 +7,40 @@
 //! current        base 3 ..|                                           |own_from .....tail
 //! ```
 //!
-//! A base and the journal's own bytes after it make the files at any offset from its `own_from` on, up to the next gap.
+//! A base and the journal's own bytes after it make the files at any offset from its `own_from` on, up to the next gap. Bases
+//! [share](shared) the bytes that have not changed.
 
 mod bounds;
+mod costs;
 mod dating;
+mod item;
 mod marks;
 #[cfg(feature = "server")]
 pub(crate) mod plan;
+mod ranges;
 #[cfg(feature = "cli")]
 mod revive;
+mod shared;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
 use std::iter::once;
 
-#[cfg(feature = "server")]
-pub(crate) use bounds::Due;
 pub(crate) use bounds::FOLD_BYTES_MIN;
+pub(crate) use item::Item;
+pub(in crate::domain) use item::changed;
 pub(crate) use marks::{Mark, Marks};
+pub(crate) use ranges::{List, RangeSet, StoredRange};
 #[cfg(feature = "cli")]
 pub(crate) use revive::Revived;
+pub(crate) use shared::{Piece, Shared};
 pub(crate) use timeline::{UNDO, is_bookmark_name};
+#[cfg(feature = "server")]
+pub(crate) use {item::HistoryRecord, shared::Layout};
 
 use super::{
-    Change, CheckpointId, ClusterVersion, Journal, JournalId, Offset, OffsetRange, State, WorkerId,
+    Change, ClusterVersion, Journal, JournalId, Offset, OffsetRange, State,
     journal::Fold,
     wire::{Field, Wire, message},
 };
@@ -68,16 +77,12 @@ impl Generation {
     fn own_bytes(&self) -> u64 {
         self.end.since(self.own_from())
     }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.base_bytes() + self.own_bytes()
-    }
 }
 
 /// A base that the servers are making.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pending {
-    /// The nameless journal that holds it.
+    /// The nameless journal that holds the bytes which it shares with no earlier base.
     pub(crate) base: JournalId,
     /// The offset whose files it makes.
     pub(crate) at: Offset,
@@ -102,12 +107,14 @@ pub(crate) struct History {
     pub(crate) problem: String,
     pub(crate) shortened: Option<pb::Shortened>,
     pub(crate) rewound: Option<pb::Rewound>,
-    /// The log index at which the newest generation was replaced that is gone.
+    /// `replaced_at` of the newest dropped generation.
     pub(crate) dropped_at: u64,
     pub(crate) timeline: pb::Timeline,
     pub(crate) dating: pb::Dating,
     /// They have records of their own, for one changes with each append.
     pub(crate) marks: Marks,
+    pub(crate) shared: Shared,
+    pub(crate) costs: costs::Costs,
 }
 
 impl History {
@@ -132,45 +139,26 @@ impl History {
             })
     }
 
-    /// Where the journal's own bytes begin that are stored.
+    /// Where the journal's records begin that can be read.
     pub(crate) fn kept_from(&self, journal: &Journal) -> Offset {
         let oldest = self.earlier.first();
         oldest.map_or(journal.own_from(), Generation::own_from)
     }
 
-    /// The bytes of all earlier generations and whole states.
+    /// Whether the records from an offset on can be read.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_records_at(&self, journal: &Journal, at: Offset) -> bool {
+        (self.kept_from(journal)..=journal.tail).contains(&at)
+            && !self
+                .gaps(journal)
+                .any(|gap| (gap.from..gap.to).contains(&at))
+    }
+
+    /// The bytes that only earlier generations, whole states and bookmarks need.
     #[cfg(feature = "server")]
     pub(crate) fn old_bytes(&self) -> u64 {
-        let states = self.timeline.states.iter().map(|it| it.bytes);
-        states
-            .chain(self.earlier.iter().map(Generation::bytes))
-            .sum()
+        self.costs.total()
     }
-}
-
-/// The kinds of [`Change`] and of stored keys are frozen. So histories are changed and stored like checkpoints, of workers with numbers
-/// that no worker reaches.
-const FIRST_KEY: u64 = 1 << 63;
-
-/// The key of a history's record (`number` 0), or of one of its marks.
-pub(crate) fn key(journal: JournalId, number: u64) -> (WorkerId, CheckpointId) {
-    let id = CheckpointId {
-        rollback_epoch: 0,
-        number,
-    };
-    (WorkerId(FIRST_KEY | journal.0), id)
-}
-
-/// The journal, if this is the first part of such a key.
-#[cfg(feature = "server")]
-pub(crate) fn journal_of_key(worker: WorkerId) -> Option<JournalId> {
-    worker.0.checked_sub(FIRST_KEY).map(JournalId)
-}
-
-/// The change of a history's record (`number` 0), or of one of its marks.
-pub(in crate::domain) fn changed(journal: JournalId, number: u64) -> Change {
-    let (worker, id) = key(journal, number);
-    Change::Checkpoint(worker, id)
 }
 
 /// A journal as it reads with one of its bases.
@@ -214,6 +202,11 @@ impl State {
 
     pub(crate) fn has_bookmarks(&self) -> bool {
         self.version() >= ClusterVersion::BOOKMARKS
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn has_pieces(&self) -> bool {
+        self.version() >= ClusterVersion::PIECES
     }
 
     /// Whether all appends are those of workers of `run`.
@@ -268,22 +261,6 @@ impl State {
         view
     }
 
-    /// The first of a journal's own bytes from `from` on that is stored; empty at its tail if there is none.
-    #[cfg(feature = "server")]
-    pub(crate) fn next_stored(&self, journal: &Journal, from: Offset) -> OffsetRange {
-        let history = self.history(journal.id);
-        let kept_from = history.map_or(journal.own_from(), |it| it.kept_from(journal));
-        let mut from = from.max(kept_from).min(journal.tail);
-        for gap in history.iter().flat_map(|history| history.gaps(journal)) {
-            if from < gap.from {
-                return OffsetRange { from, to: gap.from };
-            }
-            from = from.max(gap.to);
-        }
-        let to = journal.tail;
-        OffsetRange { from, to }
-    }
-
     /// How many bytes a worker's journals take on a server, with their histories.
     #[cfg(feature = "server")]
     pub(crate) fn kept_bytes(&self, worker: &super::Worker) -> u64 {
@@ -294,16 +271,6 @@ impl State {
         };
         let all = |id| stored(id) + self.histories.get(id).map_or(0, of_history);
         worker.journals.values().map(all).sum()
-    }
-
-    /// Puts a stored record into place. A history's own comes first, and then its marks in order.
-    #[cfg(feature = "server")]
-    pub(crate) fn put_history_record(&mut self, journal: JournalId, record: HistoryRecord) {
-        let history = self.histories.entry(journal).or_default();
-        match record {
-            HistoryRecord::History(stored) => *history = *stored,
-            HistoryRecord::Mark(mark) => history.marks.push(mark),
-        }
     }
 
     /// A history, which is created if it is missing, and counts as changed.
@@ -362,14 +329,31 @@ impl State {
 
     /// Gives up the base that is being made, if any.
     pub(in crate::domain) fn abandon_fold(&mut self, id: JournalId, changes: &mut Vec<Change>) {
-        let history = self.histories.get_mut(&id);
-        if let Some(pending) = history.and_then(|history| history.pending.take()) {
-            self.history_mut(id, changes).timeline.making = None;
+        if let Some(pending) = self.take_pending(id, changes) {
             self.drop_journal(pending.base, changes);
         }
     }
 
-    /// Follows a cut of the journal at `at`: returns to the base that makes the files there.
+    /// Ends the making of a base, and leaves its nameless journal to the caller.
+    pub(in crate::domain) fn take_pending(
+        &mut self,
+        id: JournalId,
+        changes: &mut Vec<Change>,
+    ) -> Option<Pending> {
+        let pending = self.histories.get_mut(&id)?.pending.take()?;
+        let history = self.history_mut(id, changes);
+        history.timeline.making = None;
+        changes.extend(
+            history
+                .shared
+                .choice
+                .take()
+                .map(|_| Item::Sharing(id).change()),
+        );
+        Some(pending)
+    }
+
+    /// Follows a cut of the journal at `at`: returns to the base that makes the files there. The caller releases the others.
     pub(in crate::domain) fn cut_history(
         &mut self,
         id: JournalId,
@@ -381,14 +365,19 @@ impl State {
             self.abandon_fold(id, changes);
         }
         while let Some(journal) = self.journals.get_mut(&id)
-            && let Some(fold) = journal.fold.take_if(|fold| at < fold.cut_min)
+            && journal.fold.is_some_and(|fold| at < fold.cut_min)
         {
             let before = self.histories.get_mut(&id).and_then(|it| it.earlier.pop());
             journal.fold = before.and_then(|generation| generation.fold);
-            self.drop_journal(fold.base, changes);
         }
         if let Some(history) = self.histories.get_mut(&id) {
             history.size.at = 0;
+            // A whole state cannot outlive the records that it shares.
+            let lists = &history.shared.lists;
+            history
+                .timeline
+                .states
+                .retain(|it| it.position <= at.0 || !lists.contains_key(&JournalId(it.base)));
             // A takeover cuts only an incomplete end, which no bookmark's files have.
             for bookmark in &mut history.timeline.bookmarks {
                 bookmark.position = bookmark.position.min(at.0);
@@ -407,18 +396,10 @@ impl State {
         for fold in history.old_bases() {
             self.drop_journal(fold.base, changes);
         }
+        self.drop_shared(id, &history.shared, changes);
         let numbers = once(0).chain(history.marks.drop_before(Offset(u64::MAX)));
         changes.extend(numbers.map(|number| changed(id, number)));
     }
-}
-
-/// One stored record of a history.
-#[cfg(feature = "server")]
-#[derive(Debug)]
-pub(crate) enum HistoryRecord {
-    /// Without its marks.
-    History(Box<History>),
-    Mark(Mark),
 }
 
 message! { Fold = pb::StoredFold { count, base, base_end, own_from, cut_min } }
@@ -462,9 +443,7 @@ impl TryFrom<pb::StoredHistory> for History {
             shortened: stored.shortened,
             rewound: stored.rewound,
             dropped_at: stored.dropped_at,
-            timeline: pb::Timeline::default(),
-            dating: pb::Dating::default(),
-            marks: Marks::default(),
+            ..Self::default()
         })
     }
 }

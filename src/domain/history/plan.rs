@@ -3,7 +3,7 @@
 //! Over its limit a history loses its oldest records, and their base stays as a whole state. Whole states get half of the limit. Beyond
 //! that the one goes whose neighbours are nearest in age, so that the distances grow with age.
 
-use super::{Generation, History};
+use super::History;
 use crate::{
     domain::{Journal, Offset},
     pb::{Bookmark, Moment, TrimCause, WholeState},
@@ -67,7 +67,7 @@ impl History {
         };
         let by_bytes = self.within_bytes_from(
             journal,
-            limit.saturating_sub(kept.iter().map(|it| it.bytes).sum()),
+            limit.saturating_sub(kept.iter().map(|it| self.costs.of_state(it)).sum()),
         );
         let (mut to, mut cause) = (self.kept_from(journal), TrimCause::Age);
         for (from, why) in [
@@ -134,9 +134,11 @@ impl History {
                 }
                 Some(_)
                     if states.len() > STATES_MAX
-                        || states.iter().map(|it| it.bytes).sum::<u64>() > share =>
+                        || states.iter().map(|it| self.costs.of_state(it)).sum::<u64>() > share =>
                 {
-                    let too_large = states[..old].iter().position(|it| it.bytes > share);
+                    let too_large = states[..old]
+                        .iter()
+                        .position(|it| self.costs.of_state(it) > share);
                     let closest = (1..old)
                         .min_by_key(|nth| (age(states[nth - 1].unix_ms) << 20) / age(next(*nth)));
                     too_large.or(closest).unwrap_or(0)
@@ -160,7 +162,7 @@ impl History {
         let new = self
             .loose_states()
             .filter(|it| it.position >= self.kept_from(journal).0);
-        let left = share.checked_sub(new.map(|it| it.bytes).sum())?;
+        let left = share.checked_sub(new.map(|it| self.costs.of_state(it)).sum())?;
         let bases = self
             .earlier
             .iter()
@@ -195,10 +197,15 @@ impl History {
                 .earlier
                 .iter()
                 .rfind(|it| it.own_from() <= mark.offset)?;
-            (!is_covered && generation.peak_bytes <= left).then_some(Moment {
-                position: mark.offset.0,
-                unix_ms: mark.unix_ms.max(facts.since()),
-            })
+            (!is_covered
+                && generation
+                    .peak_bytes
+                    .min(self.costs.of_generation(generation))
+                    <= left)
+                .then_some(Moment {
+                    position: mark.offset.0,
+                    unix_ms: mark.unix_ms.max(facts.since()),
+                })
         })
     }
 
@@ -207,18 +214,17 @@ impl History {
         let states = self
             .loose_states()
             .filter(|it| it.own_from < self.kept_from(journal).0);
-        let states = states.map(|it| (self.dropped_at, it.bytes, Offset(it.own_from + 1)));
-        let freed = |it: &Generation| {
-            if self.is_bookmarked(it.own_from().0) {
-                it.own_bytes()
-            } else {
-                it.bytes()
-            }
-        };
+        let states = states.map(|it| {
+            (
+                self.dropped_at,
+                self.costs.of_state(it),
+                Offset(it.own_from + 1),
+            )
+        });
         states
             .chain(
                 self.with_next(journal)
-                    .map(|(it, next)| (it.replaced_at, freed(it), next)),
+                    .map(|(it, next)| (it.replaced_at, self.costs.of_generation(it), next)),
             )
             .collect()
     }

@@ -1,5 +1,5 @@
 use super::{plan::Facts, *};
-use crate::domain::{FencingToken, JournalKind, limits::MARKS_MAX};
+use crate::domain::{FencingToken, JournalKind, WorkerId, limits::MARKS_MAX};
 
 const MIB: u64 = 1 << 20;
 const HOUR_MS: u64 = 3_600_000;
@@ -58,33 +58,6 @@ fn a_clock_that_was_ahead_leaves_no_mark_in_the_future() {
     );
 }
 
-#[test]
-fn a_fold_is_due_at_twice_the_files_or_after_a_removal() {
-    let is_due = |base: u64, own: u64, files: u64, peak: u64| {
-        let size = pb::FilesSize {
-            at: 1,
-            bytes: files * MIB,
-            peak_bytes: peak * MIB,
-        };
-        let due = Due {
-            base_bytes: base * MIB,
-            own_bytes: own * MIB,
-            size,
-        };
-        [false, true].map(|is_short| due.is_due(is_short))
-    };
-    assert_eq!(is_due(0, 63, 1, 1), [false, true]);
-    assert_eq!(is_due(0, 1000, 1000, 1000), [false, false]);
-    assert_eq!(is_due(100, 99, 100, 100), [false, true]);
-    assert_eq!(is_due(100, 100, 100, 100), [true, true]);
-    assert_eq!(is_due(100, 1, 10, 100), [true, true]);
-    assert_eq!(
-        is_due(100, 1, 40, 40),
-        [false, false],
-        "a base that is longer than its files"
-    );
-}
-
 /// A history whose generations have so many MiB of files and of own bytes. The last is the current one.
 fn folded(generations: &[(u64, u64)]) -> (Journal, History) {
     let name = (VOLUME_JOURNAL.parse().unwrap(), JournalKind::Ops);
@@ -97,7 +70,7 @@ fn folded(generations: &[(u64, u64)]) -> (Journal, History) {
         let (base_end, own_from) = (Offset(files), journal.tail);
         journal.fold = Some(Fold {
             count: 1,
-            base: JournalId(2),
+            base: JournalId(2 + history.earlier.len() as u64),
             base_end,
             own_from,
             cut_min: own_from,
@@ -116,6 +89,7 @@ fn folded(generations: &[(u64, u64)]) -> (Journal, History) {
         });
     }
     history.earlier.pop();
+    history.count_costs(&journal);
     (journal, history)
 }
 
@@ -168,6 +142,7 @@ fn planned(states: &[u64], bookmarks: &[(f64, bool)], change: fn(&mut Facts)) ->
             own_from: position,
             unix_ms: hour * HOUR_MS,
             bytes: 10 * MIB,
+            base: 1000 + hour,
             ..Default::default()
         });
     }
@@ -180,6 +155,7 @@ fn planned(states: &[u64], bookmarks: &[(f64, bool)], change: fn(&mut Facts)) ->
             ..Default::default()
         });
     }
+    history.count_costs(&journal);
     let mut facts = Facts {
         now: 100 * HOUR_MS,
         keep_for_ms: 48 * HOUR_MS,

@@ -94,7 +94,7 @@ impl History {
         })
     }
 
-    /// Where the records begin after as many generations are dropped as no offset from `wanted` on needs, nor a bookmark or a fold.
+    /// The furthest trim point up to `wanted` that spares bookmarks and running folds.
     pub(crate) fn droppable_to(&self, journal: &Journal, wanted: Offset) -> Offset {
         let needed = self
             .baseless_bookmarks(journal)

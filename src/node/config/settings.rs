@@ -117,6 +117,9 @@ settings! {
     /// Size of one file of the log
     SEGMENT_BYTES = "segment_bytes" "BYTES" => segment_bytes: u64 = "64MiB",
         "4MiB to 120MiB, such as 64MiB", |text| value::bytes(text, 4 * MIB..=SEGMENT_BYTES_MAX as u64);
+    /// Size of the pieces that a fold keeps or rewrites as a whole; a history of less than four is not folded
+    PIECE_BYTES = "piece_bytes" "BYTES" => piece_bytes: u64 = "16MiB",
+        "1KiB to 64MiB, such as 16MiB", |text| value::bytes(text, 1024..=64 * MIB);
     /// Memory that the node may use; by default what the machine has, or the container's limit
     MEMORY_BYTES = "memory_bytes" "BYTES" => memory_bytes: Option<u64> = unset,
         "128MiB to 1TiB, such as 1GiB", |text| value::bytes(text, 128 * MIB..=TIB).map(Some);

@@ -199,6 +199,13 @@ impl Disk {
         }
     }
 
+    /// Whether the free space is clearly above that at which appends are refused. Blocks while the disk does.
+    #[cfg(feature = "cli")]
+    pub(super) fn has_margin(&self) -> bool {
+        fs::space(&self.dir)
+            .is_ok_and(|space| space.free / 5 > self.limits.of(space.size).full_below / 4)
+    }
+
     /// Looks how much room there is; sets the reserve aside, or gives it back. Blocks while the disk does.
     pub(super) fn look(&self) -> io::Result<DiskRoom> {
         let mut known = self.known.lock();

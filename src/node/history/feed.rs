@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Keeper, PROPOSE_WITHIN, readers::Reading, source::Stop};
 use crate::{
+    codec::ops::fold::Source,
     domain::{
         BeginFold, ClusterId, Command, Journal, JournalId, Offset, OffsetRange, State, WorkerRef,
         history::History,
@@ -175,11 +176,11 @@ impl Volumes {
             .stored()
             .await
             .map_err(|error| error.to_string())?;
-        let read = self.keeper.read(view, data, move |data, read| {
+        let read = self.keeper.read(view, data, move |data, stored| {
             data.reserve_exact((range.end - range.start).try_into().unwrap_or_default());
             let (mut from, to) = (Offset(range.start), Offset(range.end));
             while from < to {
-                for chunk in read(OffsetRange { from, to })? {
+                for chunk in stored.records(OffsetRange { from, to })? {
                     data.extend_from_slice(&chunk);
                     from.0 += chunk.len() as u64;
                 }
@@ -196,8 +197,12 @@ impl Volumes {
     /// Asks for a fold, unless a base is being made or the disks lack the space.
     pub(crate) async fn fold(&self, id: JournalId, at: Offset, cuts: u64) {
         let found = self.with(id, |state, journal, history| {
-            Some((state.journal_ref(journal)?, history.size.bytes))
-                .filter(|_| history.pending.is_none())
+            let copied_bytes = if state.has_pieces() {
+                0
+            } else {
+                history.size.bytes
+            };
+            Some((state.journal_ref(journal)?, copied_bytes)).filter(|_| history.pending.is_none())
         });
         if let Some((journal, bytes)) = found.flatten()
             && self

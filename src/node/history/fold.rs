@@ -8,17 +8,27 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::FuturesOrdered};
 
-use super::{Keeper, ROUND_EVERY, rewind::Creation, source::Stop};
+use super::{
+    Keeper, ROUND_EVERY,
+    source::{Stop, Stored},
+};
 use crate::{
-    codec::ops::fold::{Bounds, Compactor, Progress},
-    domain::{Journal, JournalId, Offset, Rejected, history::Pending, limits::PADDING_BYTES_MIN},
+    codec::ops::fold::{Bounds, Count, Patch, Progress, Purpose, Rules, Usage, Walk},
+    domain::{
+        CHOSEN_CRC32C, Journal, JournalId, Offset, Rejected, history::Pending,
+        limits::PADDING_BYTES_MIN,
+    },
     env::{
         net::Flight,
         task::{self, JoinHandle},
         time::{self, Duration, Instant},
     },
     node::status::NodeError,
-    pb::tend_history::{Extend, Finish, Report, Step},
+    pb::{
+        BaseChoice,
+        tend_history::{Extend, Finish, Report, Step},
+        tend_pieces,
+    },
 };
 
 /// A long fold keeps no short one waiting, and the memory of all stays bounded.
@@ -37,12 +47,24 @@ const LONG_RESTS: u32 = 7;
 
 /// Why a fold ends before it is finished.
 #[derive(Debug)]
-enum End {
+pub(super) enum End {
     /// Somebody else has finished it or given it up, or this member must begin it again.
     Left,
     /// It would not shorten the journal.
     Useless,
+    /// Bytes are damaged here, and are being refilled.
+    Unreadable(String),
     Failed(String),
+}
+
+impl From<Stop> for End {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Changed => Self::Left,
+            Stop::Unreadable(why) => Self::Unreadable(why.to_string()),
+            Stop::Unfoldable(why) => Self::Failed(why.to_string()),
+        }
+    }
 }
 
 pub(super) async fn run(keeper: Keeper) {
@@ -61,6 +83,8 @@ pub(super) async fn run(keeper: Keeper) {
                 keeper: keeper.clone(),
                 view: state.view(journal, pending.at).journal,
                 pending: pending.clone(),
+                choice: history.shared.choice.clone(),
+                is_volume: state.is_volume(journal),
                 has_standbys: state
                     .lease(journal.owner)
                     .is_some_and(|it| !it.standbys.is_empty()),
@@ -84,11 +108,14 @@ pub(super) async fn run(keeper: Keeper) {
 
 /// One new base.
 #[derive(Debug)]
-struct Fold {
-    keeper: Keeper,
+pub(super) struct Fold {
+    pub(super) keeper: Keeper,
     /// The journal, with the base that the fold reads.
-    view: Journal,
-    pending: Pending,
+    pub(super) view: Journal,
+    pub(super) pending: Pending,
+    /// What it keeps of that journal; `None` until that is decided, and for a whole copy.
+    choice: Option<BaseChoice>,
+    is_volume: bool,
     has_standbys: bool,
     /// Whether it becomes a whole state, and replaces nothing.
     is_state: bool,
@@ -100,10 +127,15 @@ struct Fold {
 
 impl Fold {
     async fn run(mut self) {
-        let problem = match self.make().await {
-            Ok(()) | Err(End::Left) => return,
-            Err(End::Useless) => String::new(),
-            Err(End::Failed(why)) => why,
+        let mut failed_reads = 0;
+        let problem = loop {
+            match Box::pin(self.make()).await {
+                Ok(()) | Err(End::Left) => return,
+                Err(End::Useless) => break String::new(),
+                Err(End::Unreadable(_)) if failed_reads < READS_MAX => failed_reads += 1,
+                Err(End::Unreadable(why) | End::Failed(why)) => break why,
+            }
+            time::sleep(READ_AGAIN_AFTER).await;
         };
         let (id, base) = (self.view.id, self.pending.base);
         if self.pending.rewind.is_some() {
@@ -129,36 +161,136 @@ impl Fold {
         }
         let began = Instant::now();
         self.keeper.view().stored().await.map_err(|_| End::Left)?;
-        if self.pending.rewind.is_some() && self.stored()?.0 == 0 {
+        (self.end, self.crc32c) = (0, 0);
+        if self.choice.is_none() && self.stored()?.0 == 0 && self.keeper.view().read().has_pieces()
+        {
+            self.choose().await?;
+        }
+        let own_from = match self.choice.clone() {
+            Some(choice) => self.patch(&choice).await?,
+            None => self.copy_whole().await?,
+        };
+        if self.pending.rewind.is_some() {
+            super::check_not_full(&self.keeper.active).map_err(End::Failed)?;
+        } else if !self.is_state {
+            let kept = self.choice.iter().flat_map(|it| &it.kept);
+            let base_end = self.end + kept.map(|it| it.offsets().bytes()).sum::<u64>();
+            if own_from <= self.view.own_from() || own_from.0 < base_end + PADDING_BYTES_MIN {
+                return Err(End::Useless);
+            }
+            if self.has_standbys {
+                time::sleep_until(began + STANDBY_DELAY).await;
+            }
+        }
+        self.finish(own_from).await
+    }
+
+    /// Indexes the journal up to an offset.
+    async fn walk(&self, to: Offset, stops: Vec<Offset>) -> Result<Box<Walk>, End> {
+        let walk = self.keeper.begin_walk(&self.view, stops);
+        let mut walk = self
+            .keeper
+            .walk(&self.view, walk, to, || self.stored().is_ok())
+            .await?;
+        if walk.at() < to {
+            return Err(End::Left);
+        }
+        walk.close();
+        self.keeper.store_indexes(&self.view, &mut walk).await?;
+        self.keeper.view().stored().await.map_err(|_| End::Left)?;
+        Ok(walk)
+    }
+
+    /// Finds the last offset that is neither within a record nor within a group, and counts the files there.
+    pub(super) async fn survey(&self) -> Result<(Offset, Usage), End> {
+        let mut walk = self.walk(self.pending.at, Vec::new()).await?;
+        while let Some(group) = walk.open_group() {
+            walk = self.walk(group, Vec::new()).await?;
+        }
+        let count = Box::new(Count::new(&walk.pieces()));
+        Ok((walk.end(), self.keeper.count(&self.view, count).await?))
+    }
+
+    fn rules(&self, position: Offset) -> Rules {
+        let space = self.keeper.space();
+        let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
+        if self.is_state || self.pending.rewind.is_some() {
+            let rules = self.keeper.rules(Purpose::Share);
+            return Rules {
+                copied_bytes_max: copied_bytes_max.min(rules.piece_bytes),
+                ..rules
+            };
+        }
+        let purpose = match self.is_volume {
+            true => space.map_or(Purpose::Fold, |it| it.purpose()),
+            false => Purpose::Shrink,
+        };
+        Rules {
+            copied_bytes_max,
+            base_bytes_max: position.0.saturating_sub(PADDING_BYTES_MIN),
+            ..self.keeper.rules(purpose)
+        }
+    }
+
+    /// Decides which pieces stay. The decision is replicated, so that every member makes the same patch.
+    async fn choose(&mut self) -> Result<(), End> {
+        let id = self.view.id;
+        let (position, usage) = self.survey().await?;
+        if self.pending.rewind.is_some() {
             self.keeper
-                .check_rewind(self.view.id, self.pending.at)
+                .check_rewind(id, &usage)
+                .await
                 .map_err(End::Failed)?;
         }
-        let mut compactor = Compactor::new(self.view.padding(), self.pending.at, Bounds::DEFAULT);
-        let (mut failed_reads, mut creation) = (0, Creation::default());
-        let own_from = loop {
+        let chosen = self
+            .keeper
+            .choose(&self.view, &usage, &self.rules(position));
+        let choice = BaseChoice {
+            base: self.pending.base.0,
+            source: self.view.fold.map_or(0, |it| it.base.0),
+            position: position.0,
+            kept: chosen.kept,
+            files_bytes: usage.files_bytes,
+            copied_bytes: chosen.copied_bytes,
+        };
+        self.keeper
+            .tend_pieces(id, tend_pieces::Step::Choose(choice.clone()))
+            .await?;
+        self.choice = Some(choice);
+        self.stored().map(drop)
+    }
+
+    async fn patch(&mut self, choice: &BaseChoice) -> Result<Offset, End> {
+        let stops = choice
+            .kept
+            .iter()
+            .flat_map(|it| [it.from, it.to])
+            .map(Offset);
+        let walk = self.walk(Offset(choice.position), stops.collect()).await?;
+        self.crc32c = CHOSEN_CRC32C;
+        self.write(
+            Patch::new(&walk.pieces(), choice, Bounds::PATCH),
+            Patch::step,
+        )
+        .await
+    }
+
+    /// Sends the records that some work makes, and returns the offset whose files they give.
+    pub(super) async fn write<W: Send + 'static>(
+        &mut self,
+        mut work: W,
+        step: fn(&mut W, &mut Stored) -> Result<Progress, Stop>,
+    ) -> Result<Offset, End> {
+        let began = Instant::now();
+        loop {
             self.stored()?;
             let step_began = Instant::now();
             let progress;
-            (compactor, progress) = self
-                .keeper
-                .read(&self.view, compactor, Compactor::step)
-                .await;
-            match progress {
-                Ok(Progress::Scanned) => {}
-                Ok(Progress::Records(records)) => {
-                    if self.pending.rewind.is_some() {
-                        creation.note(records.clone());
-                    }
-                    self.send(records).await?;
-                }
-                Ok(Progress::Done(at)) => break at,
-                Err(Stop::Changed) => return Err(End::Left),
-                Err(Stop::Unreadable(_)) if failed_reads < READS_MAX => {
-                    failed_reads += 1;
-                    time::sleep(READ_AGAIN_AFTER).await;
-                }
-                Err(why) => return Err(End::Failed(why.to_string())),
+            (work, progress) = self.keeper.read(&self.view, work, step).await;
+            match progress? {
+                Progress::Scanned => {}
+                Progress::Records(records) => self.send(records).await?,
+                Progress::Done(at) => return Ok(at),
             }
             let rests = || match began.elapsed() > SHORT && !self.is_awaited() {
                 true => LONG_RESTS,
@@ -167,22 +299,7 @@ impl Fold {
             self.keeper
                 .yield_to_commits(&self.view, step_began, rests)
                 .await;
-        };
-        if self.pending.rewind.is_some() {
-            creation.check().map_err(End::Failed)?;
-            self.keeper
-                .check_restart(self.view.id, self.end)
-                .await
-                .map_err(End::Failed)?;
-        } else if !self.is_state {
-            if own_from <= self.view.own_from() || own_from.0 < self.end + PADDING_BYTES_MIN {
-                return Err(End::Useless);
-            }
-            if self.has_standbys {
-                time::sleep_until(began + STANDBY_DELAY).await;
-            }
         }
-        self.finish(own_from).await
     }
 
     /// Whether a person or a disk waits for this fold.
@@ -198,6 +315,13 @@ impl Fold {
         let state = self.keeper.view().read();
         let found = state.pending(self.view.id, self.pending.base.0);
         let (pending, base) = found.map_err(|_| End::Left)?;
+        // Another member's choice may have come first.
+        if state
+            .history(self.view.id)
+            .is_none_or(|it| it.shared.choice != self.choice)
+        {
+            return Err(End::Left);
+        }
         Ok((base.tail.0, pending.crc32c))
     }
 

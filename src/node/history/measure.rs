@@ -1,43 +1,65 @@
 //! Follows the journals of the workers of `run` while this member leads: records the size of their files, and begins their folds.
 
-use std::{collections::BTreeMap, mem};
+use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use super::{Keeper, ROUND_EVERY, WaitingStates, source::Stop, trim::is_about_readers};
+use super::{Keeper, ROUND_EVERY, WaitingStates, mixed, source::Stop, trim::is_about_readers};
 use crate::{
-    codec::ops::fold::{Bounds, Tally},
-    domain::{
-        BeginFold, Command, Journal, JournalId, JournalRef, Offset, OffsetRange, history::Due,
+    codec::ops::fold::{Count, Purpose, Rules, Urgency, Usage, Walk},
+    domain::{BeginFold, Command, Journal, JournalId, JournalRef, Offset},
+    env::{
+        task::JoinSet,
+        time::{self, Duration, Instant},
     },
-    env::time::{self, Duration, Instant},
     pb::{FilesSize, tend_history::Step},
 };
 
 /// How long one journal is read before the others have their turn.
 const TURN: Duration = Duration::from_millis(500);
-/// How often a size is recorded that has hardly changed.
-const RECORD_EVERY: Duration = Duration::from_secs(5);
+/// How often files are counted that have hardly changed.
+const COUNT_EVERY: Duration = Duration::from_secs(5);
+/// A count reads all indexes, so the next one waits this many times as long as it took, unless much was written.
+const COUNT_RESTS: u32 = 30;
+/// The longest such rest, and how long a fold waits that frees little.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// A longer count goes on beside the other journals' turns.
+const COUNT_AWAITED: Duration = Duration::from_millis(100);
+const LONG_COUNTS_MAX: usize = 2;
+/// The memory of all walks, beside the one that was used last.
+const WALKS_BYTES_MAX: u64 = 64 << 20;
 /// How long after a failure a journal is left alone.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// What this member knows of a journal.
 #[derive(Debug)]
 struct Followed {
-    /// `None` while it reads, and after a failure.
-    tally: Option<Tally>,
-    /// The journal's [`end_cuts`](Journal::end_cuts) when the tally began.
+    /// The journal's `cuts`, which change with each cut and each new base. All of this is forgotten then.
     cuts: u64,
-    /// Where its own bytes began at the tally's last turn.
-    own_from: Offset,
-    /// The largest size that is not recorded yet.
-    peak_bytes: u64,
-    /// Whether its last turn did not take the tally to the tail.
-    is_behind: bool,
+    /// `None` while it reads, and after a failure.
+    walk: Option<Box<Walk>>,
     read_at: Instant,
+    counting: JoinSet<Result<Counted, Stop>>,
+    counted: Option<Counted>,
     recorded_at: Option<Instant>,
+    /// Since when a fold would free a little.
+    useful_since: Option<Instant>,
+    /// When the last count was looked at without finding a fold due.
+    judged_at: Option<Instant>,
     /// No fold begins before this.
     not_before: Instant,
+}
+
+#[derive(Debug)]
+struct Counted {
+    /// How far the journal was read.
+    read_to: Offset,
+    /// The last offset at which it can be folded.
+    settled: Offset,
+    is_in_a_group: bool,
+    usage: Usage,
+    ended: Instant,
+    took: Duration,
 }
 
 /// A journal at the beginning of a round.
@@ -78,176 +100,293 @@ pub(super) async fn run(keeper: Keeper, waiting_states: watch::Receiver<WaitingS
         });
         let found = found.await;
         all.retain(|id, _| found.binary_search_by_key(id, |it| it.journal.id).is_ok());
+        let mut counts = all.values().filter(|it| !it.counting.is_empty()).count();
         for found in found {
-            let followed = all.entry(found.journal.id).or_insert_with(Followed::new);
-            if followed.turn(&keeper, found).await {
+            let new = || Followed::new(found.journal.cuts);
+            let followed = all.entry(found.journal.id).or_insert_with(new);
+            counts -= followed.counting.len();
+            if followed.cuts != found.journal.cuts {
+                *followed = new();
+            }
+            if followed
+                .turn(&keeper, &found, counts < LONG_COUNTS_MAX)
+                .await
+            {
                 pause = Duration::ZERO;
             }
+            counts += followed.counting.len();
         }
         forget_beyond_bound(&mut all);
     }
 }
 
-/// Keeps the tallies that were used last, as far as their memory allows.
+/// Keeps the walks that were used last, as far as their memory allows.
 fn forget_beyond_bound(all: &mut BTreeMap<JournalId, Followed>) {
     let mut all: Vec<_> = all.values_mut().collect();
     all.sort_by_key(|followed| std::cmp::Reverse(followed.read_at));
-    let mut ranges = 0;
-    for followed in all {
-        ranges += followed.tally.as_ref().map_or(0, Tally::ranges);
-        followed.tally.take_if(|_| ranges > Bounds::DEFAULT.ranges);
+    let mut bytes = 0;
+    for followed in all.into_iter().skip(1) {
+        bytes += followed.walk.as_ref().map_or(0, |it| it.memory_bytes());
+        followed.walk.take_if(|_| bytes > WALKS_BYTES_MAX);
+    }
+}
+
+impl Counted {
+    /// Whether the files are to be counted again, after a walk has gone on.
+    fn is_outdated(&self, walk: &Walk, piece_bytes: u64) -> bool {
+        let written = walk.at().since(self.read_to);
+        let files = self.usage.files_bytes;
+        let age = self.ended.elapsed();
+        let has_rested = age >= (self.took * COUNT_RESTS).min(PATIENCE);
+        let may_differ = walk.has_cuts || written > files / 64 || age >= COUNT_EVERY;
+        written >= piece_bytes.max(files / 32) || written > 0 && has_rested && may_differ
     }
 }
 
 impl Followed {
-    fn new() -> Self {
+    fn new(cuts: u64) -> Self {
         Self {
-            tally: None,
-            cuts: 0,
-            own_from: Offset::ZERO,
-            peak_bytes: 0,
-            is_behind: false,
+            cuts,
+            walk: None,
             read_at: Instant::now(),
+            counting: JoinSet::new(),
+            counted: None,
             recorded_at: None,
+            useful_since: None,
+            judged_at: None,
             not_before: Instant::now(),
         }
     }
 
     /// Returns whether there is more to read.
-    async fn turn(&mut self, keeper: &Keeper, mut found: Found) -> bool {
-        let (id, tail) = (found.journal.id, found.journal.tail);
-        if found.size.at == tail.0 {
-            self.is_behind = false;
-        } else {
-            let has_failed = self.tally.is_none() && Instant::now() < self.not_before;
-            // A tally that is behind goes on after the fold, which spares it all that is folded.
-            if has_failed || (self.is_behind && found.is_folding) {
-                return false;
-            }
-            match self.read(keeper, &found.journal).await {
-                Ok(Some(size)) => found.size = self.record(keeper, &found, size).await,
-                Ok(None) => return true,
-                Err(Stop::Changed) => return false,
-                Err(why) => {
-                    self.not_before = Instant::now() + RETRY_AFTER;
-                    keeper.report(id, why.to_string(), None).await;
-                    return false;
-                }
-            }
+    async fn turn(&mut self, keeper: &Keeper, found: &Found, may_count: bool) -> bool {
+        // A new leader need not read the many journals that are idle and too short for any fold.
+        let is_settled = found.size.at == found.journal.tail.0
+            && found.journal.stored_bytes() < keeper.context.config.piece_bytes / 4;
+        if is_settled && !found.has_failed
+            || self.walk.is_none() && Instant::now() < self.not_before
+        {
+            return false;
         }
-        if !found.is_folding && !found.state_waits {
-            self.begin_fold_if_due(keeper, found).await;
+        let turn = async {
+            let has_more = self.read(keeper, &found.journal).await?;
+            self.count(keeper, &found.journal, may_count).await?;
+            self.record(keeper, found).await;
+            if !found.is_folding && !found.state_waits {
+                self.begin_fold_if_due(keeper, found).await?;
+            }
+            Ok(has_more)
+        };
+        let stop = match Box::pin(turn).await {
+            Ok(has_more) => return has_more,
+            Err(stop) => stop,
+        };
+        *self = Self::new(self.cuts);
+        if !matches!(stop, Stop::Changed) {
+            self.not_before = Instant::now() + RETRY_AFTER;
+            keeper
+                .report(found.journal.id, stop.to_string(), None)
+                .await;
         }
-        self.is_behind
+        false
     }
 
-    /// Reads for one turn; returns the size where it has got to, unless that is within the base.
-    async fn read(
+    /// Reads for one turn, and returns whether there is more.
+    async fn read(&mut self, keeper: &Keeper, journal: &Journal) -> Result<bool, Stop> {
+        if self
+            .counted
+            .as_ref()
+            .is_some_and(|it| it.read_to == journal.tail)
+        {
+            return Ok(false);
+        }
+        let walk = self
+            .walk
+            .take()
+            .unwrap_or_else(|| keeper.begin_walk(journal, Vec::new()));
+        let until = Instant::now() + TURN;
+        let walk = keeper
+            .walk(journal, walk, journal.tail, || Instant::now() < until)
+            .await?;
+        self.read_at = Instant::now();
+        Ok(self.walk.insert(walk).at() < journal.tail)
+    }
+
+    /// Begins a count if one is due, and takes the result of one that has ended.
+    async fn count(
         &mut self,
         keeper: &Keeper,
         journal: &Journal,
-    ) -> Result<Option<FilesSize>, Stop> {
-        // A tally goes on in the base that it was reading, or after all that a fold has replaced.
-        let own_from = journal.own_from();
-        let goes_on = |it: &Tally| {
-            self.cuts == journal.end_cuts() && (self.own_from == own_from || it.at() >= own_from)
+        may_begin: bool,
+    ) -> Result<(), Stop> {
+        let piece_bytes = keeper.context.config.piece_bytes;
+        let ended = if let Some(walk) = self
+            .walk
+            .as_mut()
+            .filter(|it| it.at() >= journal.own_from())
+            && may_begin
+            && self.counting.is_empty()
+            && self
+                .counted
+                .as_ref()
+                .is_none_or(|it| it.is_outdated(walk, piece_bytes))
+        {
+            walk.has_cuts = false;
+            self.counting
+                .spawn(count(keeper.clone(), journal.clone(), walk));
+            time::timeout(COUNT_AWAITED, self.counting.join_next())
+                .await
+                .unwrap_or(None)
+        } else {
+            self.counting.try_join_next()
         };
-        let tally = self.tally.take().filter(goes_on);
-        let mut tally = tally.unwrap_or_else(|| Tally::new(journal));
-        let (to, until, mut is_stored) = (journal.tail, Instant::now() + TURN, false);
-        while tally.at() < to && Instant::now() < until {
-            let mut recent = match tally.at() {
-                from if from < own_from => Vec::new(),
-                from => keeper
-                    .view()
-                    .recent()
-                    .take(journal.id, OffsetRange { from, to }),
-            };
-            let needs_disk = recent.is_empty();
-            if needs_disk && !mem::replace(&mut is_stored, true) {
-                keeper.view().stored().await?;
-            }
-            let began = Instant::now();
-            let stepped;
-            (tally, stepped) = keeper
-                .read(journal, tally, move |it, read| match needs_disk {
-                    true => it.step(to, read),
-                    false => it.step(to, &mut |_| Ok(mem::take(&mut recent))),
-                })
-                .await;
-            stepped?;
-            if needs_disk {
-                keeper.yield_to_commits(journal, began, || 1).await;
-            }
-            self.read_at = Instant::now();
+        if let Some(ended) = ended {
+            self.counted = Some(ended.map_err(|_| Stop::Changed)??);
+            self.judged_at = None;
         }
-        self.peak_bytes = self.peak_bytes.max(tally.take_peak_bytes());
-        self.is_behind = tally.at() < to;
-        let size = (tally.at() >= own_from).then(|| FilesSize {
-            at: tally.settled().0,
-            bytes: tally.bytes(),
-            peak_bytes: self.peak_bytes,
-        });
-        (self.tally, self.cuts, self.own_from) = (Some(tally), journal.end_cuts(), own_from);
-        Ok(size)
+        Ok(())
     }
 
-    /// Records a size unless it is nearly the known one; returns it with the peak since the last fold.
-    async fn record(&mut self, keeper: &Keeper, found: &Found, size: FilesSize) -> FilesSize {
+    fn size(&self) -> Option<FilesSize> {
+        self.counted.as_ref().map(|it| FilesSize {
+            at: it.settled.0,
+            bytes: it.usage.files_bytes,
+            peak_bytes: it.usage.files_bytes,
+        })
+    }
+
+    /// Records the size, unless it is nearly the known one.
+    async fn record(&mut self, keeper: &Keeper, found: &Found) {
         let known = found.size;
-        let is_other = size.bytes.abs_diff(known.bytes) > known.bytes / 8
-            || size.peak_bytes > known.peak_bytes + known.peak_bytes / 8;
+        // A walk that is catching up has older files than the known ones.
+        let Some(size) = self.size().filter(|it| it.at >= known.at) else {
+            return;
+        };
+        let is_other = size.bytes.abs_diff(known.bytes) > known.bytes / 32;
         let is_old = self
             .recorded_at
-            .is_none_or(|at| at.elapsed() >= RECORD_EVERY);
+            .is_none_or(|at| at.elapsed() >= COUNT_EVERY);
         if (is_other || is_old && size.at != known.at)
             && keeper.try_tend(found.journal.id, Step::Measure(size)).await
         {
-            (self.recorded_at, self.peak_bytes) = (Some(Instant::now()), 0);
-        }
-        FilesSize {
-            peak_bytes: size.peak_bytes.max(known.peak_bytes),
-            ..size
+            self.recorded_at = Some(Instant::now());
         }
     }
 
-    async fn begin_fold_if_due(&mut self, keeper: &Keeper, found: Found) {
-        let Found { journal, size, .. } = &found;
-        let due = Due::of(journal, *size);
-        // Most journals are idle, and spare the look at the disks.
-        let space = (due.is_due(true) || due.is_due(false))
-            .then(|| keeper.space())
-            .flatten();
-        if !due.is_due(space.is_some_and(|space| space.lacks(0) > 0)) {
-            if found.has_failed {
-                keeper.report(journal.id, String::new(), None).await;
+    /// How urgent a fold is, or why it cannot be made.
+    fn judge(&self, keeper: &Keeper, journal: &Journal) -> Result<Urgency, String> {
+        // Readers name a base by its offset, so there is one at most for each.
+        let counted = self
+            .counted
+            .as_ref()
+            .filter(|it| it.settled > journal.own_from() && !it.is_in_a_group);
+        // Most journals are short, and spare the look at the disks.
+        let is_long =
+            |it: &&Usage| it.urgency(&keeper.rules(Purpose::Shrink), it.bytes()) != Urgency::None;
+        let Some(usage) = counted.map(|it| &it.usage).filter(is_long) else {
+            return Ok(Urgency::None);
+        };
+        let space = keeper.space();
+        let rules = keeper.rules(space.map_or(Purpose::Fold, |it| it.purpose()));
+        let (needed_bytes, urgency) = if keeper.view().read().has_pieces() {
+            let urgency =
+                |rules| usage.urgency(&rules, keeper.choose(journal, usage, &rules).freed_bytes);
+            let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
+            // A fold that has space for only a part of its work makes space for the next one.
+            match urgency(Rules {
+                copied_bytes_max,
+                ..rules
+            }) {
+                Urgency::None => (
+                    2 * keeper.choose(journal, usage, &rules).copied_bytes,
+                    urgency(rules),
+                ),
+                _ => (0, urgency(rules)),
             }
-            return;
+        } else {
+            (usage.files_bytes, mixed::urgency(usage, &rules))
+        };
+        if let Some(space) = space.filter(|_| urgency != Urgency::None) {
+            space.check_fold(needed_bytes)?;
         }
-        if let Some(Err(why)) = space.map(|space| space.check_fold(size.bytes)) {
-            return keeper.report(journal.id, why, None).await;
-        }
-        if found.has_failed && Instant::now() < self.not_before {
-            return;
+        Ok(urgency)
+    }
+
+    async fn begin_fold_if_due(&mut self, keeper: &Keeper, found: &Found) -> Result<(), Stop> {
+        let journal = &found.journal;
+        let Some(size) = self.size().filter(|_| {
+            self.judged_at
+                .is_none_or(|at| at.elapsed() >= 4 * ROUND_EVERY)
+        }) else {
+            return Ok(());
+        };
+        self.judged_at = Some(Instant::now());
+        let is_due = match self.judge(keeper, journal) {
+            Ok(Urgency::Now) => true,
+            Ok(Urgency::Soon) => {
+                self.useful_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
+            }
+            Ok(Urgency::None) => {
+                self.useful_since = None;
+                if found.has_failed {
+                    keeper.report(journal.id, String::new(), None).await;
+                }
+                false
+            }
+            Err(why) => {
+                keeper.report(journal.id, why, None).await;
+                false
+            }
+        };
+        if !is_due || Instant::now() < self.not_before {
+            return Ok(());
         }
         self.not_before = Instant::now() + RETRY_AFTER;
-        // The peak belongs to the generation that is about to end.
-        if keeper.try_tend(journal.id, Step::Measure(*size)).await {
-            self.peak_bytes = 0;
+        let mut at = Offset(size.at);
+        if let Some(walk) = &mut self.walk {
+            // The fold then finds every index, and reads only what it copies.
+            walk.close();
+            keeper.store_indexes(journal, walk).await?;
+            at = at.max(walk.end());
         }
+        // The peak belongs to the generation that is about to end.
+        keeper.try_tend(journal.id, Step::Measure(size)).await;
         let begin = Command::BeginFold(BeginFold {
             journal: found.name.clone(),
             epoch: None,
             cuts: Some(journal.end_cuts()),
-            at: if self.is_behind {
-                journal.tail
-            } else {
-                Offset(size.at)
-            },
+            at,
             rewind: None,
         });
         if let Err(error) = keeper.propose(begin).await {
             tracing::debug!(journal = %journal.id, %error, "a fold is put off");
+            self.not_before = Instant::now();
         }
+        Ok(())
+    }
+}
+
+/// Counts the files at the present end of a walk.
+fn count(
+    keeper: Keeper,
+    journal: Journal,
+    walk: &Walk,
+) -> impl Future<Output = Result<Counted, Stop>> + use<> {
+    let count = Box::new(Count::new(&walk.pieces()));
+    let read_to = walk.at();
+    let group = walk.open_group();
+    let settled = group.unwrap_or(walk.end());
+    async move {
+        keeper.view().stored().await?;
+        let began = Instant::now();
+        let usage = keeper.count(&journal, count).await?;
+        Ok(Counted {
+            read_to,
+            settled,
+            is_in_a_group: group.is_some(),
+            usage,
+            ended: Instant::now(),
+            took: began.elapsed(),
+        })
     }
 }

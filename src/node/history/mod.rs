@@ -2,8 +2,10 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `measure.rs` | follows the journals of `run`, and begins a fold when one has outgrown its files |
+//! | `measure.rs` | follows the journals of `run`, and begins a fold when that frees enough |
+//! | `pieces.rs` | indexes the pieces of a journal, and counts what its files need of them |
 //! | `fold.rs` | makes the bases of folds, rewinds and whole states |
+//! | `mixed.rs` | makes them as whole copies, while the cluster has earlier releases |
 //! | `rewind.rs` | refuses a rewind after which the program could not run |
 //! | `dates.rs` | notes which changes were dated while the clocks disagreed |
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
@@ -18,11 +20,15 @@ mod dates;
 pub(super) mod feed;
 mod fold;
 mod measure;
+mod mixed;
+mod pieces;
 pub(super) mod readers;
 mod rewind;
 mod source;
 mod space;
 pub(super) mod stat;
+#[cfg(test)]
+mod tests;
 mod trim;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -30,7 +36,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
 
 pub(super) use readers::Readers;
-pub(super) use space::{check_bookmark, check_not_full};
+pub(super) use space::check_not_full;
 
 use super::{
     context::{ActiveNode, NodeContext},

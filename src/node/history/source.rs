@@ -1,16 +1,18 @@
 //! Reads a journal from this member's store, as background work.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::Keeper;
 use crate::{
-    codec::ops::fold::{Read, Unfoldable},
-    domain::{Journal, OffsetRange, journal::Part},
+    codec::ops::fold::{Source, Unfoldable},
+    domain::{Journal, JournalId, OffsetRange, State, history::Layout},
     env::{
         task,
         time::{self, Duration, Instant},
     },
-    storage::StorageError,
+    storage::{StorageError, state::StateStore},
 };
 
 const READ_BYTES: usize = 1 << 20;
@@ -27,6 +29,41 @@ pub(super) enum Stop {
     Unfoldable(#[from] Unfoldable),
 }
 
+/// One view of a journal in the store.
+pub(super) struct Stored {
+    store: Arc<dyn StateStore>,
+    layout: Layout,
+    indexes: Option<JournalId>,
+}
+
+impl Stored {
+    pub(super) fn new(store: Arc<dyn StateStore>, state: &State, view: &Journal) -> Self {
+        Self {
+            store,
+            layout: state.layout(view),
+            indexes: state.history(view.id).and_then(|it| it.shared.indexes),
+        }
+    }
+
+    fn read(&self, holder: JournalId, range: OffsetRange) -> Result<Vec<Bytes>, Stop> {
+        let chunks = self.store.read(holder, range, READ_BYTES)?;
+        Ok(chunks.into_iter().map(|chunk| chunk.data).collect())
+    }
+}
+
+impl Source for Stored {
+    type Error = Stop;
+
+    fn records(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Stop> {
+        let found = self.layout.find(range).ok_or(Stop::Changed)?;
+        self.read(found.holder, found.offsets())
+    }
+
+    fn indexes(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Stop> {
+        self.read(self.indexes.ok_or(Stop::Changed)?, range)
+    }
+}
+
 impl Keeper {
     /// Does one `step` of some `work` on a journal that had this view. After `Changed` the work is worthless: it may have other bytes.
     ///
@@ -35,20 +72,12 @@ impl Keeper {
         &self,
         view: &Journal,
         mut work: W,
-        step: impl FnOnce(&mut W, Read<'_, Stop>) -> Result<T, Stop> + Send + 'static,
+        step: impl FnOnce(&mut W, &mut Stored) -> Result<T, Stop> + Send + 'static,
     ) -> (W, Result<T, Stop>) {
         let installs = self.view().installs();
-
-        let (store, journal) = (self.view().store().clone(), view.clone());
+        let mut stored = Stored::new(self.view().store().clone(), &self.view().read(), view);
         let (work, result) = task::blocking(move || {
-            let mut read = |range: OffsetRange| -> Result<Vec<Bytes>, Stop> {
-                let Part::Stored(holder, part) = journal.part(range) else {
-                    return Err(Stop::Changed);
-                };
-                let chunks = store.read(holder, part, READ_BYTES)?;
-                Ok(chunks.into_iter().map(|chunk| chunk.data).collect())
-            };
-            let result = step(&mut work, &mut read);
+            let result = step(&mut work, &mut stored);
             (work, result)
         })
         .await;

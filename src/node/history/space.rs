@@ -1,9 +1,8 @@
 //! How much free space the cluster has: as much as the majority of voters that has the most.
 
-use std::collections::BTreeSet;
-
 use crate::{
-    domain::{ByteSize, Journal, JournalId, Offset, WorkerRef, history::History},
+    codec::ops::fold::Purpose,
+    domain::ByteSize,
     node::{context::ActiveNode, members},
     pb::DiskRoom,
 };
@@ -41,12 +40,30 @@ impl Space {
         wanted.saturating_sub(self.0.free_bytes)
     }
 
-    /// Refuses a fold that would write so many more bytes. A fold frees space in the end, so it may use half of what appends leave free,
-    /// and a small one also the last of it.
-    pub(super) fn check_fold(self, bytes: u64) -> Result<(), String> {
+    /// How thorough the folds of volumes are.
+    pub(super) fn purpose(self) -> Purpose {
+        if self.lacks(0) > 0 {
+            Purpose::Shrink
+        } else {
+            Purpose::Fold
+        }
+    }
+
+    /// A fold frees space in the end, so it may use half of what appends leave free, and a small one also the last of it.
+    fn usable_bytes(self) -> u64 {
         let free = self.0.free_bytes;
-        let usable = free.saturating_sub(self.0.full_below_bytes / 2);
-        if bytes <= usable.max(free.saturating_sub(LAST_BYTES) / 2) {
+        free.saturating_sub(self.0.full_below_bytes / 2)
+            .max(free.saturating_sub(LAST_BYTES) / 2)
+    }
+
+    /// How much a fold may plan to copy. Appends go on meanwhile.
+    pub(super) fn copied_bytes_max(self) -> u64 {
+        self.usable_bytes() / 2
+    }
+
+    /// Refuses a fold that would write so many more bytes.
+    pub(super) fn check_fold(self, bytes: u64) -> Result<(), String> {
+        if bytes <= self.usable_bytes() {
             return Ok(());
         }
         // Rounded, so that the text does not change with every write.
@@ -67,70 +84,4 @@ pub(in crate::node) fn check_not_full(active: &ActiveNode) -> Result<(), String>
         .borrow()
         .clone();
     full.map_or(Ok(()), |it| Err(it.why.to_string()))
-}
-
-/// Refuses a bookmark whose copy of the files would not fit.
-pub(in crate::node) fn check_bookmark(
-    active: &ActiveNode,
-    worker: &WorkerRef,
-) -> Result<(), String> {
-    let files = {
-        let state = active.router.group().view().read();
-        let volume = state.worker(worker).ok().and_then(|it| state.volume_of(it));
-        volume.map_or(0, |(journal, history)| {
-            files_bytes(journal, history, journal.tail)
-        })
-    };
-    check_lasting(active, files)
-}
-
-/// Refuses so many bytes that are not dropped when space runs short. Old history counts as free, but for the copies that bookmarks
-/// will need in its place.
-pub(super) fn check_lasting(active: &ActiveNode, bytes: u64) -> Result<(), String> {
-    check_not_full(active)?;
-    let group = active.router.group();
-    let Some(space) = Space::of(active).or(group.peers().disks().own().map(Space)) else {
-        return Ok(());
-    };
-    let (mut owed, mut spare) = (0, 0);
-    for (journal, history) in group.view().read().histories_from(JournalId(0)) {
-        let positions: BTreeSet<_> = history
-            .baseless_bookmarks(journal)
-            .map(|it| it.position)
-            .collect();
-        owed += positions
-            .into_iter()
-            .map(|at| files_bytes(journal, history, Offset(at)))
-            .sum::<u64>();
-        spare += history
-            .spare_parts(journal)
-            .iter()
-            .map(|(_, bytes, _)| bytes)
-            .sum::<u64>();
-    }
-    match space.lacks(bytes + owed).saturating_sub(spare) {
-        0 => Ok(()),
-        lacking => Err(format!(
-            "each server needs {} more free space: remove bookmarks (`worker bookmark --list`), or enlarge the disks",
-            ByteSize(lacking.next_multiple_of(1 << 20))
-        )),
-    }
-}
-
-/// About how large the files at an offset are at most.
-pub(super) fn files_bytes(journal: &Journal, history: &History, at: Offset) -> u64 {
-    let bases = history
-        .old_bases()
-        .chain(journal.fold)
-        .filter(|it| it.own_from <= at);
-    let written = bases
-        .map(|it| it.base_end.0 + at.since(it.own_from))
-        .fold(at.0, u64::min);
-    let unmeasured = at.since(Offset(history.size.at).max(journal.own_from()));
-    written.min(match history.earlier.iter().find(|it| at <= it.end) {
-        _ if at < history.kept_from(journal) => written,
-        Some(generation) => generation.peak_bytes,
-        None if at == journal.tail => history.size.bytes + unmeasured,
-        None => history.size.peak_bytes + unmeasured,
-    })
 }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, VecDeque};
 use futures::future::join_all;
 use tokio::sync::watch;
 
-use super::{Keeper, ROUND_EVERY, WaitingStates, space::files_bytes};
+use super::{Keeper, ROUND_EVERY, WaitingStates};
 use crate::{
     domain::{
         Journal, JournalId, NodeId, Offset, State,
         history::{
-            Due, Generation, History, Marks,
+            Generation, History, Marks,
             plan::{self, Facts, Plan},
         },
     },
@@ -118,20 +118,18 @@ fn has_marks_due(
         || thins && !state.expired_marks(journal, now).is_empty()
 }
 
-/// What the next base of a history will write.
-fn coming_bytes(state: &State, journal: &Journal, history: &History) -> u64 {
-    match &history.pending {
-        Some(pending) => pending
-            .files_bytes
-            .saturating_sub(state.journal_by_id(pending.base).map_or(0, |it| it.tail.0)),
-        None if state.is_volume(journal) && Due::of(journal, history.size).is_due(false) => {
-            history.size.bytes
-        }
-        None => history
-            .baseless_bookmarks(journal)
-            .next()
-            .map_or(0, |it| files_bytes(journal, history, Offset(it.position))),
+/// What the next base of a history will still write.
+fn coming_bytes(state: &State, journal: &Journal, history: &History) -> Option<u64> {
+    if history.pending.is_none() && !state.has_pieces() {
+        return super::mixed::next_copy_bytes(journal, history);
     }
+    let pending = history.pending.as_ref()?;
+    let all = match &history.shared.choice {
+        Some(choice) => choice.copied_bytes,
+        None if state.has_pieces() => 0,
+        None => pending.files_bytes,
+    };
+    Some(all.saturating_sub(state.journal_by_id(pending.base)?.tail.0))
 }
 
 /// What decides whether records wait for a whole state that no bookmark needs.
@@ -324,9 +322,7 @@ impl Trimmer {
         let appended = round
             .logged_bytes
             .saturating_sub(self.rounds.front().unwrap_or(&round).logged_bytes);
-        let folded = keeper
-            .find(|state, journal, history| Some(coming_bytes(state, journal, history)))
-            .await;
+        let folded = keeper.find(coming_bytes).await;
         let lacking = keeper.space().map_or(0, |it| {
             it.lacks(appended + folded.into_iter().max().unwrap_or(0))
         });

@@ -7,7 +7,7 @@ use tonic::{Status, metadata::MetadataMap};
 use super::convert::view_stat;
 use crate::{
     codec::{ops::padding, wire::metadata},
-    domain::{Journal, JournalRef, Offset, OffsetRange, State, history::View, journal::Part},
+    domain::{Journal, JournalRef, Offset, OffsetRange, State, history::View},
     env::task,
     node::{context::ActiveNode, status::NodeError},
     pb::{self, read_floor::Floor, read_response},
@@ -108,26 +108,37 @@ pub(super) async fn send_range(
     output: &mpsc::Sender<Result<pb::ReadResponse, Status>>,
 ) -> Result<(), NodeError> {
     let view = active.router.group().view();
+    let layout = view.read().layout(seen);
     let mut from = range.from;
     while from < range.to {
         // Wait for room first, so that no bytes are kept in memory for a reader that is slow.
         let Ok(_) = output.reserve().await else {
             return Ok(());
         };
-        let chunks = match seen.part(OffsetRange { from, to: range.to }) {
-            Part::Stored(holder, part) => {
+        let chunks = match layout.find(OffsetRange { from, to: range.to }) {
+            Some(part) => {
                 let store = view.store().clone();
-                task::blocking(move || store.read(holder, part, READ_BYTES)).await
+                task::blocking(move || store.read(part.holder, part.offsets(), READ_BYTES)).await
             }
-            Part::Padding(gap, part) => Ok(vec![pad(gap, part)]),
+            None => Ok(vec![pad(
+                seen.padding(),
+                OffsetRange {
+                    from,
+                    to: range.to.min(seen.own_from()),
+                },
+            )]),
         };
         // These bytes belong to the journal as it was announced only if it was not cut since, its beginning is still there or not
         // needed any more, and no snapshot has replaced the state.
         let is_the_same = {
             let state = view.read();
             let now = state.journal_by_id(seen.id);
-            let now = now.map(|now| view_stat(&state, &state.view(now, seen.own_from())));
-            now.is_some_and(|now| stat.goes_on(&now, from.0) && now.tail >= range.to.0)
+            now.map(|now| state.view(now, seen.own_from()))
+                .is_some_and(|now| {
+                    (now.journal.fold == seen.fold || from >= seen.own_from())
+                        && stat.goes_on(&view_stat(&state, &now), from.0)
+                        && now.journal.tail >= range.to
+                })
         };
         if !is_the_same || view.installs() != installs || !installs.is_multiple_of(2) {
             return Err(cut(journal));
@@ -144,9 +155,10 @@ pub(super) async fn send_range(
         })?;
         for chunk in join_small(chunks) {
             let crc32c = crc32c::crc32c(&chunk.data);
-            from = chunk.at.advance(chunk.data.len()).unwrap_or(range.to);
+            let at = from;
+            from = at.advance(chunk.data.len()).unwrap_or(range.to);
             let data = pb::ReadData {
-                at: chunk.at.0,
+                at: at.0,
                 data: chunk.data,
                 crc32c,
             };

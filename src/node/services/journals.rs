@@ -193,15 +193,16 @@ impl pb::journals_server::Journals for Journals {
         let (call, _, request) = request.into_parts();
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
         let (view, _) = reads::view(&self.context, &call, request.floor).await?;
-        let (id, fold) = {
+        let (id, layout) = {
             let state = view.read();
             let record = state.journal(&journal).map_err(NodeError::from)?;
             let wanted = Wanted::of(&call, request.floor)?;
-            (record.id, wanted.view(&state, record).journal.fold)
+            let seen = wanted.view(&state, record).journal;
+            (record.id, seen.fold.map(|_| state.layout(&seen)))
         };
-        let writes = fold.map(|fold| view.outlines().writes(id, &fold));
+        let writes = layout.as_ref().map(|it| view.outlines().writes_in(id, it));
         Ok(Response::new(pb::OutlineResponse {
-            own_from: fold.map(|it| it.own_from.0),
+            own_from: layout.map(|it| it.own_from.0),
             ..outline_to_pb(&writes.unwrap_or_default())
         }))
     }

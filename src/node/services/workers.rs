@@ -285,10 +285,7 @@ impl pb::workers_server::Workers for Workers {
         request: Request<pb::ChangeTimeline>,
     ) -> Result<Response<pb::ReportCopyResponse>, Status> {
         if let Some(Change::AddBookmark(_)) = request.get_ref().change {
-            let worker =
-                worker_from_pb(request.get_ref().worker.clone()).map_err(NodeError::from)?;
-            history::check_bookmark(&*self.context.active()?, &worker)
-                .map_err(NodeError::Refused)?;
+            history::check_not_full(&*self.context.active()?).map_err(NodeError::Refused)?;
         }
         self.change_timeline(request, |it| {
             matches!(it, Change::AddBookmark(_) | Change::RemoveBookmark(_))

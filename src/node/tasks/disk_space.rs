@@ -96,8 +96,10 @@ impl Watch {
         if status.role != Role::Leader {
             self.stuck.clear();
             (self.leads_since, self.was_full) = (None, false);
-            // One that has nothing yet was told before it dropped all.
-            if disks.is_to_begin_anew() && group.view().applied_index() > 0 {
+            // One that has nothing yet was told before it dropped all, unless it has only set its damaged data aside.
+            if disks.is_to_begin_anew()
+                && (group.view().applied_index() > 0 || context.has_data_set_aside().await)
+            {
                 let why = "the disk is full of what the other members have removed since";
                 context.refill(active, why).await;
                 return true;

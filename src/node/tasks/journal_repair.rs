@@ -7,14 +7,19 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tonic::{Status, transport::Channel};
 
 use crate::{
-    codec::wire::{journal_from_pb, journal_to_pb, metadata},
-    domain::{Journal, JournalId, JournalRef, NodeId, Offset, State},
+    codec::wire::{journal_from_pb, metadata},
+    domain::{
+        Command, JournalId, NodeId, Offset, OffsetRange, State, TendPieces, history::StoredRange,
+    },
     env::{net, task, time},
     node::{
         context::{ActiveNode, NodeContext},
         services::journal_stat,
     },
-    pb::{self, journals_client::JournalsClient, read_floor::Floor, read_response::Response},
+    pb::{
+        self, journals_client::JournalsClient, read_floor::Floor, read_response::Response,
+        tend_pieces::Step,
+    },
     storage::{StorageError, state::StateStore},
 };
 
@@ -55,34 +60,53 @@ async fn repair(
 ) -> Result<(), String> {
     let view = active.router.group().view();
     let (mut from, mut refilled) = (Offset::ZERO, 0);
-    loop {
-        let found = {
-            let state = view.read();
-            state.journal_by_id(journal).and_then(|record| {
-                let range = state.next_stored(record, from);
-                Some((range, stat_for(&state, record, range.from)?))
-            })
-        };
-        let Some((range, stat)) = found.filter(|(range, _)| range.from < range.to) else {
-            break;
-        };
-        let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
-        let tail = range.to;
+    let next_needed = |at| {
+        let state = view.read();
+        state
+            .needs(state.named_journal(journal)?)
+            .bytes
+            .next(journal, at)
+    };
+    while let Some(range) = next_needed(from) {
         from = range.from;
         view.stored().await.map_err(|error| error.to_string())?;
         let reader = store.clone();
-        let read = task::blocking(move || reader.read(journal, range, PART_BYTES)).await;
+        let read = task::blocking(move || reader.read(journal, range.offsets(), PART_BYTES)).await;
         let at = match read {
             Ok(chunks) => {
                 let read = chunks.iter().map(|chunk| chunk.data.len()).sum();
-                from = from.advance(read).unwrap_or(tail);
+                from = from.advance(read).unwrap_or(range.to);
                 continue;
             }
             // It may have been cut since.
-            Err(StorageError::JournalDamaged { at, .. }) if at < tail => at,
+            Err(StorageError::JournalDamaged { at, .. }) if at < range.to => at,
             Err(error) => return Err(error.to_string()),
         };
-        let data = fetch(active, &name, (at, tail), &stat).await?;
+        // A chunk may begin with bytes that nothing needs, and that no other member gives.
+        let Some(needed) = next_needed(at).filter(|it| it.from <= from.max(at)) else {
+            continue;
+        };
+        let cure = cure(&view.read(), needed);
+        let (stat, offsets) = match cure {
+            Some(Cure::Fetch(stat, offsets)) => (stat, offsets),
+            Some(Cure::DropIndex(of)) => {
+                drop_index(active, of, needed.from).await?;
+                continue;
+            }
+            None => {
+                from = needed.to;
+                continue;
+            }
+        };
+        let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
+        let mut data = vec![
+            0;
+            usize::try_from(needed.from.since(at))
+                .map_or(PART_BYTES, |it| it.min(PART_BYTES))
+        ];
+        if data.len() < PART_BYTES {
+            data.extend(fetch(active, offsets, &stat).await?);
+        }
         refilled += data.len();
         let writer = store.clone();
         let written = task::blocking(move || writer.repair(journal, at, &data));
@@ -94,25 +118,68 @@ async fn repair(
     Ok(())
 }
 
-/// The journal as another member must read it to give these bytes of `record`, which may be one of its bases. `None` for a base that is
-/// not readable yet: the first read finds the damage again.
-fn stat_for(state: &State, record: &Journal, at: Offset) -> Option<pb::JournalStat> {
-    let Some(whole) = record.base_of else {
-        return Some(journal_stat(state, &state.view(record, at).journal));
-    };
-    let whole = state.journal_by_id(whole)?;
-    let earlier = state.history(whole.id).into_iter();
-    let folds = earlier.flat_map(|it| it.old_bases());
-    let fold = folds.chain(whole.fold).find(|it| it.base == record.id)?;
-    let view = state.view(whole, fold.own_from).journal;
-    (view.fold == Some(fold)).then(|| journal_stat(state, &view))
+/// What helps against damaged bytes.
+enum Cure {
+    /// Another member has them at these offsets of a journal.
+    Fetch(Box<pb::JournalStat>, OffsetRange),
+    /// They are an index of this journal, which the leader makes again from the records.
+    DropIndex(JournalId),
+}
+
+/// The cure for the first bytes of a range. `None` for a base that is not readable yet: the first read finds the damage again.
+fn cure(state: &State, damaged: StoredRange) -> Option<Cure> {
+    let journal = state.named_journal(damaged.holder)?;
+    let history = state.history(journal.id);
+    if history.is_some_and(|it| it.shared.indexes == Some(damaged.holder)) {
+        return Some(Cure::DropIndex(journal.id));
+    }
+    let view = state.view(journal, damaged.from).journal;
+    if damaged.holder == journal.id && (view.own_from()..view.tail).contains(&damaged.from) {
+        let offsets = OffsetRange {
+            from: damaged.from,
+            to: damaged.to.min(view.tail),
+        };
+        return Some(Cure::Fetch(Box::new(journal_stat(state, &view)), offsets));
+    }
+    let mut bases = journal
+        .fold
+        .into_iter()
+        .chain(history.into_iter().flat_map(|it| it.old_bases()));
+    bases.find_map(|fold| {
+        let view = state.view(journal, fold.own_from).journal;
+        let offsets = state.layout(&view).base.offsets_of(damaged)?;
+        Some(Cure::Fetch(Box::new(journal_stat(state, &view)), offsets))
+    })
+}
+
+async fn drop_index(active: &ActiveNode, journal: JournalId, at: Offset) -> Result<(), String> {
+    let command = Command::TendPieces(TendPieces {
+        journal,
+        step: Step::DropIndex(at.0),
+    });
+    let proposed = Box::pin(
+        active
+            .router
+            .propose(command, time::deadline(BEGINS_WITHIN)),
+    )
+    .await;
+    let proposed = proposed.map_err(|error| error.to_string())?;
+    proposed.answer.map_err(|error| error.to_string())?;
+    match active
+        .router
+        .group()
+        .wait_applied(proposed.log_index, BEGINS_WITHIN)
+        .await
+    {
+        true => Ok(()),
+        false => Err("this member is behind".to_owned()),
+    }
 }
 
 /// Reads a part of a journal at the first other member that gives it.
 async fn fetch(
     active: &ActiveNode,
-    name: &JournalRef,
-    (from, tail): (Offset, Offset),
+    OffsetRange { from, to: tail }: OffsetRange,
     stat: &pb::JournalStat,
 ) -> Result<Vec<u8>, String> {
     let group = active.router.group();
@@ -129,7 +196,7 @@ async fn fetch(
     let mut why = "there is no other member".to_owned();
     for node in others {
         let request = pb::ReadRequest {
-            journal: Some(journal_to_pb(name)),
+            journal: stat.journal.clone(),
             from: from.0,
             to: Some(to.0),
             floor: Some(pb::ReadFloor {
@@ -170,10 +237,9 @@ async fn read(
         match answer.response {
             // IMPORTANT: after another cut the same offsets may hold other bytes.
             Some(Response::Header(header))
-                if header
-                    .stat
-                    .as_ref()
-                    .is_none_or(|now| !stat.goes_on(now, from)) =>
+                if header.stat.as_ref().is_none_or(|now| {
+                    !stat.goes_on(now, from) || from < own_from.0 && now.folded != stat.folded
+                }) =>
             {
                 return Err(Status::aborted("the journal was cut meanwhile"));
             }

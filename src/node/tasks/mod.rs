@@ -9,6 +9,7 @@ mod membership_log;
 mod outlines;
 pub(super) mod placement;
 mod quorum_loss;
+mod reclaim;
 mod refilled;
 mod retention;
 mod state_check;
@@ -31,6 +32,7 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     state_check::start(context.clone(), active.clone());
     quorum_loss::start(context.clone(), active.clone());
     retention::start(context.clone(), active.clone());
+    reclaim::start(context.clone(), active.clone());
     refilled::start(context.clone(), active.clone());
     journal_repair::start(context.clone(), active.clone());
     outlines::start(context.clone(), active.clone());

@@ -10,7 +10,10 @@ use crate::{
         key::{Key, MetaItem},
         value,
     },
-    domain::{Change, JournalId, Offset, State, history},
+    domain::{
+        Change, JournalId, Offset, State,
+        history::{Item, RangeSet, StoredRange},
+    },
     storage::wal::{LogId, PayloadPlace, Wal},
 };
 
@@ -35,13 +38,13 @@ pub struct StateBatch {
     pub(super) journals: BTreeMap<JournalId, JournalChange>,
 }
 
-/// The change of one journal's bytes: stored bytes are cut and trimmed first, then the new chunks are added.
+/// The change of one journal's bytes: stored bytes are cut and released first, then the new chunks are added.
 #[derive(Debug, Clone, Default)]
 pub(super) struct JournalChange {
     /// Stored bytes from this offset on are removed.
     pub(super) cut: Option<Offset>,
-    /// Stored chunks that are not needed from this offset on are removed.
-    trim: Option<Offset>,
+    /// Stored chunks that lie within these ranges are removed.
+    released: RangeSet,
     /// In offset order, none overlapping.
     chunks: Vec<Piece>,
 }
@@ -103,7 +106,7 @@ impl StateBatch {
                     batch.journals.entry(journal).or_default().cut(at);
                 }
                 Change::Trim { journal, to } => {
-                    batch.journals.entry(journal).or_default().trim(to);
+                    batch.release(StoredRange::new(journal, Offset::ZERO, to))
                 }
                 Change::Worker(id) => batch.record(Key::Worker(id), || {
                     Some(value::encode_leased_worker(
@@ -114,13 +117,16 @@ impl StateBatch {
                 Change::Journal(id) => batch.record(Key::Journal(id), || {
                     state.journal_by_id(id).map(value::encode_journal)
                 }),
-                Change::Checkpoint(worker, id) => batch.record(Key::Checkpoint(worker, id), || {
-                    if let Some(journal) = history::journal_of_key(worker) {
-                        return value::history::encode(journal, state.history(journal)?, id.number);
-                    }
-                    let worker = state.worker_by_id(worker)?;
-                    worker.checkpoints.get(&id).map(value::encode_checkpoint)
-                }),
+                Change::Checkpoint(worker, id) => match Item::of_key(worker, id) {
+                    Some(Item::Release(range)) => batch.release(range),
+                    Some(item) => batch.record(Key::Checkpoint(worker, id), || {
+                        value::history::encode_item(state, item)
+                    }),
+                    None => batch.record(Key::Checkpoint(worker, id), || {
+                        let worker = state.worker_by_id(worker)?;
+                        worker.checkpoints.get(&id).map(value::encode_checkpoint)
+                    }),
+                },
                 Change::Job(id) => batch.record(Key::Job(id), || match state.cluster_record(id) {
                     Some(record) => Some(value::encode_cluster_record(id, record)),
                     None => Some(value::encode_bounded_job(
@@ -199,13 +205,20 @@ impl StateBatch {
             if let Some(at) = change.cut {
                 merged.cut(at);
             }
-            if let Some(to) = change.trim {
-                merged.trim(to);
+            for range in change.released.ranges() {
+                merged.release(range);
             }
             for piece in change.chunks {
                 merged.append(piece);
             }
         }
+    }
+
+    fn release(&mut self, range: StoredRange) {
+        self.journals
+            .entry(range.holder)
+            .or_default()
+            .release(range);
     }
 
     /// Encodes a record once, however often it changed: `state` holds its final form.
@@ -238,11 +251,18 @@ impl StateBatch {
             .filter_map(|(journal, change)| Some((*journal, change.cut?)))
     }
 
-    /// The journals whose stored beginnings are removed, and up to where.
-    pub(super) fn trims(&self) -> impl Iterator<Item = (JournalId, Offset)> {
-        self.journals
-            .iter()
-            .filter_map(|(journal, change)| Some((*journal, change.trim?)))
+    /// The ranges whose stored chunks are removed.
+    ///
+    /// IMPORTANT: none overlaps another one or a cut. A chunk that was removed twice would let its segment seem emptier than it is.
+    pub(super) fn releases(&self) -> impl Iterator<Item = StoredRange> {
+        self.journals.values().flat_map(|change| {
+            let cut = change.cut.unwrap_or(Offset(u64::MAX));
+            let before_cut = change.released.ranges().filter(move |it| it.from < cut);
+            before_cut.map(move |it| StoredRange {
+                to: it.to.min(cut),
+                ..it
+            })
+        })
     }
 }
 
@@ -265,18 +285,12 @@ impl JournalChange {
             piece.data.truncate(kept);
         }
         self.cut = Some(self.cut.map_or(at, |earlier| earlier.min(at)));
-        self.trim = self.trim.filter(|to| *to <= at);
     }
 
-    fn trim(&mut self, to: Offset) {
-        if self.chunks.first().is_some_and(|piece| piece.at <= to) {
-            // All that is stored comes before that piece. Left there, it would make a gap.
-            self.cut = Some(Offset::ZERO);
-            self.trim = None;
-        } else {
-            self.trim = self.trim.max(Some(to));
-        }
-        self.chunks.retain(|piece| piece.end() > to);
+    fn release(&mut self, range: StoredRange) {
+        self.released.add([range]);
+        self.chunks
+            .retain(|piece| piece.at < range.from || piece.end() > range.to);
     }
 
     /// Groups neighbouring chunks up to [`JOINED_BYTES_MAX`]; a chunk is never split. No group is empty.
@@ -418,7 +432,7 @@ mod tests {
                 puts.map(|(key, run)| (key, seal_chunks(run))).collect()
             };
             assert_eq!(puts(&joined), puts(&whole), "{split}");
-            let removed = |batch: &StateBatch| (batch.cuts().next(), batch.trims().next());
+            let removed = |batch: &StateBatch| (batch.cuts().next(), batch.releases().next());
             assert_eq!(removed(&joined), removed(&whole), "{split}");
         }
     }

@@ -108,13 +108,13 @@ impl StateStore for MemStore {
                 live.remove(&key);
             }
         }
-        for (journal, to) in batch.trims() {
-            let (zero, to) = (chunk_key(journal, Offset::ZERO), chunk_key(journal, to));
-            let first_kept = live.range(zero.clone()..=to).next_back();
-            if let Some(first_kept) = first_kept.map(|(key, _)| key.clone()) {
-                let gone = zero..first_kept;
-                live.retain(|key, _| !gone.contains(key));
-            }
+        for range in batch.releases() {
+            let keys = chunk_key(range.holder, range.from)..chunk_key(range.holder, range.to);
+            live.retain(|key, raw| {
+                let chunk = || open_chunk(&self.image, chunk_of(&self.image, key)?, raw.clone());
+                !keys.contains(key)
+                    || chunk().is_ok_and(|(_, at, data)| at.advance(data.len()) > Some(range.to))
+            });
         }
         let chunks = batch.chunk_puts();
         let chunks = chunks.map(|(key, run)| (key, seal_chunks(run)));

@@ -155,6 +155,14 @@ pub trait StateStore: Debug + Send + Sync + 'static {
 
     /// Roughly how many bytes the store takes on disk, for metrics.
     fn bytes(&self) -> u64;
+
+    /// Roughly how much space the next [`snapshot`](Self::snapshot) frees, once the last one and the log before it are gone.
+    ///
+    /// # Errors
+    /// `Io`.
+    fn garbage_bytes(&self) -> Result<u64, StorageError> {
+        Ok(0)
+    }
 }
 
 /// Reads a whole image where there is no store, and returns its applied mark: see [`StateStore::verify`].

@@ -17,7 +17,7 @@ use crate::{
     domain::{
         Checkpoint, JobId, JobRecord, Journal, JournalId, Member, Offset, OffsetRange, State,
         Worker, WorkerId,
-        history::{self, HistoryRecord},
+        history::{HistoryRecord, Item, RangeSet, StoredRange},
         lease::Lease,
         state::{ClusterRecord, Counters},
     },
@@ -161,6 +161,7 @@ pub(super) fn applied_mark(path: &Path, raw: Bytes) -> Result<Bytes, StorageErro
 pub(super) struct ChunkCheck<'a> {
     path: &'a Path,
     state: &'a State,
+    needed: RangeSet,
     /// The end of the chunks seen so far, by journal.
     ends: BTreeMap<JournalId, Offset>,
 }
@@ -168,33 +169,37 @@ pub(super) struct ChunkCheck<'a> {
 impl<'a> ChunkCheck<'a> {
     /// Checks against the records of the image in `path`.
     pub(super) fn new(path: &'a Path, state: &'a State) -> Self {
+        let mut needed = RangeSet::default();
+        for journal in state.journals().filter(|it| it.base_of.is_none()) {
+            needed.add(state.needs(journal).bytes.ranges());
+        }
         Self {
             path,
             state,
+            needed,
             ends: BTreeMap::new(),
         }
     }
 
     /// Takes the next stored chunk.
     pub(super) fn push(&mut self, (journal, at, data): CheckedChunk) -> Result<(), StorageError> {
-        let next = self.ends.entry(journal).or_default();
-        let record = self.state.journal_by_id(journal);
+        let next = self.ends.get(&journal).copied().unwrap_or_default();
         // The chunk that has the first byte after a gap may begin earlier.
-        let needed = record.map_or(*next, |it| self.state.next_stored(it, *next).from);
-        match at.advance(data.len()) {
-            Some(end) if (*next..=needed.max(*next)).contains(&at) && end > at => {
-                *next = end;
-                Ok(())
-            }
-            _ => {
-                let next = needed.max(*next);
-                let why = format!("the stored chunk there is {at} with {} bytes", data.len());
-                Err(self.damaged(journal, next, why))
-            }
+        let needed = self.needed.next(journal, next).map(|it| it.from);
+        let end = at.advance(data.len()).unwrap_or(at);
+        if at < next || end == at || needed.is_some_and(|it| it < at) {
+            let why = format!("the stored chunk there is {at} with {} bytes", data.len());
+            return Err(self.damaged(journal, needed.unwrap_or(next), why));
         }
+        // Earlier releases and repairs leave a few such chunks, so only the simulation is strict.
+        if cfg!(sim) && !self.needed.overlaps(StoredRange::new(journal, at, end)) {
+            return Err(self.damaged(journal, at, format!("nothing needs the chunk up to {end}")));
+        }
+        self.ends.insert(journal, end);
+        Ok(())
     }
 
-    /// Ends the check: every journal must reach its tail, and no chunk may belong to anything else.
+    /// Ends the check: every journal must have all that is needed, and no chunk may belong to anything else.
     pub(super) fn finish(self) -> Result<(), StorageError> {
         for (journal, end) in &self.ends {
             if self.state.journal_by_id(*journal).is_none() {
@@ -208,8 +213,8 @@ impl<'a> ChunkCheck<'a> {
         for journal in self.state.journals() {
             let end = self.ends.get(&journal.id).copied();
             let end = end.unwrap_or_default();
-            let end = end.max(self.state.next_stored(journal, end).from);
-            if end != journal.tail {
+            let missing = self.needed.next(journal.id, end).map(|it| it.from);
+            if let Some(end) = missing.or((end > journal.tail).then_some(end)) {
                 let why = format!("its chunks end here, its record says {}", journal.tail);
                 return Err(self.damaged(journal.id, end, why));
             }
@@ -240,7 +245,7 @@ pub(super) struct Loader {
     leases: Vec<(WorkerId, Lease)>,
     of_cluster: Vec<(JobId, ClusterRecord)>,
     keep_bytes: Vec<(JobId, Option<u64>)>,
-    of_histories: Vec<(JournalId, HistoryRecord)>,
+    of_histories: Vec<(Item, HistoryRecord)>,
 }
 
 impl Loader {
@@ -278,18 +283,20 @@ impl Loader {
                 self.journals.push(journal);
                 found
             }
-            Key::Checkpoint(worker, _) if history::journal_of_key(worker).is_some() => {
-                let (journal, number, record) = value::history::decode(raw)?;
-                self.of_histories.push((journal, record));
-                let (worker, id) = history::key(journal, number);
-                Key::Checkpoint(worker, id)
-            }
-            Key::Checkpoint(worker, _) => {
-                let checkpoint = value::decode_checkpoint(raw)?;
-                let found = Key::Checkpoint(worker, checkpoint.id);
-                self.checkpoints.push((worker, checkpoint));
-                found
-            }
+            Key::Checkpoint(worker, id) => match Item::of_key(worker, id) {
+                Some(item) => {
+                    let (named, record) = value::history::decode(item, raw)?;
+                    self.of_histories.push((named, record));
+                    let (worker, id) = named.key();
+                    Key::Checkpoint(worker, id)
+                }
+                None => {
+                    let checkpoint = value::decode_checkpoint(raw)?;
+                    let found = Key::Checkpoint(worker, checkpoint.id);
+                    self.checkpoints.push((worker, checkpoint));
+                    found
+                }
+            },
             Key::Member(_) => {
                 let member = value::decode_member(raw)?;
                 let found = Key::Member(member.node);
@@ -364,12 +371,9 @@ impl Loader {
         for (id, bytes) in self.keep_bytes {
             state.put_keep_bytes(id, bytes);
         }
-        for (journal, record) in self.of_histories {
-            if state.journal_by_id(journal).is_none() {
-                return Err(damaged("the journal of a history is missing"));
-            }
-            state.put_history_record(journal, record);
-        }
+        state
+            .put_history_records(self.of_histories)
+            .ok_or_else(|| damaged("the journal of a history is missing"))?;
         for (id, record) in self.of_cluster {
             state.put_cluster_record(id, record);
         }

@@ -25,5 +25,7 @@ mod segments;
 mod store;
 #[path = "rocks/usage.rs"]
 mod usage;
+#[path = "rocks/waste.rs"]
+mod waste;
 
 use self::store::{RocksOptions, RocksStore};

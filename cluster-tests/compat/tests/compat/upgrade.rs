@@ -216,7 +216,7 @@ async fn a_worker_and_a_restore_of_the_release_go_on_in_a_folded_history() {
 }
 
 /// Runs a script with `$OLD` and `$NEW` for the two programs, and `$DB` for the flags that name the worker; returns what it prints.
-async fn sh(cluster: &TestCluster, script: &str) -> String {
+fn sh(cluster: &TestCluster, script: &str) -> impl Future<Output = String> + use<> {
     let mut command = cli::command_of("unshare".as_ref());
     command
         .args(["-m", "sh", "-ec", script])
@@ -225,10 +225,12 @@ async fn sh(cluster: &TestCluster, script: &str) -> String {
         .env("NEW", cli::binary())
         .env("DB", "--job shop --worker db")
         .env("DOS_CLUSTER_ENDPOINTS", cluster.endpoints());
-    cli::run_within(Duration::from_secs(180), command, &[])
-        .await
-        .done()
-        .stdout
+    async {
+        cli::run_within(Duration::from_secs(180), command, &[])
+            .await
+            .done()
+            .stdout
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -295,6 +297,67 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
             $OLD ${undo#dos-cluster} --yes >&2; $NEW run $DB --dir a -- cat a/orders";
         assert_eq!(sh(&cluster, back).await, "water\ntea\n");
     }
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
+async fn a_volume_is_upgraded_under_load_and_its_base_is_shared_without_a_copy() {
+    if !release_knows(ClusterVersion::BOOKMARKS) || !mounts::are_allowed() || !needs::has_fuse() {
+        return;
+    }
+    let options = ClusterOptions {
+        program: Some(released()),
+        ..ClusterOptions::new(3)
+    };
+    let mut cluster = TestCluster::start_with(options).await;
+    let new = cli::binary().to_owned();
+    let churn = "dd if=/dev/urandom of=a/db bs=1M count=2 conv=fsync,notrunc status=none";
+    let fold = format!(
+        "$OLD run $DB --dir a -- sh -ec 'folds() {{ $NEW journal stat shop/db/dos-run.store -o json | jq .cuts; }}
+        before=$(folds); while [ $(folds) = $before ]; do {churn}; done'"
+    );
+    let import = "head -c 36M /dev/urandom > cold; $OLD run $DB --dir a -- cp cold a; $OLD worker bookmark shop/db first";
+    sh(&cluster, &format!("{import}; {fold}")).await;
+
+    phase("a new leader folds for two old members");
+    replace(&mut cluster, 0, &new).await;
+    let name = format!("n{}", cluster.status(0).await.unwrap().node_id);
+    sh(&cluster, &format!("$NEW leader transfer {name}; {fold}")).await;
+
+    phase("the others follow while the program writes");
+    let writes = format!(
+        "$OLD run $DB --dir a -- sh -ec 'until [ -e upgraded ]; do {churn}; sleep 0.5; done'"
+    );
+    let writer = tokio::spawn(sh(&cluster, &writes));
+    for place in [1, 2] {
+        replace(&mut cluster, place, &new).await;
+    }
+    let newest = format!("version={}", ClusterVersion::NEWEST);
+    eventually("the version is raised", SETTLE_WITHIN, async || {
+        check(
+            cluster
+                .nodes
+                .iter()
+                .any(|it| it.line_since(0, &[RAISED, &newest]).is_some()),
+            String::new,
+        )
+    })
+    .await;
+    sh(&cluster, "touch upgraded").await;
+    writer.await.unwrap();
+
+    phase(
+        "rewinds to an old base and to old records copy neither, and the release reads the result",
+    );
+    let rewinds = format!(
+        "{fold}; $OLD restore $DB --copy --to folded >&2; cmp cold folded/cold
+        kept() {{ $NEW worker show shop/db -o json | jq .bytes; }}; before=$(kept); $OLD worker bookmark shop/db last >&2
+        for at in first last; do $OLD worker rewind shop/db --at $at --yes >&2; $OLD run $DB --dir b -- cmp cold b/cold; done
+        $OLD run $DB --dir b -- cmp folded/db b/db; echo $(($(kept) - before))"
+    );
+    let added: i64 = sh(&cluster, &rewinds).await.trim().parse().unwrap();
+    assert!(added < 8 << 20, "{added}");
     cluster.finish().await;
 }
 

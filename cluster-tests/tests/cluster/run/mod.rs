@@ -23,6 +23,7 @@ mod rewinds;
 mod rounds;
 mod serves;
 pub(crate) mod site;
+mod sizes;
 mod slips;
 mod slow;
 mod space;

@@ -1,9 +1,6 @@
 //! Space for the workers of `run`: the limit of one, and disks that run short.
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use dos_cluster_tests::{ClusterOptions, eventually, phase, wait::check};
 
@@ -140,17 +137,13 @@ async fn a_servers_disk_keeps_to_the_formula() {
     let mut writer = a.start(&format!("$RUN --lease 30s -- {OVERWRITER} {files}"));
     writer.says("writing").await;
     let (began, mut peak, mut dropped_at) = (Instant::now(), 0, None);
+    let mut memory = 0;
     let folds_more = setting("DOS_TEST_FOLDS", 3);
     loop {
         writer.assert_alive();
-        // A rehearsal takes only room that is left over. Files come and go meanwhile, so `du` may fail.
-        let mut du = Command::new("du");
-        let said = du
-            .args(["-sm", "--exclude=rehearsal"])
-            .arg(&cluster.nodes[0].data_dir)
-            .output();
-        let said = String::from_utf8(said.unwrap().stdout).unwrap();
-        peak = peak.max(said.split('\t').next().unwrap().parse().unwrap());
+        // A rehearsal takes only room that is left over.
+        peak = peak.max(super::sizes::disk_mib(&cluster.nodes[0], "rehearsal"));
+        memory = memory.max(cluster.nodes[0].resident_bytes() / MIB);
         let shown = shown(&cluster).await;
         if !shown["history"]["shortened_by"].is_null()
             || shown["history"]["reach_unix_ms"] != shown["history"]["exact_from_unix_ms"]
@@ -166,9 +159,11 @@ async fn a_servers_disk_keeps_to_the_formula() {
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let (bound, stat) = (5 * files + keep + 1024, store(&cluster).await);
+    // Half of the formula's 3 GiB is free space.
+    let bound = files * 18 / 10 + keep * 11 / 10 + 1536;
+    let stat = store(&cluster).await;
     println!(
-        "{files} MiB of files, {keep} of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds",
+        "{files} MiB of files, {keep} of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds, {memory} MiB of memory",
         stat.tail / MIB,
         began.elapsed(),
         folds(&cluster).await

@@ -92,7 +92,7 @@ impl OpenChain {
         let start = self.end.next(&Stored {
             first_base: state.view(journal, recent).journal.own_from(),
             newest_base: journal.own_from(),
-            has_next_records: state.next_stored(journal, end).from == end,
+            has_next_records: history.has_records_at(journal, end),
             rewound_to: history
                 .gaps(journal)
                 .find(|it| it.from == end)

@@ -4,12 +4,11 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 
+use super::edit::Edit;
+
 /// A file takes about as much memory as so many ranges, without its path.
 const FILE_WEIGHT: usize = 2;
-const RANGE_MEMORY_BYTES: usize = 64;
-/// About how long the records are that make a file, without its content.
-const FILE_RECORDS_BYTES: u64 = 100;
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const RANGE_MEMORY_BYTES: usize = 64;
 
 /// A place in the order of all files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,66 +19,66 @@ pub(super) struct Key {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct File {
-    pub(super) number: u64,
+    number: u64,
     pub(super) length: u64,
 }
 
 /// A part of a file that one part of the journal holds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Extent {
-    pub(super) end: u64,
+struct Extent {
+    end: u64,
     /// Where its first byte is in the journal.
-    pub(super) source: u64,
+    source: u64,
 }
 
 /// The files from one key up to another. That one moves down whenever there would be too many ranges.
 #[derive(Debug)]
 pub(super) struct Live {
-    pub(super) from: Key,
+    from: Key,
     pub(super) to: Option<Key>,
     pub(super) files: BTreeMap<Bytes, File>,
     /// By the file's number and the offset in it.
-    pub(super) extents: BTreeMap<(u64, u64), Extent>,
-    /// Whether only the size is wanted: then whole blocks count, wherever they come from, and so neighbours join.
-    in_blocks: bool,
+    extents: BTreeMap<(u64, u64), Extent>,
     weight_max: usize,
     files_weight: usize,
-    extent_bytes: u64,
     next_number: u64,
 }
 
-fn weight_of(path: &[u8]) -> usize {
-    FILE_WEIGHT + path.len() / RANGE_MEMORY_BYTES
-}
-
 impl Live {
-    pub(super) fn exact(from: Key, weight_max: usize) -> Self {
+    pub(super) fn new(from: Key, weight_max: usize) -> Self {
         Self {
             from,
             to: None,
             files: BTreeMap::new(),
             extents: BTreeMap::new(),
-            in_blocks: false,
             weight_max,
             files_weight: 0,
-            extent_bytes: 0,
             next_number: 0,
         }
     }
 
-    pub(super) fn in_blocks(weight_max: usize) -> Self {
-        Self {
-            in_blocks: true,
-            ..Self::exact(Key::default(), weight_max)
-        }
+    pub(super) fn weight_of(path: &[u8]) -> usize {
+        FILE_WEIGHT + path.len() / RANGE_MEMORY_BYTES
     }
 
     pub(super) fn weight(&self) -> usize {
         self.files_weight + self.extents.len()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.extent_bytes + self.files.len() as u64 * FILE_RECORDS_BYTES
+    /// The written ranges of a file, in order, and where their data is in the journal.
+    pub(super) fn extents_of(&self, file: &File) -> impl Iterator<Item = (Range<u64>, u64)> {
+        let extents = self
+            .extents
+            .range((file.number, 0)..=(file.number, u64::MAX));
+        extents.map(|((_, start), extent)| (*start..extent.end, extent.source))
+    }
+
+    pub(super) fn apply(&mut self, path: &[u8], edit: &Edit) {
+        match edit {
+            Edit::SetLength(length) => self.set_length(path, *length),
+            Edit::Write(range, source) => self.write(path, range.clone(), *source),
+            Edit::Remove => self.remove(path),
+        }
     }
 
     /// The part of a file that is between the two keys; `None` if there is none.
@@ -108,13 +107,13 @@ impl Live {
             length: length(0),
         };
         self.next_number += 1;
-        self.files_weight += weight_of(path);
+        self.files_weight += Self::weight_of(path);
         // A copy, because the path in a record keeps all of the record's bytes.
         self.files.insert(Bytes::copy_from_slice(path), file);
         file
     }
 
-    pub(super) fn set_length(&mut self, path: &[u8], length: u64) {
+    fn set_length(&mut self, path: &[u8], length: u64) {
         if self.part_of(path).is_some() {
             let file = self.resize(path, |_| length);
             self.clear(file.number, length..u64::MAX);
@@ -122,21 +121,13 @@ impl Live {
         }
     }
 
-    pub(super) fn write(&mut self, path: &[u8], range: Range<u64>, source: u64) {
+    fn write(&mut self, path: &[u8], range: Range<u64>, source: u64) {
         let Some(part) = self.part_of(path) else {
             return;
         };
         // Writing nothing creates a file, but makes it no longer.
         let reaches = if range.is_empty() { 0 } else { range.end };
         let file = self.resize(path, |length| length.max(reaches));
-        let (range, source) = match self.in_blocks && !range.is_empty() {
-            true => {
-                let start = range.start - range.start % BLOCK_BYTES;
-                let end = range.end.next_multiple_of(BLOCK_BYTES).min(file.length);
-                (start..end, start)
-            }
-            false => (range, source),
-        };
         let (start, end) = (range.start.max(part.start), range.end.min(part.end));
         if start < end {
             self.clear(file.number, start..end);
@@ -145,9 +136,9 @@ impl Live {
         self.keep_to_bound();
     }
 
-    pub(super) fn remove(&mut self, path: &[u8]) {
+    fn remove(&mut self, path: &[u8]) {
         if let Some(file) = self.files.remove(path) {
-            self.files_weight -= weight_of(path);
+            self.files_weight -= Self::weight_of(path);
             self.clear(file.number, 0..u64::MAX);
         }
     }
@@ -162,7 +153,6 @@ impl Live {
         while let Some((start, extent)) = self.before(file, range.end)
             && extent.end > range.start
         {
-            self.extent_bytes -= extent.end.min(range.end) - start.max(range.start);
             if extent.end > range.end {
                 let source = extent.source + (range.end - start);
                 self.extents
@@ -179,7 +169,6 @@ impl Live {
 
     /// Adds a range that is clear, joined with the neighbours whose bytes it continues.
     fn insert(&mut self, file: u64, Range { mut start, mut end }: Range<u64>, mut source: u64) {
-        self.extent_bytes += end - start;
         let next = self.extents.get(&(file, end));
         if let Some(next) = next.filter(|next| next.source == source + (end - start)) {
             let joined = std::mem::replace(&mut end, next.end);

@@ -1,30 +1,53 @@
-//! Makes the shortest journal that has the same files as another one, from that journal alone and in bounded memory.
+//! Makes a base: records that give the same files as a journal, from that journal alone and in bounded memory.
 //!
 //! ```text
-//! scan   read all records, and note which of their bytes are still in a file at the end
-//! copy   read those bytes in the journal's order, a window at a time, and write each window in the order of the files
+//! journal   | piece 1 | piece 2 | piece 3 | piece 4 |      most of pieces 2 and 3 was overwritten
+//! base      | piece 1 | piece 4 | patch |                  only the patch is written
 //! ```
 //!
-//! If the notes outgrow their bound, both steps are repeated for one part of the files after the other. The same journal always gives
-//! the same bytes, so one member can continue what another has begun.
+//! | file | job |
+//! | --- | --- |
+//! | `walk.rs`, `index.rs` | divide a journal into pieces, each with an index |
+//! | `sweep.rs` | merges the indexes |
+//! | `usage.rs` | counts what the files need of each piece |
+//! | `choice.rs` | chooses the pieces to keep |
+//! | `patch.rs` | supplies what the others had |
+//! | `whole.rs` | copies everything instead |
+//! | `edit.rs`, `live.rs`, `window.rs` | what both ways use to read records, note their effect, and write new ones |
 
+mod choice;
+mod edit;
+mod index;
 mod live;
-mod scan;
+mod patch;
+mod sweep;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+mod usage;
+mod walk;
+mod whole;
 mod window;
 
 use bytes::Bytes;
 
 #[cfg(test)]
 pub(crate) use self::tests::fold_whole;
-use self::{
-    live::{Key, Live},
-    scan::Scan,
-    window::Plan,
+pub(crate) use self::{
+    choice::{Choice, Purpose, Rules, Urgency},
+    patch::Patch,
+    usage::{Count, Usage},
+    walk::Walk,
+    whole::Compactor,
 };
 use super::OpError;
-use crate::domain::{Journal, Offset, OffsetRange};
+use crate::domain::{Offset, OffsetRange};
+
+/// A journal with its indexes. Both methods work like [`Read`].
+pub(crate) trait Source {
+    type Error: From<Unfoldable>;
+    fn records(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Self::Error>;
+    fn indexes(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Self::Error>;
+}
 
 /// Reads the first bytes of a range of the journal: at least one, in order.
 pub(crate) type Read<'a, E> = &'a mut dyn FnMut(OffsetRange) -> Result<Vec<Bytes>, E>;
@@ -38,6 +61,10 @@ pub(crate) enum Unfoldable {
     Unknown(u64),
     #[error("the record at offset {0} changes no file below the worker's directory")]
     Outside(u64),
+    #[error("the record at offset {0} reaches beyond the end of its base or piece")]
+    Torn(u64),
+    #[error("the index of the records at offset {0} is malformed")]
+    Index(u64),
 }
 
 /// How much memory a fold may take.
@@ -55,116 +82,19 @@ impl Bounds {
         ranges: 1 << 21,
         window_bytes: 8 << 20,
     };
+    /// Those of a [`Patch`], whose further passes scan nothing again.
+    pub(crate) const PATCH: Self = Self {
+        ranges: 1 << 19,
+        window_bytes: 4 << 20,
+    };
 }
 
 /// What a step of a fold has made.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     Scanned,
-    /// The next records of the new beginning.
+    /// The next records of the base.
     Records(Bytes),
     /// They make the files that the journal makes up to this offset.
     Done(Offset),
-}
-
-/// One fold.
-#[derive(Debug)]
-pub(crate) struct Compactor {
-    padding: OffsetRange,
-    to: Offset,
-    bounds: Bounds,
-    phase: Phase,
-}
-
-#[derive(Debug)]
-enum Phase {
-    Scan(Box<Scan>),
-    Copy(Plan),
-}
-
-impl Compactor {
-    /// Folds a journal with this `padding` up to `to`, or to the last offset before it that is neither within a record nor within a group.
-    pub(crate) fn new(padding: OffsetRange, to: Offset, bounds: Bounds) -> Self {
-        let live = Live::exact(Key::default(), bounds.ranges);
-        Self {
-            padding,
-            to,
-            bounds,
-            phase: Phase::Scan(Box::new(Scan::new(padding, live))),
-        }
-    }
-
-    /// Does a bounded part of the work. After an error of `read` it may be called again.
-    pub(crate) fn step<E: From<Unfoldable>>(&mut self, read: Read<'_, E>) -> Result<Progress, E> {
-        let from = match &mut self.phase {
-            Phase::Scan(scan) if scan.at() < self.to => {
-                return scan.step(self.to, read).map(|()| Progress::Scanned);
-            }
-            Phase::Scan(scan) => {
-                self.to = scan.settled();
-                let live = scan.take_live();
-                if !scan.is_in_a_group() {
-                    self.phase = Phase::Copy(Plan::of(live));
-                    return Ok(Progress::Scanned);
-                }
-                Key::default() // what the group has changed must be forgotten
-            }
-            Phase::Copy(plan) => match plan.next_window(self.bounds.window_bytes, read)? {
-                Some(records) => return Ok(Progress::Records(records)),
-                None => match plan.rest.take() {
-                    Some(rest) => rest,
-                    None => return Ok(Progress::Done(self.to)),
-                },
-            },
-        };
-        let live = Live::exact(from, self.bounds.ranges);
-        self.phase = Phase::Scan(Box::new(Scan::new(self.padding, live)));
-        Ok(Progress::Scanned)
-    }
-}
-
-/// Follows a journal, and knows how large its files are.
-#[derive(Debug)]
-pub(crate) struct Tally(Scan);
-
-impl Tally {
-    pub(crate) fn new(journal: &Journal) -> Self {
-        let live = Live::in_blocks(Bounds::DEFAULT.ranges);
-        Self(Scan::new(journal.padding(), live))
-    }
-
-    /// Everything before this offset was read.
-    pub(crate) fn at(&self) -> Offset {
-        self.0.at()
-    }
-
-    /// The last offset at which the journal can be folded.
-    pub(crate) fn settled(&self) -> Offset {
-        self.0.settled()
-    }
-
-    /// Reads some more of the journal, which ends at `to`.
-    pub(crate) fn step<E: From<Unfoldable>>(
-        &mut self,
-        to: Offset,
-        read: Read<'_, E>,
-    ) -> Result<(), E> {
-        self.0.step(to, read)
-    }
-
-    /// About how long a new beginning would be.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.0.live.bytes()
-    }
-
-    /// The most that [`bytes`](Self::bytes) has been since the last call.
-    pub(crate) fn take_peak_bytes(&mut self) -> u64 {
-        let now = self.bytes();
-        std::mem::replace(&mut self.0.peak_bytes, now)
-    }
-
-    /// How much memory it takes, as [`Bounds::ranges`] counts.
-    pub(crate) fn ranges(&self) -> usize {
-        self.0.live.weight()
-    }
 }

@@ -8,7 +8,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     codec::ops::{GroupMark, Op, OpReader, OpRecord, Record, encode, padding},
-    domain::{FencingToken, JournalId, JournalKind, WorkerId, Writer, journal::Fold},
+    domain::{
+        FencingToken, Journal, JournalId, JournalKind, State, WorkerId, Writer, journal::Fold,
+    },
 };
 
 /// Folds a journal that reads as `whole`, in reads of `read_bytes`. Returns the new beginning, and how far it reaches.
@@ -61,7 +63,7 @@ fn journal(fold: Option<Fold>) -> Journal {
     }
 }
 
-fn encoded(ops: impl IntoIterator<Item = Op>) -> Bytes {
+pub(crate) fn encoded(ops: impl IntoIterator<Item = Op>) -> Bytes {
     let mut records = BytesMut::new();
     for op in ops {
         encode(&OpRecord { tag: 0, op }, &mut records).unwrap();
@@ -79,7 +81,7 @@ fn end(records: &[u8]) -> Offset {
 }
 
 /// The files that the whole records of a journal make, and where those end.
-fn replayed(records: Bytes) -> (Files, Offset) {
+pub(crate) fn replayed(records: Bytes) -> (Files, Offset) {
     let (mut files, mut reader) = (Files::new(), OpReader::new(0));
     let place = |offset: u64| usize::try_from(offset).unwrap();
     reader.push(records);
@@ -106,7 +108,7 @@ fn folded(whole: &Bytes) -> Result<(Bytes, Offset), Unfoldable> {
     fold_whole(&journal(None), whole, end(whole), Bounds::DEFAULT, 100)
 }
 
-fn any_op() -> impl Strategy<Value = Op> {
+pub(crate) fn any_op() -> impl Strategy<Value = Op> {
     let path = || prop::sample::select(vec!["a", "a.b", "b/c", "d"]);
     let data = (any::<bool>(), prop::collection::vec(any::<u8>(), 0..300));
     let data = data.prop_map(|(is_zero, data)| {
@@ -128,7 +130,7 @@ fn any_journal() -> impl Strategy<Value = Bytes> {
 }
 
 /// Small ones make a fold take many passes and windows.
-fn any_bounds() -> impl Strategy<Value = Bounds> {
+pub(crate) fn any_bounds() -> impl Strategy<Value = Bounds> {
     (1..60_usize, 1..3000_usize).prop_map(|(ranges, window_bytes)| Bounds {
         ranges,
         window_bytes,
@@ -221,29 +223,133 @@ fn a_record_that_is_not_understood_stops_the_fold() {
     assert!(matches!(after_good(&[0; 20]), Unfoldable::Malformed(_)));
 }
 
-#[test]
-fn a_tally_knows_the_size_of_the_files_and_its_peak() {
-    let whole = encoded([
-        write("sparse", 1 << 40, vec![1; 4096]),
-        write("large", 0, vec![1; 1 << 20]),
-        write("large", 4096, vec![2; 1 << 19]),
-        Op::SetLength {
-            path: "large".into(),
-            length: 8192,
-        },
-    ]);
-    let mut tally = Tally::new(&journal(None));
-    while tally.at() < end(&whole) {
-        tally
-            .step(end(&whole), &mut reader(&whole, 70_000))
-            .unwrap();
+/// A journal whose indexes are all in memory.
+struct Whole(Bytes);
+
+impl Source for Whole {
+    type Error = Unfoldable;
+
+    fn records(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Unfoldable> {
+        reader(&self.0, usize::MAX)(range)
     }
-    assert_eq!(
-        (tally.bytes() / 4096, tally.take_peak_bytes() / 4096),
-        (3, 257)
+
+    fn indexes(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Unfoldable> {
+        panic!("no index is stored at {range:?}")
+    }
+}
+
+/// Counts a journal with one piece for each list of changes, unless its index is too long for that.
+fn counted(pieces: impl IntoIterator<Item = Vec<Op>>) -> Usage {
+    let mut walk = Walk::new(
+        State::default().layout(&journal(None)),
+        u64::MAX,
+        Vec::new(),
     );
-    assert_eq!(
-        (tally.take_peak_bytes() / 4096, tally.settled()),
-        (3, end(&whole))
+    for ops in pieces {
+        walk.push(vec![encoded(ops)]).unwrap();
+        walk.close();
+    }
+    let mut count = Count::new(&walk.pieces());
+    std::iter::repeat_with(|| count.step(&mut Whole(Bytes::new())).unwrap())
+        .flatten()
+        .next()
+        .unwrap()
+}
+
+/// An index with each kind of entry.
+pub(crate) fn sample_index() -> Bytes {
+    let mut walk = Walk::new(
+        State::default().layout(&journal(None)),
+        u64::MAX,
+        Vec::new(),
     );
+    let cut = Op::SetLength {
+        path: "b".into(),
+        length: 3,
+    };
+    walk.push(vec![encoded([
+        write("a", 300, "xy"),
+        write("a", 1, "z"),
+        cut,
+        Op::Remove { path: "c".into() },
+    ])])
+    .unwrap();
+    walk.close();
+    walk.new_indexes(&Default::default(), 0).remove(0).index
+}
+
+/// The numbers of the pieces that a base keeps.
+fn kept(usage: &Usage, purpose: Purpose, is_bookmarked: bool) -> Vec<usize> {
+    let rules = Rules {
+        purpose,
+        piece_bytes: 100_000,
+        copied_bytes_max: u64::MAX,
+        base_bytes_max: u64::MAX,
+    };
+    let kept = usage.choose(&rules, |_| is_bookmarked).kept;
+    let is_kept = |nth: &usize| {
+        kept.iter()
+            .any(|it| (it.from..it.to).contains(&usage.pieces[*nth].range.from.0))
+    };
+    (0..usage.pieces.len()).filter(is_kept).collect()
+}
+
+#[test]
+fn a_base_copies_only_to_free_the_space_around() {
+    let filled = |path, kb: usize| write(path, 0, vec![1; kb * 1000]);
+    let usage = counted([
+        vec![filled("cold", 1000)],
+        vec![filled("all overwritten", 100)],
+        vec![filled("mostly overwritten", 100)],
+        vec![filled("half overwritten", 300)],
+        vec![filled("stays", 70), filled("removed", 30)],
+        vec![
+            filled("all overwritten", 100),
+            filled("mostly overwritten", 75),
+            filled("half overwritten", 150),
+            Op::Remove {
+                path: "removed".into(),
+            },
+            write("sparse", 1 << 40, vec![1; 1000]),
+        ],
+    ]);
+    assert_eq!(usage.files_bytes / 1000, 1571);
+    assert_eq!(kept(&usage, Purpose::Share, false), [0, 2, 3, 4, 5]);
+    assert_eq!(kept(&usage, Purpose::Fold, true), [0, 2, 3, 4, 5]);
+    assert_eq!(kept(&usage, Purpose::Fold, false), [0, 3, 5]);
+    assert_eq!(kept(&usage, Purpose::Shrink, false), [0, 5]);
+}
+
+#[test]
+fn no_base_has_a_path_as_a_file_and_as_a_directory() {
+    for (gone, stays) in [("a", "a/b"), ("a/b", "a")] {
+        let usage = counted([
+            vec![write(gone, 0, "x"), write("a.cold", 0, vec![1; 9000])],
+            vec![Op::Remove { path: gone.into() }],
+            vec![write(stays, 0, "x")],
+        ]);
+        assert_eq!(kept(&usage, Purpose::Share, false), [2]);
+    }
+}
+
+fn counts_files(thousands: u64) {
+    let file = |number| Op::WriteV {
+        offset: 0,
+        path: format!("data/{number:08}").into(),
+        data: "1234".into(),
+    };
+    let usage =
+        counted((0..thousands / 4).map(|nth| (nth * 4000..(nth + 1) * 4000).map(file).collect()));
+    assert_eq!(usage.files_bytes, thousands * 1000 * (2 * 53 + 4));
+}
+
+#[test]
+fn a_count_forgets_no_file() {
+    counts_files(800);
+}
+
+#[test]
+#[ignore = "it takes minutes; make disk-bench runs it"]
+fn the_most_files_of_a_volume_are_counted() {
+    counts_files(16_780);
 }

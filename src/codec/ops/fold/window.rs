@@ -1,82 +1,113 @@
 //! Copies the live bytes of a journal into new records.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{
-    Read,
-    live::{Key, Live},
-};
+use super::{Read, live::Live};
 use crate::{
     codec::ops::{Op, OpRecord, encode, nonzero_parts},
     domain::{Offset, OffsetRange},
 };
 
-/// Most data of a piece; records are up to twice as long.
-const PIECE_BYTES_MAX: u32 = 1 << 20;
-/// What a piece or a file costs in a window, beside its data.
+/// Most data of a part; records are up to twice as long.
+const PART_BYTES_MAX: u32 = 1 << 20;
+/// What a part or a file costs in a window, beside its data.
 const HEAD_BYTES: usize = 64;
-/// Shorter gaps between two pieces are read with them.
+/// Shorter gaps between two parts are read with them.
 const GAP_BYTES_MAX: u64 = 64 << 10;
+
+/// The source of zeros, which sorts after all others.
+const NO_SOURCE: u64 = u64::MAX;
+
+/// What is written to a range of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fill {
+    /// The bytes at `source` in the journal. Pages of zeros are left out, unless the range `hides` older data.
+    Data {
+        source: u64,
+        hides: bool,
+    },
+    Zeros,
+}
+
+impl Fill {
+    pub(super) fn after(self, bytes: u64) -> Self {
+        match self {
+            Self::Data { source, hides } => Self::Data {
+                source: source + bytes,
+                hides,
+            },
+            Self::Zeros => self,
+        }
+    }
+}
 
 /// A part of a file, and where it is in the journal.
 #[derive(Debug, Clone, Copy)]
-struct Piece {
+struct Part {
     source: u64,
     offset: u64,
     /// The index of its path.
-    file: u32,
+    file: usize,
     bytes: u32,
+    hides: bool,
 }
 
-impl Piece {
+impl Part {
     fn source_end(&self) -> u64 {
         self.source + u64::from(self.bytes)
     }
 }
 
 /// What is left to copy of one pass.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Paths and lengths, in order.
-    files: Vec<(Bytes, u64)>,
-    /// How many of them have been created.
-    created: usize,
-    /// In the journal's order.
-    pieces: VecDeque<Piece>,
-    /// Where the next pass begins.
-    pub(super) rest: Option<Key>,
+    /// Lengths and removals, which come before all data.
+    heads: VecDeque<Op>,
+    paths: Vec<Bytes>,
+    parts: VecDeque<Part>,
+    paths_weight: usize,
 }
 
 impl Plan {
-    pub(super) fn of(live: Live) -> Self {
-        let mut pieces = Vec::with_capacity(live.extents.len());
-        for (index, file) in (0..).zip(live.files.values()) {
-            let extents = live
-                .extents
-                .range((file.number, 0)..=(file.number, u64::MAX));
-            for (&(_, start), extent) in extents {
-                let offsets = (start..extent.end).step_by(PIECE_BYTES_MAX as usize);
-                pieces.extend(offsets.map(|offset| {
-                    let rest = u32::try_from(extent.end - offset).unwrap_or(u32::MAX);
-                    Piece {
-                        source: extent.source + (offset - start),
-                        offset,
-                        file: index,
-                        bytes: rest.min(PIECE_BYTES_MAX),
-                    }
-                }));
-            }
+    pub(super) fn add_head(&mut self, op: Op) {
+        self.paths_weight += Live::weight_of(op.path());
+        self.heads.push_back(op);
+    }
+
+    /// Files must be added in the order of their paths.
+    pub(super) fn add(&mut self, path: &Bytes, range: Range<u64>, fill: Fill) {
+        if self.paths.last() != Some(path) {
+            self.paths_weight += Live::weight_of(path);
+            self.paths.push(path.clone());
         }
-        pieces.sort_unstable_by_key(|piece| piece.source);
-        let files = live.files.into_iter();
-        Self {
-            files: files.map(|(path, file)| (path, file.length)).collect(),
-            created: 0,
-            pieces: pieces.into(),
-            rest: live.to,
+        for offset in range.clone().step_by(PART_BYTES_MAX as usize) {
+            let (source, hides) = match fill.after(offset - range.start) {
+                Fill::Data { source, hides } => (source, hides),
+                Fill::Zeros => (NO_SOURCE, true),
+            };
+            let rest = u32::try_from(range.end - offset).unwrap_or(u32::MAX);
+            self.parts.push_back(Part {
+                source,
+                offset,
+                file: self.paths.len() - 1,
+                bytes: rest.min(PART_BYTES_MAX),
+                hides,
+            });
         }
+    }
+
+    /// How much memory it takes, as [`Live::weight`] counts.
+    pub(super) fn weight(&self) -> usize {
+        self.paths_weight + self.parts.len()
+    }
+
+    /// Puts the parts into the journal's order, in which they are read.
+    pub(super) fn sort(&mut self) {
+        self.parts
+            .make_contiguous()
+            .sort_unstable_by_key(|it| (it.source, it.file, it.offset));
     }
 
     /// The next records, about `bytes_max` of them; `None` at the end. An error changes nothing.
@@ -87,39 +118,49 @@ impl Plan {
     ) -> Result<Option<Bytes>, E> {
         let mut records = BytesMut::new();
         while records.len() < bytes_max
-            && let Some((path, length)) = self.files.get(self.created).cloned()
+            && let Some(op) = self.heads.pop_front()
         {
-            put(Op::SetLength { path, length }, &mut records);
-            self.created += 1;
+            put(op, &mut records);
         }
         if !records.is_empty() {
             return Ok(Some(records.freeze()));
         }
         let mut bytes = 0;
-        let window = self.pieces.iter().take_while(|piece| {
+        let window = self.parts.iter().take_while(|part| {
             let fits = bytes < bytes_max;
-            bytes += piece.bytes as usize + HEAD_BYTES;
+            bytes += part.bytes as usize + HEAD_BYTES;
             fits
         });
         let window: Vec<_> = window.copied().collect();
         if window.is_empty() {
             return Ok(None);
         }
-        let mut filled: Vec<_> = window.iter().zip(fill(&window, read)?).collect();
-        self.pieces.drain(..window.len());
-        filled.sort_unstable_by_key(|(piece, _)| (piece.file, piece.offset));
+        let (copied, zeros) = window.split_at(window.partition_point(|it| it.source != NO_SOURCE));
+        let zeros = zeros.iter().map(|it| BytesMut::zeroed(it.bytes as usize));
+        let mut filled: Vec<_> = window
+            .iter()
+            .zip(fill(copied, read)?.into_iter().chain(zeros))
+            .collect();
+        self.parts.drain(..window.len());
+        filled.sort_unstable_by_key(|(part, _)| (part.file, part.offset));
         records.reserve(bytes);
         let mut filled = filled.into_iter().peekable();
         while let Some((first, mut data)) = filled.next() {
-            while data.len() < PIECE_BYTES_MAX as usize
-                && let Some((_, more)) = filled.next_if(|(next, _)| {
+            let mut hides = first.hides;
+            while data.len() < PART_BYTES_MAX as usize
+                && let Some((next, more)) = filled.next_if(|(next, _)| {
                     (next.file, next.offset) == (first.file, first.offset + data.len() as u64)
                 })
             {
                 data.unsplit(more);
+                hides |= next.hides;
             }
-            let (path, _) = self.files.get(first.file as usize).expect("a piece's file");
-            for (at, data) in nonzero_parts(&data.freeze()) {
+            let path = self.paths.get(first.file).expect("a part's file");
+            let written = match hides {
+                true => vec![(0, data.freeze())],
+                false => nonzero_parts(&data.freeze()).collect(),
+            };
+            for (at, data) in written {
                 let (offset, path) = (first.offset + at as u64, path.clone());
                 put(Op::WriteV { offset, path, data }, &mut records);
             }
@@ -128,30 +169,30 @@ impl Plan {
     }
 }
 
-/// Reads the bytes of each piece.
-fn fill<E>(pieces: &[Piece], read: Read<'_, E>) -> Result<Vec<BytesMut>, E> {
-    let mut all = BytesMut::with_capacity(pieces.iter().map(|it| it.bytes as usize).sum());
-    let mut filled = Vec::with_capacity(pieces.len());
+/// Reads the bytes of each part.
+fn fill<E>(parts: &[Part], read: Read<'_, E>) -> Result<Vec<BytesMut>, E> {
+    let mut all = BytesMut::with_capacity(parts.iter().map(|it| it.bytes as usize).sum());
+    let mut filled = Vec::with_capacity(parts.len());
     // What was read and not used yet, and where it begins.
     let (mut held, mut held_at) = (VecDeque::<Bytes>::new(), 0);
-    let mut rest = pieces;
-    while let Some((piece, later)) = rest.split_first() {
-        let wanted = piece.source + all.len() as u64;
+    let mut rest = parts;
+    while let Some((part, later)) = rest.split_first() {
+        let wanted = part.source + all.len() as u64;
         let Some(front) = held.front_mut() else {
-            let (from, to) = (Offset(wanted), Offset(run_end(piece, later)));
+            let (from, to) = (Offset(wanted), Offset(run_end(part, later)));
             (held, held_at) = (read(OffsetRange { from, to })?.into(), wanted);
             continue;
         };
         let at_most = |bytes: u64, most| usize::try_from(bytes).map_or(most, |it| it.min(most));
         let skipped = at_most(wanted - held_at, front.len());
         front.advance(skipped);
-        let taken = at_most(piece.source_end() - wanted, front.len());
+        let taken = at_most(part.source_end() - wanted, front.len());
         all.extend_from_slice(&front.split_to(taken));
         held_at += (skipped + taken) as u64;
         if front.is_empty() {
             held.pop_front();
         }
-        if all.len() == piece.bytes as usize {
+        if all.len() == part.bytes as usize {
             filled.push(all.split());
             rest = later;
         }
@@ -159,11 +200,11 @@ fn fill<E>(pieces: &[Piece], read: Read<'_, E>) -> Result<Vec<BytesMut>, E> {
     Ok(filled)
 }
 
-/// The end of the pieces that are worth reading together with the first.
-fn run_end(first: &Piece, later: &[Piece]) -> u64 {
+/// The end of the parts that are worth reading together with the first.
+fn run_end(first: &Part, later: &[Part]) -> u64 {
     let mut end = first.source_end();
     for next in later {
-        if next.source - end > GAP_BYTES_MAX || end - first.source > u64::from(PIECE_BYTES_MAX) {
+        if next.source - end > GAP_BYTES_MAX || end - first.source > u64::from(PART_BYTES_MAX) {
             break;
         }
         end = next.source_end();

@@ -1,7 +1,7 @@
 //! What a store holds that is written by following the changes only.
 
 use super::*;
-use crate::{codec::value, domain::history};
+use crate::{codec::value, domain::history::Item};
 
 type Record = Vec<u8>;
 
@@ -10,7 +10,7 @@ pub(super) struct Store {
     workers: BTreeMap<WorkerId, Record>,
     journals: BTreeMap<JournalId, Record>,
     checkpoints: BTreeMap<(WorkerId, CheckpointId), Record>,
-    histories: BTreeMap<(JournalId, u64), Record>,
+    histories: BTreeMap<(WorkerId, CheckpointId), Record>,
     members: BTreeMap<NodeId, Record>,
     jobs: BTreeMap<JobId, Record>,
     pub(super) bytes: BTreeMap<JournalId, Vec<u8>>,
@@ -44,12 +44,12 @@ impl Store {
                 let record = state.journal_by_id(id).map(value::encode_journal);
                 put(&mut self.journals, id, record);
             }
-            Change::Checkpoint(worker, id) => match history::journal_of_key(worker) {
-                Some(journal) => {
-                    let encode = |history| value::history::encode(journal, history, id.number);
-                    let record = state.history(journal).and_then(encode);
-                    put(&mut self.histories, (journal, id.number), record);
-                }
+            Change::Checkpoint(worker, id) => match Item::of_key(worker, id) {
+                Some(item) => put(
+                    &mut self.histories,
+                    (worker, id),
+                    value::history::encode_item(state, item),
+                ),
                 None => {
                     let kept = state
                         .worker_by_id(worker)
@@ -114,9 +114,10 @@ impl Store {
         {
             state.put_keep_bytes(*id, bytes);
         }
-        for (journal, _, record) in all(&self.histories, value::history::decode) {
-            state.put_history_record(journal, record);
-        }
+        let records = self.histories.iter().map(|((worker, id), raw)| {
+            value::history::decode(Item::of_key(*worker, *id).unwrap(), raw.clone().into()).unwrap()
+        });
+        state.put_history_records(records).unwrap();
         state
     }
 }

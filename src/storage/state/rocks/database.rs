@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{io, mem};
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use super::usage::{Counts, Usage};
 use crate::codec::CodecError;
 use crate::codec::key::{Key, KeyKind, MetaItem};
 use crate::codec::value::{self, Place};
-use crate::domain::{JournalId, Offset, State};
+use crate::domain::{JournalId, Offset, State, history::StoredRange};
 use crate::env::fs;
 use crate::storage::StorageError;
 
@@ -34,6 +34,10 @@ const POINT_DELETES_MAX: usize = 1024;
 /// Most chunks in segments that a cut examines to update how much of each segment is used. If a cut removes more, its effect is
 /// not known exactly, and all chunks are counted again later.
 const COUNTED_MAX: usize = if cfg!(test) { 50 } else { 100_000 };
+/// No append and no repair makes a longer chunk.
+const CHUNK_BYTES_MAX: u64 = 8 << 20;
+/// After the removal of so many bytes from tables and blob files, their range is compacted.
+const COMPACTED_BYTES_MIN: u64 = 1 << 20;
 /// Bytes of chunks that are checked at a time; the last chunk may exceed it.
 const PART_BYTES: u64 = 4 << 20;
 
@@ -48,6 +52,12 @@ pub(super) struct Database {
     pub(super) emptied: Mutex<Vec<(Vec<u8>, Vec<u8>)>>,
     /// Whether compactions rewrite blob files.
     pub(super) collecting: AtomicBool,
+    /// About how many bytes were removed from tables and blob files since the last snapshot began.
+    pub(super) removed_bytes: AtomicU64,
+    /// The size of those files when that snapshot was made.
+    pub(super) snapshot_bytes: AtomicU64,
+    /// How many bytes were written since then.
+    pub(super) written_bytes: AtomicU64,
     removal: Removal,
 }
 
@@ -79,6 +89,9 @@ impl Database {
             segments,
             emptied: Mutex::default(),
             collecting: AtomicBool::new(false),
+            removed_bytes: AtomicU64::new(0),
+            snapshot_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
             removal: Removal::default(),
         })
     }
@@ -344,22 +357,40 @@ impl Database {
         Ok(damage)
     }
 
-    /// Adds the removal of the chunks that a journal does not need from `to` on to a batch.
-    pub(super) fn trim(
+    /// Adds the removal of the chunks that lie within a range to a batch.
+    pub(super) fn release(
         &self,
         out: &mut WriteBatch,
         usage: &mut Usage,
-        journal: JournalId,
-        to: Offset,
+        range: StoredRange,
     ) -> Result<(), StorageError> {
-        let mut chunks = self.chunks_of(journal, Offset(to.0.saturating_add(1)))?;
+        let journal = range.holder;
+        let from = chunk_key(journal, range.from);
+        let mut chunks = self.chunks_between(&from, &chunk_key(journal, range.to))?;
         chunks.seek_to_last();
-        let is_damaged = damage_of(self.check(&chunks, journal, to))?.is_some();
-        let Some(first_kept) = chunks.key().map(<[u8]>::to_vec).filter(|_| !is_damaged) else {
-            return Ok(());
+        // The last chunk stays unless it is known to end within the range.
+        let last = self
+            .check(&chunks, journal, range.from)
+            .and_then(|()| self.item(&chunks));
+        let to = match last {
+            Ok(None) => return Ok(()),
+            Ok(Some((_, at, stored))) if at.0.saturating_add(stored.bytes()) > range.to.0 => at,
+            Ok(Some(_)) => range.to,
+            Err(StorageError::JournalDamaged { .. }) => {
+                Offset(range.to.0.saturating_sub(CHUNK_BYTES_MAX))
+            }
+            Err(error) => return Err(error),
         };
-        let range = (chunk_key(journal, Offset::ZERO), first_kept);
-        self.remove(out, usage, journal, Offset::ZERO, range)
+        match range.from < to {
+            true => self.remove(
+                out,
+                usage,
+                journal,
+                range.from,
+                (from, chunk_key(journal, to)),
+            ),
+            false => Ok(()),
+        }
     }
 
     /// Adds the removal of all chunks in a range of keys to a batch. The range begins at offset `at` of the journal.
@@ -374,13 +405,19 @@ impl Database {
         let mut chunks = self.chunks_between(&from, &to)?;
         chunks.seek_to_first();
         let mut gone = Vec::new();
+        let mut bytes = 0;
         while gone.len() < POINT_DELETES_MAX
-            && let Some(key) = chunks.with_bytes.key()
+            && let Some((key, raw)) = chunks.with_bytes.item()
         {
+            bytes += raw.len() as u64;
             gone.push(key.to_vec());
             chunks.with_bytes.next();
         }
         if gone.len() == POINT_DELETES_MAX {
+            bytes = bytes.max(engine::bytes(&self.db, self.chunks()?)); // the rest is not looked at
+        }
+        self.removed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if gone.len() == POINT_DELETES_MAX || bytes >= COMPACTED_BYTES_MIN {
             let mut emptied = self.emptied.lock().expect("a push cannot panic");
             emptied.push((from.clone(), to.clone()));
         }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+
 use super::super::GROUP;
 use super::super::batch::chunk_key;
 use super::super::read::chunk_of;
@@ -11,15 +13,22 @@ use super::database::{Database, StoredChunk, chunk_keys, rocks};
 use super::engine::{self, WriteBatch};
 use super::usage::{Counts, Usage};
 use crate::codec::key::{Key, MetaItem};
-use crate::codec::value;
+use crate::codec::value::Place;
 use crate::storage::StorageError;
 
 /// The part of all blob bytes, one in this many, that may be garbage from cut or removed journals.
 pub(super) const GARBAGE_PART_MAX: u64 = 3;
 /// Bytes of chunks that are moved at a time; the last chunk may exceed it.
 const PART_BYTES: u64 = 4 << 20;
-/// Keys that are examined in one go, during which nobody can write.
+/// Keys that are examined in one go.
 const PART_KEYS: usize = 10_000;
+
+/// A chunk that is to leave its segment.
+pub(super) struct Survivor {
+    key: Vec<u8>,
+    place: Place,
+    data: Bytes,
+}
 
 impl Database {
     /// Lets compactions rewrite blob files only while much of their content is garbage. RocksDB chooses files by age, so
@@ -28,8 +37,10 @@ impl Database {
         let chunks = self.chunks()?;
         // RocksDB does not see by itself how much a deleted range had.
         let emptied = std::mem::take(&mut *self.emptied.lock().expect("a push cannot panic"));
-        for (from, to) in emptied {
-            engine::compact(&self.db, chunks, (&from, &to));
+        let from = emptied.iter().map(|(from, _)| &from[..]).min();
+        let to = emptied.iter().map(|(_, to)| &to[..]).max();
+        if let Some(range) = from.zip(to) {
+            engine::compact(&self.db, chunks, range);
         }
         let (all, garbage) =
             engine::blob_bytes(&self.db, chunks).map_err(rocks("look at", &self.path))?;
@@ -81,37 +92,55 @@ impl Database {
         self.write_unlogged(out)
     }
 
-    /// Copies chunks out of these segments into the database, one part at a time, from the key `from` on; returns the key to
-    /// continue with, if any. Nobody may write meanwhile. Damaged chunks stay where they are, and reading them reports the
-    /// damage.
-    pub(super) fn copy_out(
+    /// Reads some of the chunks in these segments, from the key `from` on; also returns the key to continue with, if any. Damaged
+    /// chunks stay where they are, and reading them reports the damage.
+    pub(super) fn survivors(
         &self,
         segments: &BTreeSet<u64>,
         from: &[u8],
-    ) -> Result<Option<Vec<u8>>, StorageError> {
+    ) -> Result<(Vec<Survivor>, Option<Vec<u8>>), StorageError> {
         let (chunks, next) = self.chunks_in(segments, from)?;
-        if chunks.is_empty() {
-            return Ok(next);
-        }
-        let (mut out, mut usage) = (WriteBatch::default(), Usage::default());
+        let mut survivors = Vec::new();
         for chunk in chunks {
             let place = chunk.2.place();
-            let found = match self.open_chunks(vec![chunk]) {
+            match self.open_chunks(vec![chunk]) {
                 Err(error @ StorageError::JournalDamaged { .. }) => {
                     tracing::error!(%error, "cannot move a damaged chunk out of a log segment that is mostly garbage");
-                    continue;
                 }
-                opened => opened?.into_iter().zip(place),
-            };
-            for ((journal, at, data), place) in found {
-                let key = chunk_key(journal, at);
-                usage.take(&place);
-                out.delete_cf(self.places()?, &key);
-                out.put_cf(self.chunks()?, key, value::seal(&data));
+                opened => {
+                    let found = opened?.into_iter().zip(place);
+                    survivors.extend(found.map(|((journal, at, data), place)| Survivor {
+                        key: chunk_key(journal, at),
+                        place,
+                        data,
+                    }));
+                }
             }
         }
-        self.write(out, usage)?;
-        Ok(next)
+        Ok((survivors, next))
+    }
+
+    /// Moves chunks into a segment of the store's own, unless they were removed since they were read. Nobody may write meanwhile.
+    pub(super) fn move_out(&self, survivors: Vec<Survivor>) -> Result<(), StorageError> {
+        let mut moved = Vec::new();
+        for survivor in survivors {
+            let now = self.db.get_cf(self.places()?, &survivor.key);
+            if now.map_err(rocks("read", &self.path))? == Some(survivor.place.encode()) {
+                moved.push(survivor);
+            }
+        }
+        if moved.is_empty() {
+            return Ok(());
+        }
+        let data: Vec<_> = moved.iter().map(|it| &it.data[..]).collect();
+        let mut out = WriteBatch::default();
+        let mut usage = Usage::default();
+        for (survivor, place) in moved.iter().zip(self.segments.append(&data)?) {
+            usage.take(&survivor.place);
+            usage.add(&place);
+            out.put_cf(self.places()?, &survivor.key, place.encode());
+        }
+        self.write(out, usage)
     }
 
     /// Finds the first [`PART_BYTES`] of chunks in these segments, from the key `from` on; also returns the key to continue with,

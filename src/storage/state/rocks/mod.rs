@@ -4,7 +4,7 @@
 //! state/CURRENT_STATE         names the database that is live; replaced atomically by an install
 //! state/DAMAGE                what was found to be damaged of it while it was in use, if anything
 //! state/db-1/                 a database with three column families: chunks, places of chunks, and records (everything else)
-//! state/db-1/log-NUMBER.blob  a segment of the log that has bytes of chunks
+//! state/db-1/log-NUMBER.blob  a segment of the log, or of the store's own, that has bytes of chunks
 //! ```
 //! The column families are flushed together (atomic flush), so that after a crash the chunks, the records and the applied mark
 //! all come from the same moment.
@@ -19,6 +19,7 @@
 //! | `cursor.rs` | chunks in key order, wherever their bytes are |
 //! | `segments.rs` | the segments of the log that have some |
 //! | `usage.rs` | how much they have |
+//! | `waste.rs` | which of them are worth emptying |
 //! | `garbage.rs` | giving back what nobody has any more |
 //! | `repair.rs` | putting back what the disk has damaged |
 
@@ -37,6 +38,7 @@ mod store;
 #[cfg(feature = "rocksdb")]
 mod tests;
 mod usage;
+mod waste;
 
 #[cfg(not(feature = "rocksdb"))]
 use self::engine_memory as engine;

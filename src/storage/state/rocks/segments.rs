@@ -3,6 +3,8 @@
 //! Such a segment gets a second name (a hard link) beside the tables, which keeps the file when the log is purged. A record in
 //! the database says how many of its bytes are used by chunks, written together with the chunks; a file without such a record
 //! belongs to nobody.
+//!
+//! The store also writes segments of its own, which have nothing but chunks: those that were moved, and those that could not stay in the log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,11 +15,14 @@ use std::{
 
 use bytes::Bytes;
 
-use super::usage::Counts;
+use super::{
+    usage::Counts,
+    waste::{self, SegmentUse, Wasteful},
+};
 use crate::{
     codec::value::Place,
     env::{
-        fs,
+        fs, limits, rng,
         sync::{Mutex, RwLock},
     },
     storage::{
@@ -33,11 +38,8 @@ const SUFFIX: &str = ".blob";
 const GAP_BYTES_MAX: u64 = 4096;
 /// Most bytes that are read at once; a single longer chunk may exceed it.
 const SPAN_BYTES_MAX: u64 = 1 << 20;
-/// When chunks are moved out of segments: of each at most one part in so many is used, and what they waste together is at least one part
-/// in so many of all segments' bytes. The less there is to move, the sooner.
-const WORTH_MOVING: [(u64, u64); 2] = [(16, 16), (2, 4)];
-/// Most bytes that are moved with one snapshot: moving delays it, and takes space that is freed only afterwards.
-const MOVED_BYTES_MAX: u64 = 512 << 20;
+/// A segment of the store's own ends once it has this size.
+const OWN_BYTES: u64 = 32 << 20;
 /// Files that are kept open for readers.
 const OPEN_FILES_MAX: usize = 64;
 
@@ -47,8 +49,17 @@ pub(super) struct Segments {
     dir: PathBuf,
     known: Mutex<Known>,
     open: Mutex<BTreeMap<u64, Arc<fs::File>>>,
+    /// The segment of the store's own that is being written.
+    own: Mutex<Option<Own>>,
     /// Held while reading places and then the bytes there; files are removed only while nobody holds it.
     reading: RwLock<()>,
+}
+
+#[derive(Debug)]
+struct Own {
+    segment: u64,
+    file: fs::File,
+    end: u32,
 }
 
 #[derive(Debug, Default)]
@@ -58,6 +69,8 @@ struct Known {
     shared: BTreeSet<u64>,
     /// The segment used last: the log may still be writing to it.
     newest: Option<u64>,
+    /// The size of the segments that were removed since the last image, which still has them.
+    removed_bytes: u64,
     /// The directory of the log, once it is known.
     log: Option<PathBuf>,
 }
@@ -90,6 +103,7 @@ impl Segments {
                 ..Known::default()
             }),
             open: Mutex::default(),
+            own: Mutex::default(),
             reading: RwLock::default(),
         })
     }
@@ -152,6 +166,54 @@ impl Segments {
         fs::link_growing(place.path(), &path)?;
         fs::sync_dir(&self.dir)?;
         Ok(true)
+    }
+
+    /// Writes chunks into a segment of the store's own, durably, and returns their places. Nobody else may write meanwhile.
+    pub(super) fn append(&self, chunks: &[&[u8]]) -> Result<Vec<Place>, StorageError> {
+        let mut current = self.own.lock();
+        let mut own = match current
+            .take()
+            .filter(|it| u64::from(it.end) < OWN_BYTES.min(limits::file_bytes() / 2))
+        {
+            Some(own) => own,
+            None => self
+                .create()
+                .map_err(StorageError::io("create a segment in", &self.dir))?,
+        };
+        let size = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a batch has a few MiB");
+        // The log may reuse the file. So it has whole blocks, and its first one never looks like a header.
+        let mut bytes = vec![0; if own.end == 0 { fs::BLOCK_BYTES } else { 0 }];
+        bytes.reserve(chunks.iter().map(|it| it.len()).sum::<usize>() + fs::BLOCK_BYTES);
+        let mut places = Vec::new();
+        for data in chunks {
+            places.push(Place {
+                segment: own.segment,
+                offset: own.end + size(&bytes),
+                bytes: size(data),
+                crc32c: crc32c::crc32c(data),
+            });
+            bytes.extend_from_slice(data);
+        }
+        bytes.resize(bytes.len().next_multiple_of(fs::BLOCK_BYTES), 0);
+        // IMPORTANT: the database may make the places durable at any time.
+        let written =
+            fs::write_all_at(&own.file, &bytes, own.end.into()).and_then(|()| own.file.sync_data());
+        written.map_err(StorageError::io("write", &self.path(own.segment)))?;
+        own.end += size(&bytes);
+        *current = Some(own);
+        Ok(places)
+    }
+
+    fn create(&self) -> io::Result<Own> {
+        let segment = rng::u64();
+        let file = fs::open_or_create(&self.path(segment))?;
+        self.with_counts(|counts| counts.used.insert(segment, 0));
+        fs::sync_dir(&self.dir)?;
+        Ok(Own {
+            segment,
+            file,
+            end: 0,
+        })
     }
 
     /// Reads or changes how much of each segment is used.
@@ -228,7 +290,16 @@ impl Segments {
 
     /// Links all segments into the directory of an image, durably.
     pub(super) fn link_into(&self, image: &Path) -> Result<(), StorageError> {
-        let known: Vec<_> = self.known.lock().counts.used.keys().copied().collect();
+        let known: Vec<_> = {
+            // IMPORTANT: the files of an image must not change any more.
+            let mut own = self.own.lock();
+            *own = None;
+            let mut known = self.known.lock();
+            known.removed_bytes = 0;
+            // The log ends that segment for the same reason.
+            known.newest = None;
+            known.counts.used.keys().copied().collect()
+        };
         for segment in known {
             let name = image.join(file_name(segment));
             fs::hard_link(self.path(segment), &name).map_err(StorageError::io("link", &name))?;
@@ -250,8 +321,11 @@ impl Segments {
 
     /// Removes a segment, or gives it back to the log.
     fn remove(&self, segment: u64) -> Result<(), StorageError> {
+        self.own.lock().take_if(|it| it.segment == segment);
+        let bytes = self.size(segment)?;
         let log = {
             let mut known = self.known.lock();
+            known.removed_bytes += bytes;
             known.counts.used.remove(&segment);
             known.shared.remove(&segment);
             known.log.clone()
@@ -266,37 +340,43 @@ impl Segments {
         fs::remove_file(&path).map_err(StorageError::io("remove", &path))
     }
 
-    /// The segments to empty, as [`WORTH_MOVING`] says. The emptiest first, and only as many as [`MOVED_BYTES_MAX`] allows.
-    pub(super) fn wasteful(&self) -> Result<BTreeSet<u64>, StorageError> {
-        let (used, newest) = {
-            let known = self.known.lock();
-            (known.counts.used.clone(), known.newest)
-        };
-        let mut sizes = Vec::new();
-        for (segment, used) in used {
-            let path = self.path(segment);
-            let found = fs::metadata(&path).map_err(StorageError::io("look at", &path))?;
-            sizes.push((used, found.len(), segment));
+    /// 0 if it was removed meanwhile.
+    fn size(&self, segment: u64) -> Result<u64, StorageError> {
+        let path = self.path(segment);
+        match fs::metadata(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            found => Ok(found.map_err(StorageError::io("look at", &path))?.len()),
         }
-        sizes.sort_unstable();
-        let all: u64 = sizes.iter().map(|(_, bytes, _)| bytes).sum();
-        let worth = WORTH_MOVING
-            .into_iter()
-            .find_map(|(used_part, wasted_part)| {
-                let wasteful = sizes.iter().filter(|(used, bytes, segment)| {
-                    *used > 0 && *used < bytes / used_part && Some(*segment) != newest
+    }
+
+    /// The segments to empty.
+    pub(super) fn wasteful(&self, is_quiet: bool) -> Result<Wasteful, StorageError> {
+        let own = self.own.lock().as_ref().map(|it| it.segment);
+        let newest = self.known.lock().newest;
+        let mut all = Vec::new();
+        for (segment, used) in self.with_counts(|counts| counts.used.clone()) {
+            // These may still be written to.
+            if used == 0 || ![own, newest].contains(&Some(segment)) {
+                all.push(SegmentUse {
+                    segment,
+                    used,
+                    bytes: self.size(segment)?,
                 });
-                let wasteful: Vec<_> = wasteful.collect();
-                let wasted: u64 = wasteful.iter().map(|(used, bytes, _)| bytes - used).sum();
-                (wasted >= all / wasted_part).then_some(wasteful)
-            });
-        let mut room = MOVED_BYTES_MAX;
-        let moved = worth.into_iter().flatten().take_while(|(used, _, _)| {
-            let fits = *used <= room;
-            room = room.saturating_sub(*used);
-            fits
-        });
-        Ok(moved.map(|(_, _, segment)| *segment).collect())
+            }
+        }
+        let free =
+            fs::available_bytes(&self.dir).map_err(StorageError::io("look at", &self.dir))?;
+        Ok(waste::choose(all, is_quiet, free))
+    }
+
+    /// What the next snapshot of a quiet store frees.
+    pub(super) fn garbage_bytes(&self) -> Result<u64, StorageError> {
+        let freed_bytes = self.wasteful(true)?.freed_bytes;
+        let known = self.known.lock();
+        Ok(match known.counts.are_too_high {
+            true => freed_bytes + known.counts.used.values().sum::<u64>(),
+            false => freed_bytes + known.removed_bytes,
+        })
     }
 }
 

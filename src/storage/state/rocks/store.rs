@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, atomic::Ordering};
 
 use bytes::Bytes;
 
@@ -16,9 +16,17 @@ use super::layout::{
     database_path, forget_damage, left_overs, note_damage, read_pointer, write_pointer,
 };
 use super::usage::{Counts, Usage};
+use crate::codec::value;
 use crate::domain::{JournalId, Offset, OffsetRange, State};
 use crate::env::fs;
 use crate::storage::{StorageError, crashsafe};
+
+/// A chunk of this size that cannot stay in the log goes into a segment of the store's own. A blob file would keep it too long.
+const OWN_CHUNK_BYTES_MIN: usize = 16 << 10;
+/// That takes a sync, so a batch must have so many bytes of them.
+const OWN_BATCH_BYTES_MIN: usize = 1 << 20;
+/// A store that got less since its last snapshot has time to free all that it can.
+const QUIET_BYTES_MAX: u64 = 8 << 20;
 
 /// Settings of a [`RocksStore`].
 #[derive(Debug, Clone, Copy)]
@@ -177,8 +185,10 @@ impl RocksStore {
     fn write_batch(&self, batch: StateBatch) -> Result<(), StorageError> {
         let _writer = self.writer();
         let database = self.current();
-        let (chunks, places, records) =
-            (database.chunks()?, database.places()?, database.records()?);
+        let records = database.records()?;
+        database
+            .written_bytes
+            .fetch_add(batch.bytes() as u64, Ordering::Relaxed);
         let mut out = WriteBatch::with_capacity_bytes(batch.bytes());
         let mut usage = Usage::default();
         for (journal, at) in batch.cuts() {
@@ -186,23 +196,10 @@ impl RocksStore {
                 self.quarantine.cut(&damage);
             }
         }
-        for (journal, to) in batch.trims() {
-            database.trim(&mut out, &mut usage, journal, to)?;
+        for range in batch.releases() {
+            database.release(&mut out, &mut usage, range)?;
         }
-        for (key, run) in batch.chunk_puts() {
-            let kept = match run {
-                [piece] => piece
-                    .place()
-                    .and_then(|place| database.segments.keep(place, &piece.data)),
-                _ => None,
-            };
-            if let Some(place) = kept {
-                usage.add(&place);
-                out.put_cf(places, key, place.encode());
-            } else {
-                out.put_cf(chunks, key, seal_chunks(run));
-            }
-        }
+        put_chunks(&database, &batch, &mut out, &mut usage)?;
         for (key, raw) in batch.records {
             match raw {
                 Some(raw) => out.put_cf(records, key, raw),
@@ -215,9 +212,11 @@ impl RocksStore {
     fn snapshot_into(&self, dir: &Path) -> Result<(), StorageError> {
         let _flusher = self.flusher.lock().expect("an earlier flush panicked");
         let database = self.current();
+        database.removed_bytes.store(0, Ordering::Relaxed);
         // First, so that the image does not keep what was removed.
         self.empty_segments(&database)?;
         self.flush_database(&database)?;
+        let tables_bytes = engine::bytes(&database.db, database.chunks()?);
         database.segments.with_counts(Counts::begin_flush);
         {
             // The tables refer to these segments, which must stay until the image has them, too.
@@ -225,6 +224,9 @@ impl RocksStore {
             engine::snapshot_into(&database.db, dir).map_err(rocks("make a snapshot in", dir))?;
             database.segments.link_into(dir)?;
         }
+        database
+            .snapshot_bytes
+            .store(tables_bytes, Ordering::Relaxed);
         crashsafe::sync_parent(dir)?;
         self.collect_garbage(&database)
     }
@@ -245,7 +247,7 @@ impl RocksStore {
         database.segments.remove_unused()
     }
 
-    /// Moves the remaining chunks out of segments that are mostly garbage; the segments are removed after the next flush.
+    /// Moves the remaining chunks out of the segments that waste the most; the segments are removed after the next flush.
     fn empty_segments(&self, database: &Arc<Database>) -> Result<(), StorageError> {
         if database.segments.with_counts(|counts| counts.are_too_high) {
             let places = {
@@ -256,18 +258,68 @@ impl RocksStore {
             let _writer = self.writer();
             database.end_recount(&counted)?;
         }
-        let wasteful = database.segments.wasteful()?;
+        let is_quiet = database.written_bytes.swap(0, Ordering::Relaxed) < QUIET_BYTES_MAX;
+        let wasteful = database.segments.wasteful(is_quiet)?.segments;
         let mut next = (!wasteful.is_empty()).then(|| chunk_keys().0);
         while let Some(from) = next {
+            let survivors;
+            (survivors, next) = database.survivors(&wasteful, &from)?;
             // Writes may come in between the parts.
             let _writer = self.writer();
             if !Arc::ptr_eq(database, &self.current()) {
                 break;
             }
-            next = database.copy_out(&wasteful, &from)?;
+            match database.move_out(survivors) {
+                // The snapshot still frees the segments that are empty by now.
+                Err(error) if error.is_full() => break,
+                moved => moved?,
+            }
         }
         Ok(())
     }
+}
+
+/// Adds the new chunks of a batch: with their places in segments where that is possible, and else with their bytes.
+fn put_chunks(
+    database: &Database,
+    batch: &StateBatch,
+    out: &mut WriteBatch,
+    usage: &mut Usage,
+) -> Result<(), StorageError> {
+    let mut placed = Vec::new();
+    let mut large = Vec::new();
+    for (key, run) in batch.chunk_puts() {
+        let kept = match run {
+            [piece] => piece
+                .place()
+                .and_then(|place| database.segments.keep(place, &piece.data)),
+            _ => None,
+        };
+        match (kept, run) {
+            (Some(place), _) => placed.push((key, place)),
+            (None, [piece]) if piece.data.len() >= OWN_CHUNK_BYTES_MIN => {
+                large.push((key, &piece.data))
+            }
+            (None, _) => out.put_cf(database.chunks()?, key, seal_chunks(run)),
+        }
+    }
+    let data: Vec<_> = large.iter().map(|(_, data)| &data[..]).collect();
+    if data.iter().map(|it| it.len()).sum::<usize>() >= OWN_BATCH_BYTES_MIN {
+        match database.segments.append(&data) {
+            Ok(places) => placed.extend(large.drain(..).map(|(key, _)| key).zip(places)),
+            // The database waits for room.
+            Err(error) if error.is_full() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    for (key, data) in large {
+        out.put_cf(database.chunks()?, key, value::seal(data));
+    }
+    for (key, place) in placed {
+        usage.add(&place);
+        out.put_cf(database.places()?, key, place.encode());
+    }
+    Ok(())
 }
 
 /// Reads a whole image, and returns its applied mark.
@@ -362,6 +414,20 @@ impl StateStore for RocksStore {
         drop(current);
         old.remove_when_dropped();
         Ok(state)
+    }
+
+    fn garbage_bytes(&self) -> Result<u64, StorageError> {
+        let database = self.current();
+        let tables_bytes = engine::bytes(&database.db, database.chunks()?);
+        let compacted_bytes = database
+            .snapshot_bytes
+            .load(Ordering::Relaxed)
+            .saturating_sub(tables_bytes);
+        let removed_bytes = database
+            .removed_bytes
+            .load(Ordering::Relaxed)
+            .min(tables_bytes);
+        Ok(compacted_bytes + removed_bytes + database.segments.garbage_bytes()?)
     }
 
     fn bytes(&self) -> u64 {

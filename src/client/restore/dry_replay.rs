@@ -1,0 +1,159 @@
+//! Checks a volume like a restore, but writes only its tables. So it needs no space for the content of the files.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+
+use super::rehearsal::while_cut;
+use crate::{
+    client::{
+        Client, ClientError, Floor,
+        replay::{PathMap, ReplayError, Replayer},
+        volume::format::{self, Tree},
+    },
+    codec::ops::{OpReader, OpenGroup, Record},
+    domain::{Offset, WorkerRef},
+    env::{fs, task},
+};
+
+pub(crate) struct DryReplay {
+    worker: WorkerRef,
+    dir: PathBuf,
+    reader: OpReader,
+    /// Where the bytes so far end.
+    end: Offset,
+    group: OpenGroup,
+    tables: Replayer,
+}
+
+impl DryReplay {
+    /// Empties `dir`, and writes the tables there. The caller removes it.
+    pub(crate) async fn begin(worker: WorkerRef, dir: PathBuf) -> Result<Box<Self>, ClientError> {
+        task::blocking(move || {
+            let made = fs::unless_missing(fs::remove_dir_all(&dir))
+                .and_then(|()| fs::create_private_dir_all(&dir));
+            made.map_err(|error| ClientError::local("create", &dir, error))?;
+            Ok(Box::new(Self {
+                tables: Replayer::into_new_files(PathMap::new(dir.clone())),
+                worker,
+                dir,
+                reader: OpReader::new(0),
+                end: Offset::ZERO,
+                group: OpenGroup::default(),
+            }))
+        })
+        .await
+    }
+
+    /// Takes the next bytes of the journal. The padding may be left out.
+    pub(crate) async fn push(
+        mut self: Box<Self>,
+        at: Offset,
+        data: Bytes,
+    ) -> Result<Box<Self>, ClientError> {
+        task::blocking(move || self.replay(at, data).map(|()| self)).await
+    }
+
+    fn replay(&mut self, at: Offset, data: Bytes) -> Result<(), ClientError> {
+        if at != self.end {
+            if self.reader.offset() != self.end.0 {
+                return Err(unusable(&self.worker, &"its base ends within a record"));
+            }
+            self.reader = OpReader::new(at.0);
+        }
+        self.end = Offset(at.0 + data.len() as u64);
+        self.reader.push(data);
+        let malformed = |source| ClientError::MalformedJournal {
+            journal: format::journal_name(),
+            source,
+        };
+        while let Some(record) = self.reader.next_record().map_err(malformed)? {
+            self.group.note(&record);
+            if let Record::Op { offset, record } = record
+                && str::from_utf8(record.op.path())
+                    .ok()
+                    .and_then(format::inode_of)
+                    .is_none()
+            {
+                self.tables
+                    .apply(offset, &record)
+                    .map_err(|error| failure(&self.worker, &self.dir, error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the tables, and returns the number of files.
+    pub(crate) async fn finish(self: Box<Self>) -> Result<u64, ClientError> {
+        let Self {
+            worker,
+            dir,
+            group,
+            tables,
+            ..
+        } = *self;
+        task::blocking(move || {
+            tables
+                .finish_unsynced()
+                .map_err(|error| failure(&worker, &dir, error))?;
+            // A host is replacing all files, so the tables are incomplete.
+            if group.0.is_some() {
+                return Err(ClientError::JournalCut {
+                    journal: worker.journal(format::journal_name()),
+                });
+            }
+            Ok(Tree::load(&dir)
+                .map_err(|error| unusable(&worker, &error))?
+                .files())
+        })
+        .await
+    }
+}
+
+fn failure(worker: &WorkerRef, dir: &std::path::Path, error: ReplayError) -> ClientError {
+    match error {
+        ReplayError::Io { source, .. } | ReplayError::Sync { source, .. } => {
+            ClientError::local("write to", dir, source)
+        }
+        other => unusable(worker, &other),
+    }
+}
+
+fn unusable(worker: &WorkerRef, why: &dyn ToString) -> ClientError {
+    ClientError::NotStartable {
+        worker: worker.clone(),
+        why: why.to_string(),
+        next: "export it from its last host, or restore it from a backup".into(),
+    }
+}
+
+impl Client {
+    /// Reads all that a restore of a worker of `run` reads, and replays it [without the content](DryReplay).
+    pub(crate) async fn rehearse_dry(
+        &self,
+        worker: &WorkerRef,
+        dir: PathBuf,
+    ) -> Result<u64, ClientError> {
+        let journal = worker.journal(format::journal_name());
+        let attempt = || async {
+            let stat = self
+                .stat(&journal, Floor::Linearizable)
+                .await?
+                .stat
+                .unwrap_or_default();
+            let base = (
+                Offset::ZERO,
+                Offset(stat.folded.map_or(0, |it| it.base_end)),
+            );
+            let mut replay = DryReplay::begin(worker.clone(), dir.clone()).await?;
+            for part in [base, (stat.own_from(), Offset(stat.tail))] {
+                let mut read = self.read_with_base(&journal, stat.own_from(), part).await?;
+                while let Some((at, data)) = read.next().await? {
+                    replay = replay.push(at, data).await?;
+                }
+            }
+            Ok(replay)
+        };
+        while_cut(|| Box::pin(attempt())).await?.finish().await
+    }
+}

@@ -1,0 +1,84 @@
+//! What the parts of a history cost. Each stored byte counts once: for the present files, or else for the bookmarks, or else for the
+//! newest part that has it. So dropping the oldest part frees exactly its cost.
+
+use std::collections::BTreeMap;
+
+use super::{Generation, History, RangeSet};
+use crate::{
+    domain::{Journal, Offset},
+    pb::WholeState,
+};
+
+/// It follows from the rest of the history, and is not stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Costs {
+    bookmarks: u64,
+    /// By the number of each part's base, or 0 if it has none.
+    parts: BTreeMap<u64, u64>,
+}
+
+fn number(generation: &Generation) -> u64 {
+    generation.fold.map_or(0, |it| it.base.0)
+}
+
+#[cfg_attr(
+    not(feature = "server"),
+    expect(dead_code, reason = "the servers decide by it")
+)]
+impl Costs {
+    pub(crate) fn of_generation(&self, generation: &Generation) -> u64 {
+        self.parts.get(&number(generation)).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn of_state(&self, state: &WholeState) -> u64 {
+        self.parts.get(&state.base).copied().unwrap_or(0)
+    }
+
+    pub(super) fn total(&self) -> u64 {
+        self.bookmarks + self.parts.values().sum::<u64>()
+    }
+}
+
+impl History {
+    /// To be called whenever its bases or bookmarks have changed.
+    pub(in crate::domain) fn count_costs(&mut self, journal: &Journal) {
+        let mut counted = RangeSet::default();
+        self.shared
+            .add_to(&mut counted, journal.id, journal.fold, journal.tail);
+        let bookmarks = counted.add(self.bookmarked_bytes(journal).ranges());
+        let states = self
+            .timeline
+            .states
+            .iter()
+            .map(|it| (it.base, Some(it.fold()), Offset::ZERO));
+        let earlier = self.earlier.iter().map(|it| (number(it), it.fold, it.end));
+        let parts = states.chain(earlier).rev();
+        let parts = parts.map(|(base, fold, end)| {
+            (
+                base,
+                self.shared.add_to(&mut counted, journal.id, fold, end),
+            )
+        });
+        self.costs = Costs {
+            bookmarks,
+            parts: parts.collect(),
+        };
+    }
+
+    /// The bytes that make the files of the bookmarks.
+    pub(crate) fn bookmarked_bytes(&self, journal: &Journal) -> RangeSet {
+        let mut bytes = RangeSet::default();
+        for bookmark in &self.timeline.bookmarks {
+            let at = Offset(bookmark.position);
+            let mut bases = self.earlier.iter().map(|it| it.fold).chain([journal.fold]);
+            let base = match self.state_at(at.0) {
+                Some(state) => Some(Some(state.fold())),
+                None => bases.rfind(|it| it.is_none_or(|fold| fold.own_from <= at)),
+            };
+            if let Some(fold) = base {
+                self.shared.add_to(&mut bytes, journal.id, fold, at);
+            }
+        }
+        bytes
+    }
+}

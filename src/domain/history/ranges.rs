@@ -1,0 +1,209 @@
+//! Ranges of stored bytes: single ones, the lists that bases are, and sets.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    domain::{JournalId, Offset, OffsetRange},
+    pb,
+};
+
+/// Bytes in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StoredRange {
+    /// The journal under whose number they are stored.
+    pub(crate) holder: JournalId,
+    pub(crate) from: Offset,
+    pub(crate) to: Offset,
+}
+
+impl StoredRange {
+    pub(crate) fn new(holder: JournalId, from: Offset, to: Offset) -> Self {
+        Self { holder, from, to }
+    }
+
+    pub(crate) fn bytes(self) -> u64 {
+        self.to.since(self.from)
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn offsets(self) -> OffsetRange {
+        OffsetRange {
+            from: self.from,
+            to: self.to,
+        }
+    }
+}
+
+/// Stored ranges that read as one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct List(
+    /// Each range with the offset at which it is read.
+    Vec<(Offset, StoredRange)>,
+);
+
+impl List {
+    pub(crate) fn end(&self) -> Offset {
+        Offset(self.0.last().map_or(0, |(at, range)| at.0 + range.bytes()))
+    }
+
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = StoredRange> {
+        self.0.iter().map(|(_, range)| *range)
+    }
+
+    /// Each range with the offset at which it is read.
+    #[cfg(feature = "server")]
+    pub(crate) fn placed(&self) -> impl Iterator<Item = (Offset, StoredRange)> {
+        self.0.iter().copied()
+    }
+
+    /// Where the first bytes of `wanted` are stored; `None` beyond the end.
+    pub(crate) fn find(&self, wanted: OffsetRange) -> Option<StoredRange> {
+        let next = self.0.partition_point(|(at, _)| *at <= wanted.from);
+        let (at, range) = self.0[..next].last()?;
+        let from = Offset(range.from.0 + wanted.from.since(*at));
+        let to = range.to.min(Offset(from.0.saturating_add(wanted.bytes())));
+        (from < to).then_some(StoredRange::new(range.holder, from, to))
+    }
+
+    /// The offsets at which the first bytes of `stored` are read; `None` if the list lacks the first one.
+    #[cfg(feature = "server")]
+    pub(crate) fn offsets_of(&self, stored: StoredRange) -> Option<OffsetRange> {
+        let (at, range) = self.0.iter().find(|(_, it)| {
+            it.holder == stored.holder && (it.from..it.to).contains(&stored.from)
+        })?;
+        Some(OffsetRange {
+            from: Offset(at.0 + stored.from.since(range.from)),
+            to: Offset(at.0 + stored.to.min(range.to).since(range.from)),
+        })
+    }
+}
+
+impl FromIterator<StoredRange> for List {
+    /// Joins neighbours, so data that never changes is one range however large it is.
+    fn from_iter<I: IntoIterator<Item = StoredRange>>(ranges: I) -> Self {
+        let mut list = Self::default();
+        for range in ranges.into_iter().filter(|it| it.from < it.to) {
+            match list.0.last_mut() {
+                Some((_, last)) if (last.holder, last.to) == (range.holder, range.from) => {
+                    last.to = range.to
+                }
+                _ => list.0.push((list.end(), range)),
+            }
+        }
+        list
+    }
+}
+
+/// A set of stored bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct RangeSet(
+    /// The end of each range by its beginning. No two touch.
+    BTreeMap<(JournalId, Offset), Offset>,
+);
+
+impl RangeSet {
+    /// Returns how many of the bytes are new.
+    pub(crate) fn add(&mut self, ranges: impl IntoIterator<Item = StoredRange>) -> u64 {
+        ranges.into_iter().map(|range| self.add_one(range)).sum()
+    }
+
+    fn add_one(&mut self, mut range: StoredRange) -> u64 {
+        if range.from >= range.to || self.contains(range) {
+            return 0;
+        }
+        let mut known_bytes = 0;
+        while let Some(known) = self
+            .last_from(range.holder, range.to)
+            .filter(|it| it.to >= range.from)
+        {
+            self.0.remove(&(known.holder, known.from));
+            known_bytes += known.bytes();
+            range.from = range.from.min(known.from);
+            range.to = range.to.max(known.to);
+        }
+        self.0.insert((range.holder, range.from), range.to);
+        range.bytes() - known_bytes
+    }
+
+    /// The last range that begins at `at` or before.
+    fn last_from(&self, holder: JournalId, at: Offset) -> Option<StoredRange> {
+        let ((_, from), to) = self
+            .0
+            .range((holder, Offset::ZERO)..=(holder, at))
+            .next_back()?;
+        Some(StoredRange::new(holder, *from, *to))
+    }
+
+    pub(crate) fn contains(&self, range: StoredRange) -> bool {
+        self.last_from(range.holder, range.from)
+            .is_some_and(|it| it.to >= range.to)
+    }
+
+    /// The first bytes that the set has from `at` on.
+    pub(crate) fn next(&self, holder: JournalId, at: Offset) -> Option<StoredRange> {
+        if let Some(around) = self.last_from(holder, at).filter(|it| it.to > at) {
+            return Some(StoredRange::new(holder, at, around.to));
+        }
+        let ((_, from), to) = self
+            .0
+            .range((holder, at)..=(holder, Offset(u64::MAX)))
+            .next()?;
+        Some(StoredRange::new(holder, *from, *to))
+    }
+
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = StoredRange> {
+        self.0
+            .iter()
+            .map(|((holder, from), to)| StoredRange::new(*holder, *from, *to))
+    }
+
+    /// All that the set lacks of a journal which ends at `tail`.
+    pub(crate) fn gaps(&self, holder: JournalId, tail: Offset) -> Vec<StoredRange> {
+        let mut gaps = Vec::new();
+        let mut at = Offset::ZERO;
+        while at < tail {
+            let next = self
+                .next(holder, at)
+                .unwrap_or(StoredRange::new(holder, tail, tail));
+            if at < next.from {
+                gaps.push(StoredRange::new(holder, at, next.from.min(tail)));
+            }
+            at = next.to;
+        }
+        gaps
+    }
+
+    pub(crate) fn overlaps(&self, range: StoredRange) -> bool {
+        self.next(range.holder, range.from)
+            .is_some_and(|it| it.from < range.to)
+    }
+}
+
+impl From<StoredRange> for pb::StoredRange {
+    fn from(range: StoredRange) -> Self {
+        Self {
+            holder: range.holder.0,
+            from: range.from.0,
+            to: range.to.0,
+        }
+    }
+}
+
+impl From<pb::StoredRange> for StoredRange {
+    fn from(range: pb::StoredRange) -> Self {
+        Self::new(
+            JournalId(range.holder),
+            Offset(range.from),
+            Offset(range.to),
+        )
+    }
+}
+
+impl pb::Span {
+    pub(crate) fn offsets(self) -> OffsetRange {
+        OffsetRange {
+            from: Offset(self.from),
+            to: Offset(self.to),
+        }
+    }
+}
