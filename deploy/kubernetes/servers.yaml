@@ -133,5 +133,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          # For about 3 GiB of files in all: see "Size the disks" in src/docs/kubernetes.md.
+          # For about 4 GiB of files in all: see "Size the disks" in src/docs/kubernetes.md.
           requests: {storage: 20Gi}

@@ -194,15 +194,13 @@ def postgres(site: Site) -> Figures:
     yield "8 clients, tps", pgbench(8, 30)
     yield "1 client, tps", pgbench(1, 3)
     if site.place == "run" and site.hosts is NEAR:
-        # The ballast lengthens the history, but hardly the files.
-        is_folding = f"{site.dos} worker show j/w -o json | grep '\"fold\"'"
-        ballast = (
+        # The ballast lengthens the history by 640 MiB, but hardly the files.
+        write = (
             f"dd if=/dev/urandom of={files}/ballast bs=1M count=16 conv=notrunc,fsync"
         )
-        await_success(f"{ballast} && {is_folding}")
-        yield "8 clients in a fold, tps", pgbench(8, 4)
-        if not succeeds(is_folding):
-            print("that fold ended before pgbench did", flush=True)
+        ballast = f"for _ in $(seq 40); do sleep 0.5 & {write} status=none; wait; done"
+        with subprocess.Popen(["sh", "-ec", ballast]):
+            yield "8 clients beside folds, tps", pgbench(8, 20)
 
 
 def fsync(site: Site) -> Figures:

@@ -92,7 +92,9 @@ fn run_child(arguments: &Arguments, seed: u64) -> Result<Report, String> {
         .args(["--seconds", &arguments.seconds.to_string()]);
     if let Some(mutation) = arguments.mutation {
         command.args(["--mutation", &name_of(mutation)]);
-if mutation != Mutation::AckBeforeSync { command.env("PLANTED_BUG", name_of(mutation).replace('_', "-")); }
+        if mutation != Mutation::AckBeforeSync {
+            command.env("PLANTED_BUG", name_of(mutation).replace('_', "-"));
+        }
     }
     if arguments.links {
         command.arg("--links");

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use dos_cluster::{env::fs, storage::{StorageError, state}};
+use dos_cluster::{
+    env::fs,
+    storage::{StorageError, state},
+};
 use dos_jepsen::Event;
 use tokio::time::{Duration, sleep};
 
@@ -19,7 +22,9 @@ pub async fn check(data_dir: PathBuf, recorder: Shared) {
         if let Some(name) = newest.as_ref().filter(|_| newest != checked)
             && let Err(error @ StorageError::JournalDamaged { .. }) = state::verify(&dir.join(name))
         {
-            recorder.push(Event::Broken { what: format!("a snapshot has other bytes than it refers to: {error}") });
+            recorder.push(Event::Broken {
+                what: format!("a snapshot has other bytes than it refers to: {error}"),
+            });
             return;
         }
         checked = newest;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dos_cluster::{
-codec::ops::Op,
     client::{Client, ClientError},
+    codec::ops::Op,
     domain::WorkerRef,
 };
 use dos_jepsen::{
@@ -40,11 +40,18 @@ fn replayed(changes: Vec<Op>) -> Files {
 
 /// Writes files that stay, and then makes holes in them between writes that do not. So bases keep some pieces, and give up others.
 fn changes(dice: &mut Dice, number: u8) -> Vec<Op> {
-    let write = |path: &str, offset, bytes| Op::WriteV { offset, path: path.to_owned().into(), data: vec![number; bytes].into() };
+    let write = |path: &str, offset, bytes| Op::WriteV {
+        offset,
+        path: path.to_owned().into(),
+        data: vec![number; bytes].into(),
+    };
     let mut changes = Vec::new();
     for _ in 0..3 {
         let path = *dice.pick(&["a", "b", "c", "d", "e", "f"]);
-        let resize = |length| Op::SetLength { path: path.into(), length };
+        let resize = |length| Op::SetLength {
+            path: path.into(),
+            length,
+        };
         changes.push(write(path, *dice.pick(&[0, 300]), 1200));
         changes.push(match dice.percent(20) {
             true => Op::Remove { path: path.into() },
@@ -102,7 +109,9 @@ pub fn add(sim: &mut Sim<'_>, load: &Load, recorder: &Shared) {
 impl Operator {
     async fn round(&mut self, number: u8) -> Result<(), ClientError> {
         let (client, worker, name) = (&self.client, &self.worker, format!("mark{number}"));
-        client.simulate_bookmark(worker, &name, changes(&mut self.dice, number)).await?;
+        client
+            .simulate_bookmark(worker, &name, changes(&mut self.dice, number))
+            .await?;
         client
             .set_retention(Some(&worker.job), None, Some(1_000))
             .await?;

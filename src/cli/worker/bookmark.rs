@@ -20,9 +20,9 @@ Examples:
   dos-cluster worker bookmark shop/db --list
   dos-cluster worker bookmark shop/db --rm before-migration
 
-A bookmark has exactly what is durable now, and every --at takes its name. It costs each server at most one copy of the files.
+A bookmark has exactly what is durable now, and every --at takes its name. It costs each server about what changes after it.
 
-Exit code 4 if the name is taken, the worker has 64 bookmarks, or the servers lack the space.")]
+Exit code 4 if the name is taken, the worker has 64 bookmarks, or the cluster is full.")]
 pub(super) struct Bookmark {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]

@@ -9,6 +9,9 @@ use crate::{
     pb::WholeState,
 };
 
+/// A whole state that shares all its bytes still has a list.
+const STATE_BYTES_MIN: u64 = 1 << 10;
+
 /// It follows from the rest of the history, and is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Costs {
@@ -31,7 +34,11 @@ impl Costs {
     }
 
     pub(crate) fn of_state(&self, state: &WholeState) -> u64 {
-        self.parts.get(&state.base).copied().unwrap_or(0)
+        self.parts
+            .get(&state.base)
+            .copied()
+            .unwrap_or(0)
+            .max(STATE_BYTES_MIN)
     }
 
     pub(super) fn total(&self) -> u64 {

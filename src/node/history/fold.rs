@@ -215,7 +215,11 @@ impl Fold {
         let space = self.keeper.space();
         let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
         if self.is_state || self.pending.rewind.is_some() {
-            let rules = self.keeper.rules(Purpose::Share);
+            let rules = self.keeper.rules(if self.is_state {
+                Purpose::State
+            } else {
+                Purpose::Rewind
+            });
             return Rules {
                 copied_bytes_max: copied_bytes_max.min(rules.piece_bytes),
                 ..rules
@@ -236,15 +240,15 @@ impl Fold {
     async fn choose(&mut self) -> Result<(), End> {
         let id = self.view.id;
         let (position, usage) = self.survey().await?;
-        if self.pending.rewind.is_some() {
-            self.keeper
-                .check_rewind(id, &usage)
-                .await
-                .map_err(End::Failed)?;
-        }
         let chosen = self
             .keeper
             .choose(&self.view, &usage, &self.rules(position));
+        if self.pending.rewind.is_some() {
+            self.keeper
+                .check_rewind(id, &usage, chosen.removed_bytes)
+                .await
+                .map_err(End::Failed)?;
+        }
         let choice = BaseChoice {
             base: self.pending.base.0,
             source: self.view.fold.map_or(0, |it| it.base.0),

@@ -347,7 +347,11 @@ impl Followed {
             // The fold then finds every index, and reads only what it copies.
             walk.close();
             keeper.store_indexes(journal, walk).await?;
-            at = at.max(walk.end());
+            at = if walk.at() < journal.tail {
+                journal.tail
+            } else {
+                walk.end()
+            };
         }
         // The peak belongs to the generation that is about to end.
         keeper.try_tend(journal.id, Step::Measure(size)).await;

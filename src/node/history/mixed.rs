@@ -33,7 +33,7 @@ impl Fold {
         if self.pending.rewind.is_some() {
             let (_, usage) = self.survey().await?;
             self.keeper
-                .check_rewind(self.view.id, &usage)
+                .check_rewind(self.view.id, &usage, 0)
                 .await
                 .map_err(End::Failed)?;
         }

@@ -13,13 +13,18 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 const BUFFER_BYTES: u64 = 8 << 20;
 
 impl Keeper {
-    /// Whether the program can start on these files.
-    pub(super) async fn check_rewind(&self, id: JournalId, files: &Usage) -> Result<(), String> {
+    /// Whether the program can start on these files, whose restore also writes `removed_bytes` for a while.
+    pub(super) async fn check_rewind(
+        &self,
+        id: JournalId,
+        files: &Usage,
+        removed_bytes: u64,
+    ) -> Result<(), String> {
         if files.is_being_imported() {
             return Err("its import was not finished then; choose a later state".into());
         }
         let began = Instant::now();
-        while let Some((host, lacking)) = self.short_host(id, files.files_bytes) {
+        while let Some((host, lacking)) = self.short_host(id, files.files_bytes + removed_bytes) {
             if began.elapsed() >= REPORTED_WITHIN {
                 let lacking = ByteSize(lacking.next_multiple_of(1 << 20));
                 return Err(format!(

@@ -58,8 +58,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         let purpose = prop::option::weighted(
             0.9,
             select(vec![
-                Purpose::Share,
-                Purpose::Share,
+                Purpose::State,
+                Purpose::Rewind,
                 Purpose::Fold,
                 Purpose::Shrink,
             ]),

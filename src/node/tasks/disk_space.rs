@@ -100,7 +100,7 @@ impl Watch {
             if disks.is_to_begin_anew()
                 && (group.view().applied_index() > 0 || context.has_data_set_aside().await)
             {
-                let why = "the disk is full of what the other members have removed since";
+                let why = "the disk has no room for what the other members have, beside its own older data";
                 context.refill(active, why).await;
                 return true;
             }

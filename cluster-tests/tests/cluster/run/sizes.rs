@@ -188,6 +188,8 @@ async fn a_server_without_room_for_a_second_copy_rehearses_is_backed_up_and_is_r
     .unwrap();
     cluster.allow("damaged");
     cluster.nodes[away].kill9();
+    cluster.nodes[away].start_with_disk(&image);
+    assert_ne!(cluster.nodes[away].ended().await, 0);
     let logged = cluster.nodes[away].log_end();
     cluster.nodes[away].start_with_disk(&image);
     cluster.nodes[away]
@@ -205,7 +207,7 @@ for path in glob.glob('{}/state/db-*/*.blob'):
     with open(path, 'r+b') as file:
         at = file.read().find(b'{needle}')
         if at >= 0: file.seek(at); file.write(b'?'); found += 1
-assert found",
+assert found, b'{needle}'",
         node.data_dir.display()
     );
     host.sh(&format!("python3 - <<'END'\n{script}\nEND")).await;
@@ -238,8 +240,8 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
     let place = cluster.follower().await;
     cluster.nodes[place].terminate().await;
     damage(&host, &cluster.nodes[place], "needle").await;
-    // Only an index has the size of a path in one byte, and zero for no cut behind it.
-    damage(&host, &cluster.nodes[place], r"\x08data/700\x00\x81\x10").await;
+    // Only an index has the size of a path in one byte before it.
+    damage(&host, &cluster.nodes[place], r"\x08data/700").await;
     cluster.nodes[place].start();
     cluster.ready().await;
     let node = &cluster.nodes[place];

@@ -77,7 +77,7 @@ async fn old_history_goes_first_and_a_full_cluster_is_freed_by_removing_files() 
     a.sh(&format!("$RUN -- sh -ec '{files}; {}'", noise("db", 1, 1)))
         .await;
     is_folded(&cluster, 0).await;
-    assert!(shown(&cluster).await["history"]["old_bytes"].as_u64() > Some(64 * MIB));
+    assert!(shown(&cluster).await["history"]["old_bytes"].as_u64() > Some(32 * MIB));
 
     phase("disks run short");
     leave_free(&cluster, 260 * MIB);

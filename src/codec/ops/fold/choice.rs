@@ -11,8 +11,10 @@ const SMALL_INDEX_BYTES: u64 = 8 << 10;
 /// Why a base is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A whole state or a rewind. Other bases have the same pieces, so copying would mostly add bytes.
-    Share,
+    /// A whole state. Other bases have the same pieces, so copying would mostly add bytes.
+    State,
+    /// The same, but hosts are about to restore it, and removed data would take space there.
+    Rewind,
     /// A fold, after which the base is at most a third longer than the files.
     Fold,
     /// A fold that a worker or a short disk asks for: at most a sixteenth longer.
@@ -35,6 +37,8 @@ pub(crate) struct Choice {
     /// Both are estimates.
     pub(crate) copied_bytes: u64,
     pub(crate) freed_bytes: u64,
+    /// The data in the kept pieces that a restore writes, and then removes again.
+    pub(crate) removed_bytes: u64,
 }
 
 impl PieceUse {
@@ -48,7 +52,11 @@ impl PieceUse {
 
     /// Overwritten pieces get cheaper by waiting. What is left beside removed files does not.
     fn is_wasteful(&self) -> bool {
-        self.live_bytes <= self.range.bytes() / 3 || self.removed_bytes > self.range.bytes() / 5
+        self.live_bytes <= self.range.bytes() / 3 || self.has_much_removed()
+    }
+
+    fn has_much_removed(&self) -> bool {
+        self.removed_bytes > self.range.bytes() / 5
     }
 }
 
@@ -61,7 +69,7 @@ impl Usage {
     ) -> Choice {
         let dead_bytes: u64 = self.pieces.iter().map(PieceUse::dead_bytes).sum();
         let tolerated = match rules.purpose {
-            Purpose::Share => u64::MAX,
+            Purpose::State | Purpose::Rewind => u64::MAX,
             Purpose::Fold => self.files_bytes / 3,
             Purpose::Shrink => self.files_bytes / 16,
         };
@@ -76,14 +84,19 @@ impl Usage {
             let is_wanted = piece.live_bytes <= piece.range.bytes() / 8
                 || choice.freed_bytes < to_free && piece.dead_bytes() > 0
                 || joins && piece.is_small(rules)
-                || rules.purpose != Purpose::Share
-                    && piece.is_wasteful()
-                    && !is_bookmarked(piece.range);
+                || match rules.purpose {
+                    Purpose::State => false,
+                    Purpose::Rewind => piece.has_much_removed(),
+                    Purpose::Fold | Purpose::Shrink => {
+                        piece.is_wasteful() && !is_bookmarked(piece.range)
+                    }
+                };
             let fits = choice.copied_bytes + piece.live_bytes <= rules.copied_bytes_max;
             if is_wanted && fits || self.dependent.contains(&number) {
                 choice.copied_bytes += piece.live_bytes;
                 choice.freed_bytes += piece.dead_bytes();
             } else {
+                choice.removed_bytes += piece.removed_bytes;
                 choice.kept.push(Span {
                     from: piece.range.from.0,
                     to: piece.range.to.0,

@@ -314,7 +314,8 @@ fn a_base_copies_only_to_free_the_space_around() {
         ],
     ]);
     assert_eq!(usage.files_bytes / 1000, 1571);
-    assert_eq!(kept(&usage, Purpose::Share, false), [0, 2, 3, 4, 5]);
+    assert_eq!(kept(&usage, Purpose::State, false), [0, 2, 3, 4, 5]);
+    assert_eq!(kept(&usage, Purpose::Rewind, true), [0, 2, 3, 5]);
     assert_eq!(kept(&usage, Purpose::Fold, true), [0, 2, 3, 4, 5]);
     assert_eq!(kept(&usage, Purpose::Fold, false), [0, 3, 5]);
     assert_eq!(kept(&usage, Purpose::Shrink, false), [0, 5]);
@@ -328,7 +329,7 @@ fn no_base_has_a_path_as_a_file_and_as_a_directory() {
             vec![Op::Remove { path: gone.into() }],
             vec![write(stays, 0, "x")],
         ]);
-        assert_eq!(kept(&usage, Purpose::Share, false), [2]);
+        assert_eq!(kept(&usage, Purpose::State, false), [2]);
     }
 }
 

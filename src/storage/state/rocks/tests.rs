@@ -417,9 +417,39 @@ fn segments_go_with_what_removed_journals_had_and_what_is_left_in_them_is_moved(
     contract::check_is_a_moment_of(&*found, &driver.history);
     // The image does not keep them, either.
     for place in [state.join("db-1"), image] {
-        let after = segments(&place);
-        assert!((20..=22).contains(&after), "{after} of {before}");
+        let names = fs::list_dir(&place)
+            .unwrap()
+            .into_iter()
+            .filter(|it| it.to_string_lossy().ends_with(".blob"));
+        let bytes: u64 = names
+            .map(|it| fs::metadata(place.join(it)).unwrap().len())
+            .sum();
+        assert!((20 * 71_000..22 * 71_000).contains(&bytes), "{bytes}");
     }
+}
+
+/// As when the log is on another file system.
+#[test]
+fn large_chunks_that_cannot_stay_in_the_log_are_freed_like_those_that_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut driver = Driver::new(open(&dir.path().join("state")).unwrap());
+    driver.log.one_in = u64::MAX;
+    let [kept, removed] = ["kept", "removed"].map(|name| driver.open_journal(name));
+    for round in 0..3u8 {
+        driver.append(kept, &vec![round; 900_000]);
+        driver.append(removed, &vec![round; 300_000]);
+        driver.write();
+    }
+    driver.store.snapshot(&dir.path().join("first")).unwrap();
+    assert_eq!(driver.store.garbage_bytes().unwrap(), 0);
+    driver.delete(removed);
+    driver.write();
+    assert_eq!(driver.store.garbage_bytes().unwrap() / 100_000, 9);
+    let image = dir.path().join("second");
+    driver.store.snapshot(&image).unwrap();
+    assert!(fs::taken_by_all(&image).unwrap() < 2_900_000);
+    driver.store.verify(&image).unwrap();
+    driver.check();
 }
 
 /// Where a tool copied the directory, the log's segment and the one here are two files, and only the log's goes on.
