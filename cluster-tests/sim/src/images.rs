@@ -6,7 +6,6 @@ use dos_cluster::{
     env::fs,
     storage::{StorageError, state},
 };
-use dos_jepsen::Event;
 use tokio::time::{Duration, sleep};
 
 use crate::recorder::Shared;
@@ -22,9 +21,9 @@ pub async fn check(data_dir: PathBuf, recorder: Shared) {
         if let Some(name) = newest.as_ref().filter(|_| newest != checked)
             && let Err(error @ StorageError::JournalDamaged { .. }) = state::verify(&dir.join(name))
         {
-            recorder.push(Event::Broken {
-                what: format!("a snapshot has other bytes than it refers to: {error}"),
-            });
+            recorder.verdict(format!(
+                "a snapshot has other bytes than it refers to: {error}"
+            ));
             return;
         }
         checked = newest;

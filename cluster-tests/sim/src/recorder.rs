@@ -137,6 +137,12 @@ impl Recorder {
         self.report.borrow_mut().violations.push(what);
     }
 
+    /// A violation that a checker has found while the run goes on.
+    pub fn verdict(&self, what: String) {
+        self.violation(what);
+        self.report.borrow_mut().verdicts += 1;
+    }
+
     /// Adds an event to the numbers of the report.
     fn count(&self, event: &Event) {
         let mut report = self.report.borrow_mut();
@@ -166,7 +172,7 @@ impl Recorder {
             let mut found = dos_jepsen::check(&self.history.borrow(), nodes);
             found.extend(files::check(&*self.files.borrow()));
             let verdicts = found.iter().filter(|v| v.rule != Rule::Incomplete);
-            report.verdicts = verdicts.count() as u64;
+            report.verdicts += verdicts.count() as u64;
             report
                 .violations
                 .extend(found.iter().map(ToString::to_string));

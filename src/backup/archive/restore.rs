@@ -149,7 +149,7 @@ impl Found {
         while let Some((at, data)) = journal.try_next().await? {
             replay = replay.push(at, data).await?;
         }
-        Ok(replay.finish().await?)
+        Ok(replay.finish().await?.unwrap_or(0))
     }
 
     /// Makes the files in a directory that is empty or missing, and returns their number. `progress` gets the bytes so far.

@@ -50,8 +50,9 @@ struct Repair {
 #[derive(Debug, Serialize)]
 struct History {
     files_bytes: u64,
-    /// What is kept from before the last fold, and its bound.
+    /// What only earlier states need, the part of it that bookmarks keep, and the bound of the rest.
     old_bytes: u64,
+    bookmarked_bytes: u64,
     keep_bytes: u64,
     /// `null`: forever.
     keep_for_ms: Option<u64>,
@@ -84,6 +85,7 @@ impl History {
         Self {
             files_bytes: stat.files_bytes,
             old_bytes: stat.old_bytes,
+            bookmarked_bytes: stat.bookmarked_bytes,
             keep_bytes: stat.old_bytes_max,
             keep_for_ms: Some(stat.keep_for_ms).filter(|ms| *ms != Retention::ALL.time_ms),
             reach_unix_ms: stat.thinned_from_unix_ms.or(stat.reach_unix_ms),
@@ -124,9 +126,13 @@ impl History {
                 humantime::format_duration(ago)
             )
         };
+        let bookmarked = match self.bookmarked_bytes {
+            0 => String::new(),
+            bytes => format!("; bookmarks keep {} more", ByteSize(bytes)),
+        };
         let kept = format!(
-            "{} of at most {}, {}",
-            ByteSize(self.old_bytes),
+            "{} of at most {}, {}{bookmarked}",
+            ByteSize(self.old_bytes.saturating_sub(self.bookmarked_bytes)),
             ByteSize(self.keep_bytes),
             how_long(self.keep_for_ms.unwrap_or(Retention::ALL.time_ms))
         );

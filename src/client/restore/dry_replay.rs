@@ -83,8 +83,8 @@ impl DryReplay {
         Ok(())
     }
 
-    /// Checks the tables, and returns the number of files.
-    pub(crate) async fn finish(self: Box<Self>) -> Result<u64, ClientError> {
+    /// Checks the tables, and returns the number of files; `None` while a host is replacing all files.
+    pub(crate) async fn finish(self: Box<Self>) -> Result<Option<u64>, ClientError> {
         let Self {
             worker,
             dir,
@@ -96,15 +96,10 @@ impl DryReplay {
             tables
                 .finish_unsynced()
                 .map_err(|error| failure(&worker, &dir, error))?;
-            // A host is replacing all files, so the tables are incomplete.
-            if group.0.is_some() {
-                return Err(ClientError::JournalCut {
-                    journal: worker.journal(format::journal_name()),
-                });
-            }
-            Ok(Tree::load(&dir)
+            let tree = group.0.is_none().then(|| Tree::load(&dir)).transpose();
+            Ok(tree
                 .map_err(|error| unusable(&worker, &error))?
-                .files())
+                .map(|it| it.files()))
         })
         .await
     }
@@ -154,6 +149,7 @@ impl Client {
             }
             Ok(replay)
         };
-        while_cut(|| Box::pin(attempt())).await?.finish().await
+        let files = while_cut(|| Box::pin(attempt())).await?.finish().await?;
+        files.ok_or(ClientError::JournalCut { journal })
     }
 }

@@ -395,6 +395,7 @@ impl State {
             return false;
         };
         let has_states = self.has_bookmarks() && self.is_volume(journal);
+        let dates_by_bookmarks = self.has_pieces();
         let checkpoints: Vec<_> = self.checkpoints_before(journal, to).collect();
         self.drop_checkpoints(journal.owner, checkpoints, changes);
         let history = self.history_mut(id, changes);
@@ -410,7 +411,14 @@ impl State {
                 && history.state_at(at.0).is_none()
                 && (cause == TrimCause::Bytes || history.is_bookmarked(at.0));
             if stays {
-                let unix_ms = history.marks.reaching(at).map_or(u64::MAX, |it| it.unix_ms);
+                // The mark at this offset may have expired, and the next one is much later.
+                let marked = history.marks.reaching(at).map_or(u64::MAX, |it| it.unix_ms);
+                let bookmarks = history
+                    .timeline
+                    .bookmarks
+                    .iter()
+                    .filter(|it| dates_by_bookmarks && it.position == at.0);
+                let unix_ms = bookmarks.map(|it| it.unix_ms).fold(marked, u64::min);
                 history.add_state(pb::WholeState::of(fold, at, unix_ms));
             }
         }

@@ -7,24 +7,23 @@
 use super::History;
 use crate::domain::{Journal, Offset};
 
-/// A shorter history is not folded.
+/// By default a worker asks for no fold of a shorter history.
 pub(crate) const FOLD_BYTES_MIN: u64 = 64 << 20;
 /// The least bound of the old history, unless the job sets one.
 const KEEP_BYTES_MIN: u64 = 1 << 30;
 
 impl History {
     /// How many of the earlier generations count as old history. The others have files that were removed since: they count once as
-    /// much has been written again, so that a removal never shortens the reach. Nor do those count that were too short for a fold.
+    /// much has been written again, so that a removal never shortens the reach.
     fn counted(&self, journal: &Journal) -> usize {
         let mut written = journal.tail.since(journal.own_from());
         let mut counted = self.earlier.len();
         for (nth, generation) in self.earlier.iter().enumerate().rev() {
             let removed = generation.peak_bytes.saturating_sub(self.size.bytes);
-            let has_removed_files = removed > written.max(self.costs.of_generation(generation) / 8);
-            written += generation.own_bytes();
-            if has_removed_files || generation.base_bytes() + written < FOLD_BYTES_MIN {
+            if removed > written.max(self.costs.of_generation(generation) / 8) {
                 counted = nth;
             }
+            written += generation.own_bytes();
         }
         counted
     }

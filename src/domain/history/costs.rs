@@ -15,7 +15,7 @@ const STATE_BYTES_MIN: u64 = 1 << 10;
 /// It follows from the rest of the history, and is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Costs {
-    bookmarks: u64,
+    pub(crate) bookmarks: u64,
     /// By the number of each part's base, or 0 if it has none.
     parts: BTreeMap<u64, u64>,
 }

@@ -70,10 +70,6 @@ impl Generation {
         self.fold.map_or(Offset::ZERO, |fold| fold.own_from)
     }
 
-    fn base_bytes(&self) -> u64 {
-        self.fold.map_or(0, |fold| fold.base_end.0)
-    }
-
     fn own_bytes(&self) -> u64 {
         self.end.since(self.own_from())
     }
@@ -146,7 +142,7 @@ impl History {
     }
 
     /// Whether the records from an offset on can be read.
-    #[cfg(feature = "server")]
+    #[cfg(feature = "cli")]
     pub(crate) fn has_records_at(&self, journal: &Journal, at: Offset) -> bool {
         (self.kept_from(journal)..=journal.tail).contains(&at)
             && !self
@@ -204,7 +200,6 @@ impl State {
         self.version() >= ClusterVersion::BOOKMARKS
     }
 
-    #[cfg(feature = "server")]
     pub(crate) fn has_pieces(&self) -> bool {
         self.version() >= ClusterVersion::PIECES
     }

@@ -112,6 +112,7 @@ fn old_history_is_bounded_by_a_gib_or_by_twice_the_files_and_a_removal_drops_non
     assert_eq!(kept_from(&[(100, 100); 8], Some(200)), 600);
     assert_eq!(kept_from(&[(5000, 5100); 4], None), 10_200);
     assert_eq!(kept_from(&[(5000, 5000), (5000, 10), (0, 10)], None), 0);
+    assert_eq!(kept_from(&[(1, 1); 30], Some(4)), 27);
     assert_eq!(kept_from(&[(5000, 10), (0, 10)], Some(1)), 0);
 }
 

@@ -31,6 +31,7 @@ pub(in crate::node) fn of_worker(
     Some(pb::HistoryStat {
         files_bytes: history.size.bytes,
         old_bytes: history.old_bytes(),
+        bookmarked_bytes: history.costs.bookmarks,
         old_bytes_max: history.old_bytes_max(journal, keep_bytes),
         reach_unix_ms: history.marks.first().map(|mark| mark.unix_ms),
         keep_for_ms: state.keep_for_ms(journal),

@@ -94,7 +94,7 @@ async fn repair(
                 continue;
             }
             None => {
-                from = needed.to;
+                from = range.to;
                 continue;
             }
         };

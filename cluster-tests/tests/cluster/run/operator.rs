@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::check};
-use serde_json::Value;
 
 use super::{
     full::fill,
@@ -292,16 +291,9 @@ impl Shop {
     /// All old records go, and whatever would stop the program is refused.
     async fn fill_servers(&mut self) {
         fill(&mut self.cluster, SPENT).await;
-        let bytes = |states: &Value| {
-            states
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|it| it["bytes"].as_u64())
-                .sum::<Option<u64>>()
-        };
         shows(&self.cluster, "only bookmarks are left", |it| {
-            it["history"]["old_bytes"].as_u64() == bytes(&it["history"]["states"])
+            it["history"]["old_bytes"] == it["history"]["bookmarked_bytes"]
+                && it["history"]["under_way"].is_null()
         })
         .await;
         shows(&self.cluster, "a standby", |it| {

@@ -437,6 +437,23 @@ fn every_second_in_reach_has_the_files_that_the_model_had() {
 }
 
 #[test]
+fn a_base_that_stays_for_a_bookmark_has_its_date() {
+    let mut run = Run::new();
+    let bookmarked = run.model.now;
+    let fold = [Step::BeginFold, Step::Work, Step::Work, Step::Work];
+    let later = [Step::Wait(5_000), Step::Append(1)];
+    for step in [&[Step::Bookmark][..], &fold, &later, &fold].concat() {
+        run.step(&step);
+    }
+    run.accept(run.tend(tend::Step::Trim(Trim {
+        keep_from: u64::MAX,
+        now_unix_ms: run.model.now + KEEP_MS,
+        cause: TrimCause::Age.into(),
+    })));
+    assert_eq!(run.history().timeline.states[0].unix_ms, bookmarked);
+}
+
+#[test]
 fn a_date_that_goes_back_deletes_no_mark_and_is_doubted() {
     let mut run = Run::new();
     for now in [1_002_000, 5, 1_005, 1_004_000, 1_006_000] {
