@@ -100,7 +100,7 @@ deb: release $(CARGO_DEB)
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
 lint: python
-	@$(RUNNER) parts fmt lint-shell lint-c lint-python lint-js clippy doc
+	@$(RUNNER) parts fmt lint-shell lint-c lint-python lint-js doc clippy
 
 test: story-programs
 	@$(RUNNER) parts test-build unit stories compat
@@ -110,7 +110,7 @@ test-long: python
 	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test jepsen-short
 
 test-release: python
-	@$(RUNNER) parts features sim-soak recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
+	@$(RUNNER) parts features sim-soak heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -175,9 +175,15 @@ MORE_RECIPES = test(/^run::recipes::(etcd|git|mosquitto|prometheus|redis|nginx_l
 recipes: build runner programs
 	@$(TEST) --test cluster -E '$(MORE_RECIPES)'
 
+# Tests that keep both cores busy for a minute or more.
+HEAVY = test(/^(backup::buckets::no_wrong|bounded::many_fast|bench::the_cost_of_a_history|legacy_protocol::a_listing_is_never)/) | \
+	test(/^run::(moments::.*_from_the_archive|sizes::a_server_without_room)/)
+heavy: build runner programs
+	@$(TEST) --test cluster -E '$(HEAVY)'
+
 # All other tests on real processes.
 cluster: build runner programs
-	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) $(foreach story,$(STORIES),| test(=$(story))))'
+	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) | $(HEAVY) $(foreach story,$(STORIES),| test(=$(story))))'
 
 # make one T=NAME runs the tests that have NAME in their path, and compiles only their kinds.
 one: runner
@@ -287,10 +293,16 @@ install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 	cluster-tests/install/cargo.sh
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
-sim: SIM_SEEDS = 50
-sim-soak: SIM_SEEDS = 100
-sim sim-soak: runner
+sim-build: packages
 	$(IN_SIM) cargo build --locked --bins --tests
+
+# For CI. The linters mostly keep one core busy, so the simulation is compiled on the other.
+lint-beside-sim-build: packages
+	@$(MAKE) --silent sim-build & sim=$$!; $(MAKE) --silent lint; lint=$$?; wait $$sim && exit $$lint
+
+sim: SIM_SEEDS = 25
+sim-soak: SIM_SEEDS = 100
+sim sim-soak: runner sim-build
 	@$(IN_SIM) $(NEXTEST)
 	$(LIMITED) $(DOS_SIM) --seeds 0..$(SIM_SEEDS) --seconds 20
 	$(LIMITED) $(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism

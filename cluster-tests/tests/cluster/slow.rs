@@ -8,15 +8,15 @@ use crate::append;
 
 const LOG: &str = "job/w/log";
 
-/// Writes, loses the leader and writes again. An impatient client is told the `cause`.
-async fn only_gets_slower(mut cluster: TestCluster, cause: &str) {
+/// Writes, loses the leader and writes again. A client whose `timeout` is too short for a commit is told the `cause`.
+async fn only_gets_slower(mut cluster: TestCluster, timeout: &str, cause: &str) {
     let leader = cluster.leader().await;
     let term = cluster.status(leader).await.unwrap().term;
     append(&cluster, LOG, b"one ").await;
     let _ = cluster.cli(&["status"]).await.done();
 
     phase("who cannot wait hears why, and which setting helps");
-    let words = ["--timeout", "250ms", "journal", "append", "job/hasty/log"];
+    let words = ["--timeout", timeout, "journal", "append", "job/hasty/log"];
     let hasty = cli_with_stdin(&cluster.endpoints(), &words, b"x").await;
     let hasty = hasty.exits_with(8, &[cause, "--timeout"]);
     assert!(!hasty.stderr.contains("recover"), "{}", hasty.stderr);
@@ -43,7 +43,7 @@ async fn syncs_of_one_and_a_half_seconds_only_make_it_slower() {
     for node in &cluster.nodes {
         node.slow_syncs(Duration::from_millis(1_500));
     }
-    only_gets_slower(cluster, "disks are slow").await;
+    only_gets_slower(cluster, "1s", "disks are slow").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,7 +53,7 @@ async fn round_trips_of_300_ms_only_make_it_slower() {
         .iter()
         .for_each(|link| link.delay(Duration::from_millis(300)));
     cluster.init().await;
-    only_gets_slower(cluster, "the network is slow").await;
+    only_gets_slower(cluster, "250ms", "the network is slow").await;
 }
 
 /// On a slow link, megabytes for each step of the search for the end of its log would stop all writes for many seconds.

@@ -73,7 +73,7 @@ impl History {
     }
 
     /// The bytes that make the files of the bookmarks.
-    pub(crate) fn bookmarked_bytes(&self, journal: &Journal) -> RangeSet {
+    fn bookmarked_bytes(&self, journal: &Journal) -> RangeSet {
         let mut bytes = RangeSet::default();
         for bookmark in &self.timeline.bookmarks {
             let at = Offset(bookmark.position);

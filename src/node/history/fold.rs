@@ -240,9 +240,7 @@ impl Fold {
     async fn choose(&mut self) -> Result<(), End> {
         let id = self.view.id;
         let (position, usage) = self.survey().await?;
-        let chosen = self
-            .keeper
-            .choose(&self.view, &usage, &self.rules(position));
+        let chosen = usage.choose(&self.rules(position));
         if self.pending.rewind.is_some() {
             self.keeper
                 .check_rewind(id, &usage, chosen.removed_bytes)

@@ -289,18 +289,14 @@ impl Followed {
         let space = keeper.space();
         let rules = keeper.rules(space.map_or(Purpose::Fold, |it| it.purpose()));
         let (needed_bytes, urgency) = if keeper.view().read().has_pieces() {
-            let urgency =
-                |rules| usage.urgency(&rules, keeper.choose(journal, usage, &rules).freed_bytes);
+            let urgency = |rules| usage.urgency(&rules, usage.choose(&rules).freed_bytes);
             let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
             // A fold that has space for only a part of its work makes space for the next one.
             match urgency(Rules {
                 copied_bytes_max,
                 ..rules
             }) {
-                Urgency::None => (
-                    2 * keeper.choose(journal, usage, &rules).copied_bytes,
-                    urgency(rules),
-                ),
+                Urgency::None => (2 * usage.choose(&rules).copied_bytes, urgency(rules)),
                 _ => (0, urgency(rules)),
             }
         } else {

@@ -2,7 +2,7 @@
 
 use super::{Keeper, source::Stop};
 use crate::{
-    codec::ops::fold::{Choice, Count, Purpose, Rules, Source, Usage, Walk},
+    codec::ops::fold::{Count, Purpose, Rules, Source, Usage, Walk},
     domain::{Command, Journal, JournalId, Offset, TendPieces, history::Shared},
     env::time::Instant,
     pb::tend_pieces::Step,
@@ -102,18 +102,5 @@ impl Keeper {
             copied_bytes_max: u64::MAX,
             base_bytes_max: u64::MAX,
         }
-    }
-
-    pub(super) fn choose(&self, view: &Journal, usage: &Usage, rules: &Rules) -> Choice {
-        let state = self.view().read();
-        let layout = state.layout(view);
-        let found = state.journal_by_id(view.id).zip(state.history(view.id));
-        let bookmarked = found
-            .map(|(journal, history)| history.bookmarked_bytes(journal))
-            .unwrap_or_default();
-        drop(state);
-        usage.choose(rules, |range| {
-            layout.find(range).is_some_and(|it| bookmarked.contains(it))
-        })
     }
 }

@@ -366,7 +366,7 @@ impl Run {
             copied_bytes_max: u64::MAX,
             base_bytes_max: u64::MAX,
         };
-        let chosen = usage.choose(&rules, |_| false).kept;
+        let chosen = usage.choose(&rules).kept;
         let pieces = walk.pieces().into_iter().map(|it| pb::Span {
             from: it.range.from.0,
             to: it.range.to.0,

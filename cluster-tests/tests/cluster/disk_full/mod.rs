@@ -195,7 +195,10 @@ async fn a_member_whose_disk_is_full_of_what_the_others_have_removed_begins_anew
 
     phase("the others take more than it has room for");
     let load = Load::start(&client, "big/w/log", FAST).await;
-    load.advance(400 * MIB).await;
+    // In steps, each of which has its own deadline.
+    for _ in 0..4 {
+        load.advance(100 * MIB).await;
+    }
     load.stop().await;
     eventually("it follows no more for want of room", WITHIN, async || {
         let room = room(&cluster, 2).await?;

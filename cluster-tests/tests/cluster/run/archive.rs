@@ -227,13 +227,14 @@ async fn a_failing_bucket_costs_a_gap_and_prune_keeps_what_is_needed() {
     let run = host.hold("--fold-from 300KiB", "", "").await;
     s3.fail("PUT", Fault::Error(507, "XMinioStorageFull"));
     let lost = write(&host, "lost").await;
+    let position = super::site::store(&cluster).await.tail;
     host.sh(&format!(
         "$BIN job set shop --keep-for 1s; printf later >/srv/shop/f; {}",
         noise("big", 1, 4)
     ))
     .await;
     is_folded(&cluster, 1).await;
-    host.sh("until [ $($BIN worker show shop/db -o json | jq .history.old_bytes) -lt 100000 ]; do sleep 0.2; done").await;
+    host.sh(&format!("until $BIN restore shop/db --copy --at pos:{position} --to /srv/then 2>&1 | grep 'is not kept'; do rm -rf /srv/then; sleep 0.2; done")).await;
     s3.heal();
     assert_eq!(caught_up(&cluster).await.gap_workers, 1);
     finds(&cluster, "archive_gap", true).await;

@@ -1,7 +1,7 @@
 //! Chooses the pieces that a new base keeps, and says when a fold is worth its cost.
 
 use super::usage::{PieceUse, Usage};
-use crate::{domain::OffsetRange, pb::Span};
+use crate::pb::Span;
 
 /// Beyond so many small pieces they are joined, which keeps lists short.
 const SMALL_PIECES_MAX: usize = 8;
@@ -61,12 +61,8 @@ impl PieceUse {
 }
 
 impl Usage {
-    /// Gives up pieces, the emptiest first. A piece that `is_bookmarked` stays on the disk anyway.
-    pub(crate) fn choose(
-        &self,
-        rules: &Rules,
-        is_bookmarked: impl Fn(OffsetRange) -> bool,
-    ) -> Choice {
+    /// Gives up pieces, the emptiest first.
+    pub(crate) fn choose(&self, rules: &Rules) -> Choice {
         let dead_bytes: u64 = self.pieces.iter().map(PieceUse::dead_bytes).sum();
         let tolerated = match rules.purpose {
             Purpose::State | Purpose::Rewind => u64::MAX,
@@ -87,9 +83,7 @@ impl Usage {
                 || match rules.purpose {
                     Purpose::State => false,
                     Purpose::Rewind => piece.has_much_removed(),
-                    Purpose::Fold | Purpose::Shrink => {
-                        piece.is_wasteful() && !is_bookmarked(piece.range)
-                    }
+                    Purpose::Fold | Purpose::Shrink => piece.is_wasteful(),
                 };
             let fits = choice.copied_bytes + piece.live_bytes <= rules.copied_bytes_max;
             if is_wanted && fits || self.dependent.contains(&number) {

@@ -33,7 +33,7 @@ use bytes::Bytes;
 #[cfg(test)]
 pub(crate) use self::tests::fold_whole;
 pub(crate) use self::{
-    choice::{Choice, Purpose, Rules, Urgency},
+    choice::{Purpose, Rules, Urgency},
     patch::Patch,
     usage::{Count, Usage},
     walk::Walk,

@@ -279,14 +279,14 @@ pub(crate) fn sample_index() -> Bytes {
 }
 
 /// The numbers of the pieces that a base keeps.
-fn kept(usage: &Usage, purpose: Purpose, is_bookmarked: bool) -> Vec<usize> {
+fn kept(usage: &Usage, purpose: Purpose) -> Vec<usize> {
     let rules = Rules {
         purpose,
         piece_bytes: 100_000,
         copied_bytes_max: u64::MAX,
         base_bytes_max: u64::MAX,
     };
-    let kept = usage.choose(&rules, |_| is_bookmarked).kept;
+    let kept = usage.choose(&rules).kept;
     let is_kept = |nth: &usize| {
         kept.iter()
             .any(|it| (it.from..it.to).contains(&usage.pieces[*nth].range.from.0))
@@ -314,11 +314,10 @@ fn a_base_copies_only_to_free_the_space_around() {
         ],
     ]);
     assert_eq!(usage.files_bytes / 1000, 1571);
-    assert_eq!(kept(&usage, Purpose::State, false), [0, 2, 3, 4, 5]);
-    assert_eq!(kept(&usage, Purpose::Rewind, true), [0, 2, 3, 5]);
-    assert_eq!(kept(&usage, Purpose::Fold, true), [0, 2, 3, 4, 5]);
-    assert_eq!(kept(&usage, Purpose::Fold, false), [0, 3, 5]);
-    assert_eq!(kept(&usage, Purpose::Shrink, false), [0, 5]);
+    assert_eq!(kept(&usage, Purpose::State), [0, 2, 3, 4, 5]);
+    assert_eq!(kept(&usage, Purpose::Rewind), [0, 2, 3, 5]);
+    assert_eq!(kept(&usage, Purpose::Fold), [0, 3, 5]);
+    assert_eq!(kept(&usage, Purpose::Shrink), [0, 5]);
 }
 
 #[test]
@@ -329,7 +328,7 @@ fn no_base_has_a_path_as_a_file_and_as_a_directory() {
             vec![Op::Remove { path: gone.into() }],
             vec![write(stays, 0, "x")],
         ]);
-        assert_eq!(kept(&usage, Purpose::State, false), [2]);
+        assert_eq!(kept(&usage, Purpose::State), [2]);
     }
 }
 
