@@ -234,7 +234,8 @@ async fn a_failing_bucket_costs_a_gap_and_prune_keeps_what_is_needed() {
     ))
     .await;
     is_folded(&cluster, 1).await;
-    host.sh(&format!("until $BIN restore shop/db --copy --at pos:{position} --to /srv/then 2>&1 | grep 'is not kept'; do rm -rf /srv/then; sleep 0.2; done")).await;
+    // Each restore keeps its records for five more seconds, so the attempts must be further apart.
+    host.sh(&format!("until $BIN restore shop/db --copy --at pos:{position} --to /srv/then 2>&1 | grep 'is not kept'; do rm -rf /srv/then; sleep 8; done")).await;
     s3.heal();
     assert_eq!(caught_up(&cluster).await.gap_workers, 1);
     finds(&cluster, "archive_gap", true).await;
