@@ -6,7 +6,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{import::Creation, seal::Seal};
 use crate::{
-    client::{ClientError, WorkerIdentity, history::exact_time, volume::format::RUN_DIR},
+    client::{ClientError, WorkerIdentity, history::sortable_time, volume::format::RUN_DIR},
     env::{fs, time},
 };
 
@@ -28,7 +28,7 @@ impl Creation<'_> {
         if names.is_empty() || !self.is_settled() {
             return Ok(());
         }
-        let (dir, now) = (self.run.dir.display(), exact_time(time::unix_millis()));
+        let (dir, now) = (self.run.dir.display(), sortable_time(time::unix_millis()));
         let folder = format!("stray-{now}");
         let kept = directory.own().join(&folder);
         seal.lift();

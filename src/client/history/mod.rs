@@ -28,12 +28,14 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// A time as `--at` takes it, with its milliseconds if it has any.
 pub(crate) fn exact_time(unix_ms: u64) -> String {
+    sortable_time(unix_ms).replace(".000Z", "Z")
+}
+
+/// A time for a name. It always has its milliseconds, so that names sort by their times.
+pub(crate) fn sortable_time(unix_ms: u64) -> String {
     const LAST: u64 = 253_402_300_799_000;
     let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(LAST));
-    match unix_ms % 1000 {
-        0 => humantime::format_rfc3339_seconds(time).to_string(),
-        _ => humantime::format_rfc3339_millis(time).to_string(),
-    }
+    humantime::format_rfc3339_millis(time).to_string()
 }
 
 impl Client {
@@ -154,5 +156,17 @@ impl Client {
         let set = pb::SetKeepBytes::from(SetKeepBytes { job, bytes });
         let plan = self.plan("set the bound of old history", true);
         Ok(unary!(self, plan, JobsClient.set_keep_bytes(set))?.0.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_second_sorts_before_its_fractions() {
+        assert!([999, 1000, 1001].map(sortable_time).is_sorted());
+        assert_eq!(exact_time(1000), "1970-01-01T00:00:01Z");
+        assert_eq!(exact_time(1001), "1970-01-01T00:00:01.001Z");
     }
 }

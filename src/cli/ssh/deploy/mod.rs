@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     cli::run::line::{Line, RunFlags},
-    client::{Client, Effect, history::exact_time},
+    client::{Client, Effect, history::sortable_time},
     console::{Context, Exit, Failure, arguments::positive_duration, fields, or_dash},
     health::{
         program::ProgramState,
@@ -214,7 +214,7 @@ impl Deployment<'_> {
         is_due.then(|| {
             format!(
                 "deploy-{}",
-                exact_time(before.status.now_unix_ms).replace(['-', ':'], "")
+                sortable_time(before.status.now_unix_ms).replace(['-', ':'], "")
             )
         })
     }
