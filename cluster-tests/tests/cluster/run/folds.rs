@@ -128,12 +128,14 @@ async fn a_fold_is_finished_through_a_takeover_an_election_and_a_restart() {
     }
     let mut cluster = TestCluster::start(3).await;
     let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
-    let mut holder = a.hold("", &noise("db", 48, 1), "").await;
+    // The files share their pieces, so the removal of one makes exactly one fold due, which copies the other.
+    let both = "head -c 40M /dev/urandom | tee /srv/shop/old > /srv/shop/db";
+    let mut holder = a.hold("", both, "").await;
     // With a standby, a fold takes two seconds at least.
     let mut standby = b.start("$RUN --standby -- sleep 1000");
     standby.says("has caught up").await;
     let sum = a
-        .sh(&format!("{}; md5sum < /srv/shop/db", noise("db", 48, 1)))
+        .sh("md5sum < /srv/shop/db; rm /srv/shop/old; sync /srv/shop")
         .await;
     let begun = eventually("a fold has begun", WITHIN, async || {
         let stat = store(&cluster).await;
