@@ -266,14 +266,14 @@ backup-soak: build runner $(DOS_TEST_SERVERS)
 	@.ci/packages curl=curl /usr/bin/time=time
 	DOS_TEST_BACKUP_MIB=4096 $(SOAK) backup::s3::the_next_backup
 
-# The formula for a server's disk, at its peak: MiB of files, MiB of old history, and folds after the first of it is dropped. As root.
-# Needs 35 GB of temporary space. Then the most files that a volume can have are counted.
-DISK_BENCH = 32,1024,10 2048,4096,5 10240,1024,5
+# The peaks of a server's disk and memory: MiB of one file, small files beside it, MiB of old history, and folds after the first of that
+# is dropped. As root. Needs 40 GB of temporary space. Then the most files that a volume can have are counted.
+DISK_BENCH = 32,0,1024,10 2048,0,4096,5 10240,1000000,1024,5
 disk-bench: build runner programs
 	$(MAKE) release
 	@set -e; for case in $(DISK_BENCH); do IFS=,; set -- $$case; \
-		DOS_CLUSTER_BIN=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_KEEP_MIB=$$2 DOS_TEST_FOLDS=$$3 \
-			$(SOAK) run::space::a_servers_disk; \
+		DOS_CLUSTER_BIN=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_SMALL_FILES=$$2 \
+			DOS_TEST_KEEP_MIB=$$3 DOS_TEST_FOLDS=$$4 $(SOAK) run::space::a_servers_disk; \
 	done
 	NEXTEST_PROFILE=soak $(TEST) --lib --run-ignored only the_most_files
 

@@ -116,11 +116,15 @@ async fn old_history_goes_first_and_a_full_cluster_is_freed_by_removing_files() 
     cluster.finish().await;
 }
 
-/// Overwrites a file at random places, as fast as it can and without `fsync`.
+/// Makes a file of so many MiB, and so many small files between its blocks. Then it overwrites the large one at random places, as fast
+/// as it can and without `fsync`.
 const OVERWRITER: &str = "python3 -c 'import os, random, sys
 file, block, blocks = os.open(\"/srv/shop/db\", os.O_WRONLY | os.O_CREAT), os.urandom(65536), int(sys.argv[1]) * 16
 print(\"writing\", flush=True)
-for at in range(blocks): os.pwrite(file, block, at * 65536)
+for at in range(blocks):
+    os.pwrite(file, block, at * 65536)
+    for number in range(at, int(sys.argv[2]), blocks):
+        small = os.open(f\"/srv/shop/{number}\", os.O_WRONLY | os.O_CREAT); os.write(small, block[:100]); os.close(small)
 while True: os.pwrite(file, block, random.randrange(blocks) * 65536)'";
 
 /// The formula of history.md, at its peak. `make disk-bench` runs it with larger files.
@@ -132,18 +136,17 @@ async fn a_servers_disk_keeps_to_the_formula() {
     cluster.allow("the rehearsal of a restore is skipped");
     let files = setting("DOS_TEST_FILES_MIB", 32);
     let keep = setting("DOS_TEST_KEEP_MIB", 64);
+    let small = setting("DOS_TEST_SMALL_FILES", 1000);
     a.sh(&format!("$BIN job set --defaults --keep-bytes {keep}MiB"))
         .await;
-    let mut writer = a.start(&format!("$RUN --lease 30s -- {OVERWRITER} {files}"));
+    let mut writer = a.start(&format!("$RUN --lease 30s -- {OVERWRITER} {files} {small}"));
     writer.says("writing").await;
     let (began, mut peak, mut dropped_at) = (Instant::now(), 0, None);
-    let mut memory = 0;
     let folds_more = setting("DOS_TEST_FOLDS", 3);
     loop {
         writer.assert_alive();
         // A rehearsal takes only room that is left over.
         peak = peak.max(super::sizes::disk_mib(&cluster.nodes[0], "rehearsal"));
-        memory = memory.max(cluster.nodes[0].resident_bytes() / MIB);
         let shown = shown(&cluster).await;
         if !shown["history"]["shortened_by"].is_null()
             || shown["history"]["reach_unix_ms"] != shown["history"]["exact_from_unix_ms"]
@@ -154,21 +157,23 @@ async fn a_servers_disk_keeps_to_the_formula() {
             }
         }
         assert!(
-            began.elapsed() < WITHIN * u32::try_from(2 + files / 500).unwrap(),
+            began.elapsed() < WITHIN * u32::try_from(2 + files / 500 + small / 50_000).unwrap(),
             "{shown}"
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    // Half of the formula's 3 GiB is free space.
-    let bound = files * 18 / 10 + keep * 11 / 10 + 1536;
+    // Half of the formula's 3 GiB is free space. The other half would hide waste in a small volume, so that has a tighter bound.
+    let bound = (files * 18 / 10 + keep * 11 / 10 + 1536).min(5 * files + keep + 1024);
     let stat = store(&cluster).await;
+    let memory = cluster.nodes[0].peak_resident_bytes() / MIB;
     println!(
-        "{files} MiB of files, {keep} of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds, {memory} MiB of memory",
+        "{files} MiB and {small} small files, {keep} MiB of old history: at most {peak} of {bound} MiB; {} MiB written in {:.0?}, {} folds, {memory} MiB of memory",
         stat.tail / MIB,
         began.elapsed(),
         folds(&cluster).await
     );
     assert!(peak <= bound);
+    assert!(memory <= 512);
     drop(writer);
     cluster.finish().await;
 }
