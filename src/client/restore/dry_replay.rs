@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::rehearsal::while_cut;
+use super::{native::unusable, rehearsal::while_cut};
 use crate::{
     client::{
         Client, ClientError, Floor,
@@ -111,14 +111,6 @@ fn failure(worker: &WorkerRef, dir: &std::path::Path, error: ReplayError) -> Cli
             ClientError::local("write to", dir, source)
         }
         other => unusable(worker, &other),
-    }
-}
-
-fn unusable(worker: &WorkerRef, why: &dyn ToString) -> ClientError {
-    ClientError::NotStartable {
-        worker: worker.clone(),
-        why: why.to_string(),
-        next: "export it from its last host, or restore it from a backup".into(),
     }
 }
 

@@ -289,16 +289,17 @@ impl Followed {
         let space = keeper.space();
         let rules = keeper.rules(space.map_or(Purpose::Fold, |it| it.purpose()));
         let (needed_bytes, urgency) = if keeper.view().read().has_pieces() {
-            let urgency = |rules| usage.urgency(&rules, usage.choose(&rules).freed_bytes);
-            let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
-            // A fold that has space for only a part of its work makes space for the next one.
-            match urgency(Rules {
-                copied_bytes_max,
+            let whole = usage.choose(&rules);
+            let limited = Rules {
+                copied_bytes_max: space.map_or(u64::MAX, |it| it.copied_bytes_max()),
                 ..rules
-            }) {
-                Urgency::None => (2 * usage.choose(&rules).copied_bytes, urgency(rules)),
-                _ => (0, urgency(rules)),
-            }
+            };
+            // A fold that has space for only a part of its work makes space for the next one.
+            let needed_bytes = match usage.urgency(&limited, usage.choose(&limited).freed_bytes) {
+                Urgency::None => 2 * whole.copied_bytes,
+                _ => 0,
+            };
+            (needed_bytes, usage.urgency(&rules, whole.freed_bytes))
         } else {
             (usage.files_bytes, mixed::urgency(usage, &rules))
         };

@@ -66,6 +66,13 @@ async fn assert_release_refuses(cluster: &mut TestCluster, place: usize) {
     cluster.ready().await;
 }
 
+/// Whether the cluster has the newest version. The release may have raised it to its own before.
+fn is_raised(cluster: &TestCluster) -> bool {
+    let newest = format!("version={}", ClusterVersion::NEWEST);
+    let mut nodes = cluster.nodes.iter();
+    nodes.any(|node| node.line_since(0, &[RAISED, &newest]).is_some())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
 async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within_its_cluster_version()
@@ -77,13 +84,7 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within
     };
     let mut cluster = TestCluster::start_with(options).await;
     let new = cli::binary().to_owned();
-    // The release may have raised it to its own version.
-    let newest = format!("version={}", ClusterVersion::NEWEST);
     let is_same_version = release_knows(ClusterVersion::NEWEST);
-    let is_raised = |cluster: &TestCluster| {
-        let mut nodes = cluster.nodes.iter();
-        nodes.any(|node| node.line_since(0, &[RAISED, &newest]).is_some())
-    };
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
 
     phase("a new node leads two old ones");
@@ -333,15 +334,8 @@ async fn a_volume_is_upgraded_under_load_and_its_base_is_shared_without_a_copy()
     for place in [1, 2] {
         replace(&mut cluster, place, &new).await;
     }
-    let newest = format!("version={}", ClusterVersion::NEWEST);
-    eventually("the version is raised", SETTLE_WITHIN, async || {
-        check(
-            cluster
-                .nodes
-                .iter()
-                .any(|it| it.line_since(0, &[RAISED, &newest]).is_some()),
-            String::new,
-        )
+    eventually(RAISED, SETTLE_WITHIN, async || {
+        check(is_raised(&cluster), String::new)
     })
     .await;
     sh(&cluster, "touch upgraded").await;

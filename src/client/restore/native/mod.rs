@@ -28,7 +28,7 @@ use crate::{
         local_journal::{Beginning, Segments},
         volume::format::{self, Content, Tree},
     },
-    domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
+    domain::{JournalName, Offset, TakenOver, WorkerRef, journal::is_fold_copy},
     env::{fs, task},
 };
 use target::TargetDir;
@@ -162,11 +162,8 @@ impl Native {
                 Tree::load(&volume).map(|tree| tree.only(&only).map(|it| it.files()))
             })
             .await;
-            replayed.files = loaded.map_err(|error| ClientError::NotStartable {
-                worker: restore.options.worker.clone(),
-                why: error.to_string(),
-                next: "export it from its last host, or restore it from a backup".into(),
-            })??;
+            replayed.files =
+                loaded.map_err(|error| unusable(&restore.options.worker, &error))??;
         }
         restore.report(RestorePhase::Replaying, total, total);
         for torn in &mut replayed.torn {
@@ -252,4 +249,13 @@ fn export(staging: &Staging, only: &[PathBuf]) -> Result<u64, ClientError> {
     // They would be synced with the files.
     fs::remove_dir_all(staging.journals().as_path()).ok();
     Ok(count)
+}
+
+/// The error for a volume whose records do not make a tree of files.
+pub(super) fn unusable(worker: &WorkerRef, why: &dyn ToString) -> ClientError {
+    ClientError::NotStartable {
+        worker: worker.clone(),
+        why: why.to_string(),
+        next: "export it from its last host, or restore it from a backup".into(),
+    }
 }

@@ -126,16 +126,20 @@ impl Indexer {
         (self.range.bytes() > 0).then(|| Indexed {
             range: self.range,
             index: Index::InMemory(self.encode()),
-            groups: GroupEffect {
-                begins: self.begins_group,
-                ends: self.group.0 != Some(EARLIER_GROUP),
-                open_at: self
-                    .group
-                    .0
-                    .filter(|at| *at != EARLIER_GROUP)
-                    .map(|at| at.since(self.range.from)),
-            },
+            groups: self.groups(),
         })
+    }
+
+    pub(super) fn groups(&self) -> GroupEffect {
+        GroupEffect {
+            begins: self.begins_group,
+            ends: self.group.0 != Some(EARLIER_GROUP),
+            open_at: self
+                .group
+                .0
+                .filter(|at| *at != EARLIER_GROUP)
+                .map(|at| at.since(self.range.from)),
+        }
     }
 
     fn encode(&self) -> Bytes {

@@ -171,9 +171,11 @@ impl Walk {
 
     /// Where the group begins that has not ended yet. No base can be made within a group.
     pub(crate) fn open_group(&self) -> Option<Offset> {
-        let last = self.pieces().into_iter().rfind(|it| it.groups.ends)?;
-        Some(Offset(last.range.from.0 + last.groups.open_at?))
-            .filter(|at| *at >= self.layout.own_from)
+        let closed = self.closed.iter().map(|it| (it.range, it.groups));
+        let (range, groups) = closed
+            .chain([(self.open.range, self.open.groups())])
+            .rfind(|(_, groups)| groups.ends)?;
+        Some(Offset(range.from.0 + groups.open_at?)).filter(|at| *at >= self.layout.own_from)
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {

@@ -186,10 +186,11 @@ impl RocksStore {
         let _writer = self.writer();
         let database = self.current();
         let records = database.records()?;
+        let bytes = batch.bytes();
         database
             .written_bytes
-            .fetch_add(batch.bytes() as u64, Ordering::Relaxed);
-        let mut out = WriteBatch::with_capacity_bytes(batch.bytes());
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        let mut out = WriteBatch::with_capacity_bytes(bytes);
         let mut usage = Usage::default();
         for (journal, at) in batch.cuts() {
             if let Some(damage) = database.cut(&mut out, &mut usage, journal, at)? {
