@@ -211,7 +211,7 @@ impl Fold {
         Ok((walk.end(), self.keeper.count(&self.view, count).await?))
     }
 
-    fn rules(&self, position: Offset) -> Rules {
+    fn rules(&self, position: Offset, usage: &Usage) -> Rules {
         let space = self.keeper.space();
         let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
         if self.is_state || self.pending.rewind.is_some() {
@@ -229,10 +229,21 @@ impl Fold {
             true => space.map_or(Purpose::Fold, |it| it.purpose()),
             false => Purpose::Shrink,
         };
-        Rules {
+        let rules = Rules {
             copied_bytes_max,
             base_bytes_max: position.0.saturating_sub(PADDING_BYTES_MIN),
             ..self.keeper.rules(purpose)
+        };
+        // Only a later record lets another fold do the rest.
+        let tail = self
+            .keeper
+            .view()
+            .read()
+            .journal_by_id(self.view.id)
+            .map(|it| it.tail);
+        match self.is_volume && tail > Some(position) {
+            true => rules.for_one_step(usage.files_bytes),
+            false => rules,
         }
     }
 
@@ -240,7 +251,7 @@ impl Fold {
     async fn choose(&mut self) -> Result<(), End> {
         let id = self.view.id;
         let (position, usage) = self.survey().await?;
-        let chosen = usage.choose(&self.rules(position));
+        let chosen = usage.choose(&self.rules(position, &usage));
         if self.pending.rewind.is_some() {
             self.keeper
                 .check_rewind(id, &usage, chosen.removed_bytes)

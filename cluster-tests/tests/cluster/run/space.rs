@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dos_cluster_tests::{ClusterOptions, eventually, phase, wait::check};
+use dos_cluster_tests::{ClusterOptions, TestCluster, eventually, phase, wait::check};
 
 use super::site::{
     Host, WITHIN, folds, is_folded, is_possible, noise, setting, shown, shows, store, two_hosts,
@@ -130,10 +130,13 @@ while True: os.pwrite(file, block, random.randrange(blocks) * 65536)'";
 /// The formula of history.md, at its peak. `make disk-bench` runs it with larger files.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_servers_disk_keeps_to_the_formula() {
-    let Some((mut cluster, a, _)) = two_hosts().await else {
+    if !is_possible() {
         return;
-    };
-    cluster.allow("the rehearsal of a restore is skipped");
+    }
+    // A rehearsal takes only space that is left over, and its memory is not that of a fold.
+    let options = ClusterOptions::new(1).with(&["--rehearse-every", "off"]);
+    let cluster = TestCluster::start_with(options).await;
+    let a = Host::new(&cluster, 1);
     let files = setting("DOS_TEST_FILES_MIB", 32);
     let keep = setting("DOS_TEST_KEEP_MIB", 64);
     let small = setting("DOS_TEST_SMALL_FILES", 1000);
@@ -145,8 +148,7 @@ async fn a_servers_disk_keeps_to_the_formula() {
     let folds_more = setting("DOS_TEST_FOLDS", 3);
     loop {
         writer.assert_alive();
-        // A rehearsal takes only room that is left over.
-        peak = peak.max(super::sizes::disk_mib(&cluster.nodes[0], "rehearsal"));
+        peak = peak.max(super::sizes::disk_mib(&cluster.nodes[0], ""));
         let shown = shown(&cluster).await;
         if !shown["history"]["shortened_by"].is_null()
             || shown["history"]["reach_unix_ms"] != shown["history"]["exact_from_unix_ms"]

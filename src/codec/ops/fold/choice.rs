@@ -30,6 +30,17 @@ pub(crate) struct Rules {
     pub(crate) base_bytes_max: u64,
 }
 
+impl Rules {
+    /// For a fold that others will follow. Nothing is freed before a fold ends, so its patch and the writes meanwhile need space too.
+    pub(crate) fn for_one_step(self, files_bytes: u64) -> Self {
+        let step_bytes = (files_bytes / 16).max(16 * self.piece_bytes);
+        Self {
+            copied_bytes_max: self.copied_bytes_max.min(step_bytes),
+            ..self
+        }
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Choice {
     /// Offsets in the journal, in order. No two touch.

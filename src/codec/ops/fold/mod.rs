@@ -84,7 +84,7 @@ impl Bounds {
     };
     /// Those of a [`Patch`], whose further passes scan nothing again.
     pub(crate) const PATCH: Self = Self {
-        ranges: 1 << 19,
+        ranges: 1 << 18,
         window_bytes: 4 << 20,
     };
 }

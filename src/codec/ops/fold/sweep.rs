@@ -16,7 +16,7 @@ use super::{
 };
 
 /// The blocks of all indexes together, unless that would make them very short.
-const BLOCKS_BYTES: u64 = 32 << 20;
+const BLOCKS_BYTES: u64 = 16 << 20;
 const BLOCK_BYTES_MIN: u64 = 2 << 10;
 /// So many things are found in one step of a caller.
 pub(super) const STEP_COUNT: usize = 50_000;

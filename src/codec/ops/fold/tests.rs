@@ -321,6 +321,24 @@ fn a_base_copies_only_to_free_the_space_around() {
 }
 
 #[test]
+fn one_step_copies_a_sixteenth_of_the_files() {
+    let halves =
+        |nth: u64| [nth * 2000, nth * 2000 + 1000].map(|at| write("db", at, vec![1; 1000]));
+    let whole = (0..400).map(|nth| halves(nth).to_vec());
+    let usage = counted(whole.chain((0..400).map(|nth| halves(nth)[..1].to_vec())));
+    let rules = Rules {
+        purpose: Purpose::Fold,
+        piece_bytes: 2000,
+        copied_bytes_max: u64::MAX,
+        base_bytes_max: u64::MAX,
+    };
+    let step_bytes = usage.files_bytes / 16;
+    assert!(usage.choose(&rules).copied_bytes > 2 * step_bytes);
+    let step = usage.choose(&rules.for_one_step(usage.files_bytes));
+    assert!((step_bytes - 2000..=step_bytes).contains(&step.copied_bytes));
+}
+
+#[test]
 fn no_base_has_a_path_as_a_file_and_as_a_directory() {
     for (gone, stays) in [("a", "a/b"), ("a/b", "a")] {
         let usage = counted([
