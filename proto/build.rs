@@ -7,10 +7,16 @@
 
 use std::{env, fs, path::PathBuf};
 
-/// Messages that only the servers make, and that may grow.
-const NON_EXHAUSTIVE: [&str; 7] = [
+/// Messages that may grow.
+const NON_EXHAUSTIVE: &[&str] = &[
     "BaseChoice",
+    "BlockHash",
+    "FilePart",
+    "FileParts",
+    "FileRange",
     "GroupEffect",
+    "ReadFilesRequest",
+    "ReadFilesResponse",
     "StoredList",
     "StoredPiece",
     "StoredRange",

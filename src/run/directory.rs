@@ -147,6 +147,13 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         ClientError::unusable(dir, "`dos-cluster run` is using it", "stop that first")
     })?;
     let volume = format::home_in(&locked.path);
+    if LocalVolume::is_half_repaired(&volume) {
+        return Err(ClientError::unusable(
+            dir,
+            "its repair was interrupted, so its files are a mix of two states",
+            "start `dos-cluster run` there to finish it, or get the files with `dos-cluster restore --copy`",
+        ));
+    }
     if !volume.join(format::JOURNAL).exists() {
         return Err(no_volume());
     }

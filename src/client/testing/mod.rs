@@ -415,6 +415,7 @@ impl Node {
 impl pb::journals_server::Journals for Node {
     type AppendStream = Answers<pb::AppendResponse>;
     type ReadStream = Answers<pb::ReadResponse>;
+    type ReadFilesStream = Answers<pb::ReadFilesResponse>;
     type ScanStream = Answers<pb::ListJournalsResponse>;
 
     async fn scan(
@@ -503,6 +504,13 @@ impl pb::journals_server::Journals for Node {
             applied_index: shared.log_index,
             stale: false,
         }))
+    }
+
+    async fn read_files(
+        &self,
+        _: Request<pb::ReadFilesRequest>,
+    ) -> Result<Response<Self::ReadFilesStream>, Status> {
+        Err(Status::unimplemented("only hosts of `run` call this"))
     }
 
     async fn outline(

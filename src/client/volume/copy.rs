@@ -24,6 +24,10 @@ use crate::{
 
 /// How often a copy is offered while it is sent.
 const OFFER_EVERY: Duration = Duration::from_secs(5);
+/// How often a repair is begun while cuts and rewinds come in between.
+const REPAIRS_MAX: usize = 3;
+/// The extension of the directory in which a restore is prepared.
+const REST: &str = "restoring-0";
 
 /// The copy in the directory `options.to`. The caller keeps other processes out of it and of its parent.
 #[derive(Debug)]
@@ -110,10 +114,38 @@ impl VolumeCopy {
         }
     }
 
-    /// Replaces a stale copy by the cluster's. Fences nobody.
+    /// Gives a stale copy the cluster's files. Fences nobody.
     pub(crate) async fn refresh(&mut self, on_progress: OnProgress<'_>) -> Result<(), ClientError> {
+        self.repair(on_progress).await?;
         if let LocalVolume::Stale = self.examine().await?.volume {
             Box::pin(self.restore(None, on_progress)).await?;
+        }
+        Ok(())
+    }
+
+    /// Repairs a stale copy in place. One that cannot be repaired stays stale.
+    async fn repair(&mut self, on_progress: OnProgress<'_>) -> Result<(), ClientError> {
+        for _ in 0..REPAIRS_MAX {
+            let Some(repairable) = self.examine().await?.repairable.take() else {
+                break;
+            };
+            // What is known holds only if the repair comes to an end.
+            let mut known = self.known.take();
+            let volume = &self.options.to;
+            let repaired =
+                match Box::pin(repairable.repair(&self.client, volume, on_progress)).await {
+                    Err(ClientError::JournalCut { .. }) => continue,
+                    repaired => repaired?,
+                };
+            if let Some(((replica, hold), known)) = repaired.zip(known.as_mut()) {
+                known.volume = LocalVolume::Follows(replica);
+                self.hold = Some(hold);
+                self.in_background("remove the rest of a restore of", remove_rest)
+                    .await?;
+                self.note_repaired().await;
+            }
+            self.known = known;
+            break;
         }
         Ok(())
     }
@@ -191,6 +223,7 @@ impl VolumeCopy {
         }
         // IMPORTANT: before the takeover. What is known may be of a cluster that was restored since.
         self.catch_up(None).await?;
+        self.repair(on_progress).await?;
         self.send_if_ahead().await?;
         let mut taken = takeover::take_over(&client, &options).await?;
         match (
@@ -288,39 +321,54 @@ impl VolumeCopy {
         mut taken: Option<&mut TakenOver>,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ClientError> {
-        let (client, options, volume) = (&self.client, &self.options, self.options.to.clone());
         self.known = None;
+        let (client, options) = (&self.client, &self.options);
         let hold = match restore_volume(client, options, taken.as_deref_mut(), on_progress).await {
-            Err(error) if lacks_space(&error) && volume.exists() => {
+            Err(error) if lacks_space(&error) && options.to.exists() => {
                 tracing::warn!(
                     "the stale local copy is removed, because its space is needed for the restore"
                 );
-                let removed = task::blocking({
-                    let volume = volume.clone();
-                    move || discard(&volume)
-                })
-                .await;
-                removed.map_err(|e| ClientError::local("remove", volume, e))?;
+                self.in_background("remove", discard).await?;
                 restore_volume(client, options, taken, on_progress).await?
             }
             restored => restored?,
         };
         self.hold = Some(hold);
+        self.note_repaired().await;
+        Ok(())
+    }
+
+    /// Works on the copy's directory on another thread.
+    fn in_background(
+        &self,
+        what: &'static str,
+        work: fn(&Path) -> io::Result<()>,
+    ) -> impl Future<Output = Result<(), ClientError>> + use<> {
+        let volume = self.options.to.clone();
+        task::blocking(move || work(&volume).map_err(|e| ClientError::local(what, volume, e)))
+    }
+
+    async fn note_repaired(&mut self) {
         if let Some(damage) = self.damage.take() {
             tracing::warn!(worker = %self.options.worker, "the damaged local copy was repaired from the cluster");
             self.repaired = Some(damage.clone());
             self.report(Report::Repaired(damage)).await;
         }
-        Ok(())
     }
 }
 
 /// Removes a volume. After a crash the next restore takes the rest for its own leftover.
 fn discard(volume: &Path) -> io::Result<()> {
-    let rest = volume.with_extension("restoring-0");
-    if fs::exists(&rest)? {
-        fs::remove_tree(&rest)?;
+    remove_rest(volume)?;
+    fs::rename(volume, &volume.with_extension(REST))?;
+    remove_rest(volume)
+}
+
+/// Removes what an interrupted restore has left beside a volume.
+fn remove_rest(volume: &Path) -> io::Result<()> {
+    let rest = volume.with_extension(REST);
+    match fs::exists(&rest)? {
+        true => fs::remove_tree(&rest),
+        false => Ok(()),
     }
-    fs::rename(volume, &rest)?;
-    fs::remove_tree(&rest)
 }

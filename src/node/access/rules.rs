@@ -65,6 +65,7 @@ macro_rules! rules {
 rules! {
     "Journals/Append" => Write, |r: AppendRequest| opened(r)?;
     "Journals/Read" => Write, |r: ReadRequest| journal(r.journal.as_ref()?);
+    "Journals/ReadFiles" => Write, |r: ReadFilesRequest| journal(r.journal.as_ref()?);
     "Journals/Outline" => Write, |r: OutlineRequest| journal(r.journal.as_ref()?);
     "Journals/Truncate" => Write audited, |r: Truncate| journal(r.journal.as_ref()?).and(format!(" at {}", r.at));
     "Journals/Delete" => Write audited, |r: DeleteJournal| journal(r.journal.as_ref()?);

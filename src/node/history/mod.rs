@@ -11,6 +11,7 @@
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
 //! | `readers.rs` | which bases are being read at this member |
 //! | `source.rs` | reads a journal from this member's store |
+//! | `files.rs` | sends parts of the files to hosts that repair their copies |
 //! | `feed.rs` | gives the journals to the archive |
 //! | `space.rs` | how much free space a majority has |
 //! | `stat.rs` | what clients and the status are told |
@@ -18,6 +19,7 @@
 mod dates;
 #[cfg(feature = "cli")]
 pub(super) mod feed;
+pub(super) mod files;
 mod fold;
 mod measure;
 mod mixed;

@@ -15,7 +15,11 @@ impl Keeper {
         Box::new(Walk::new(layout, self.context.config.piece_bytes, stops))
     }
 
-    fn with_shared<T>(&self, view: &Journal, look: impl FnOnce(&Shared) -> T) -> Result<T, Stop> {
+    pub(super) fn with_shared<T>(
+        &self,
+        view: &Journal,
+        look: impl FnOnce(&Shared) -> T,
+    ) -> Result<T, Stop> {
         let state = self.view().read();
         Ok(look(&state.history(view.id).ok_or(Stop::Changed)?.shared))
     }

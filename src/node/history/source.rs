@@ -71,6 +71,17 @@ impl Keeper {
     pub(super) async fn read<W: Send + 'static, T: Send + 'static>(
         &self,
         view: &Journal,
+        work: W,
+        step: impl FnOnce(&mut W, &mut Stored) -> Result<T, Stop> + Send + 'static,
+    ) -> (W, Result<T, Stop>) {
+        self.read_beside(view, None, work, step).await
+    }
+
+    /// The same for work that also reads the indexes of an `other` view.
+    pub(super) async fn read_beside<W: Send + 'static, T: Send + 'static>(
+        &self,
+        view: &Journal,
+        other: Option<&Journal>,
         mut work: W,
         step: impl FnOnce(&mut W, &mut Stored) -> Result<T, Stop> + Send + 'static,
     ) -> (W, Result<T, Stop>) {
@@ -82,7 +93,12 @@ impl Keeper {
         })
         .await;
         let is_replaced = self.view().installs() != installs || !installs.is_multiple_of(2);
-        if is_replaced || !self.still_has(view) {
+        if is_replaced
+            || other
+                .into_iter()
+                .chain([view])
+                .any(|it| !self.still_has(it))
+        {
             return (work, Err(Stop::Changed));
         }
         if let Err(Stop::Unreadable(StorageError::JournalDamaged { journal, .. })) = &result {

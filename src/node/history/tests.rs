@@ -14,7 +14,7 @@ use crate::{
     codec::ops::{
         GroupMark, OpReader, OpenGroup,
         fold::{
-            Bounds, Compactor, Count, Patch, Progress, Purpose, Rules, Source, Walk,
+            Bounds, Compactor, Count, Extract, Patch, Progress, Purpose, Rules, Source, Walk,
             tests::{any_bounds, any_op, encoded, replayed},
         },
     },
@@ -23,7 +23,10 @@ use crate::{
         lease::Runner,
         *,
     },
-    pb::{self, TrimCause, change_timeline::Change as Timeline, tend_history as tend, tend_pieces},
+    pb::{
+        self, TrimCause, change_timeline::Change as Timeline, file_part::Content,
+        tend_history as tend, tend_pieces,
+    },
     storage::state::{self, StateBatch, StateStore},
 };
 
@@ -40,6 +43,8 @@ enum Step {
     /// Removes the oldest bookmark, and the whole states that no other needs.
     Forget,
     DropIndex(Index),
+    /// Takes the files from one position to another by what differs.
+    Repair([Index; 2], Method),
 }
 
 /// How a base is made.
@@ -82,6 +87,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => method().prop_map(Step::MakeState),
         3 => (any::<Index>(), select(vec![TrimCause::Bytes, TrimCause::Space])).prop_map(|(at, cause)| Step::Trim(at, cause)),
         1 => any::<Index>().prop_map(Step::DropIndex),
+        3 => (any::<[Index; 2]>(), method()).prop_map(|(at, method)| Step::Repair(at, method)),
     ];
     prop::collection::vec(step, 20..70)
 }
@@ -300,6 +306,7 @@ impl Run {
                 cause: (*cause).into(),
             })),
             Step::Forget => self.forget(),
+            Step::Repair(at, method) => self.repair(*at, *method),
             Step::DropIndex(nth) => {
                 let all = Vec::from_iter(
                     self.history()
@@ -329,6 +336,32 @@ impl Run {
         ) {
             self.change(change);
         }
+    }
+
+    fn repair(&mut self, positions: [Index; 2], method: Method) {
+        let kept_from = self.history().kept_from(self.journal());
+        let kept = Vec::from_iter(self.plain.range(kept_from..).map(|(at, _)| *at));
+        let [(old, mut files), (new, wanted)] = positions.map(|it| {
+            let at = *it.get(&kept);
+            let view = self.state.view(self.journal(), at).journal;
+            let walk = self.walk(&view, at, method.piece_bytes);
+            ((view, walk), replayed(settled(self.plain[&at].clone())).0)
+        });
+        let mut extract = Extract::new(&Default::default(), &new.1, Some(&old.1), method.bounds);
+        let steps = std::iter::from_fn(|| extract.step(&mut self.stored(&new.0)).unwrap());
+        let size = |bytes: u64| usize::try_from(bytes).unwrap();
+        for part in steps.flatten() {
+            let file = files.entry(part.path.clone()).or_default();
+            let at = size(part.offset);
+            match part.content.unwrap() {
+                Content::Length(length) => file.resize(size(length), 0),
+                Content::IsMissing(_) => drop(files.remove(&part.path)),
+                Content::Data(data) => file[at..][..data.len()].copy_from_slice(&data),
+                Content::Zeros(bytes) => file[at..][..size(bytes)].fill(0),
+                Content::Hash(_) => panic!("no hash was asked for"),
+            }
+        }
+        assert!(files == wanted, "the repaired files differ");
     }
 
     fn stored(&self, view: &Journal) -> Stored {

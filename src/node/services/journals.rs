@@ -28,6 +28,7 @@ use crate::{
     node::{
         append,
         context::{ActiveNode, NodeContext},
+        history::files::FilesRead,
         status::NodeError,
     },
     pb::{self, append_request, append_response, read_response},
@@ -57,6 +58,7 @@ impl Journals {
 impl pb::journals_server::Journals for Journals {
     type AppendStream = Stream<pb::AppendResponse>;
     type ReadStream = Stream<pb::ReadResponse>;
+    type ReadFilesStream = Stream<pb::ReadFilesResponse>;
     type ScanStream = Parts<pb::ListJournalsResponse>;
 
     async fn append(
@@ -161,6 +163,19 @@ impl pb::journals_server::Journals for Journals {
                 let _ = output.send(Err(error.into())).await;
             }
         });
+        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+    }
+
+    async fn read_files(
+        &self,
+        request: Request<pb::ReadFilesRequest>,
+    ) -> Result<Response<Self::ReadFilesStream>, Status> {
+        let until = deadline(request.metadata(), self.context.config.request_timeout);
+        let active = self.context.active()?;
+        reads::reach(&active, None, until).await?;
+        let (output, answers) = mpsc::channel(READ_AHEAD);
+        let read = FilesRead::accept(self.context.clone(), active, request.into_inner(), output)?;
+        task::spawn(read.run());
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 

@@ -319,7 +319,9 @@ impl Supervisor<'_> {
         let volume = self.directory.volume();
         if LocalVolume::is_in_use(&volume) {
             let parked = async {
-                self.disk.sync().await?;
+                // A repair that ended just as the disk failed may have trusted the copy again.
+                let synced = self.disk.sync().await;
+                synced.inspect_err(|error| self.disk.distrust(error))?;
                 LocalVolume::park(&volume).await
             };
             if let Err(error) = parked.await {

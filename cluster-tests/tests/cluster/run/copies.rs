@@ -7,11 +7,11 @@ use rustix::process::Signal;
 
 use super::site::{Host, MOUNT_DISK, finds, shows, two_hosts};
 
-const STORE: &str = "/srv/shop/.dos/store";
+pub(super) const STORE: &str = "/srv/shop/.dos/store";
 /// `EXT4_IOC_SHUTDOWN`: from now on EIO, and what was not written is lost.
-const CUT_OFF: &str = "python3 -c 'import fcntl, os; fcntl.ioctl(os.open(\"/srv/below\", 0), 0x8004587D, bytes([2, 0, 0, 0]))'";
+pub(super) const CUT_OFF: &str = "python3 -c 'import fcntl, os; fcntl.ioctl(os.open(\"/srv/below\", 0), 0x8004587D, bytes([2, 0, 0, 0]))'";
 /// A copy of the image, because the mount namespace of another test may keep the dead file system alive.
-const UNPLUG: &str = "cd /srv; umount -l below; while umount -l shop 2>/dev/null; do :; done; cp --sparse=always image copy; mv copy image";
+pub(super) const UNPLUG: &str = "cd /srv; umount -l below; while umount -l shop 2>/dev/null; do :; done; cp --sparse=always image copy; mv copy image";
 
 fn flip(file: &str, at: i64) -> String {
     format!(
@@ -88,8 +88,9 @@ async fn a_copy_whose_pages_could_not_be_written_is_restored() {
             false => holder.go_on(),
         }
         holder.exits().await;
+        // The repair comes first, while the kernel still has the pages that the disk lacks.
         let read = format!(
-            "for f in /srv/below/.dos/store/data/*; do dd if=$f iflag=nocache count=0 status=none; done; yes | head -c 8M | $RUN -- cmp - /srv/shop/{name}"
+            "$RUN -- true; for f in /srv/below/.dos/store/data/*; do dd if=$f iflag=nocache count=0 status=none; done; yes | head -c 8M | $RUN -- cmp - /srv/shop/{name}"
         );
         a.sh(&read).await;
     }
@@ -127,20 +128,26 @@ async fn a_standby_whose_disk_has_dropped_a_write_does_not_start_the_program() {
 }
 
 #[tokio::test]
-async fn a_stale_copy_gives_its_space_to_the_restore() {
+async fn a_repair_needs_no_space_and_a_restore_gets_that_of_the_stale_copy() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
     };
     a.sh("$RUN -- sh -c 'head -c 40M /dev/urandom > /srv/shop/f'")
         .await;
     b.add_disk(80).await;
-    drop(b.hold("--lease 2s", "", "").await);
-    b.sh(&format!(
-        "umount -l /srv/shop; sed -i 's/^in-use .*/in-use earlier/' {STORE}/.dos-worker"
-    ))
-    .await;
-    b.fails("$RUN -- test -s /srv/shop/f", 0, &["its space is needed"])
+    // No repair removes a directory among the files.
+    for (damage, said) in [
+        ("true", "in place"),
+        ("mkdir data/9", "its space is needed"),
+    ] {
+        drop(b.hold("--lease 2s", "", "").await);
+        b.sh(&format!(
+            "umount -l /srv/shop; cd {STORE}; sed -i 's/^in-use .*/in-use earlier/' .dos-worker; {damage}"
+        ))
         .await;
+        b.fails("$RUN --log info -- test -s /srv/shop/f", 0, &[said])
+            .await;
+    }
     cluster.finish().await;
 }
 

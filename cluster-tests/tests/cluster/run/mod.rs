@@ -18,6 +18,7 @@ mod operator;
 mod outages;
 mod parent;
 mod recipes;
+mod repairs;
 mod restores;
 mod rewinds;
 mod rounds;

@@ -10,7 +10,7 @@ use crate::disk_full::{allow_full_disks, on_disks};
 const MIB: u64 = 1 << 20;
 /// Pieces and segments have a sixteenth of their usual size.
 const SMALL_PIECES: [&str; 2] = ["--piece-bytes", "1MiB"];
-const SUM: &str = "cksum * | md5sum";
+pub(super) const SUM: &str = "cksum * | md5sum";
 
 /// The size of a data directory in MiB, without these names. Files come and go meanwhile, so `du` may fail.
 pub(super) fn disk_mib(node: &TestNode, without: &str) -> u64 {
@@ -40,7 +40,7 @@ async fn shrinks_to(node: &TestNode, mib: u64) {
 }
 
 /// Runs a script in the mount, and returns the checksum of the files.
-async fn change(host: &Host, script: &str) -> String {
+pub(super) async fn change(host: &Host, script: &str) -> String {
     host.sh(&format!("$RUN -- sh -ec 'cd /srv/shop; {script}; {SUM}'"))
         .await
 }
@@ -49,7 +49,7 @@ async fn copied(host: &Host, flags: &str) -> String {
     host.sh(&format!("rm -rf /srv/copy; $BIN restore shop/db --copy --to /srv/copy {flags} >&2; cd /srv/copy; {SUM}")).await
 }
 
-fn uploads(mib: u64) -> String {
+pub(super) fn uploads(mib: u64) -> String {
     format!("head -c {mib}M /dev/urandom | split -b 256K -d -a 4 - upload")
 }
 

@@ -42,7 +42,9 @@ pub(crate) const RUN_DIR: &str = ".dos";
 pub(crate) const VOLUME_DIR: &str = "store";
 pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = crate::domain::history::FORMAT_FILE;
-/// The first line of that file.
+/// All files of a volume but those in [`DATA_DIR`].
+pub(crate) const TABLE_FILES: [&str; 3] = [FORMAT_FILE, Inode::FILE, Name::FILE];
+/// The first line of the format's file.
 pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
 /// The inode of the top directory.
 pub(crate) const ROOT: usize = 1;

@@ -5,6 +5,7 @@ use std::path::Path;
 use super::{
     LocalVolume, PARKED_FILE, Replica, consent,
     journal::EPOCH_SHIFT,
+    repair::Repairable,
     replica::{find_damage, find_last_missing, is_journal_lost},
     trust,
     verdict::{Bytes, Facts, Lineage, Local, Verdict, decide},
@@ -20,9 +21,9 @@ use crate::{
         },
         local_journal::{Beginning, LocalJournal, Scan, open_local, settle},
         mirror,
-        volume::format::{JOURNAL, journal_name},
+        volume::format::{DATA_DIR, JOURNAL, journal_name},
     },
-    domain::{Epoch, JournalRef, Offset, WorkerRef},
+    domain::{Epoch, JournalRef, Offset, OffsetRange, WorkerRef},
     env::fs,
     pb::{self, CopyPosition},
 };
@@ -41,6 +42,8 @@ pub(crate) struct Examined {
     /// Where the cluster is, if it was restored and the worker has not gone on since.
     pub(crate) backup: Option<CopyPosition>,
     pub(crate) damage: Option<String>,
+    /// Set if the copy is stale, but need not be restored as a whole.
+    pub(crate) repairable: Option<Repairable>,
 }
 
 /// A copy and its cluster.
@@ -103,7 +106,8 @@ impl LocalVolume {
                 .await?;
         }
         examination.check_before_sending(&mut facts).await;
-        examination.conclude(&facts, identity).await
+        let repairable = examination.repairable(&facts, identity.as_ref(), by.is_some());
+        examination.conclude(&facts, identity, repairable).await
     }
 }
 
@@ -190,7 +194,13 @@ impl Examination<'_> {
             facts.bytes = compare(
                 self.client,
                 (&self.journal, seen.as_ref().unwrap_or(&self.seen)),
-                (local, scan),
+                (
+                    local,
+                    OffsetRange {
+                        from: scan.own_from,
+                        to: scan.whole,
+                    },
+                ),
             )
             .await?;
             self.earlier = seen;
@@ -246,10 +256,32 @@ impl Examination<'_> {
         }
     }
 
+    /// A cluster that went back uses positions again, so its copies are restored as a whole.
+    fn repairable(
+        &self,
+        facts: &Facts,
+        identity: Option<&WorkerIdentity>,
+        is_sending: bool,
+    ) -> Option<Repairable> {
+        let is_worth_it = facts.lineage == Lineage::Same
+            && decide(facts) == Verdict::Replace
+            && self.seen.tail > 0
+            && self.directory.join(DATA_DIR).is_dir();
+        let identity = identity.filter(|it| it.journals.contains_key(&self.journal.journal));
+        identity.filter(|_| is_worth_it).map(|identity| Repairable {
+            identity: identity.clone(),
+            cluster: self.found.cluster.clone(),
+            journal_id: self.seen.id,
+            is_sound: !is_sending
+                && matches!(facts.copy, Some(Local::Known { is_sound: true, .. })),
+        })
+    }
+
     async fn conclude(
         mut self,
         facts: &Facts,
         identity: Option<WorkerIdentity>,
+        repairable: Option<Repairable>,
     ) -> Result<Examined, ClientError> {
         let (directory, verdict) = (self.directory, decide(facts));
         let cluster = self.found.cluster.clone();
@@ -286,7 +318,7 @@ impl Examination<'_> {
             (_, identity, _) => {
                 if identity.is_some_and(|it| !trust::is_intact(&it, directory)) {
                     tracing::info!(
-                        "the local copy may have lost pages that were not synced, so it is restored"
+                        "the local copy may have lost pages that were not synced, so it is repaired"
                     );
                 }
                 LocalVolume::Stale
@@ -308,6 +340,7 @@ impl Examination<'_> {
             former,
             backup,
             damage: self.damage,
+            repairable,
         })
     }
 
@@ -408,16 +441,16 @@ async fn with_records_before(
     Ok(None)
 }
 
-/// Compares the end of a local journal with the cluster's, which is at least as long.
-async fn compare(
+/// Compares the end of a range of a local journal with the cluster's journal, which must reach that far.
+pub(super) async fn compare(
     client: &Client,
     (journal, seen): (&JournalRef, &pb::JournalStat),
-    (local, scan): (&LocalJournal, &Scan),
+    (local, own): (&LocalJournal, OffsetRange),
 ) -> Result<Bytes, ClientError> {
-    let end = scan.whole;
+    let end = own.to;
     let from = Offset(end.0.saturating_sub(COMPARED_BYTES))
         .max(seen.own_from())
-        .max(scan.own_from);
+        .max(own.from);
     if from >= end {
         return Ok(if from == end {
             Bytes::NoneToCompare

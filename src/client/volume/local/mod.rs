@@ -5,15 +5,16 @@
 //! trust     whether its unsynced pages are there   consent   the operator's leave to replace the cluster's files
 //! replica   follows the cluster                    verify    compares all its bytes with the cluster's
 //! journal   writes it                              affiliation   notes its cluster meanwhile
+//! repair    fetches what a stale one lacks         ranges    sets of ranges of its files
 //! ```
 
 mod affiliation;
 mod consent;
 mod examine;
 mod journal;
-
+mod ranges;
+mod repair;
 mod replica;
-
 mod trust;
 mod verdict;
 mod verify;
@@ -107,6 +108,11 @@ impl LocalVolume {
     /// Whether a volume has all that was written to it, as far as that can be known without the cluster.
     pub(crate) fn is_intact(directory: &Path) -> Result<bool, ClientError> {
         Ok(WorkerIdentity::read(directory)?.is_some_and(|it| trust::is_intact(&it, directory)))
+    }
+
+    /// Whether a repair has begun and not ended, so that the files are no state that the worker ever had.
+    pub(crate) fn is_half_repaired(directory: &Path) -> bool {
+        repair::is_under_way(directory)
     }
 
     /// Notes that a volume has just been made from the cluster's bytes.

@@ -273,6 +273,10 @@ impl Replica {
         remove(&self.directory, PARKED_FILE)
     }
 
+    pub(super) fn epoch(&self) -> Epoch {
+        self.identity.epoch
+    }
+
     fn end(&mut self) -> Offset {
         self.local().journal.length()
     }

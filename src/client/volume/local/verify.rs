@@ -4,7 +4,7 @@
 //! changed since is left out; the next comparison covers it.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     ffi::OsStr,
     io,
     ops::Range,
@@ -17,6 +17,7 @@ use std::{
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
+use super::ranges::Ranges;
 use crate::{
     client::{
         Client, ClientError, Floor, mirror,
@@ -36,11 +37,9 @@ use crate::{
 };
 
 /// Its modification time is that of the last comparison or restore.
-const DONE_FILE: &str = "verified";
+pub(super) const DONE_FILE: &str = "verified";
 const READ_BYTES: u64 = 1 << 20;
 const BYTES_PER_SECOND: u64 = 32 << 20;
-/// Most ranges of a [`Ranges`].
-const RANGES_MAX: usize = 1 << 20;
 
 pub(super) fn note_done(directory: &Path) -> Result<(), ClientError> {
     super::write(directory, DONE_FILE, "")
@@ -184,61 +183,6 @@ async fn verify(
     }
 }
 
-/// Ranges of files. Beyond their bound, a file counts as a whole.
-#[derive(Debug, Default)]
-struct Ranges {
-    /// The end of each range by its start.
-    files: HashMap<Bytes, BTreeMap<u64, u64>>,
-    count: usize,
-}
-
-impl Ranges {
-    fn add(&mut self, path: &[u8], range: Range<u64>) {
-        let Range { mut start, mut end } = if self.count < RANGES_MAX {
-            range
-        } else {
-            0..u64::MAX
-        };
-        // A copy, because the path in a record keeps all of its bytes.
-        let ranges = self.files.entry(Bytes::copy_from_slice(path)).or_default();
-        while let Some((&from, &to)) = ranges
-            .range(..=end)
-            .next_back()
-            .filter(|(_, to)| **to >= start)
-        {
-            (start, end) = (start.min(from), end.max(to));
-            ranges.remove(&from);
-            self.count -= 1;
-        }
-        ranges.insert(start, end);
-        self.count += 1;
-    }
-
-    fn add_change(&mut self, op: &Op) {
-        self.add(
-            op.path(),
-            match op {
-                Op::WriteV { offset, data, .. } => {
-                    *offset..offset.saturating_add(data.len() as u64)
-                }
-                // With the last byte, which tells the length.
-                Op::SetLength { length, .. } => length.saturating_sub(1)..u64::MAX,
-                Op::Remove { .. } => 0..u64::MAX,
-            },
-        );
-    }
-
-    /// The first offset of `within` that is in no range of a file.
-    fn first_outside(&self, path: &[u8], within: Range<u64>) -> Option<u64> {
-        let before = self
-            .files
-            .get(path)
-            .and_then(|ranges| ranges.range(..=within.start).next_back());
-        Some(before.map_or(within.start, |(_, end)| within.start.max(*end)))
-            .filter(|at| *at < within.end)
-    }
-}
-
 /// Compares a copy with the records of a fold.
 #[derive(Debug)]
 struct Comparison {
@@ -371,7 +315,7 @@ impl Comparison {
 }
 
 /// Leaves the buffer as it is behind the end of the file.
-fn read_padded(file: &File, mut buffer: &mut [u8], mut at: u64) -> io::Result<()> {
+pub(super) fn read_padded(file: &File, mut buffer: &mut [u8], mut at: u64) -> io::Result<()> {
     while let length @ 1.. = fs::read_at(file, buffer, at)? {
         (buffer, at) = (&mut buffer[length..], at + length as u64);
     }

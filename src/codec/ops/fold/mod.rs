@@ -13,10 +13,12 @@
 //! | `choice.rs` | chooses the pieces to keep |
 //! | `patch.rs` | supplies what the others had |
 //! | `whole.rs` | copies everything instead |
+//! | `extract.rs` | gives parts of the files, such as all that differs between two positions |
 //! | `edit.rs`, `live.rs`, `window.rs` | what both ways use to read records, note their effect, and write new ones |
 
 mod choice;
 mod edit;
+mod extract;
 mod index;
 mod live;
 mod patch;
@@ -30,10 +32,13 @@ mod window;
 
 use bytes::Bytes;
 
+#[cfg(feature = "cli")]
+pub(crate) use self::extract::{HASHED_BYTES_MAX, hash};
 #[cfg(test)]
 pub(crate) use self::tests::fold_whole;
 pub(crate) use self::{
     choice::{Purpose, Rules, Urgency},
+    extract::Extract,
     patch::Patch,
     usage::{Count, Usage},
     walk::Walk,

@@ -238,6 +238,25 @@ impl Source for Whole {
     }
 }
 
+/// All that a server would send of the files at a journal's end. Pieces have a few records each.
+#[cfg(feature = "cli")]
+pub(crate) fn extracted(
+    whole: &Bytes,
+    request: &crate::pb::ReadFilesRequest,
+    bounds: Bounds,
+) -> Vec<crate::pb::FilePart> {
+    let walk_to = |to: u64| {
+        let mut walk = Walk::new(State::default().layout(&journal(None)), 700, Vec::new());
+        walk.push(vec![whole.slice(..usize::try_from(to).unwrap())])
+            .unwrap();
+        walk
+    };
+    let old = request.since.map(walk_to);
+    let mut extract = Extract::new(request, &walk_to(end(whole).0), old.as_ref(), bounds);
+    let steps = std::iter::from_fn(|| extract.step(&mut Whole(whole.clone())).unwrap());
+    steps.flatten().collect()
+}
+
 /// Counts a journal with one piece for each list of changes, unless its index is too long for that.
 fn counted(pieces: impl IntoIterator<Item = Vec<Op>>) -> Usage {
     let mut walk = Walk::new(

@@ -19,7 +19,7 @@ use crate::{
 /// One pass through a base and the records after it. It can go on as the journal grows.
 #[derive(Debug)]
 pub(crate) struct Walk {
-    layout: Layout,
+    pub(super) layout: Layout,
     piece_bytes: u64,
     /// Offsets at which pieces must end, in order.
     stops: Vec<Offset>,

@@ -125,6 +125,21 @@ impl Plan {
         if !records.is_empty() {
             return Ok(Some(records.freeze()));
         }
+        Ok(self.next_writes(bytes_max, read)?.map(|writes| {
+            records.reserve(bytes_max);
+            for write in writes {
+                put(write, &mut records);
+            }
+            records.freeze()
+        }))
+    }
+
+    /// The next writes, with about `bytes_max` of data; `None` at the end. An error changes nothing.
+    pub(super) fn next_writes<E>(
+        &mut self,
+        bytes_max: usize,
+        read: Read<'_, E>,
+    ) -> Result<Option<Vec<Op>>, E> {
         let mut bytes = 0;
         let window = self.parts.iter().take_while(|part| {
             let fits = bytes < bytes_max;
@@ -143,7 +158,7 @@ impl Plan {
             .collect();
         self.parts.drain(..window.len());
         filled.sort_unstable_by_key(|(part, _)| (part.file, part.offset));
-        records.reserve(bytes);
+        let mut writes = Vec::new();
         let mut filled = filled.into_iter().peekable();
         while let Some((first, mut data)) = filled.next() {
             let mut hides = first.hides;
@@ -162,10 +177,10 @@ impl Plan {
             };
             for (at, data) in written {
                 let (offset, path) = (first.offset + at as u64, path.clone());
-                put(Op::WriteV { offset, path, data }, &mut records);
+                writes.push(Op::WriteV { offset, path, data });
             }
         }
-        Ok(Some(records.freeze()))
+        Ok(Some(writes))
     }
 }
 

@@ -1,0 +1,159 @@
+//! A host repairs its copy in place, and receives only what differs.
+
+use dos_cluster_tests::phase;
+
+use super::{
+    copies::{CUT_OFF, STORE, UNPLUG},
+    site::{Host, MOUNT_DISK, Running, cluster_on_network, is_possible, noise, shows},
+    sizes::{SUM, change, uploads},
+};
+
+/// What `run` logs after a repair, and before one that reads the whole copy.
+const REPAIRED: &str = "up to date in place";
+const COMPARED: &str = "the cluster's hashes";
+/// Each step changes 1 MiB. A repair also compares up to 1 MiB of the journal, and follows the last record.
+const RECEIVED_BYTES_MAX: u64 = 4 << 20;
+
+fn start(host: &Host) -> Running {
+    host.start("$RUN --standby --log info,fuser=error -- sh -c 'echo holding; cat'")
+}
+
+async fn sum(host: &Host) -> String {
+    host.sh(&format!("cd /srv/shop; {SUM}")).await
+}
+
+async fn cut_power(host: &Host, running: Running) {
+    host.sh(CUT_OFF).await;
+    drop(running);
+    host.sh(&format!("{UNPLUG}; {MOUNT_DISK}")).await;
+}
+
+async fn has_received_little(host: &Host, before: u64) {
+    let bytes = host.received_bytes().await - before;
+    assert!(bytes <= RECEIVED_BYTES_MAX, "{bytes} bytes were received");
+}
+
+/// The bounds are the same for each size.
+async fn a_host_receives_what_has_changed(uploads_mib: u64) {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster_on_network().await;
+    let a = Host::on_network(&cluster, 1).await;
+    let b = Host::on_network(&cluster, 2).await;
+    b.add_disk(400).await;
+    let files = format!("{}; {}", uploads(uploads_mib), noise("db", 4, 1));
+    let good = change(&a, &files).await;
+    let mut first = start(&a);
+    first.says("holding").await;
+    let mut second = start(&b);
+    second.says("has caught up").await;
+
+    phase("a rewind");
+    let before = [a.received_bytes().await, b.received_bytes().await];
+    a.sh(&format!(
+        "$BIN worker bookmark shop/db good; rm /srv/shop/upload0001; echo new > /srv/shop/new; {}
+        $BIN worker rewind shop/db --at good --yes",
+        noise("db", 1, 1)
+    ))
+    .await;
+    first.says_again("holding", 2).await;
+    second.says(REPAIRED).await;
+    has_received_little(&a, before[0]).await;
+    // The standby has also received the changes that were undone.
+    has_received_little(&b, before[1] + (1 << 20)).await;
+    assert_eq!(sum(&a).await, good);
+
+    phase("the holder loses its link, with changes that never arrive");
+    a.sh("echo sent > /srv/shop/sent; sync /srv/shop/sent")
+        .await;
+    a.plug(false);
+    a.sh("cd /srv/shop; echo lost | dd of=upload0002 conv=notrunc status=none; : > upload0003")
+        .await;
+    second.says("holding").await;
+    b.sh("rm /srv/shop/sent").await;
+    assert_eq!(sum(&b).await, good);
+    b.sh(&noise("db", 1, 1)).await;
+    let newest = sum(&b).await;
+    let before = a.received_bytes().await;
+    a.plug(true);
+    first.says_again(REPAIRED, 2).await;
+    has_received_little(&a, before).await;
+    shows(&cluster, "the standby has caught up", |it| {
+        let mut standbys = it["standbys"].as_array().into_iter().flatten();
+        standbys.any(|it| it["caught_up"] == true && it["host"].to_string().contains("host1"))
+    })
+    .await;
+    a.sh("$BIN worker switchover shop/db").await;
+    first.says_again("holding", 3).await;
+    assert_eq!(sum(&a).await, newest);
+    for said in [first.said(), second.said()] {
+        assert!(!said.contains(COMPARED), "{said}");
+    }
+
+    phase("the other host loses its power");
+    b.sh("sync -f /srv/below").await;
+    cut_power(&b, second).await;
+    a.sh(&noise("db", 1, 1)).await;
+    let newest = sum(&a).await;
+    first.go_on();
+    first.exits_with(0, "").await;
+    let before = b.received_bytes().await;
+    assert_eq!(change(&b, "true").await, newest);
+    has_received_little(&b, before).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_host_receives_what_has_changed_of_8_mib() {
+    a_host_receives_what_has_changed(8).await;
+}
+
+#[tokio::test]
+async fn a_host_receives_what_has_changed_of_80_mib() {
+    a_host_receives_what_has_changed(80).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_repair_leaves_no_copy_that_passes_for_whole() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster_on_network().await;
+    let a = Host::on_network(&cluster, 1).await;
+    a.add_disk(200).await;
+    let good = change(&a, &uploads(8)).await;
+    for is_power_cut in [false, true] {
+        phase(if is_power_cut {
+            "a power cut"
+        } else {
+            "a kill"
+        });
+        let rewind =
+            "$BIN worker rewind shop/db --at good --yes; $BIN worker bookmark shop/db good --rm";
+        a.sh("$BIN worker bookmark shop/db good").await;
+        change(&a, &uploads(8)).await;
+        a.sh(rewind).await;
+        a.receive_at("4mbit");
+        let running = start(&a);
+        a.sh(&format!("until [ -e {STORE}/repairing ] && grep -q in-use {STORE}/.dos-worker; do sleep 0.02; done; sync {STORE}"))
+            .await;
+        match is_power_cut {
+            true => cut_power(&a, running).await,
+            false => drop(running),
+        }
+        a.receive_at("1gbit");
+        a.fails(
+            "$BIN export --dir /srv/shop --to /srv/out",
+            1,
+            &["repair was interrupted"],
+        )
+        .await;
+        assert_eq!(change(&a, "true").await, good);
+        let exported = format!(
+            "$BIN export --dir /srv/shop --to /srv/out >&2; cd /srv/out; {SUM}; rm -r /srv/out"
+        );
+        assert_eq!(a.sh(&exported).await, good);
+    }
+    cluster.finish().await;
+}

@@ -1,0 +1,359 @@
+//! Repairs a stale copy in place, so that it costs what differs.
+//!
+//! ```text
+//! sound     its journal shows where it has left the cluster's history; the servers send what differs between there and now
+//! doubted   the servers send hashes of all files; the host compares, and asks for the ranges that differ
+//! ```
+//!
+//! The copy loses its trust before the first change, and gets it back after the last. So an interrupted repair leaves a doubted copy.
+
+mod files;
+mod fork;
+mod reader;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use super::{Replica, ranges::Ranges, trust, verify};
+use crate::{
+    client::{
+        Client, ClientError, WorkerIdentity,
+        beginning::Hold,
+        identity::{IDENTITY_FILE, LOCK_FILE, Provenance, this_boot},
+        local_journal::{Beginning, open_local, settle},
+        mirror,
+        restore::{OnProgress, RestorePhase, RestoreProgress},
+        small_file,
+        volume::format::{DATA_DIR, TABLE_FILES, journal_name},
+    },
+    codec::wire::journal_to_pb,
+    domain::{ByteSize, Epoch, JournalRef, Offset},
+    env::{fs, task},
+    pb::{self, file_part::Content},
+};
+use files::Files;
+use fork::Fork;
+use reader::{Answer, FilesReader};
+
+/// Exists while the files are a mix of two states.
+const REPAIRING_FILE: &str = "repairing";
+/// So many ranges fit one request.
+const RANGES_AT_ONCE: usize = 30_000;
+
+pub(super) fn is_under_way(directory: &Path) -> bool {
+    directory.join(REPAIRING_FILE).exists()
+}
+
+/// A stale copy that has nothing which the cluster lacks, and that belongs to this very journal.
+#[derive(Debug)]
+pub(crate) struct Repairable {
+    pub(super) identity: WorkerIdentity,
+    pub(super) cluster: String,
+    pub(super) journal_id: u64,
+    /// Whether its files are what its journal says.
+    pub(super) is_sound: bool,
+}
+
+struct Repair<'a> {
+    client: &'a Client,
+    directory: PathBuf,
+    copy: Repairable,
+    journal: JournalRef,
+    target: pb::JournalStat,
+    /// The copy gets the files of the whole records before this offset, and then follows.
+    position: Offset,
+    on_progress: OnProgress<'a>,
+    files_bytes: u64,
+    compared_bytes: u64,
+    fetched_bytes: u64,
+    has_begun: bool,
+}
+
+impl Repairable {
+    /// Returns the copy, and what keeps the later records for it; `None` if it must be restored as a whole. Fences nobody.
+    ///
+    /// # Errors
+    /// An outage, or `JournalCut`. The copy must then be examined anew.
+    pub(in crate::client) async fn repair(
+        self,
+        client: &Client,
+        directory: &Path,
+        on_progress: OnProgress<'_>,
+    ) -> Result<Option<(Box<Replica>, Hold)>, ClientError> {
+        let journal = self.identity.worker.journal(journal_name());
+        // IMPORTANT: the epoch is read before the copy catches up, so that the copy gets all changes of the earlier epochs.
+        let worker = client
+            .stat_worker(&journal.owner)
+            .await?
+            .unwrap_or_default();
+        let target = mirror::stat(client, &journal)
+            .await?
+            .stat
+            .unwrap_or_default();
+        let hold = client
+            .with_beginning(target.own_from())
+            .hold(journal.clone());
+        let mut repair = Repair {
+            client,
+            directory: directory.to_owned(),
+            copy: self,
+            journal,
+            position: Offset(target.tail),
+            target,
+            on_progress,
+            files_bytes: worker.history.map_or(0, |it| it.files_bytes),
+            compared_bytes: 0,
+            fetched_bytes: 0,
+            has_begun: false,
+        };
+        let aimed = Box::pin(repair.leave_last_record()).await;
+        if repair.unless_futile(aimed).await?.is_none() {
+            return Ok(None);
+        }
+        let mut repaired = None;
+        if repair.copy.is_sound {
+            let attempt = Box::pin(repair.by_journal()).await;
+            repaired = repair.unless_futile(attempt).await?.flatten();
+        }
+        if repaired.is_none() {
+            let attempt = Box::pin(repair.by_hashes()).await;
+            repaired = repair.unless_futile(attempt).await?;
+        }
+        let Some(beginning) = repaired else {
+            return Ok(None);
+        };
+        let finished = Box::pin(repair.finish(beginning, Epoch(worker.epoch))).await;
+        Ok(repair.unless_futile(finished).await?.map(|it| (it, hold)))
+    }
+}
+
+impl Repair<'_> {
+    /// Leaves the last whole record to be followed, because a later examination knows a copy by the end of its journal.
+    async fn leave_last_record(&mut self) -> Result<(), ClientError> {
+        let untouched = Files::new(&self.directory, None);
+        let (_, end) = self.read(untouched, self.request()).await?;
+        self.position = Offset(end.0.saturating_sub(1)).max(self.target.own_from());
+        Ok(())
+    }
+
+    async fn by_journal(&mut self) -> Result<Option<Beginning>, ClientError> {
+        let Some(fork) = Fork::find(self.client, &self.journal, &self.directory).await? else {
+            return Ok(None);
+        };
+        let files = Files::new(&self.directory, Some(fork.made));
+        let (files, at) = self.fetch(files, Some(fork.position), fork.changed).await?;
+        Ok(Some(Beginning {
+            at,
+            made: files.made,
+        }))
+    }
+
+    async fn by_hashes(&mut self) -> Result<Beginning, ClientError> {
+        tracing::info!(worker = %self.journal.owner, "the local copy is compared with the cluster's hashes");
+        let request = pb::ReadFilesRequest {
+            hashes: true,
+            ..self.request()
+        };
+        let (mut files, _) = self
+            .read(Files::new(&self.directory, None), request)
+            .await?;
+        files = self.change(files, Files::remove_others).await?;
+        let differing = std::mem::take(&mut files.differing);
+        let (files, at) = self.fetch(files, None, differing).await?;
+        verify::note_done(&self.directory)?;
+        Ok(Beginning {
+            at,
+            made: files.made,
+        })
+    }
+
+    /// Fetches these ranges, and what has changed `since` a position.
+    async fn fetch(
+        &mut self,
+        mut files: Files,
+        mut since: Option<Offset>,
+        ranges: Ranges,
+    ) -> Result<(Files, Offset), ClientError> {
+        let mut ranges = ranges.into_list();
+        loop {
+            let request = pb::ReadFilesRequest {
+                since: since.take().map(|it| it.0),
+                ranges: ranges.split_off(ranges.len().saturating_sub(RANGES_AT_ONCE)),
+                ..self.request()
+            };
+            let position;
+            (files, position) = self.read(files, request).await?;
+            if ranges.is_empty() {
+                return Ok((files, position));
+            }
+        }
+    }
+
+    fn request(&self) -> pb::ReadFilesRequest {
+        pb::ReadFilesRequest {
+            journal: Some(journal_to_pb(&self.journal)),
+            id: self.copy.journal_id,
+            end_cuts: self.target.end_cuts(),
+            position: self.position.0,
+            ..Default::default()
+        }
+    }
+
+    /// Applies the answer to one request, and returns its position.
+    async fn read(
+        &mut self,
+        mut files: Files,
+        request: pb::ReadFilesRequest,
+    ) -> Result<(Files, Offset), ClientError> {
+        let what = format!("read the files of worker {}", self.journal.owner);
+        let mut reader = FilesReader::new(self.client, what, request);
+        loop {
+            let answer = reader.next().await?;
+            self.check_cluster()?;
+            let parts = match answer {
+                Answer::Parts(parts) if parts.is_empty() => continue,
+                Answer::Parts(parts) => parts,
+                Answer::End(position) => return Ok((files, position)),
+            };
+            self.count(&parts);
+            let apply = |files: &mut Files| parts.into_iter().try_for_each(|it| files.apply(it));
+            files = self.change(files, apply).await?;
+        }
+    }
+
+    fn count(&mut self, parts: &[pb::FilePart]) {
+        for content in parts.iter().flat_map(|it| &it.content) {
+            match content {
+                Content::Data(data) => self.fetched_bytes += data.len() as u64,
+                Content::Hash(hash) => self.compared_bytes += u64::from(hash.bytes),
+                _ => {}
+            }
+        }
+        (self.on_progress)(RestoreProgress {
+            phase: RestorePhase::Fetching,
+            bytes_done: self
+                .files_bytes
+                .min(self.compared_bytes + self.fetched_bytes),
+            bytes_total: self.files_bytes,
+        });
+    }
+
+    /// If this is cancelled, the change may go on, but in a copy that is not trusted.
+    async fn change(
+        &mut self,
+        mut files: Files,
+        change: impl FnOnce(&mut Files) -> io::Result<()> + Send + 'static,
+    ) -> Result<Files, ClientError> {
+        self.begin()?;
+        let changed = task::blocking(move || change(&mut files).map(|()| files)).await;
+        changed.map_err(|error| ClientError::local("repair", &self.directory, error))
+    }
+
+    /// Withdraws the trust, durably. Until then a server that refuses the call has cost the copy nothing.
+    fn begin(&mut self) -> Result<(), ClientError> {
+        if self.has_begun {
+            return Ok(());
+        }
+        let directory = &self.directory;
+        trust::withdraw(directory)?;
+        if !is_under_way(directory) {
+            small_file::write_unsynced(&directory.join(REPAIRING_FILE), &[])?;
+        }
+        // This syncs the directory too.
+        self.copy.identity.in_use = this_boot();
+        let provenance = Provenance::read(directory)?;
+        self.copy.identity.write_with(directory, &provenance)?;
+        self.has_begun = true;
+        Ok(())
+    }
+
+    /// Gives the copy a journal that begins at its new position, has it catch up, and then trusts it.
+    async fn finish(
+        &mut self,
+        begin: Beginning,
+        epoch: Epoch,
+    ) -> Result<Box<Replica>, ClientError> {
+        self.begin()?;
+        let directory = &self.directory;
+        let name = &self.journal.journal;
+        let renewed = remove_notes(directory).and_then(|()| begin.create(directory, name));
+        renewed.map_err(|error| ClientError::local("repair", directory, error))?;
+        begin.write(directory, name)?;
+        let (_, local, scan) = open_local(directory, name).await?;
+        let identity = self.copy.identity.clone();
+        let local = settle(directory, local, scan, begin.at, &identity)?;
+        let seen = (self.copy.cluster.clone(), self.target.clone());
+        let mut replica = Box::new(Replica::new(self.client, directory, identity, local, seen));
+        if Box::pin(replica.catch_up(None)).await?.is_none() {
+            return Err(self.cut());
+        }
+        let epoch = epoch.max(replica.epoch());
+        replica.mark(epoch, None).await?;
+        super::remove(directory, REPAIRING_FILE)?;
+        trust::note(directory)?;
+        tracing::info!(
+            worker = %self.journal.owner,
+            fetched = %ByteSize(self.fetched_bytes),
+            compared = %ByteSize(self.compared_bytes),
+            "the local copy was brought up to date in place"
+        );
+        Ok(replica)
+    }
+
+    /// IMPORTANT: the copy may be newer than a cluster that was restored since its examination, and that one uses offsets again.
+    fn check_cluster(&self) -> Result<(), ClientError> {
+        match self.client.cluster_id().as_ref() == Some(&self.copy.cluster) {
+            true => Ok(()),
+            false => Err(self.cut()),
+        }
+    }
+
+    fn cut(&self) -> ClientError {
+        ClientError::JournalCut {
+            journal: self.journal.clone(),
+        }
+    }
+
+    /// Turns an error into `None` if a more thorough method may succeed.
+    async fn unless_futile<T>(
+        &self,
+        attempt: Result<T, ClientError>,
+    ) -> Result<Option<T>, ClientError> {
+        let error = match attempt {
+            Err(error) if !error.kind().is_outage() => error,
+            other => return other.map(Some),
+        };
+        let now = mirror::stat(self.client, &self.journal).await?.stat;
+        self.check_cluster()?;
+        if !now.is_some_and(|it| it.id == self.copy.journal_id && self.target.is_uncut(&it)) {
+            return Err(self.cut());
+        }
+        tracing::info!(worker = %self.journal.owner, %error, "the repair of the local copy goes on in a more thorough way");
+        Ok(None)
+    }
+}
+
+/// Removes the journal, and every note about the copy's former state.
+fn remove_notes(directory: &Path) -> io::Result<()> {
+    let own = [
+        DATA_DIR,
+        IDENTITY_FILE,
+        LOCK_FILE,
+        REPAIRING_FILE,
+        verify::DONE_FILE,
+    ];
+    for name in fs::list_dir(directory)? {
+        if !own.iter().chain(&TABLE_FILES).any(|it| name == *it) {
+            let path = directory.join(name);
+            match path.is_dir() {
+                true => fs::remove_tree(&path)?,
+                false => fs::remove_unsynced(&path)?,
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Calls `Journals/ReadFiles`. When a member fails, the answer begins anew at another one, so parts may come twice.
+
+use futures::StreamExt;
+use prost::Message;
+use tonic::Streaming;
+
+use crate::{
+    client::{
+        Client, ClientError, Effect,
+        call::{NodeCall, Plan, stub},
+        connections::Place,
+        failure::{Failure, FailureKind},
+    },
+    domain::Offset,
+    env::time::Instant,
+    pb::{self, journals_client::JournalsClient},
+};
+
+const ATTEMPTS_MAX: u32 = 5;
+
+type Call = (Streaming<pb::ReadFilesResponse>, Option<Place>);
+
+pub(super) enum Answer {
+    Parts(Vec<pb::FilePart>),
+    /// The files are those at this position.
+    End(Offset),
+}
+
+pub(super) struct FilesReader<'a> {
+    client: &'a Client,
+    plan: Plan,
+    request: pb::ReadFilesRequest,
+    /// With the address of its member.
+    open: Option<(Call, String)>,
+    attempts: u32,
+}
+
+impl<'a> FilesReader<'a> {
+    pub(super) fn new(client: &'a Client, what: String, request: pb::ReadFilesRequest) -> Self {
+        Self {
+            client,
+            plan: Plan {
+                is_bulk: true,
+                ..client.plan(what, true)
+            },
+            request,
+            open: None,
+            attempts: 0,
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Answer, ClientError> {
+        loop {
+            let began = Instant::now();
+            let ((mut answers, place), member) = match self.open.take() {
+                Some(open) => open,
+                None => {
+                    Box::pin(
+                        self.client
+                            .call(self.plan.clone(), |it| open(it, &self.request)),
+                    )
+                    .await?
+                }
+            };
+            let traffic = place
+                .as_ref()
+                .map(|it| it.traffic.clone())
+                .unwrap_or_default();
+            // One step of a server may read much from its disk, so it gets the time of a whole call.
+            let answer = match traffic
+                .unless_silent(self.plan.timeout, answers.next())
+                .await
+            {
+                Some(Some(Ok(message))) => decode(message),
+                Some(Some(Err(status))) => Err(Failure::of(&status)),
+                Some(None) => Err(Failure::lost("the answer has ended early")),
+                None => Err(Failure::timeout(self.plan.timeout)),
+            };
+            let failure = match answer {
+                Ok(answer) => {
+                    self.open = Some(((answers, place), member));
+                    return Ok(answer);
+                }
+                Err(failure) => failure,
+            };
+            self.client.note_failure(&member, &failure);
+            self.attempts += 1;
+            if !failure.may_retry(true) || self.attempts == ATTEMPTS_MAX {
+                return Err(failure.into_error_at(&self.plan.what, &member, began.elapsed()));
+            }
+        }
+    }
+}
+
+async fn open(call: NodeCall, request: &pb::ReadFilesRequest) -> Result<Call, tonic::Status> {
+    let request = call.request(request.clone());
+    let answers = stub!(JournalsClient, call.channel)
+        .read_files(request)
+        .await?;
+    Ok((answers.into_inner(), call.place))
+}
+
+fn decode(message: pb::ReadFilesResponse) -> Result<Answer, Failure> {
+    let damaged = || {
+        let why = "parts of files do not match their CRC-32C";
+        Failure::new(FailureKind::Damaged, Effect::None, why)
+    };
+    if let Some(position) = message.position {
+        return Ok(Answer::End(Offset(position)));
+    }
+    let parts = Some(message.parts).filter(|it| crc32c::crc32c(it) == message.crc32c);
+    let decoded = parts.and_then(|it| pb::FileParts::decode(it).ok());
+    Ok(Answer::Parts(decoded.ok_or_else(damaged)?.parts))
+}

@@ -1,0 +1,146 @@
+//! Repairs real files with the parts that a server would send.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proptest::{prelude::*, sample::Index};
+
+use super::*;
+use crate::{
+    client::local_journal::MadeFiles,
+    codec::ops::{
+        Op,
+        fold::{
+            Bounds,
+            tests::{any_bounds, any_op, encoded, extracted, replayed},
+        },
+    },
+};
+
+type Contents = BTreeMap<Bytes, Vec<u8>>;
+
+/// Changes of the files that a volume can have.
+fn any_ops(count_max: usize) -> impl Strategy<Value = Vec<Op>> {
+    let in_volume = |mut op: Op| {
+        let (Op::SetLength { path, .. } | Op::WriteV { path, .. } | Op::Remove { path }) = &mut op;
+        *path = match &path[..] {
+            b"a" => "names",
+            b"a.b" => "data/2",
+            b"d" => "data/20",
+            _ => "data/3",
+        }
+        .into();
+        op
+    };
+    prop::collection::vec(any_op().prop_map(in_volume), 0..count_max)
+}
+
+fn contents_after(ops: &[Op]) -> Contents {
+    replayed(encoded(ops.to_vec())).0
+}
+
+fn copy_with(ops: &[Op]) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    fs::create_dir(copy.path().join(DATA_DIR)).unwrap();
+    for (path, content) in contents_after(ops) {
+        let path = copy.path().join(str::from_utf8(&path).unwrap());
+        small_file::write_unsynced(&path, &content).unwrap();
+    }
+    copy
+}
+
+fn contents_of(copy: &Path) -> Contents {
+    let read = |path: &'static str| Some((path.into(), fs::read(copy.join(path)).ok()?));
+    let paths = ["names", "data/2", "data/20", "data/3"];
+    paths.into_iter().filter_map(read).collect()
+}
+
+fn made_by(ops: &[Op]) -> MadeFiles {
+    let mut made = MadeFiles::default();
+    for op in ops {
+        made.note(op);
+    }
+    made
+}
+
+fn apply(files: &mut Files, journal: &[Op], request: &pb::ReadFilesRequest, bounds: Bounds) {
+    for part in extracted(&encoded(journal.to_vec()), request, bounds) {
+        files.apply(part).unwrap();
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_repair_from_any_position_equals_a_restore(
+        journal in any_ops(40),
+        fork in any::<Index>(),
+        unsent in any_ops(6),
+        bounds in any_bounds(),
+    ) {
+        let common = &journal[..fork.index(journal.len() + 1)];
+        let local = [common, &unsent].concat();
+        let copy = copy_with(&local);
+        let mut changed = Ranges::default();
+        for op in &unsent {
+            changed.add_change(op);
+        }
+        let request = pb::ReadFilesRequest {
+            since: Some(encoded(common.to_vec()).len() as u64),
+            ranges: changed.into_list(),
+            ..Default::default()
+        };
+        let mut files = Files::new(copy.path(), Some(made_by(&local)));
+        // The answer comes twice when a member fails.
+        for _ in 0..2 {
+            apply(&mut files, &journal, &request, bounds);
+            prop_assert_eq!(contents_of(copy.path()), contents_after(&journal));
+            prop_assert_eq!(&files.made, &made_by(&journal));
+        }
+    }
+
+    #[test]
+    fn a_repair_from_any_damage_equals_a_restore(
+        journal in any_ops(40),
+        kept in any::<Index>(),
+        damage in any_ops(6),
+        bounds in any_bounds(),
+    ) {
+        let copy = copy_with(&[&journal[..kept.index(journal.len() + 1)], &damage].concat());
+        let mut files = Files::new(copy.path(), None);
+        let hashes = pb::ReadFilesRequest { hashes: true, ..Default::default() };
+        apply(&mut files, &journal, &hashes, bounds);
+        files.remove_others().unwrap();
+        let ranges = std::mem::take(&mut files.differing).into_list();
+        apply(&mut files, &journal, &pb::ReadFilesRequest { ranges, ..Default::default() }, bounds);
+        prop_assert_eq!(contents_of(copy.path()), contents_after(&journal));
+        prop_assert_eq!(&files.made, &made_by(&journal));
+        apply(&mut files, &journal, &hashes, bounds);
+        prop_assert_eq!(files.differing.into_list(), []);
+    }
+}
+
+#[test]
+fn a_part_of_another_file_and_a_file_that_has_lost_its_end_are_refused() {
+    let length = |path: &'static str| pb::FilePart {
+        path: path.into(),
+        offset: 0,
+        content: Some(Content::Length(9)),
+    };
+    let copy = copy_with(&[]);
+    let lost = Op::SetLength {
+        path: "data/2".into(),
+        length: 5,
+    };
+    let mut files = Files::new(copy.path(), Some(made_by(&[lost])));
+    for path in [
+        "../x",
+        "/x",
+        IDENTITY_FILE,
+        "data/../x",
+        "data/+3",
+        "data/2",
+    ] {
+        assert!(files.apply(length(path)).is_err(), "{path}");
+    }
+    files.apply(length("data/3")).unwrap();
+}

@@ -1,0 +1,301 @@
+//! Gives the parts of the files that a [request](ReadFilesRequest) selects, in bounded memory.
+//!
+//! Stored bytes never change. So a range is equal at two positions if both have it from the same place in the store, and the indexes
+//! alone tell what may differ.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
+
+use bytes::Bytes;
+use ring::digest::{SHA256, digest};
+
+use super::{
+    Bounds, Source, Walk,
+    sweep::{Found, STEP_COUNT, Sweep},
+    window::{Fill, Plan},
+};
+use crate::{
+    codec::ops::Op,
+    domain::{JournalId, Offset, OffsetRange, history::Layout},
+    pb::{BlockHash, FilePart, ReadFilesRequest, file_part::Content},
+};
+
+/// A host fetches so much for one wrong byte.
+pub(crate) const HASHED_BYTES_MAX: usize = 64 << 10;
+
+pub(crate) fn hash(data: &[u8]) -> BlockHash {
+    BlockHash {
+        bytes: u32::try_from(data.len()).expect("a block is short"),
+        sha256: digest(&SHA256, data)
+            .as_ref()
+            .iter()
+            .take(16)
+            .copied()
+            .collect(),
+    }
+}
+
+/// The files at one position, read from front to back.
+#[derive(Debug)]
+struct Files {
+    sweep: Sweep,
+    layout: Layout,
+    peeked: Option<Found>,
+}
+
+impl Files {
+    fn new(walk: &Walk) -> Self {
+        Self {
+            sweep: Sweep::new(&walk.pieces(), |_| false),
+            layout: walk.layout.clone(),
+            peeked: None,
+        }
+    }
+
+    fn peek<S: Source>(&mut self, source: &mut S) -> Result<Option<&Found>, S::Error> {
+        if self.peeked.is_none() {
+            self.peeked = self.sweep.next(source)?;
+        }
+        Ok(self.peeked.as_ref())
+    }
+
+    /// Enters the next file if it has this path, and returns its length; `None` if there is no such file.
+    fn enter(&mut self, path: &Bytes) -> Option<u64> {
+        match self.peeked.take() {
+            Some(Found::File(file)) if file.path == path => file.length,
+            other => {
+                self.peeked = other;
+                None
+            }
+        }
+    }
+
+    /// Where the journal has the current file's byte `at`, unless that is in a hole, and up to which offset of the file this continues.
+    fn source_at<S: Source>(
+        &mut self,
+        at: u64,
+        source: &mut S,
+    ) -> Result<(Option<u64>, u64), S::Error> {
+        while let Some(Found::Part(part)) = self.peek(source)? {
+            let Range { start, end } = part.range;
+            if at < start {
+                return Ok((None, start));
+            } else if at < end {
+                return Ok((part.source.map(|it| it + (at - start)), end));
+            }
+            self.peeked = None;
+        }
+        Ok((None, u64::MAX))
+    }
+
+    /// Where a byte of the journal is in the store.
+    fn place(&self, source: Option<u64>) -> Option<(JournalId, Offset)> {
+        let stored = self.layout.find(OffsetRange {
+            from: Offset(source?),
+            to: Offset(source? + 1),
+        });
+        let stored = stored.expect("no piece is in the padding");
+        Some((stored.holder, stored.from))
+    }
+}
+
+/// The file that is being compared.
+#[derive(Debug)]
+struct Current {
+    path: Bytes,
+    /// What is left of it.
+    rest: Range<u64>,
+    /// In the order of their beginnings.
+    wanted: VecDeque<Range<u64>>,
+}
+
+impl Current {
+    /// Whether the next byte is wanted, and up to which offset that stays so.
+    fn is_wanted(&mut self) -> (bool, u64) {
+        let at = self.rest.start;
+        while self.wanted.front().is_some_and(|it| it.end <= at) {
+            self.wanted.pop_front();
+        }
+        match self.wanted.front() {
+            Some(range) if range.start <= at => (true, range.end),
+            Some(range) => (false, range.start),
+            None => (false, u64::MAX),
+        }
+    }
+}
+
+/// After an error it must be begun anew.
+#[derive(Debug)]
+pub(crate) struct Extract {
+    new: Files,
+    old: Option<Files>,
+    wanted: BTreeMap<Bytes, Vec<Range<u64>>>,
+    gives_hashes: bool,
+    bounds: Bounds,
+    current: Option<Current>,
+    plan: Plan,
+    is_copying: bool,
+    is_swept: bool,
+}
+
+impl Extract {
+    /// The walks end at the request's `position` and at its `since`. Both must be of one journal.
+    pub(crate) fn new(
+        request: &ReadFilesRequest,
+        new: &Walk,
+        old: Option<&Walk>,
+        bounds: Bounds,
+    ) -> Self {
+        let mut wanted = BTreeMap::<_, Vec<_>>::new();
+        for range in &request.ranges {
+            let ranges = wanted.entry(range.path.clone()).or_default();
+            ranges.push(range.from..range.to);
+        }
+        Self {
+            new: Files::new(new),
+            old: old.map(Files::new),
+            wanted,
+            gives_hashes: request.hashes,
+            bounds,
+            current: None,
+            plan: Plan::default(),
+            is_copying: false,
+            is_swept: false,
+        }
+    }
+
+    /// Does a bounded part of the work, which may find no part; `None` at the end.
+    pub(crate) fn step<S: Source>(
+        &mut self,
+        source: &mut S,
+    ) -> Result<Option<Vec<FilePart>>, S::Error> {
+        let mut parts = Vec::new();
+        if self.is_copying {
+            let read = &mut |range| source.records(range);
+            if let Some(writes) = self.plan.next_writes(self.bounds.window_bytes, read)? {
+                for write in writes {
+                    self.add_write(write, &mut parts);
+                }
+                return Ok(Some(parts));
+            }
+            self.plan = Plan::default();
+            self.is_copying = false;
+        }
+        if self.is_swept {
+            return Ok(None);
+        }
+        for _ in 0..STEP_COUNT {
+            match self.current.take().filter(|it| !it.rest.is_empty()) {
+                Some(file) => self.compare(file, source, &mut parts)?,
+                None => self.go_to_next_file(source, &mut parts)?,
+            }
+            if self.is_swept || self.plan.weight() >= self.bounds.ranges {
+                self.plan.sort();
+                self.is_copying = true;
+                break;
+            }
+        }
+        Ok(Some(parts))
+    }
+
+    /// Passes one part that is left of the last file, or else enters the next file.
+    fn go_to_next_file<S: Source>(
+        &mut self,
+        source: &mut S,
+        parts: &mut Vec<FilePart>,
+    ) -> Result<(), S::Error> {
+        let mut next = self.wanted.keys().next().cloned();
+        if next.is_none() && self.old.is_none() && !self.gives_hashes {
+            self.is_swept = true;
+            return Ok(());
+        }
+        for files in self.old.iter_mut().chain([&mut self.new]) {
+            match files.peek(source)? {
+                Some(Found::Part(_)) => {
+                    files.peeked = None;
+                    return Ok(());
+                }
+                Some(Found::File(file)) => next = next.into_iter().chain([file.path.clone()]).min(),
+                None => {}
+            }
+        }
+        let Some(path) = next else {
+            self.is_swept = true;
+            return Ok(());
+        };
+        let length = self.new.enter(&path);
+        let is_resized = self
+            .old
+            .as_mut()
+            .is_some_and(|it| it.enter(&path) != length);
+        let mut wanted = self.wanted.remove(&path).unwrap_or_default();
+        wanted.extend(self.gives_hashes.then_some(0..u64::MAX));
+        wanted.sort_by_key(|it| it.start);
+        if is_resized || !wanted.is_empty() {
+            let content = length.map_or(Content::IsMissing(true), Content::Length);
+            parts.push(part(&path, 0, content));
+        }
+        self.current = (self.old.is_some() || !wanted.is_empty()).then(|| Current {
+            path,
+            rest: 0..length.unwrap_or(0),
+            wanted: wanted.into(),
+        });
+        Ok(())
+    }
+
+    /// Takes the next range of a file in which neither position changes its source.
+    fn compare<S: Source>(
+        &mut self,
+        mut file: Current,
+        source: &mut S,
+        parts: &mut Vec<FilePart>,
+    ) -> Result<(), S::Error> {
+        let at = file.rest.start;
+        let (mut is_selected, mut end) = file.is_wanted();
+        let (new, new_end) = self.new.source_at(at, source)?;
+        end = end.min(new_end).min(file.rest.end);
+        if let Some(files) = &mut self.old {
+            let (old, old_end) = files.source_at(at, source)?;
+            is_selected |= files.place(old) != self.new.place(new);
+            end = end.min(old_end);
+        }
+        match new {
+            _ if !is_selected => {}
+            Some(source) => {
+                // Pages of zeros are sent too, because the host may have other bytes there.
+                let fill = Fill::Data {
+                    source,
+                    hides: true,
+                };
+                self.plan.add(&file.path, at..end, fill);
+            }
+            None => parts.push(part(&file.path, at, Content::Zeros(end - at))),
+        }
+        file.rest.start = end;
+        self.current = Some(file);
+        Ok(())
+    }
+
+    fn add_write(&self, write: Op, parts: &mut Vec<FilePart>) {
+        let Op::WriteV { offset, path, data } = write else {
+            unreachable!("a plan's writes are writes");
+        };
+        if self.gives_hashes {
+            let offsets = (offset..).step_by(HASHED_BYTES_MAX);
+            let blocks = offsets.zip(data.chunks(HASHED_BYTES_MAX));
+            parts.extend(blocks.map(|(at, block)| part(&path, at, Content::Hash(hash(block)))));
+        } else {
+            parts.push(part(&path, offset, Content::Data(data)));
+        }
+    }
+}
+
+fn part(path: &Bytes, offset: u64, content: Content) -> FilePart {
+    FilePart {
+        path: path.clone(),
+        offset,
+        content: Some(content),
+    }
+}

@@ -1,0 +1,246 @@
+//! Serves `Journals/ReadFiles` from this member's store.
+
+use std::{pin::pin, sync::Arc};
+
+use prost::Message;
+use tokio::sync::{Semaphore, mpsc};
+use tonic::Status;
+
+use super::{Keeper, readers::Reading, source::Stop};
+use crate::{
+    codec::{
+        ops::fold::{Bounds, Extract, Source, Walk},
+        wire::journal_from_pb,
+    },
+    domain::{Journal, JournalRef, Offset, State},
+    env::time::{self, Duration, Instant},
+    node::{
+        context::{ActiveNode, NodeContext},
+        status::NodeError,
+    },
+    pb::{FilePart, FileParts, ReadFilesRequest, ReadFilesResponse},
+    storage::StorageError,
+};
+
+/// A message ends with the part that makes it so long.
+const MESSAGE_BYTES: usize = 256 << 10;
+/// A host takes a server that is silent for long for dead.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// A host that takes no message for so long loses its turn.
+const TAKEN_WITHIN: Duration = Duration::from_secs(120);
+
+type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
+
+/// Bounds the memory of all reads. Hashes read a whole volume, so they have turns of their own, and no rewind waits for them.
+#[derive(Debug)]
+pub(in crate::node) struct Turns {
+    hashes: Semaphore,
+    data: Semaphore,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self {
+            hashes: Semaphore::new(2),
+            data: Semaphore::new(4),
+        }
+    }
+}
+
+/// One call that was accepted.
+#[derive(Debug)]
+pub(in crate::node) struct FilesRead {
+    keeper: Keeper,
+    name: JournalRef,
+    request: ReadFilesRequest,
+    /// The journal with the bases that lead to `position` and to `since`.
+    new: Journal,
+    old: Option<Journal>,
+    _readings: Vec<Reading>,
+    output: Output,
+    sent_at: Instant,
+}
+
+/// Why a read ends early.
+enum End {
+    /// The host has gone, or does not read.
+    Abandoned,
+    InGroup,
+    Stopped(Stop),
+}
+
+impl<T: Into<Stop>> From<T> for End {
+    fn from(stop: T) -> Self {
+        Self::Stopped(stop.into())
+    }
+}
+
+impl FilesRead {
+    /// This member must have applied all that the caller has seen.
+    pub(in crate::node) fn accept(
+        context: Arc<NodeContext>,
+        active: Arc<ActiveNode>,
+        request: ReadFilesRequest,
+        output: Output,
+    ) -> Result<Self, NodeError> {
+        let keeper = Keeper { context, active };
+        let name = journal_from_pb(request.journal.clone())?;
+        let (new, old) = views(&keeper.view().read(), &name, &request)?;
+        let views = old.iter().chain([&new]);
+        Ok(Self {
+            _readings: views.map(|it| keeper.context.readers.enter(it)).collect(),
+            keeper,
+            name,
+            request,
+            new,
+            old,
+            output,
+            sent_at: Instant::now(),
+        })
+    }
+
+    pub(in crate::node) async fn run(mut self) {
+        let journal = self.name.to_string();
+        let error = match Box::pin(self.send_all()).await {
+            Ok(()) | Err(End::Abandoned) => return,
+            Err(End::InGroup) => refusal(&self.name, "a host is replacing all of them"),
+            Err(End::Stopped(Stop::Changed)) => NodeError::CutMeanwhile { journal },
+            Err(End::Stopped(Stop::Unfoldable(why))) => refusal(&self.name, &why.to_string()),
+            Err(End::Stopped(Stop::Unreadable(source))) => {
+                tracing::error!(%journal, error = %source, "a read met data that is damaged or cannot be read; nothing of it was served");
+                match source {
+                    StorageError::JournalDamaged { .. } => {
+                        NodeError::DamagedJournal { journal, source }
+                    }
+                    other => other.into(),
+                }
+            }
+        };
+        // A host that has gone needs no reason.
+        let _ = time::timeout(TAKEN_WITHIN, self.output.send(Err(error.into()))).await;
+    }
+
+    async fn send_all(&mut self) -> Result<(), End> {
+        let context = self.keeper.context.clone();
+        let Turns { hashes, data } = &context.file_reads;
+        let mut turn = pin!(if self.request.hashes { hashes } else { data }.acquire());
+        let _turn = loop {
+            match time::timeout(SILENCE_MAX, &mut turn).await {
+                Ok(turn) => break turn,
+                Err(_) => self.send(Vec::new(), None).await?,
+            }
+        };
+        let (mut extract, position) = self.begin().await?;
+        loop {
+            let parts;
+            (extract, parts) = self
+                .keeper
+                .read_beside(&self.new, self.old.as_ref(), extract, |it, stored| {
+                    it.step(stored)
+                })
+                .await;
+            let Some(parts) = parts? else {
+                return self.send(Vec::new(), Some(position)).await;
+            };
+            let mut message = Vec::new();
+            let mut bytes = 0;
+            for part in parts {
+                bytes += part.encoded_len();
+                message.push(part);
+                if bytes >= MESSAGE_BYTES {
+                    self.send(std::mem::take(&mut message), None).await?;
+                    bytes = 0;
+                }
+            }
+            self.send(message, None).await?;
+        }
+    }
+
+    /// Finds the pieces of both positions, and where the last whole record before the newer one ends.
+    async fn begin(&mut self) -> Result<(Box<Extract>, Offset), End> {
+        self.keeper.view().stored().await?;
+        let new = self.walk(self.new.clone(), self.request.position).await?;
+        let old = match self.old.clone().zip(self.request.since) {
+            Some((view, since)) => Some(self.walk(view, since).await?),
+            None => None,
+        };
+        // The walks may have passed indexes that were added meanwhile.
+        self.keeper.view().stored().await?;
+        let extract = Extract::new(&self.request, &new, old.as_deref(), Bounds::PATCH);
+        Ok((Box::new(extract), new.end()))
+    }
+
+    /// Unlike the leader's walks, this one replicates no index, and does not yield to commits.
+    async fn walk(&mut self, view: Journal, to: u64) -> Result<Box<Walk>, End> {
+        let mut walk = self.keeper.begin_walk(&view, Vec::new());
+        while let Some(range) = self
+            .keeper
+            .with_shared(&view, |it| walk.wanted(it, Offset(to)))??
+        {
+            let pushed;
+            (walk, pushed) = self
+                .keeper
+                .read(&view, walk, move |walk, stored| {
+                    Ok(walk.push(stored.records(range)?)?)
+                })
+                .await;
+            pushed?;
+            self.send(Vec::new(), None).await?;
+        }
+        walk.open_group().map_or(Ok(walk), |_| Err(End::InGroup))
+    }
+
+    /// Leaves out an empty message, unless the host needs a sign of life.
+    async fn send(&mut self, parts: Vec<FilePart>, position: Option<Offset>) -> Result<(), End> {
+        if parts.is_empty() && position.is_none() && self.sent_at.elapsed() < SILENCE_MAX {
+            return Ok(());
+        }
+        let parts = FileParts { parts }.encode_to_vec();
+        let message = ReadFilesResponse {
+            crc32c: crc32c::crc32c(&parts),
+            parts: parts.into(),
+            position: position.map(|it| it.0),
+        };
+        let sent = time::timeout(TAKEN_WITHIN, self.output.send(Ok(message))).await;
+        self.sent_at = Instant::now();
+        sent.ok().and_then(Result::ok).ok_or(End::Abandoned)
+    }
+}
+
+/// The journal with the bases that lead to a request's `position` and to its `since`.
+fn views(
+    state: &State,
+    name: &JournalRef,
+    request: &ReadFilesRequest,
+) -> Result<(Journal, Option<Journal>), NodeError> {
+    let journal = state.journal(name)?;
+    let history = state
+        .history(journal.id)
+        .filter(|_| state.is_volume(journal));
+    let history = history.ok_or_else(|| refusal(name, "its worker is not one of `run`"))?;
+    if !state.has_pieces() {
+        return Err(refusal(
+            name,
+            "the cluster has members of an earlier release",
+        ));
+    }
+    if (journal.id.0, journal.end_cuts()) != (request.id, request.end_cuts) {
+        return Err(refusal(name, "it was cut or rewound meanwhile"));
+    }
+    let view = |at| {
+        let view = state.view(journal, Offset(at)).journal;
+        let is_kept = (history.kept_from(journal)..=view.tail).contains(&Offset(at));
+        let gone = || refusal(name, &format!("it has no records at {at}"));
+        is_kept.then_some(view).ok_or_else(gone)
+    };
+    Ok((
+        view(request.position)?,
+        request.since.map(view).transpose()?,
+    ))
+}
+
+fn refusal(journal: &JournalRef, why: &str) -> NodeError {
+    NodeError::Refused(format!(
+        "the files of journal {journal} are not served: {why}"
+    ))
+}
