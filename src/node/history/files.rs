@@ -3,13 +3,13 @@
 use std::{pin::pin, sync::Arc};
 
 use prost::Message;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
 use super::{Keeper, readers::Reading, source::Stop};
 use crate::{
     codec::{
-        ops::fold::{Bounds, Extract, Source, Walk},
+        ops::fold::{Bounds, Extract, RANGES_MAX, Source, Walk},
         wire::journal_from_pb,
     },
     domain::{Journal, JournalRef, Offset, State},
@@ -36,6 +36,8 @@ type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
 pub(in crate::node) struct Turns {
     hashes: Semaphore,
     data: Semaphore,
+    /// These calls have a turn, or wait for one.
+    calls: Arc<Semaphore>,
 }
 
 impl Default for Turns {
@@ -43,6 +45,7 @@ impl Default for Turns {
         Self {
             hashes: Semaphore::new(2),
             data: Semaphore::new(4),
+            calls: Semaphore::new(64).into(),
         }
     }
 }
@@ -57,6 +60,7 @@ pub(in crate::node) struct FilesRead {
     new: Journal,
     old: Option<Journal>,
     _readings: Vec<Reading>,
+    _call: OwnedSemaphorePermit,
     output: Output,
     sent_at: Instant,
 }
@@ -65,7 +69,7 @@ pub(in crate::node) struct FilesRead {
 enum End {
     /// The host has gone, or does not read.
     Abandoned,
-    InGroup,
+    Refused(&'static str),
     Stopped(Stop),
 }
 
@@ -86,8 +90,10 @@ impl FilesRead {
         let keeper = Keeper { context, active };
         let name = journal_from_pb(request.journal.clone())?;
         let (new, old) = views(&keeper.view().read(), &name, &request)?;
+        let call = keeper.context.file_reads.calls.clone().try_acquire_owned();
         let views = old.iter().chain([&new]);
         Ok(Self {
+            _call: call.map_err(|_| refusal(&name, "too many hosts are waiting"))?,
             _readings: views.map(|it| keeper.context.readers.enter(it)).collect(),
             keeper,
             name,
@@ -103,7 +109,7 @@ impl FilesRead {
         let journal = self.name.to_string();
         let error = match Box::pin(self.send_all()).await {
             Ok(()) | Err(End::Abandoned) => return,
-            Err(End::InGroup) => refusal(&self.name, "a host is replacing all of them"),
+            Err(End::Refused(why)) => refusal(&self.name, why),
             Err(End::Stopped(Stop::Changed)) => NodeError::CutMeanwhile { journal },
             Err(End::Stopped(Stop::Unfoldable(why))) => refusal(&self.name, &why.to_string()),
             Err(End::Stopped(Stop::Unreadable(source))) => {
@@ -122,7 +128,7 @@ impl FilesRead {
 
     async fn send_all(&mut self) -> Result<(), End> {
         let context = self.keeper.context.clone();
-        let Turns { hashes, data } = &context.file_reads;
+        let Turns { hashes, data, .. } = &context.file_reads;
         let mut turn = pin!(if self.request.hashes { hashes } else { data }.acquire());
         let _turn = loop {
             match time::timeout(SILENCE_MAX, &mut turn).await {
@@ -164,6 +170,9 @@ impl FilesRead {
             Some((view, since)) => Some(self.walk(view, since).await?),
             None => None,
         };
+        if old.as_ref().map(|it| it.end().0) != self.request.since {
+            return Err(End::Refused("no record ends at `since`"));
+        }
         // The walks may have passed indexes that were added meanwhile.
         self.keeper.view().stored().await?;
         let extract = Extract::new(&self.request, &new, old.as_deref(), Bounds::PATCH);
@@ -187,7 +196,10 @@ impl FilesRead {
             pushed?;
             self.send(Vec::new(), None).await?;
         }
-        walk.open_group().map_or(Ok(walk), |_| Err(End::InGroup))
+        match walk.open_group() {
+            Some(_) => Err(End::Refused("a host is replacing all of them")),
+            None => Ok(walk),
+        }
     }
 
     /// Leaves out an empty message, unless the host needs a sign of life.
@@ -222,6 +234,12 @@ fn views(
         return Err(refusal(
             name,
             "the cluster has members of an earlier release",
+        ));
+    }
+    if request.ranges.len() > RANGES_MAX {
+        return Err(refusal(
+            name,
+            &format!("more than {RANGES_MAX} ranges are asked for"),
         ));
     }
     if (journal.id.0, journal.end_cuts()) != (request.id, request.end_cuts) {

@@ -367,6 +367,15 @@ impl Examination<'_> {
                 "the cluster was restored or recovered".into()
             }
         };
+        if LocalVolume::is_half_repaired(self.directory) {
+            return Ok(ClientError::Refused {
+                what: format!("replace {}", self.directory.display()),
+                why: format!(
+                    "its repair was interrupted, and {cause}. Its files are a mix of two states: \
+                     start the other hosts first, and remove the directory to go on with the cluster's"
+                ),
+            });
+        }
         let other_way = match (facts.copy, &self.damage) {
             (Some(Local::Known { is_sound: true, .. }), _) => format!("; or, {}", consent::ask(self.directory, &self.state())?),
             (_, Some(damage)) => format!(". It cannot be sent, because {damage}"),

@@ -7,7 +7,7 @@ use std::{os::unix::fs::MetadataExt, path::Path};
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor};
 
-use super::{has_text, remove, write};
+use super::{has_text, remove, repair, write};
 use crate::{
     client::{ClientError, WorkerIdentity, identity::this_boot},
     env::fs,
@@ -18,7 +18,9 @@ const FILE: &str = "file-system";
 const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 pub(super) fn is_intact(identity: &WorkerIdentity, directory: &Path) -> bool {
-    identity.in_use.is_none() || identity.in_use == this_boot() && is_noted(directory)
+    let has_its_pages =
+        identity.in_use.is_none() || identity.in_use == this_boot() && is_noted(directory);
+    has_its_pages && !repair::is_under_way(directory)
 }
 
 pub(super) fn is_noted(directory: &Path) -> bool {

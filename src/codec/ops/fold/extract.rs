@@ -22,6 +22,8 @@ use crate::{
     pb::{BlockHash, FilePart, ReadFilesRequest, file_part::Content},
 };
 
+/// Most ranges of one request.
+pub(crate) const RANGES_MAX: usize = 30_000;
 /// A host fetches so much for one wrong byte.
 pub(crate) const HASHED_BYTES_MAX: usize = 64 << 10;
 

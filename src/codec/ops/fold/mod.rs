@@ -38,7 +38,7 @@ pub(crate) use self::extract::{HASHED_BYTES_MAX, hash};
 pub(crate) use self::tests::fold_whole;
 pub(crate) use self::{
     choice::{Purpose, Rules, Urgency},
-    extract::Extract,
+    extract::{Extract, RANGES_MAX},
     patch::Patch,
     usage::{Count, Usage},
     walk::Walk,

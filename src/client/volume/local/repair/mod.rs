@@ -30,7 +30,7 @@ use crate::{
         small_file,
         volume::format::{DATA_DIR, TABLE_FILES, journal_name},
     },
-    codec::wire::journal_to_pb,
+    codec::{ops::fold::RANGES_MAX, wire::journal_to_pb},
     domain::{ByteSize, Epoch, JournalRef, Offset},
     env::{fs, task},
     pb::{self, file_part::Content},
@@ -41,8 +41,6 @@ use reader::{Answer, FilesReader};
 
 /// Exists while the files are a mix of two states.
 const REPAIRING_FILE: &str = "repairing";
-/// So many ranges fit one request.
-const RANGES_AT_ONCE: usize = 30_000;
 
 pub(super) fn is_under_way(directory: &Path) -> bool {
     directory.join(REPAIRING_FILE).exists()
@@ -182,7 +180,7 @@ impl Repair<'_> {
         loop {
             let request = pb::ReadFilesRequest {
                 since: since.take().map(|it| it.0),
-                ranges: ranges.split_off(ranges.len().saturating_sub(RANGES_AT_ONCE)),
+                ranges: ranges.split_off(ranges.len().saturating_sub(RANGES_MAX)),
                 ..self.request()
             };
             let position;

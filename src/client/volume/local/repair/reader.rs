@@ -76,7 +76,7 @@ impl<'a> FilesReader<'a> {
                 Some(None) => Err(Failure::lost("the answer has ended early")),
                 None => Err(Failure::timeout(self.plan.timeout)),
             };
-            let failure = match answer {
+            let mut failure = match answer {
                 Ok(answer) => {
                     self.open = Some(((answers, place), member));
                     return Ok(answer);
@@ -85,7 +85,11 @@ impl<'a> FilesReader<'a> {
             };
             self.client.note_failure(&member, &failure);
             self.attempts += 1;
-            if !failure.may_retry(true) || self.attempts == ATTEMPTS_MAX {
+            if self.attempts == ATTEMPTS_MAX {
+                // This counts as no outage, so a restore follows, which can resume on such a line.
+                failure = Failure::new(FailureKind::Failed, Effect::None, failure.reason);
+            }
+            if !failure.may_retry(true) {
                 return Err(failure.into_error_at(&self.plan.what, &member, began.elapsed()));
             }
         }
