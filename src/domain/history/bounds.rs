@@ -72,9 +72,32 @@ impl History {
     /// for other workers the last fold tells their size.
     pub(crate) fn is_ahead_of_folds(&self, journal: &Journal) -> bool {
         match self.is_measured() && self.shared.indexes.is_some() {
-            true => journal.stored_bytes() > self.size.peak_bytes / 2 * 3 + 4 * FOLD_BYTES_MIN,
+            true => self.bytes_ahead(journal) > 0,
             false => self.exceeds(journal, 3, 4 * FOLD_BYTES_MIN),
         }
+    }
+
+    fn bytes_ahead(&self, journal: &Journal) -> u64 {
+        let limit = self.size.peak_bytes / 2 * 3 + 4 * FOLD_BYTES_MIN;
+        journal.stored_bytes().saturating_sub(limit)
+    }
+
+    /// How often the speed of a slowed writer is halved; `None` if it is not slowed. A fixed speed would outrun a slow server's folds.
+    pub(crate) fn slowdown(&self, journal: &Journal) -> Option<u64> {
+        let files = self.size.peak_bytes;
+        let has_pieces = self.shared.indexes.is_some();
+        // A fold that has done only one step leaves a long base, and the next one is about to begin.
+        let is_between_steps = has_pieces
+            && self.problem.is_empty()
+            && journal
+                .fold
+                .is_some_and(|it| it.base_end.0 > files / 3 * 4 + FOLD_BYTES_MIN);
+        let is_folding = self.pending.is_some() || is_between_steps;
+        let halvings = match has_pieces {
+            true => self.bytes_ahead(journal) / (files / 32).max(2 * FOLD_BYTES_MIN),
+            false => 0,
+        };
+        (self.is_measured() && is_folding && self.is_ahead_of_folds(journal)).then_some(halvings)
     }
 
     /// Whether the size of the files is known.

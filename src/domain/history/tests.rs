@@ -128,6 +128,37 @@ fn a_journal_whose_files_are_not_measured_gets_ahead_of_its_folds_too() {
     }
 }
 
+#[test]
+fn a_writer_is_slowed_between_the_steps_of_a_fold_and_more_the_further_it_is_ahead() {
+    let name = ("w1.journal".parse().unwrap(), JournalKind::Ops);
+    let mut journal = Journal::empty(JournalId(1), WorkerId(1), name, FencingToken::default());
+    let mut history = History::default();
+    history.shared.indexes = Some(JournalId(2));
+    history.size.at = 1;
+    history.size.peak_bytes = 9600 * MIB;
+    let own_from = Offset(1 << 40);
+    for (base_mib, stored_mib, slowdown) in [
+        (14_000, 14_656, None),
+        (14_000, 14_657, Some(0)),
+        (14_000, 15_300, Some(2)),
+        (12_800, 15_300, None),
+    ] {
+        journal.fold = Some(Fold {
+            count: 1,
+            base: JournalId(3),
+            base_end: Offset(base_mib * MIB),
+            own_from,
+            cut_min: own_from,
+        });
+        journal.tail = Offset(own_from.0 + (stored_mib - base_mib) * MIB);
+        assert_eq!(
+            history.slowdown(&journal),
+            slowdown,
+            "{base_mib}, {stored_mib}"
+        );
+    }
+}
+
 /// The plan at hour 100 for 10 MiB of files that get 100 MiB of changes an hour, each folded. Records begin at hour 90. Positions are
 /// given as their hours.
 fn planned(states: &[u64], bookmarks: &[(f64, bool)], change: fn(&mut Facts)) -> String {

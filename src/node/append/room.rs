@@ -12,9 +12,11 @@ use crate::{
 /// Most bytes that a stream may append to a full cluster on its way to a removal: the longest backlog of `run`, and a little more.
 const MAKES_ROOM_BYTES_MAX: u64 = 260 << 20;
 
-/// How fast a worker of `run` may append while it outruns its fold. The history has a bound as long as folds read faster than this; otherwise
-/// `status` says that they do not keep up.
+/// How fast a worker of `run` may append when it begins to outrun its folds.
 const SLOWED_BYTES_PER_SECOND: u64 = 20 << 20;
+/// The history has a bound as long as folds free space faster than the speed after so many halvings. Otherwise `status` says that they do
+/// not keep up.
+const HALVINGS_MAX: u64 = 3;
 /// Shorter appends are commits, which are never slowed.
 const SLOWED_BYTES_MIN: usize = 32 << 10;
 
@@ -23,8 +25,8 @@ pub(in crate::node) struct Room {
     decided: watch::Receiver<Option<NoNewData>>,
     /// Whether the stream is needed to fold a journal.
     folds: Box<dyn Fn() -> bool + Send>,
-    /// Whether its journal [outruns its fold](outruns_its_fold).
-    outruns: Box<dyn Fn() -> bool + Send>,
+    /// The [`slowdown`] of its journal.
+    slowdown: Box<dyn Fn() -> Option<u64> + Send>,
     /// Appends that begin before this lead to the removal of files.
     makes_room_until: Offset,
 }
@@ -39,12 +41,10 @@ pub(in crate::node) fn is_needed_to_fold(state: &State, name: &JournalRef) -> bo
         || history.is_some_and(|history| history.pending.is_some())
 }
 
-/// Whether the journal of a worker of `run` has become too long while it is folded.
-pub(in crate::node) fn outruns_its_fold(state: &State, name: &JournalRef) -> bool {
-    state.journal(name).is_ok_and(|journal| {
-        let history = state.history(journal.id).filter(|it| it.is_measured());
-        history.is_some_and(|it| it.pending.is_some() && it.is_ahead_of_folds(journal))
-    })
+/// Set if the journal of a worker of `run` has become too long while it is folded: how often its speed is halved.
+pub(in crate::node) fn slowdown(state: &State, name: &JournalRef) -> Option<u64> {
+    let journal = state.journal(name).ok()?;
+    state.history(journal.id)?.slowdown(journal)
 }
 
 impl Room {
@@ -52,19 +52,25 @@ impl Room {
         Self {
             decided: disks.watch(),
             folds: Box::new(folds),
-            outruns: Box::new(|| false),
+            slowdown: Box::new(|| None),
             makes_room_until: Offset::ZERO,
         }
     }
 
-    pub(in crate::node) fn slow_down_while(&mut self, outruns: impl Fn() -> bool + Send + 'static) {
-        self.outruns = Box::new(outruns);
+    pub(in crate::node) fn slow_down_by(
+        &mut self,
+        slowdown: impl Fn() -> Option<u64> + Send + 'static,
+    ) {
+        self.slowdown = Box::new(slowdown);
     }
 
     /// How long an append of so many bytes must wait.
     pub(super) fn delay(&self, bytes: usize) -> Option<Duration> {
-        let micros = bytes as u64 * 1_000_000 / SLOWED_BYTES_PER_SECOND;
-        (bytes >= SLOWED_BYTES_MIN && (self.outruns)()).then(|| Duration::from_micros(micros))
+        let halvings = (bytes >= SLOWED_BYTES_MIN).then(&self.slowdown)??;
+        let bytes_per_second = SLOWED_BYTES_PER_SECOND >> halvings.min(HALVINGS_MAX);
+        Some(Duration::from_micros(
+            bytes as u64 * 1_000_000 / bytes_per_second,
+        ))
     }
 
     /// Takes the word of a worker of `run`, whose journal ends at `tail`, that it makes room up to an offset.
@@ -129,11 +135,13 @@ mod tests {
     fn a_writer_that_outruns_its_fold_is_slowed_but_for_its_commits() {
         let mut room = Room::new(&Disks::default(), || false);
         assert_eq!(room.delay(1 << 20), None);
-        room.slow_down_while(|| true);
-        assert_eq!(
-            [1 << 20, 8192].map(|bytes| room.delay(bytes)),
-            [Some(Duration::from_millis(50)), None]
-        );
+        for (halvings, millis) in [(0, 50), (1, 100), (3, 400), (90, 400)] {
+            room.slow_down_by(move || Some(halvings));
+            assert_eq!(
+                [1 << 20, 8192].map(|bytes| room.delay(bytes)),
+                [Some(Duration::from_millis(millis)), None]
+            );
+        }
     }
 
     #[test]

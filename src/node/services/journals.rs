@@ -334,6 +334,17 @@ impl Journals {
     }
 }
 
+/// Asks the present state about a journal at each call.
+fn asking<T>(
+    group: &Group,
+    name: &JournalRef,
+    question: fn(&State, &JournalRef) -> T,
+) -> impl Fn() -> T + use<T> {
+    let view = group.view().clone();
+    let name = name.clone();
+    move || question(&view.read(), &name)
+}
+
 /// Refuses a stream whose appends the disks have no room for.
 fn check_room(
     group: &Group,
@@ -348,13 +359,12 @@ fn check_room(
             worker.is_ok_and(|worker| state.lease(worker.id).is_some()),
         )
     };
-    let asks = |question: fn(&State, &JournalRef) -> bool| {
-        let (view, name) = (group.view().clone(), name.clone());
-        move || question(&view.read(), &name)
-    };
-    let mut room = append::Room::new(group.peers().disks(), asks(append::is_needed_to_fold));
+    let mut room = append::Room::new(
+        group.peers().disks(),
+        asking(group, &name, append::is_needed_to_fold),
+    );
     if is_of_run {
-        room.slow_down_while(asks(append::outruns_its_fold));
+        room.slow_down_by(asking(group, &name, append::slowdown));
     }
     if let Some(until) = makes_room_until.filter(|_| is_of_run) {
         room.makes_room(tail, until);
