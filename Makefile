@@ -177,7 +177,7 @@ recipes: build runner programs
 
 # Tests that keep both cores busy for a minute or more.
 HEAVY = test(/^(backup::buckets::no_wrong|bounded::many_fast|bench::the_cost_of_a_history|legacy_protocol::a_listing_is_never)/) | \
-	test(/^run::(moments::.*_from_the_archive|sizes::a_server_without_room)/)
+	test(/^run::(mishaps::each_restore|moments::.*_from_the_archive|operator::after_any_command|sizes::a_server_without_room)/)
 heavy: build runner programs
 	@$(TEST) --test cluster -E '$(HEAVY)'
 
