@@ -198,15 +198,15 @@ async fn a_server_without_room_for_a_second_copy_rehearses_is_backed_up_and_is_r
     cluster.finish().await;
 }
 
-/// Flips a bit wherever the segments and blob files of a stopped node have these bytes.
+/// Changes a byte at every match in the segments and blob files of a stopped node. The first match may be in data that was freed.
 async fn damage(host: &Host, node: &TestNode, needle: &str) {
     let script = format!(
-        "import glob
+        "import glob, re
 found = 0
 for path in glob.glob('{}/state/db-*/*.blob'):
     with open(path, 'r+b') as file:
-        at = file.read().find(b'{needle}')
-        if at >= 0: file.seek(at); file.write(b'?'); found += 1
+        for match in re.finditer(rb'{needle}', file.read()):
+            file.seek(match.start()); file.write(b'?'); found += 1
 assert found, b'{needle}'",
         node.data_dir.display()
     );
@@ -240,8 +240,8 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
     let place = cluster.follower().await;
     cluster.nodes[place].terminate().await;
     damage(&host, &cluster.nodes[place], "needle").await;
-    // Only an index has the size of a path in one byte before it.
-    damage(&host, &cluster.nodes[place], r"\x08data/700").await;
+    // An index has the size of a path in one byte before it, and a record in eight.
+    damage(&host, &cluster.nodes[place], r"(?<!\x00{6})\x08data/700").await;
     cluster.nodes[place].start();
     cluster.ready().await;
     let node = &cluster.nodes[place];

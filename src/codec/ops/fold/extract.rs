@@ -29,7 +29,7 @@ pub(crate) const HASHED_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) fn hash(data: &[u8]) -> BlockHash {
     BlockHash {
-        bytes: u32::try_from(data.len()).expect("a block is short"),
+        length: u32::try_from(data.len()).expect("a block is short"),
         sha256: digest(&SHA256, data)
             .as_ref()
             .iter()

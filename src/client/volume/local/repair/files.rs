@@ -75,10 +75,10 @@ impl Files {
             Some(Content::Data(data)) => fs::write_all_at(self.file(&path)?, &data, offset)?,
             Some(Content::Zeros(bytes)) => clear(self.file(&path)?, up_to(bytes))?,
             Some(Content::Hash(wanted)) => {
-                let mut block = vec![0; HASHED_BYTES_MAX.min(wanted.bytes as usize)];
+                let mut block = vec![0; HASHED_BYTES_MAX.min(wanted.length as usize)];
                 read_padded(self.file(&path)?, &mut block, offset)?;
                 if hash(&block) != wanted {
-                    self.differing.add(&path, up_to(wanted.bytes.into()));
+                    self.differing.add(&path, up_to(wanted.length.into()));
                 }
             }
             None => return Err(io::Error::other("a part of a file is of an unknown kind")),

@@ -227,7 +227,7 @@ impl Repair<'_> {
         for content in parts.iter().flat_map(|it| &it.content) {
             match content {
                 Content::Data(data) => self.fetched_bytes += data.len() as u64,
-                Content::Hash(hash) => self.compared_bytes += u64::from(hash.bytes),
+                Content::Hash(hash) => self.compared_bytes += u64::from(hash.length),
                 _ => {}
             }
         }
