@@ -60,7 +60,6 @@ pub struct StateView {
     members: watch::Receiver<Arc<Members>>,
     installs: Arc<AtomicU64>,
     check: StateCheck,
-    outlines: Outlines,
     recent: Recent,
     worker_changes: WorkerChanges,
 }
@@ -92,10 +91,10 @@ impl StateView {
         &self.check
     }
 
-    /// What is known of the journals that workers fold.
+    /// Always empty.
     #[must_use]
     pub fn outlines(&self) -> &Outlines {
-        &self.outlines
+        &Outlines
     }
 
     pub(crate) fn recent(&self) -> &Recent {
@@ -167,7 +166,6 @@ pub struct StateMachine {
     transfers: Transfers,
     wal: Wal,
     check: StateCheck,
-    outlines: Outlines,
     recent: Recent,
     worker_changes: WorkerChanges,
 }
@@ -215,7 +213,6 @@ impl StateMachine {
             installs: Arc::default(),
             check,
             history: watched_history,
-            outlines: Outlines::default(),
             recent: Recent::default(),
             worker_changes: WorkerChanges::default(),
         };
@@ -236,7 +233,6 @@ impl StateMachine {
                 transfers: Transfers::default(),
                 wal: wal.clone(),
                 check: view.check.clone(),
-                outlines: view.outlines.clone(),
                 recent: view.recent.clone(),
                 worker_changes: view.worker_changes.clone(),
             },
@@ -314,7 +310,6 @@ impl StateMachine {
             {
                 self.members.send_replace(members_of(&state));
             }
-            self.outlines.follow(&state, &changes);
             self.recent.follow(&state, &changes);
             // Set while the records are locked, so that a reader sees records and index that belong together.
             self.applied_index
@@ -472,7 +467,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         {
             let mut state = self.state.write();
             *state = loaded;
-            self.outlines.clear();
             self.recent.keep(0);
             self.members.send_replace(members_of(&state));
             self.applied_index

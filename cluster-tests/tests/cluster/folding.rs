@@ -286,43 +286,6 @@ async fn a_restore_leaves_the_beginning_of_a_folded_history_in_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_does_not_fetch_what_was_overwritten_since_the_fold() {
-    const LATER: usize = 500;
-    // The files, the end of the journal, and short parts between what is left out.
-    const FETCHED_MAX: u64 = 3 << 20;
-    let mut cluster = TestCluster::start(3).await;
-    let client = cluster.client_within(Duration::from_secs(60));
-    let dir = cluster.dir().to_owned();
-    let place = |nth: u64| dir.join(format!("w-{nth}"));
-    let (mut worker, mut restores) = (Worker::start(client, &place(0)).await, 0);
-    let mut never = FoldOptions::default();
-    never.times = 0;
-    for was_restarted in [false, true] {
-        if was_restarted {
-            phase("no server has seen the journal since it was started");
-            cluster.kill9_all();
-            cluster.start_all();
-            cluster.ready().await;
-            worker.opens_again(&place(restores)).await;
-        }
-        worker.works_until_folds(1).await;
-        worker.dir().fold_when(never);
-        (0..LATER).for_each(|_| worker.change());
-        worker.go_on().await;
-        // A server that was restarted reads the journal in the background.
-        eventually("little is fetched", FOLDS_WITHIN, async || {
-            restores += 1;
-            let fetched = worker.is_restored(None, &place(restores)).await;
-            (fetched < FETCHED_MAX)
-                .then_some(())
-                .ok_or(format!("{fetched} bytes"))
-        })
-        .await;
-    }
-    cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_a_reader_and_the_end_of_the_journal_come_in_the_middle_of_a_fold() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client_within(Duration::from_secs(60));

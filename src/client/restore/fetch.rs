@@ -24,9 +24,10 @@ use super::{
         read::{NodeRead, ReadRange},
         retry::Backoff,
     },
+    folds::Folds,
     options::{RestoreOptions, is_serving},
-    overwritten::{Folds, Gaps},
     resume::{Notes, checksum_on_disk},
+    staging::around,
 };
 use crate::{
     domain::{JournalName, JournalRef, Offset, OffsetRange, TakenOver},
@@ -75,18 +76,18 @@ struct FetchContext<'a> {
     notes: Option<Arc<Notes>>,
 }
 
-/// Fetches every journal of the takeover into its files in a directory, which have their lengths, but for the `gaps`. At most as many files are
+/// Fetches every journal of the takeover into its files in a directory, which have their lengths, but for their padding. At most as many files are
 /// open as ranges are fetched at once.
 pub(super) async fn fetch(
     client: &Client,
     options: &RestoreOptions,
     members: Vec<String>,
     taken: &TakenOver,
-    (folds, gaps): (&Folds, &Gaps),
+    folds: &Folds,
     (directory, notes): (&Path, Option<Notes>),
     on_bytes: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Fetched, ClientError> {
-    let ranges = ranges(options, taken, (folds, gaps), directory)?;
+    let ranges = ranges(options, taken, folds, directory);
     let context = FetchContext {
         client,
         members,
@@ -123,35 +124,27 @@ pub(super) async fn healthy(client: &Client) -> Vec<String> {
     members
 }
 
-/// Splits the journals into ranges, and writes what takes the place of their gaps.
+/// Splits the journals into ranges.
 fn ranges(
     options: &RestoreOptions,
     taken: &TakenOver,
-    (folds, gaps): (&Folds, &Gaps),
+    folds: &Folds,
     directory: &Path,
-) -> Result<Vec<Range>, ClientError> {
+) -> Vec<Range> {
     let range_bytes = options.range_bytes.max(64 << 10);
     let mut ranges = Vec::new();
     for (name, (_, _, tail)) in &taken.journals {
-        let path = directory.join(name.as_str());
-        let gaps = gaps.get(name).map_or(&[][..], Vec::as_slice);
-        let made = Segments::open(directory, name).and_then(|file| {
-            let mut instead = gaps.iter().flat_map(|gap| &gap.instead);
-            instead.try_for_each(|(at, data)| file.write_all_at(data, *at))
-        });
-        made.map_err(|e| ClientError::local("create", &path, e))?;
+        let padding = folds.get(name).copied().unwrap_or_default();
         let writing = Arc::new(AsyncMutex::new(()));
-        let mut from = Offset::ZERO;
-        let ends = gaps.iter().map(|gap| (gap.range.from, gap.range.to));
-        for (end, next) in ends.chain([(*tail, *tail)]) {
+        for OffsetRange { mut from, to: end } in around(padding, *tail) {
             while from < end {
-                // Most ranges stay the same if the gaps change, so that a later restore finds them in the notes.
+                // Most ranges stay the same after a fold, so that a later restore finds them in the notes.
                 let to = Offset((from.0 / range_bytes + 1).saturating_mul(range_bytes)).min(end);
                 ranges.push(Range {
                     journal: options.worker.journal(name.clone()),
                     from,
                     to,
-                    own_from: folds.get(name).map_or(Offset::ZERO, |padding| padding.to),
+                    own_from: padding.to,
                     directory: directory.to_owned(),
                     writing: writing.clone(),
                     first: ranges.len(),
@@ -159,10 +152,9 @@ fn ranges(
                 });
                 from = to;
             }
-            from = next;
         }
     }
-    Ok(ranges)
+    ranges
 }
 
 impl FetchContext<'_> {

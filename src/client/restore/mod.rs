@@ -32,10 +32,10 @@ mod job;
 mod legacy;
 mod listed;
 
+mod folds;
 pub(crate) mod mounts;
 mod native;
 mod options;
-mod overwritten;
 mod owner;
 mod pipeline;
 mod plan;

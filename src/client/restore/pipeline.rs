@@ -3,9 +3,8 @@
 use std::{io::ErrorKind, path::PathBuf};
 
 use super::{
-    fetch,
+    fetch, folds,
     options::{Restore, RestorePhase},
-    overwritten,
     owner::Created,
     report::{Replayed, RestoreReport, RestoredJournal},
     resume::Notes,
@@ -151,10 +150,10 @@ impl Restore<'_> {
             Some(address) => vec![address.clone()],
             None => fetch::healthy(client).await,
         };
-        let folds = overwritten::folds(client, &options.worker, taken).await?;
+        let folds = folds::find(client, &options.worker, taken).await?;
         let own_from = folds.values().map(|padding| padding.to).max();
         let client = &client.with_beginning(own_from.unwrap_or_default());
-        let foldable = overwritten::foldable(taken);
+        let foldable = folds::foldable(taken);
         let _kept = foldable.map(|(name, _)| client.hold(options.worker.journal(name.clone())));
         let journals = taken
             .journals
@@ -184,7 +183,6 @@ impl Restore<'_> {
             )
             .await?;
             staging.create_journals(taken, &folds, &in_segments)?;
-            let gaps = overwritten::find(client, &options.worker, &members, taken, &folds).await;
             let told = |done, total| self.report(RestorePhase::Fetching, done, total);
             let (journals, members) = (staging.journals(), members.clone());
             let fetched = fetch::fetch(
@@ -192,7 +190,7 @@ impl Restore<'_> {
                 options,
                 members,
                 taken,
-                (&folds, &gaps),
+                &folds,
                 (&journals, notes),
                 &told,
             )

@@ -15,7 +15,7 @@ use std::{
     path::Path,
 };
 
-use super::{overwritten::Folds, segmented::Segmented, staging::Staging};
+use super::{folds::Folds, segmented::Segmented, staging::Staging};
 use crate::{
     client::{
         Client, ClientError, Floor,

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::Path};
 use bytes::Bytes;
 
 use super::{
+    folds::Folds,
     listed::{Listed, PlannedJournal},
-    overwritten::Folds,
     owner::nearest,
     resume::noted_bytes,
     staging::Staging,

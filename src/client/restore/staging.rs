@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{overwritten::Folds, owner::nearest, resume, segmented::Segmented, space::Needed};
+use super::{folds::Folds, owner::nearest, resume, segmented::Segmented, space::Needed};
 use crate::{
     client::{
         ClientError,

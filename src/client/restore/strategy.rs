@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 
 use super::{
+    folds::Folds,
     legacy::{Legacy, refuse_lone_cut},
     listed::{Listed, PlannedJournal, listed, padding_of, planned},
     native::Native,
     options::{Restore, RestoreOptions},
-    overwritten::Folds,
     owner::Created,
     report::Replayed,
     segmented::{self, Segmented},

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::{
+    folds,
     options::{OnProgress, Restore, RestoreOptions},
-    overwritten, space,
+    space,
     staging::Staging,
     strategy::{Found, Strategy},
 };
@@ -45,7 +46,7 @@ pub(in crate::client) async fn restore_volume(
         None => unfenced.insert(restore.without_takeover(&found).await?),
     };
     taken.journals.retain(|name, _| format::is_volume(name));
-    let tail = overwritten::foldable(taken).map_or(Offset::ZERO, |(_, tail)| tail);
+    let tail = folds::foldable(taken).map_or(Offset::ZERO, |(_, tail)| tail);
     let hold = client.with_beginning(tail).hold(journal.clone());
     let (needed, mut strategy) = (found.needed(), found.strategy);
     let place = strategy.staging();

@@ -5,10 +5,6 @@ use std::time::Duration;
 /// The faults of one node.
 #[derive(Debug, Clone, Default)]
 pub(in crate::client) struct Faults {
-    /// Outlines are those of the base before the last fold.
-    pub(in crate::client) outlines_earlier_base: bool,
-    /// Outlines do not name their base, as in 0.2.0.
-    pub(in crate::client) names_no_base: bool,
     /// Reads carry wrong checksums.
     pub(in crate::client) corrupt_reads: bool,
     /// This many commands are carried out but not answered: the connection breaks instead.

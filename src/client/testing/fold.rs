@@ -24,7 +24,6 @@ impl FakeState {
         let (data, own_from) = folded.unwrap();
         let (base, base_end) = (pending.base.0, data.len() as u64);
         let crc32c = crc32c::crc32c(&data);
-        let is_behind = self.faults.iter().any(|it| it.outlines_earlier_base);
         let mut tend = |step| {
             self.apply(&Command::TendHistory(TendHistory {
                 journal: journal.id,
@@ -46,7 +45,6 @@ impl FakeState {
             own_from: own_from.0,
         };
         let last = match tend(Step::Finish(finish)) {
-            Ok(_) if is_behind => return,
             Ok(_) => Step::Trim(Trim {
                 keep_from: own_from.0,
                 ..Trim::default()

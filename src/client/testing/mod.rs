@@ -28,7 +28,7 @@ use ports::free_address;
 
 use super::{Client, ClientOptions};
 use crate::{
-    codec::{CodecError, ops::Outline, wire},
+    codec::{CodecError, wire},
     domain::{
         Change, Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset,
         Outcome, Rejected, State, WorkerRef,
@@ -515,37 +515,9 @@ impl pb::journals_server::Journals for Node {
 
     async fn outline(
         &self,
-        request: Request<pb::OutlineRequest>,
+        _: Request<pb::OutlineRequest>,
     ) -> Result<Response<pb::OutlineResponse>, Status> {
-        let journal = wire::journal_from_pb(request.into_inner().journal).map_err(bad_request)?;
-        let shared = self.shared();
-        let found = shared.state.journal(&journal).map_err(rejected)?;
-        let Some(fold) = found.fold else {
-            return Ok(Response::new(wire::outline_to_pb(&[])));
-        };
-        let fold = match shared.faults[self.node].outlines_earlier_base {
-            true => shared
-                .state
-                .history(found.id)
-                .unwrap()
-                .old_bases()
-                .last()
-                .unwrap(),
-            false => fold,
-        };
-        let mut writes = Vec::new();
-        for (journal, from) in [(fold.base, Offset::ZERO), (found.id, fold.own_from)] {
-            let mut outline = Outline::new(from);
-            outline.push(
-                from,
-                &shared.bytes[&journal][usize::try_from(from.0).unwrap()..],
-            );
-            writes.extend(outline.writes().cloned());
-        }
-        Ok(Response::new(pb::OutlineResponse {
-            own_from: (!shared.faults[self.node].names_no_base).then_some(fold.own_from.0),
-            ..wire::outline_to_pb(&writes)
-        }))
+        Err(Status::unimplemented("not in the fake"))
     }
 
     async fn list(

@@ -168,29 +168,3 @@ async fn a_copy_that_a_crash_has_left_is_made_anew() {
     folded(&client, 1).await;
     dir.close().await.unwrap();
 }
-
-#[tokio::test]
-async fn a_member_that_has_not_seen_the_last_fold_makes_no_restore_skip_live_bytes() {
-    let cluster = FakeCluster::start(3).await;
-    let (client, temp) = (cluster.client(&[0]), tempfile::tempdir().unwrap());
-    let dir = open(&client, &temp.path().join("here")).await.unwrap();
-    overwrite(&dir);
-    folded(&client, 1).await;
-    cluster.fault(2, |it| it.outlines_earlier_base = true);
-    // In the second base this file is where the first has the pages.
-    let live = pattern(512 << 10);
-    dir.write_at("live", 0, &live).unwrap();
-    overwrite(&dir);
-    folded(&client, 2).await;
-    dir.write_at("pages", 0, &pattern(256 << 10)).unwrap();
-    dir.close().await.unwrap();
-    for is_old in [false, true] {
-        cluster.fault(2, |it| it.names_no_base = is_old);
-        let there = temp.path().join(is_old.to_string());
-        client
-            .restore(RestoreOptions::new(worker(), &there, "test"), &|_| {})
-            .await
-            .unwrap();
-        assert!(std::fs::read(there.join("live")).unwrap() == live);
-    }
-}

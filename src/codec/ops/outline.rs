@@ -1,4 +1,4 @@
-//! Which of a journal's records write much, and where: without their data. With this a restore can leave out what was overwritten since.
+//! Which of a journal's records write much, and where: without their data. Only programs that were written for earlier releases use this.
 
 use std::collections::VecDeque;
 
@@ -145,17 +145,6 @@ impl Outline {
     pub fn trim(&mut self, to: Offset) {
         let kept = self.writes.iter().position(|write| write.record.from >= to);
         self.writes.drain(..kept.unwrap_or(self.writes.len()));
-    }
-
-    /// The writes that lie within a range.
-    #[cfg(feature = "server")]
-    pub(crate) fn writes_in(&self, range: OffsetRange) -> impl Iterator<Item = &LongWrite> {
-        let first = self
-            .writes
-            .partition_point(|it| it.record.from < range.from);
-        self.writes
-            .range(first..)
-            .take_while(move |it| it.record.to <= range.to.min(self.tail))
     }
 
     /// Forgets the older half.

@@ -194,7 +194,6 @@ impl State {
         let journal = self.journal_mut(id);
         journal.cuts += 1;
         let replaced = journal.fold.replace(fold);
-        // The outlines learn of the fold by the change of its base.
         changes.extend([id, fold.base].map(Change::Journal));
         let history = self.history_mut(id, changes);
         history.problem.clear();

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     codec::{
         CodecError,
-        wire::{journal_from_pb, kind_from_pb, metadata, outline_to_pb, token_to_pb},
+        wire::{journal_from_pb, kind_from_pb, metadata, token_to_pb},
     },
     domain::{
         Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OpenJournal, OpenedJournal,
@@ -208,17 +208,14 @@ impl pb::journals_server::Journals for Journals {
         let (call, _, request) = request.into_parts();
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
         let (view, _) = reads::view(&self.context, &call, request.floor).await?;
-        let (id, layout) = {
-            let state = view.read();
-            let record = state.journal(&journal).map_err(NodeError::from)?;
-            let wanted = Wanted::of(&call, request.floor)?;
-            let seen = wanted.view(&state, record).journal;
-            (record.id, seen.fold.map(|_| state.layout(&seen)))
-        };
-        let writes = layout.as_ref().map(|it| view.outlines().writes_in(id, it));
+        let state = view.read();
+        let record = state.journal(&journal).map_err(NodeError::from)?;
+        let seen = Wanted::of(&call, request.floor)?
+            .view(&state, record)
+            .journal;
         Ok(Response::new(pb::OutlineResponse {
-            own_from: layout.map(|it| it.own_from.0),
-            ..outline_to_pb(&writes.unwrap_or_default())
+            own_from: seen.fold.map(|it| it.own_from.0),
+            ..Default::default()
         }))
     }
 

@@ -6,7 +6,6 @@ pub(super) mod disk_space;
 mod disk_stall;
 mod journal_repair;
 mod membership_log;
-mod outlines;
 pub(super) mod placement;
 mod quorum_loss;
 mod reclaim;
@@ -35,5 +34,4 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     reclaim::start(context.clone(), active.clone());
     refilled::start(context.clone(), active.clone());
     journal_repair::start(context.clone(), active.clone());
-    outlines::start(context.clone(), active.clone());
 }

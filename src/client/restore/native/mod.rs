@@ -13,9 +13,9 @@ use futures::future::OptionFuture;
 use tokio::sync::watch;
 
 use super::{
+    folds::Folds,
     listed::Listed,
     options::{Restore, RestoreOptions, RestorePhase, watching},
-    overwritten::Folds,
     owner::Created,
     report::{RefusalReason, RefusedPath, Replayed},
     segmented::Segmented,
