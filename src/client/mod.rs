@@ -42,6 +42,9 @@ mod local_journal;
 mod mirror;
 mod patience;
 mod read;
+#[cfg(any(feature = "cli", sim))]
+#[cfg_attr(sim, allow(unused, reason = "the simulation has no commands"))]
+mod read_files;
 pub mod replay;
 pub mod restore;
 pub(crate) mod retry;

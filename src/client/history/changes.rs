@@ -7,13 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
+
 use crate::{
     client::{
         Client, ClientError, Floor,
+        read_files::{Answer, FilesReader},
         volume::format::{self, Name, ROOT, Slot},
     },
     codec::ops::{Op, OpReader, OpenGroup, Record},
-    domain::{Offset, WorkerRef},
+    domain::{JournalRef, Offset, WorkerRef},
+    pb::{self, file_part::Content},
 };
 
 /// Deeper paths are cut short. A damaged table may have a cycle.
@@ -41,11 +45,15 @@ impl Client {
             .timeline(worker, &format!("list the changes of worker {worker}"))
             .await?;
         let journal = worker.journal(format::journal_name());
-        let malformed = |source| ClientError::MalformedJournal {
-            journal: journal.journal.clone(),
-            source,
+        let mut listing = Listing {
+            path,
+            count_max,
+            on_bytes,
+            bytes: 0,
+            changes: VecDeque::new(),
+            count: 0,
+            span: Span::default(),
         };
-        let (mut changes, mut count, mut bytes) = (VecDeque::new(), 0, 0);
         for span in found.spans.iter().filter(|it| it.from < it.to) {
             let client = self.with_beginning(Offset(span.from));
             let _hold = client.hold(journal.clone());
@@ -57,39 +65,128 @@ impl Client {
             if stat.own_from().0 >= span.to {
                 continue; // dropped meanwhile
             }
-            let (mut names, mut group) = (Names::default(), OpenGroup::default());
-            for (from, to) in [
-                (0, stat.folded.map_or(0, |it| it.base_end)),
-                (stat.own_from().0, span.to),
-            ] {
-                let mut read = client
-                    .read_with_base(&journal, stat.own_from(), (Offset(from), Offset(to)))
-                    .await?;
-                let mut records = OpReader::new(from);
-                while let Some((_, data)) = read.next().await? {
-                    bytes += data.len() as u64;
-                    on_bytes(bytes);
-                    records.push(data);
-                    while let Some(record) = records.next_record().map_err(malformed)? {
-                        group.note(&record);
-                        let Record::Op { offset, record } = record else {
-                            continue;
-                        };
-                        // A base and a full upload only repeat the table.
-                        let is_news = offset >= stat.own_from().0 && group.0.is_none();
-                        if let Some(change) = names
-                            .apply(offset, &record.op, is_news)
-                            .filter(|it| it.concerns(path))
-                        {
-                            count += 1;
-                            changes.push_back(change);
-                            changes.drain(..changes.len().saturating_sub(count_max));
-                        }
-                    }
+            listing.span = Span {
+                own_from: stat.own_from(),
+                ..Span::default()
+            };
+            let to = Offset(span.to);
+            match Box::pin(listing.read_excerpt(&client, worker, &stat, to)).await {
+                Err(error) if !error.kind().is_outage() => {
+                    tracing::info!(%error, "all records are read, and not only those of the names");
+                    Box::pin(listing.read_all(&client, &journal, &stat, to)).await?;
+                }
+                read => read?,
+            }
+        }
+        Ok((listing.changes, listing.count))
+    }
+}
+
+/// The changes that were found so far.
+struct Listing<'a, F> {
+    path: &'a Path,
+    count_max: usize,
+    on_bytes: F,
+    bytes: u64,
+    changes: VecDeque<NameChange>,
+    count: usize,
+    span: Span,
+}
+
+/// A base and the records after it, as far as they were read.
+#[derive(Default)]
+struct Span {
+    own_from: Offset,
+    /// The offset of the last record. A read that begins anew repeats those up to here.
+    last: Option<u64>,
+    names: Names,
+    group: OpenGroup,
+}
+
+impl<F: Fn(u64)> Listing<'_, F> {
+    async fn read_excerpt(
+        &mut self,
+        client: &Client,
+        worker: &WorkerRef,
+        stat: &pb::JournalStat,
+        to: Offset,
+    ) -> Result<(), ClientError> {
+        let request = pb::ReadFilesRequest {
+            since: Some(stat.own_from().0),
+            records_of: Name::FILE.into(),
+            ..pb::ReadFilesRequest::at(stat, to)
+        };
+        let mut reader = FilesReader::new(client, worker, request);
+        while let Answer::Parts(answer) = reader.next().await? {
+            for part in answer.parts {
+                if let Some(Content::Record(record)) = part.content {
+                    self.push(&mut OpReader::new(part.offset), record)?;
                 }
             }
         }
-        Ok((changes, count))
+        Ok(())
+    }
+
+    /// For servers of 0.3.0, which give no excerpt.
+    async fn read_all(
+        &mut self,
+        client: &Client,
+        journal: &JournalRef,
+        stat: &pb::JournalStat,
+        to: Offset,
+    ) -> Result<(), ClientError> {
+        let base_end = Offset(stat.folded.map_or(0, |it| it.base_end));
+        for (from, to) in [(Offset::ZERO, base_end), (stat.own_from(), to)] {
+            let mut read = client
+                .read_with_base(journal, stat.own_from(), (from, to))
+                .await?;
+            let mut records = OpReader::new(from.0);
+            while let Some((_, data)) = read.next().await? {
+                self.push(&mut records, data)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, records: &mut OpReader, data: Bytes) -> Result<(), ClientError> {
+        let malformed = |source| ClientError::MalformedJournal {
+            journal: format::journal_name(),
+            source,
+        };
+        self.bytes += data.len() as u64;
+        (self.on_bytes)(self.bytes);
+        records.push(data);
+        let mut offset = records.offset();
+        while let Some(record) = records.next_record().map_err(malformed)? {
+            if let Some(change) = self
+                .span
+                .apply(offset, &record)
+                .filter(|it| it.concerns(self.path))
+            {
+                self.count += 1;
+                self.changes.push_back(change);
+                self.changes
+                    .drain(..self.changes.len().saturating_sub(self.count_max));
+            }
+            offset = records.offset();
+        }
+        Ok(())
+    }
+}
+
+impl Span {
+    fn apply(&mut self, offset: u64, record: &Record) -> Option<NameChange> {
+        if self.last >= Some(offset) {
+            return None;
+        }
+        self.last = Some(offset);
+        self.group.note(record);
+        let Record::Op { record, .. } = record else {
+            return None;
+        };
+        // A base and a full upload only repeat the table.
+        let is_news = offset >= self.own_from.0 && self.group.0.is_none();
+        self.names.apply(offset, &record.op, is_news)
     }
 }
 

@@ -5,8 +5,7 @@ use super::{
     options::Restore,
     pipeline::Checked,
     rehearsal::while_cut,
-    segmented,
-    strategy::{Found, Strategy},
+    strategy::{Found, Goal},
 };
 use crate::client::{Client, ClientError};
 
@@ -22,7 +21,7 @@ impl Client {
     ) -> Result<RestoreReport, ClientError> {
         while_cut(|| {
             Box::pin(async {
-                let found = Found::find(self, &options).await?;
+                let found = Found::find(self, &options, Goal::Copy(&[])).await?;
                 self.copy_found(options.clone(), found, on_progress).await
             })
         })
@@ -32,15 +31,11 @@ impl Client {
     pub(super) async fn copy_found(
         &self,
         options: RestoreOptions,
-        mut found: Found,
+        found: Found,
         on_progress: OnProgress<'_>,
     ) -> Result<RestoreReport, ClientError> {
         let mut restore = Restore::new(self, options, on_progress).await?;
         let mut taken = restore.without_takeover(&found).await?;
-        if let Strategy::Native(native) = &mut found.strategy {
-            let worker = &restore.options.worker;
-            native.make_plain(segmented::of_library(self, worker, &found.listed).await?);
-        }
         let checked = Checked::new(restore, found).await?;
         Checked::try_out(self, std::slice::from_ref(&checked)).await?;
         Box::pin(checked.finish_taken(&mut taken)).await

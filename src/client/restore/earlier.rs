@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::{
     OnProgress, RestoreOptions, RestoreReport,
     rehearsal::while_cut,
-    strategy::{Found, Strategy},
+    strategy::{Found, Goal},
 };
 use crate::{
     client::{
@@ -45,20 +45,11 @@ impl Client {
         }
         while_cut(|| {
             Box::pin(async {
-                let (mut found, located) = match &earlier {
-                    Some(earlier) => self.find_earlier(&options, earlier).await?,
-                    None => (Found::find(self, &options).await?, None),
+                let goal = Goal::Copy(only);
+                let (found, located) = match &earlier {
+                    Some(earlier) => self.find_earlier(&options, earlier, goal).await?,
+                    None => (Found::find(self, &options, goal).await?, None),
                 };
-                match (found.is_volume(), &mut found.strategy) {
-                    (true, Strategy::Native(native)) => native.only = only.into(),
-                    _ if only.is_empty() => {}
-                    _ => {
-                        return Err(ClientError::Refused {
-                            what: format!("copy a part of worker {}", options.worker),
-                            why: "--path is only for workers of `dos-cluster run`".into(),
-                        });
-                    }
-                }
                 Ok((
                     self.copy_found(options.clone(), found, on_progress).await?,
                     located,
@@ -72,12 +63,13 @@ impl Client {
         &self,
         options: &RestoreOptions,
         earlier: &Earlier,
+        goal: Goal<'_>,
     ) -> Result<(Found, Option<Located>), ClientError> {
         let (worker, name) = (&options.worker, format::journal_name());
         let located = self
             .locate(worker, &earlier.when, earlier.until_unix_ms)
             .await?;
-        let mut found = Found::find(&self.with_beginning(located.offset), options).await?;
+        let mut found = Found::find(&self.with_beginning(located.offset), options, goal).await?;
         let is_as_located = found.answer.journals.iter().any(|stat| {
             let is_volume = stat
                 .journal

@@ -12,8 +12,9 @@ use super::{
     plan::{RestorePlan, rejected},
     removal::Removal,
     report::RestoreReport,
-    strategy::{Found, Strategy},
+    strategy::{Found, Goal, Strategy},
     takeover,
+    volume::Volume,
 };
 use crate::{
     client::{Client, ClientError, Floor},
@@ -143,10 +144,12 @@ impl Client {
         options: &JobRestoreOptions,
     ) -> Result<(RestoreOptions, Found), ClientError> {
         let mut options = options.of(worker);
-        let mut found = Found::find(self, &options).await?;
-        if let Strategy::Native(native) = &mut found.strategy {
+        let mut found = Found::find(self, &options, Goal::Worker).await?;
+        if let Strategy::Native(native) | Strategy::Volume(Volume { native, .. }) =
+            &mut found.strategy
+        {
             options.to.push(worker.worker.as_str());
-            *native = Native::new(&options, &found.listed)?;
+            *native = Native::new(&options, &found.listed, None)?;
         }
         Ok((options, found))
     }

@@ -10,8 +10,8 @@
 //! 7 put in place     by rename
 //! ```
 //!
-//! There are two kinds of workers, and a strategy for each: one that has a directory for itself, and one that speaks the legacy
-//! protocol, which is recognised by the names of its journals. They name, replay and put into place differently.
+//! There are three kinds of workers, and a strategy for each: one that has a directory for itself, one of `run`, and one that speaks
+//! the legacy protocol. The names of their journals tell them apart. They name, replay and put into place differently.
 //!
 //! A failure after the takeover says that the old incarnation is fenced, and under which epoch ([`ClientError::AfterTakeover`]);
 //! the restore must then be repeated. It removes what it has made, unless it is large and has only lost the cluster: then, as after a
@@ -23,8 +23,7 @@
 //! a checkpoint that was committed at an offset within a record; [`JournaledDir`](super::JournaledDir) commits none.
 
 mod copy;
-#[cfg(feature = "cli")]
-mod dry_replay;
+
 #[cfg(feature = "cli")]
 mod earlier;
 mod fetch;
@@ -50,32 +49,29 @@ mod staging;
 mod strategy;
 mod suggest;
 pub(super) mod takeover;
-#[cfg(feature = "cli")]
 pub(super) mod volume;
 
-#[cfg(feature = "cli")]
-pub(crate) use dry_replay::DryReplay;
 #[cfg(feature = "cli")]
 pub(crate) use earlier::Earlier;
 pub use job::JobRestoreOptions;
 #[cfg(feature = "cli")]
 pub(crate) use job::of_job;
 pub use listed::PlannedJournal;
-#[cfg(feature = "cli")]
-pub(crate) use native::fed::VolumeReplay;
 pub use options::{OnProgress, RestoreOptions, RestorePhase, RestoreProgress};
 pub use plan::RestorePlan;
 pub use rehearsal::Rehearsal;
 pub use report::{
     CutTail, LegacyReport, RefusalReason, RefusedPath, RestoreReport, RestoredJournal, TornTail,
 };
+#[cfg(feature = "cli")]
+pub(crate) use volume::{dry_replay::DryReplay, fed::VolumeReplay};
 
 use super::{Client, ClientError};
 use options::Restore;
 use pipeline::Checked;
 #[cfg(feature = "cli")]
 pub(crate) use report::{is_unmapped, refusal};
-use strategy::Found;
+use strategy::{Found, Goal};
 
 impl Client {
     /// Restores a worker into a directory. Fences its old incarnation first. After that, a failed restore may be repeated, and
@@ -98,7 +94,7 @@ impl Client {
         on_progress: OnProgress<'_>,
     ) -> Result<RestoreReport, ClientError> {
         let restore = Restore::new(self, options, on_progress).await?;
-        let found = Found::find(self, &restore.options).await?;
+        let found = Found::find(self, &restore.options, Goal::Worker).await?;
         found.refuse_lone_cut(self, &restore.options).await?;
         self.restore_found(restore, found).await
     }
@@ -111,7 +107,7 @@ impl Client {
         made_at_unix_ms: u64,
     ) -> Result<RestoreReport, ClientError> {
         let restore = Restore::new(self, options, &|_| {}).await?;
-        let found = Found::find(self, &restore.options).await?;
+        let found = Found::find(self, &restore.options, Goal::Worker).await?;
         if found.is_volume() {
             return self.copy_files(restore.options, &|_| {}).await;
         }

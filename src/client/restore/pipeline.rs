@@ -1,9 +1,10 @@
 //! The steps of a restore, in their order; the same for every worker.
 
-use std::{io::ErrorKind, path::PathBuf};
+use std::path::PathBuf;
 
 use super::{
-    fetch, folds,
+    fetch::{self, Fetched},
+    folds::{self, Folds},
     options::{Restore, RestorePhase},
     owner::Created,
     report::{Replayed, RestoreReport, RestoredJournal},
@@ -91,7 +92,7 @@ impl<'a> Checked<'a> {
             created, // dropped last, when the staging directory is gone
             ..
         } = self;
-        strategy.name(&restore.options, taken)?;
+        strategy.retain_restorable(&restore.options, taken)?;
         let (place, epoch) = (strategy.staging(), taken.epoch);
         let (staging, mut left) = task::blocking(move || Staging::resume(&place, epoch)).await?;
         let restored = restore.run(strategy, &staging, taken).await;
@@ -115,6 +116,53 @@ impl<'a> Checked<'a> {
     }
 }
 
+/// Where the journals of a restore come from, and how they are staged.
+pub(super) struct Sources {
+    /// It names the base that is restored.
+    client: Client,
+    members: Vec<String>,
+    pub(super) folds: Folds,
+    pub(super) in_segments: Segmented,
+}
+
+impl Sources {
+    /// Fetches what the staging directory lacks of the journals.
+    pub(super) async fn fetch(
+        &self,
+        restore: &Restore<'_>,
+        staging: &Staging,
+        taken: &TakenOver,
+    ) -> Result<Fetched, ClientError> {
+        let Self {
+            client,
+            members,
+            folds,
+            in_segments,
+        } = self;
+        let options = &restore.options;
+        let notes = Notes::open(
+            (client, &options.worker),
+            staging,
+            taken,
+            (folds, in_segments),
+        )
+        .await?;
+        staging.create_journals(taken, folds, in_segments)?;
+        let told = |done, total| restore.report(RestorePhase::Fetching, done, total);
+        let journals = staging.journals();
+        fetch::fetch(
+            client,
+            options,
+            members.clone(),
+            taken,
+            folds,
+            (&journals, notes),
+            &told,
+        )
+        .await
+    }
+}
+
 impl Restore<'_> {
     /// Fetches the journals into the staging directory, and replays them there.
     pub(super) async fn remake(
@@ -123,13 +171,7 @@ impl Restore<'_> {
         staging: &Staging,
         taken: &mut TakenOver,
     ) -> Result<Replayed, ClientError> {
-        let mut made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
-        // Small files take more space than their records.
-        if matches!(&made, Err(ClientError::Local { source, .. }) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
-            && strategy.begin_streaming(self, taken)
-        {
-            made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
-        }
+        let made = Box::pin(self.fetch_and_replay(strategy, staging, taken)).await;
         // A cut is the better explanation of whatever else went wrong.
         let made = self.check_uncut().await.and(made);
         if made.as_ref().is_err_and(|error| error.kind().is_outage()) {
@@ -163,43 +205,16 @@ impl Restore<'_> {
         let in_segments = strategy
             .in_segments(client, &options.worker, journals, folds.keys().next())
             .await?;
-        if !space::fits_twice(staging, taken, &folds) {
-            strategy.begin_streaming(self, taken);
-        }
+        let sources = Sources {
+            client: client.clone(),
+            members,
+            folds,
+            in_segments,
+        };
         // Every round but the last cuts a journal.
-        while matches!(strategy, Strategy::Native(it) if it.is_streamed) {
-            staging.clear()?;
-            staging.create_journals(taken, &folds, &in_segments)?;
-            if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
-                return Ok(replayed);
-            }
-        }
         loop {
-            let notes = Notes::open(
-                (client, &options.worker),
-                staging,
-                taken,
-                (&folds, &in_segments),
-            )
-            .await?;
-            staging.create_journals(taken, &folds, &in_segments)?;
-            let told = |done, total| self.report(RestorePhase::Fetching, done, total);
-            let (journals, members) = (staging.journals(), members.clone());
-            let fetched = fetch::fetch(
-                client,
-                options,
-                members,
-                taken,
-                &folds,
-                (&journals, notes),
-                &told,
-            )
-            .await?;
-            if let Some(replayed) = strategy.replay(self, staging, taken, &folds).await? {
-                return Ok(Replayed {
-                    fetched,
-                    ..replayed
-                });
+            if let Some(replayed) = Box::pin(strategy.make(self, &sources, staging, taken)).await? {
+                return Ok(replayed);
             }
             let staging = staging.clone();
             task::blocking(move || staging.clear()).await?;

@@ -8,7 +8,7 @@ use super::{
     report::Planned,
     space,
     staging::Staging,
-    strategy::{Found, Strategy},
+    strategy::{Found, Goal, Strategy},
     takeover,
 };
 use crate::{
@@ -53,7 +53,7 @@ impl Client {
     /// Whatever would be refused before the takeover; except that for existing files, which need `force`, the plan says so.
     /// `Rejected` for an unknown checkpoint, or when there is no recovery line; or as any call.
     pub async fn plan_restore(&self, options: RestoreOptions) -> Result<RestorePlan, ClientError> {
-        let found = Found::find(self, &options).await?;
+        let found = Found::find(self, &options, Goal::Worker).await?;
         found.refuse_lone_cut(self, &options).await?;
         self.plan_found(&options, found).await
     }
@@ -84,7 +84,7 @@ impl Client {
         space::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
         task::blocking(move || Staging::try_out(&place, &needed, &in_segments)).await?;
         let planned = match &strategy {
-            Strategy::Native(_) => Planned::default(),
+            Strategy::Native(_) | Strategy::Volume(_) => Planned::default(),
             Strategy::Legacy(legacy) => legacy.plan(),
         };
         let directory = std::path::absolute(&options.to);

@@ -8,7 +8,7 @@ use super::{
     report::RefusedPath,
     space,
     staging::Staging,
-    strategy::Found,
+    strategy::{Found, Goal},
 };
 use crate::{
     client::{Client, ClientError},
@@ -45,12 +45,12 @@ impl Client {
 
     async fn rehearse_once(&self, options: RestoreOptions) -> Result<Rehearsal, ClientError> {
         let mut restore = Restore::new(self, options, &|_| {}).await?;
-        let found = Found::find(self, &restore.options).await?;
+        let found = Found::find(self, &restore.options, Goal::Worker).await?;
         let mut taken = restore.without_takeover(&found).await?;
         let (options, needed, mut strategy) = (&restore.options, found.needed(), found.strategy);
         let (place, epoch) = (strategy.staging(), taken.epoch);
         space::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
-        strategy.name(options, &mut taken)?;
+        strategy.retain_restorable(options, &mut taken)?;
         let (staging, _) = task::blocking(move || Staging::make(&place, epoch)).await?;
         let made = restore.remake(&mut strategy, &staging, &mut taken).await;
         task::blocking(move || staging.remove()).await;

@@ -1,20 +1,21 @@
-//! The two kinds of workers, and what a restore does differently for each: which journals it names as the worker's, how it replays
+//! The three kinds of workers, and what a restore does differently for each: which journals it names as the worker's, how it replays
 //! them, and how it puts the files into place.
 
 use std::path::PathBuf;
 
 use super::{
-    folds::Folds,
     legacy::{Legacy, refuse_lone_cut},
     listed::{Listed, PlannedJournal, listed, padding_of, planned},
     native::Native,
     options::{Restore, RestoreOptions},
     owner::Created,
+    pipeline::Sources,
     report::Replayed,
     segmented::{self, Segmented},
     space::{Need, Needed},
     staging::{Numbered, Staging, fetched_bytes},
     suggest::suggest_known,
+    volume::Volume,
 };
 use crate::{
     client::{Client, ClientError, Floor, identity::Provenance, volume::format::is_volume},
@@ -28,8 +29,22 @@ use crate::{
 pub(super) enum Strategy {
     /// Has a directory for itself.
     Native(Native),
+    /// Has the volume of `run`.
+    Volume(Volume),
     /// Speaks the legacy protocol, and shares its directory with others.
     Legacy(Legacy),
+}
+
+/// What a restore is to make.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Goal<'a> {
+    /// The directory in which the worker goes on.
+    Worker,
+    /// Files without an identity; of a volume only these paths, if there are any.
+    Copy(&'a [PathBuf]),
+    /// The volume for a host of `run`, even if the worker has none yet.
+    #[cfg(feature = "cli")]
+    Host,
 }
 
 /// What the cluster says about a worker that is to be restored.
@@ -55,6 +70,7 @@ impl Found {
     pub(super) async fn find(
         client: &Client,
         options: &RestoreOptions,
+        goal: Goal<'_>,
     ) -> Result<Self, ClientError> {
         let worker = &options.worker;
         let answer = client.list_journals(None, Some(worker), Floor::Linearizable);
@@ -63,10 +79,7 @@ impl Found {
             Err(error) => return Err(suggest_known(client, worker, error).await),
         };
         let mut listed = listed(answer.clone());
-        let strategy = match Legacy::find(client, options, &listed).await? {
-            Some(legacy) => Strategy::Legacy(legacy),
-            None => Strategy::Native(Native::new(options, &listed)?),
-        };
+        let strategy = Strategy::choose(client, options, &listed, goal).await?;
         let checkpoint = client.checkpoint_now(worker, options.point).await?;
         let mut journals = planned(&listed, checkpoint.as_ref());
         // A checkpoint of a worker of `run` may be from before its last fold.
@@ -98,12 +111,15 @@ impl Found {
 
     /// Whether it is a worker of `run`.
     pub(super) fn is_volume(&self) -> bool {
-        self.listed.keys().any(is_volume)
+        matches!(self.strategy, Strategy::Volume(_))
     }
 
     /// What needs space of the journals to fetch.
     pub(super) fn needed(&self) -> Vec<Needed> {
-        Needed::all(&self.journals, &self.listed)
+        match &self.strategy {
+            Strategy::Volume(volume) if !volume.only.is_empty() => Vec::new(),
+            _ => Needed::all(&self.journals, &self.listed),
+        }
     }
 
     /// The journals that would be staged in segments.
@@ -142,10 +158,42 @@ impl Found {
 }
 
 impl Strategy {
+    async fn choose(
+        client: &Client,
+        options: &RestoreOptions,
+        listed: &Listed,
+        goal: Goal<'_>,
+    ) -> Result<Self, ClientError> {
+        let native = |plain| Native::new(options, listed, plain);
+        let volume = |only: &[PathBuf]| {
+            Ok(Self::Volume(Volume {
+                native: native(None)?,
+                only: only.into(),
+            }))
+        };
+        let has_volume = listed.keys().any(is_volume);
+        match (Legacy::find(client, options, listed).await?, goal) {
+            #[cfg(feature = "cli")]
+            (_, Goal::Host) => volume(&[]),
+            (None, Goal::Worker) if has_volume => volume(&[]),
+            (None, Goal::Copy(only)) if has_volume => volume(only),
+            (_, Goal::Copy([_, ..])) => Err(ClientError::Refused {
+                what: format!("copy a part of worker {}", options.worker),
+                why: "--path is only for workers of `dos-cluster run`".into(),
+            }),
+            (Some(legacy), _) => Ok(Self::Legacy(legacy)),
+            (None, Goal::Worker) => native(None).map(Self::Native),
+            (None, Goal::Copy([])) => {
+                let left_out = segmented::of_library(client, &options.worker, listed).await?;
+                native(Some(left_out)).map(Self::Native)
+            }
+        }
+    }
+
     /// Finds what would be replaced. Refuses the directory if even `force` would not help. Changes nothing.
     pub(super) fn look(&mut self) -> Result<Vec<PathBuf>, ClientError> {
         match self {
-            Self::Native(native) => native.look(),
+            Self::Native(native) | Self::Volume(Volume { native, .. }) => native.target.look(),
             Self::Legacy(legacy) => legacy.look(),
         }
     }
@@ -153,7 +201,7 @@ impl Strategy {
     /// Refuses a directory that is known to fail later, and creates what is missing around the new files.
     pub(super) fn check(&mut self) -> Result<Created, ClientError> {
         match self {
-            Self::Native(native) => native.check(),
+            Self::Native(native) | Self::Volume(Volume { native, .. }) => native.target.check(),
             Self::Legacy(legacy) => legacy.check(),
         }
     }
@@ -161,7 +209,7 @@ impl Strategy {
     /// Where the restore is prepared.
     pub(super) fn staging(&self) -> Numbered {
         match self {
-            Self::Native(native) => native.staging(),
+            Self::Native(native) | Self::Volume(Volume { native, .. }) => native.target.staging(),
             Self::Legacy(legacy) => legacy.staging(),
         }
     }
@@ -185,60 +233,61 @@ impl Strategy {
         folded: Option<&JournalName>,
     ) -> Result<Segmented, ClientError> {
         match self {
-            Self::Native(_) => segmented::find(client, worker, journals, folded).await,
-            Self::Legacy(_) => Ok(Segmented::new()),
-        }
-    }
-
-    /// Has a volume replayed while it arrives. Returns false for other workers, if that is so already, and if the restore must read
-    /// from one member: a stream reads from any.
-    pub(super) fn begin_streaming(&mut self, restore: &Restore<'_>, taken: &TakenOver) -> bool {
-        match self {
-            Self::Native(native)
-                if restore.from.is_none() && taken.journals.keys().any(is_volume) =>
-            {
-                !std::mem::replace(&mut native.is_streamed, true)
+            Self::Native(_) | Self::Volume(_) => {
+                segmented::find(client, worker, journals, folded).await
             }
-            _ => false,
+            Self::Legacy(_) => Ok(Segmented::new()),
         }
     }
 
     /// The addresses for the takeover.
     pub(super) fn endpoint(&self) -> Option<Addresses> {
         match self {
-            Self::Native(_) => None,
+            Self::Native(_) | Self::Volume(_) => None,
             Self::Legacy(legacy) => legacy.endpoint(),
         }
     }
 
     /// Leaves only the journals that are restored in the takeover's list.
-    pub(super) fn name(
+    pub(super) fn retain_restorable(
         &mut self,
         options: &RestoreOptions,
         taken: &mut TakenOver,
     ) -> Result<(), ClientError> {
         match self {
-            Self::Native(native) => {
-                native.name(taken);
-                Ok(())
-            }
-            Self::Legacy(legacy) => legacy.name(options, taken),
+            Self::Native(native) => native.retain_restorable(taken),
+            Self::Volume(volume) => volume.retain_restorable(taken),
+            Self::Legacy(legacy) => legacy.name(options, taken)?,
         }
+        Ok(())
     }
 
-    /// Replays the fetched journals, and cuts torn ends off, here and in the cluster. Returns `None` if it has cut off records that it
-    /// had replayed.
-    pub(super) async fn replay(
+    /// Fetches and replays the journals, and cuts torn ends off, here and in the cluster. Returns `None` if it has cut off records that
+    /// it had replayed.
+    pub(super) async fn make(
         &mut self,
         restore: &Restore<'_>,
+        sources: &Sources,
         staging: &Staging,
         taken: &mut TakenOver,
-        folds: &Folds,
     ) -> Result<Option<Replayed>, ClientError> {
-        match self {
-            Self::Native(native) => native.replay(restore, staging, taken, folds).await,
-            Self::Legacy(legacy) => legacy.replay(restore, staging, taken).await.map(Some),
-        }
+        let fetched;
+        let replayed = match self {
+            Self::Volume(volume) => {
+                return Box::pin(volume.make(restore, sources, staging, taken)).await;
+            }
+            Self::Native(native) => {
+                fetched = sources.fetch(restore, staging, taken).await?;
+                native
+                    .replay(restore, staging, taken, &sources.folds, None)
+                    .await?
+            }
+            Self::Legacy(legacy) => {
+                fetched = sources.fetch(restore, staging, taken).await?;
+                Some(legacy.replay(restore, staging, taken).await?)
+            }
+        };
+        Ok(replayed.map(|it| Replayed { fetched, ..it }))
     }
 
     /// Makes the staged files what they are to be in the target, owners included.
@@ -251,6 +300,7 @@ impl Strategy {
     ) -> Result<(), ClientError> {
         match self {
             Self::Native(native) => native.complete(options, staging, taken, provenance),
+            Self::Volume(volume) => volume.complete(staging),
             Self::Legacy(legacy) => legacy.complete(staging),
         }
     }
@@ -262,7 +312,9 @@ impl Strategy {
         taken: &TakenOver,
     ) -> Result<Vec<PathBuf>, ClientError> {
         match self {
-            Self::Native(native) => native.put_in_place(staging, taken),
+            Self::Native(native) | Self::Volume(Volume { native, .. }) => {
+                native.put_in_place(staging, taken)
+            }
             Self::Legacy(legacy) => legacy.put_in_place(staging),
         }
     }

@@ -10,7 +10,7 @@ use crate::{
         identity::Provenance,
         restore::{
             OnProgress, RestoreOptions, takeover,
-            volume::{lacks_space, restore_volume},
+            volume::host::{lacks_space, restore_volume},
         },
         volume::{
             format,

@@ -4,6 +4,7 @@
 //! format   how a file system is kept in the plain files of a journal
 //! local    one host's copy: whether it can be trusted, and how it is written or follows
 //! copy     keeps that up to date, and promotes it
+//! partial  fetches only some paths
 //! seal     keeps other files out of its directory
 //! ```
 //!
@@ -19,8 +20,12 @@ pub(crate) mod format;
 #[cfg(feature = "cli")]
 mod local;
 #[cfg(feature = "cli")]
+mod partial;
+#[cfg(feature = "cli")]
 pub(crate) mod seal;
 
+#[cfg(feature = "cli")]
+pub(super) use partial::PartialCopy;
 #[cfg(feature = "cli")]
 pub(crate) use {
     copy::VolumeCopy,

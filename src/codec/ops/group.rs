@@ -39,6 +39,27 @@ impl OpenGroup {
             _ => {}
         }
     }
+
+    /// Notes a record, and encodes it for a reader who wants only some files: if it changes one of them, or begins or ends a group.
+    #[cfg(feature = "server")]
+    pub(crate) fn excerpt(
+        &mut self,
+        record: &Record,
+        is_wanted: impl Fn(&Bytes) -> bool,
+    ) -> Option<Bytes> {
+        let before = self.0;
+        self.note(record);
+        match record {
+            Record::Op { record, .. } if self.0 != before || is_wanted(record.op.path()) => {
+                let mut encoded = bytes::BytesMut::new();
+                super::encode(record, &mut encoded).expect("a record that was read can be written");
+                Some(encoded.freeze())
+            }
+            _ if self.0 == before => None,
+            _ if self.0.is_some() => Some(GroupMark::Begin.encode()),
+            _ => Some(GroupMark::End.encode()),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -6,10 +6,14 @@ use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
-use super::{Keeper, readers::Reading, source::Stop};
+use super::{
+    Keeper,
+    readers::Reading,
+    source::{Stop, Stored},
+};
 use crate::{
     codec::{
-        ops::fold::{Bounds, Extract, RANGES_MAX, Source, Walk},
+        ops::fold::{Bounds, Excerpt, Extract, RANGES_MAX, Source, Walk},
         wire::journal_from_pb,
     },
     domain::{Journal, JournalRef, Offset, State},
@@ -18,7 +22,7 @@ use crate::{
         context::{ActiveNode, NodeContext},
         status::NodeError,
     },
-    pb::{FilePart, FileParts, ReadFilesRequest, ReadFilesResponse},
+    pb::{FilePart, FileParts, ReadFilesRequest, ReadFilesResponse, file_part::Content},
     storage::StorageError,
 };
 
@@ -31,10 +35,10 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(120);
 
 type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
 
-/// Bounds the memory of all reads. Hashes read a whole volume, so they have turns of their own, and no rewind waits for them.
+/// Bounds the memory of all reads. Hashes and records may read a whole volume, so they have turns of their own, and no rewind waits for them.
 #[derive(Debug)]
 pub(in crate::node) struct Turns {
-    hashes: Semaphore,
+    long: Semaphore,
     data: Semaphore,
     /// These calls have a turn, or wait for one.
     calls: Arc<Semaphore>,
@@ -43,7 +47,7 @@ pub(in crate::node) struct Turns {
 impl Default for Turns {
     fn default() -> Self {
         Self {
-            hashes: Semaphore::new(2),
+            long: Semaphore::new(2),
             data: Semaphore::new(4),
             calls: Semaphore::new(64).into(),
         }
@@ -63,6 +67,28 @@ pub(in crate::node) struct FilesRead {
     _call: OwnedSemaphorePermit,
     output: Output,
     sent_at: Instant,
+    left_bytes: u64,
+}
+
+enum Work {
+    Parts(Box<Extract>),
+    Records(Box<Excerpt>),
+}
+
+impl Work {
+    fn step(&mut self, stored: &mut Stored) -> Result<Option<Vec<FilePart>>, Stop> {
+        match self {
+            Self::Parts(it) => it.step(stored),
+            Self::Records(it) => it.step(stored),
+        }
+    }
+}
+
+fn data_bytes(part: &FilePart) -> u64 {
+    match &part.content {
+        Some(Content::Data(data)) => data.len() as u64,
+        _ => 0,
+    }
 }
 
 /// Why a read ends early.
@@ -102,6 +128,7 @@ impl FilesRead {
             old,
             output,
             sent_at: Instant::now(),
+            left_bytes: 0,
         })
     }
 
@@ -128,30 +155,35 @@ impl FilesRead {
 
     async fn send_all(&mut self) -> Result<(), End> {
         let context = self.keeper.context.clone();
-        let Turns { hashes, data, .. } = &context.file_reads;
-        let mut turn = pin!(if self.request.hashes { hashes } else { data }.acquire());
+        let Turns { long, data, .. } = &context.file_reads;
+        let is_long = self.request.hashes || !self.request.records_of.is_empty();
+        let mut turn = pin!(if is_long { long } else { data }.acquire());
         let _turn = loop {
             match time::timeout(SILENCE_MAX, &mut turn).await {
                 Ok(turn) => break turn,
                 Err(_) => self.send(Vec::new(), None).await?,
             }
         };
-        let (mut extract, position) = self.begin().await?;
+        let (mut work, position) = self.begin().await?;
         loop {
             let parts;
-            (extract, parts) = self
+            (work, parts) = self
                 .keeper
-                .read_beside(&self.new, self.old.as_ref(), extract, |it, stored| {
-                    it.step(stored)
-                })
+                .read_beside(&self.new, self.old.as_ref(), work, Work::step)
                 .await;
             let Some(parts) = parts? else {
                 return self.send(Vec::new(), Some(position)).await;
             };
+            let later_bytes = match &work {
+                Work::Parts(it) => it.left_bytes(),
+                Work::Records(_) => 0,
+            };
+            self.left_bytes = later_bytes + parts.iter().map(data_bytes).sum::<u64>();
             let mut message = Vec::new();
             let mut bytes = 0;
             for part in parts {
                 bytes += part.encoded_len();
+                self.left_bytes -= data_bytes(&part);
                 message.push(part);
                 if bytes >= MESSAGE_BYTES {
                     self.send(std::mem::take(&mut message), None).await?;
@@ -163,20 +195,30 @@ impl FilesRead {
     }
 
     /// Finds the pieces of both positions, and where the last whole record before the newer one ends.
-    async fn begin(&mut self) -> Result<(Box<Extract>, Offset), End> {
+    async fn begin(&mut self) -> Result<(Work, Offset), End> {
         self.keeper.view().stored().await?;
         let new = self.walk(self.new.clone(), self.request.position).await?;
         let old = match self.old.clone().zip(self.request.since) {
             Some((view, since)) => Some(self.walk(view, since).await?),
             None => None,
         };
-        if old.as_ref().map(|it| it.end().0) != self.request.since {
+        if old
+            .as_ref()
+            .is_some_and(|it| Some(it.end().0) != self.request.since)
+        {
             return Err(End::Refused("no record ends at `since`"));
         }
         // The walks may have passed indexes that were added meanwhile.
         self.keeper.view().stored().await?;
+        if !self.request.records_of.is_empty() {
+            let excerpt = Excerpt::new(&new, self.request.records_of.clone());
+            return Ok((Work::Records(excerpt.into()), new.end()));
+        }
+        if old.iter().chain([&new]).any(|it| it.open_group().is_some()) {
+            return Err(End::Refused("a host is replacing all of them"));
+        }
         let extract = Extract::new(&self.request, &new, old.as_deref(), Bounds::PATCH);
-        Ok((Box::new(extract), new.end()))
+        Ok((Work::Parts(extract.into()), new.end()))
     }
 
     /// Unlike the leader's walks, this one replicates no index, and does not yield to commits.
@@ -196,10 +238,7 @@ impl FilesRead {
             pushed?;
             self.send(Vec::new(), None).await?;
         }
-        match walk.open_group() {
-            Some(_) => Err(End::Refused("a host is replacing all of them")),
-            None => Ok(walk),
-        }
+        Ok(walk)
     }
 
     /// Leaves out an empty message, unless the host needs a sign of life.
@@ -207,7 +246,11 @@ impl FilesRead {
         if parts.is_empty() && position.is_none() && self.sent_at.elapsed() < SILENCE_MAX {
             return Ok(());
         }
-        let parts = FileParts { parts }.encode_to_vec();
+        let parts = FileParts {
+            parts,
+            left_bytes: self.left_bytes,
+        }
+        .encode_to_vec();
         let message = ReadFilesResponse {
             crc32c: crc32c::crc32c(&parts),
             parts: parts.into(),
@@ -245,16 +288,24 @@ fn views(
     if (journal.id.0, journal.end_cuts()) != (request.id, request.end_cuts) {
         return Err(refusal(name, "it was cut or rewound meanwhile"));
     }
-    let view = |at| {
-        let view = state.view(journal, Offset(at)).journal;
-        let is_kept = (history.kept_from(journal)..=view.tail).contains(&Offset(at));
+    let view = |base, at| {
+        let view = state.view(journal, Offset(base)).journal;
+        // A whole state is before all kept records.
+        let is_kept = (view.own_from()..=view.tail).contains(&Offset(at));
         let gone = || refusal(name, &format!("it has no records at {at}"));
         is_kept.then_some(view).ok_or_else(gone)
     };
-    Ok((
-        view(request.position)?,
-        request.since.map(view).transpose()?,
-    ))
+    let position = request.position;
+    match request.since {
+        None => Ok((view(position, position)?, None)),
+        Some(since) if Offset(since) < history.kept_from(journal) => {
+            Err(refusal(name, &format!("its records at {since} are gone")))
+        }
+        Some(since) if request.records_of.is_empty() => {
+            Ok((view(position, position)?, Some(view(since, since)?)))
+        }
+        Some(since) => Ok((view(since, position)?, None)),
+    }
 }
 
 fn refusal(journal: &JournalRef, why: &str) -> NodeError {

@@ -1,11 +1,8 @@
 //! Restores a worker that has a directory for itself: its journals are replayed into files, and together they become the directory.
 
-#[cfg(feature = "cli")]
-pub(super) mod fed;
 mod in_place;
-mod replay;
-mod stream;
-mod target;
+pub(super) mod replay;
+pub(super) mod target;
 
 use std::path::PathBuf;
 
@@ -20,108 +17,84 @@ use super::{
     report::{RefusalReason, RefusedPath, Replayed},
     segmented::Segmented,
     staging::{Numbered, Staging},
+    volume::stream,
 };
 use crate::{
     client::{
         ClientError, WorkerIdentity,
         identity::{self, Provenance},
         local_journal::{Beginning, Segments},
-        volume::format::{self, Content, Tree},
     },
-    domain::{JournalName, Offset, TakenOver, WorkerRef, journal::is_fold_copy},
-    env::{fs, task},
+    domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
+    env::task,
 };
 use target::TargetDir;
 
 /// A worker with a directory for itself, which is to be restored.
 #[derive(Debug)]
 pub(super) struct Native {
-    target: TargetDir,
+    pub(super) target: TargetDir,
     /// Journals whose files could not be in the directory. None of our workers makes such journals; they stay in the cluster.
     reserved: Vec<RefusedPath>,
     /// Where the local journal is to begin, if the history was folded.
     begin: Option<(JournalName, Beginning)>,
     /// Set for a copy, which gets no identity: the journals that it leaves out, because they only made its files.
     plain: Option<Segmented>,
-    /// The paths of a volume that a copy is limited to, if any.
-    pub(super) only: Vec<PathBuf>,
-    /// Whether the volume is [replayed while it arrives](stream).
-    pub(super) is_streamed: bool,
 }
 
 impl Native {
-    pub(super) fn new(options: &RestoreOptions, listed: &Listed) -> Result<Self, ClientError> {
+    pub(super) fn new(
+        options: &RestoreOptions,
+        listed: &Listed,
+        plain: Option<Segmented>,
+    ) -> Result<Self, ClientError> {
         Ok(Self {
             target: TargetDir::new(options, listed)?,
             reserved: Vec::new(),
             begin: None,
-            plain: None,
-            only: Vec::new(),
-            is_streamed: false,
+            plain,
         })
     }
 
-    pub(super) fn make_plain(&mut self, left_out: Segmented) {
-        self.plain = Some(left_out);
-    }
-
-    pub(super) fn look(&mut self) -> Result<Vec<PathBuf>, ClientError> {
-        self.target.look()
-    }
-
-    pub(super) fn check(&mut self) -> Result<Created, ClientError> {
-        self.target.check()
-    }
-
-    pub(super) fn staging(&self) -> Numbered {
-        self.target.staging()
-    }
-
     /// Removes journals from the takeover's list that cannot be restored.
-    pub(super) fn name(&mut self, taken: &mut TakenOver) {
+    pub(super) fn retain_restorable(&mut self, taken: &mut TakenOver) {
+        let is_reserved = |name: &JournalName| identity::is_own_name(name.as_str().as_bytes());
+        self.refuse(taken, is_reserved, &RefusalReason::ReservedJournal);
+    }
+
+    /// Moves journals from the takeover's list to the report's refusals.
+    pub(super) fn refuse(
+        &mut self,
+        taken: &mut TakenOver,
+        is_refused: fn(&JournalName) -> bool,
+        why: &RefusalReason,
+    ) {
         taken
             .journals
             .retain(|name, _| !is_fold_copy(name.as_str().as_bytes()));
-        // A worker of `run` has only the files in its volume.
-        let has_volume = taken.journals.keys().any(format::is_volume);
-        let reserved = taken.journals.extract_if(.., |name, _| match has_volume {
-            true => !format::is_volume(name),
-            false => identity::is_own_name(name.as_str().as_bytes()),
-        });
+        let reserved = taken.journals.extract_if(.., |name, _| is_refused(name));
         self.reserved = reserved
             .map(|(journal, _)| RefusedPath {
                 path: journal.to_string(),
                 journal,
                 offset: Offset::ZERO,
-                why: match has_volume {
-                    true => RefusalReason::NotThisWorkers,
-                    false => RefusalReason::ReservedJournal,
-                },
+                why: why.clone(),
                 records: 0,
             })
             .collect();
     }
 
     /// Replays the journals, and cuts torn ends off. Returns `None` after it has cut off a group without an end: the files have a part
-    /// of that group then, and must be made again.
+    /// of that group then, and must be made again. The journals are in the staging directory, unless they come from a `source`.
     pub(super) async fn replay(
         &mut self,
         restore: &Restore<'_>,
         staging: &Staging,
         taken: &mut TakenOver,
         folds: &Folds,
+        source: Option<stream::Source<'_>>,
     ) -> Result<Option<Replayed>, ClientError> {
         let total = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
-        let streamed = taken
-            .journals
-            .first_key_value()
-            .filter(|_| self.is_streamed);
-        let source = streamed.map(|(name, (_, _, tail))| stream::Source {
-            client: restore.client,
-            journal: restore.options.worker.journal(name.clone()),
-            padding: folds.get(name).copied().unwrap_or_default(),
-            tail: *tail,
-        });
         let replay::Outcome {
             mut replayed,
             begin,
@@ -156,15 +129,6 @@ impl Native {
             Box::pin(source.fetch_end(staging, begin.at)).await?;
         }
         self.begin = begin;
-        if taken.journals.keys().any(format::is_volume) {
-            let (volume, only) = (staging.files(), self.only.clone());
-            let loaded = task::blocking(move || {
-                Tree::load(&volume).map(|tree| tree.only(&only).map(|it| it.files()))
-            })
-            .await;
-            replayed.files =
-                loaded.map_err(|error| unusable(&restore.options.worker, &error))??;
-        }
         restore.report(RestorePhase::Replaying, total, total);
         for torn in &mut replayed.torn {
             torn.cut = restore.cut(taken, &torn.journal, torn.at).await?;
@@ -176,7 +140,7 @@ impl Native {
         Ok(Some(replayed))
     }
 
-    /// Makes the files what the directory is to be: for a worker of `run`, the plain files in its volume.
+    /// Makes the files what the directory is to be.
     pub(super) fn complete(
         &self,
         options: &RestoreOptions,
@@ -185,9 +149,7 @@ impl Native {
         provenance: &Provenance,
     ) -> Result<(), ClientError> {
         let files = staging.files();
-        if taken.journals.keys().any(format::is_volume) {
-            export(staging, &self.only)?;
-        } else if let Some(left_out) = &self.plain {
+        if let Some(left_out) = &self.plain {
             for name in taken.journals.keys().filter(|it| !left_out.contains(*it)) {
                 Segments::move_unsynced(name, &staging.journals(), &files)
                     .map_err(|e| ClientError::local("move", staging.journal(name), e))?;
@@ -236,26 +198,5 @@ impl Native {
         taken: &TakenOver,
     ) -> Result<Vec<PathBuf>, ClientError> {
         self.target.put_in_place(&staging.files(), taken.epoch)
-    }
-}
-
-/// Replaces a staged volume by its plain files, and returns their number.
-fn export(staging: &Staging, only: &[PathBuf]) -> Result<u64, ClientError> {
-    let files = staging.files();
-    let volume = files.with_file_name("store");
-    let moved = fs::rename(&files, &volume).and_then(|()| fs::create_private_dir_all(&files));
-    moved.map_err(|e| ClientError::local("move", &files, e))?;
-    let count = format::export(&volume, &files, Content::Move, only)?;
-    // They would be synced with the files.
-    fs::remove_dir_all(staging.journals().as_path()).ok();
-    Ok(count)
-}
-
-/// The error for a volume whose records do not make a tree of files.
-pub(super) fn unusable(worker: &WorkerRef, why: &dyn ToString) -> ClientError {
-    ClientError::NotStartable {
-        worker: worker.clone(),
-        why: why.to_string(),
-        next: "export it from its last host, or restore it from a backup".into(),
     }
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::stream::Arriving;
 use crate::{
     client::{
         ClientError, identity,
@@ -16,6 +15,7 @@ use crate::{
             options::tell,
             report::{REFUSED_MAX, RefusalReason, RefusedPath, Replayed, TornTail},
             staging::{Staging, around},
+            volume::stream::Arriving,
         },
         volume::format::is_volume,
     },
@@ -31,17 +31,17 @@ const KNOWN_MAX: usize = 1 << 10;
 type Journals = BTreeMap<JournalName, (JournalId, JournalKind, Offset)>;
 
 /// What a replay has found.
-pub(super) struct Outcome {
-    pub(super) replayed: Replayed,
+pub(in crate::client::restore) struct Outcome {
+    pub(in crate::client::restore) replayed: Replayed,
     /// Where the local copy of the folded journal begins.
-    pub(super) begin: Option<(JournalName, Beginning)>,
+    pub(in crate::client::restore) begin: Option<(JournalName, Beginning)>,
     /// The groups in which journals end.
-    pub(super) open_groups: Vec<(JournalName, OffsetRange)>,
+    pub(in crate::client::restore) open_groups: Vec<(JournalName, OffsetRange)>,
 }
 
 /// Replays every ops journal, in the order of their names; raw journals need no replay. Sends the number of bytes replayed to
 /// `done`. Syncs nothing. Skips the padding of the journal that was `folded`.
-pub(super) fn replay(
+pub(in crate::client::restore) fn replay(
     map: PathMap,
     journals: &Journals,
     folded: Option<(JournalName, OffsetRange)>,

@@ -44,7 +44,7 @@ use crate::{
 
 /// The target directory of a restore.
 #[derive(Debug)]
-pub(super) struct TargetDir {
+pub(in crate::client::restore) struct TargetDir {
     /// As it was given. May be a link to `directory`.
     named: PathBuf,
     directory: PathBuf,
@@ -62,7 +62,10 @@ pub(super) struct TargetDir {
 }
 
 impl TargetDir {
-    pub(super) fn new(options: &RestoreOptions, listed: &Listed) -> Result<Self, ClientError> {
+    pub(in crate::client::restore) fn new(
+        options: &RestoreOptions,
+        listed: &Listed,
+    ) -> Result<Self, ClientError> {
         let find = |e| ClientError::local("find", &options.to, e);
         let named = std::path::absolute(&options.to).map_err(find)?;
         let named: PathBuf = named.components().collect(); // without a slash at its end
@@ -101,7 +104,7 @@ impl TargetDir {
 
     /// Refuses whatever is known to fail later, and creates the directory's parents. First puts back what an interrupted restore has
     /// moved away.
-    pub(super) fn check(&mut self) -> Result<Created, ClientError> {
+    pub(in crate::client::restore) fn check(&mut self) -> Result<Created, ClientError> {
         self.check_outside_mount()?;
         let created = make_dir(&self.parent)?;
         if let Some(moved) = self.moved_away()? {
@@ -121,7 +124,7 @@ impl TargetDir {
     }
 
     /// Returns what a restore would replace. Refuses the directory if even `force` would not help. Changes nothing.
-    pub(super) fn look(&mut self) -> Result<Vec<PathBuf>, ClientError> {
+    pub(in crate::client::restore) fn look(&mut self) -> Result<Vec<PathBuf>, ClientError> {
         self.check_outside_mount()?;
         let at = match self.moved_away()? {
             Some(moved) => moved,
@@ -137,7 +140,7 @@ impl TargetDir {
     }
 
     /// Where a restore into it is prepared.
-    pub(super) fn staging(&self) -> Numbered {
+    pub(in crate::client::restore) fn staging(&self) -> Numbered {
         match self.stays {
             true => Numbered::new(&self.directory, in_place::STAGING),
             false => self.beside("restoring"),
@@ -146,7 +149,7 @@ impl TargetDir {
 
     /// Maps the paths of operations into the directory `root`, which becomes this one: a rule that leads to an absolute path inside
     /// this one leads to the same place there.
-    pub(super) fn path_map(&self, root: PathBuf) -> PathMap {
+    pub(in crate::client::restore) fn path_map(&self, root: PathBuf) -> PathMap {
         let rule = |(old, new): &(String, String)| {
             let path = Path::new(new);
             let inside = path.strip_prefix(&self.named);
@@ -161,7 +164,7 @@ impl TargetDir {
     }
 
     /// Gives the new content to the owner of the directory, or of the one around it.
-    pub(super) fn give(&self, files: &Path) -> Result<(), ClientError> {
+    pub(in crate::client::restore) fn give(&self, files: &Path) -> Result<(), ClientError> {
         if !self.is_there()? {
             return Owner::of(&self.parent)?.give_tree(files);
         }
@@ -171,7 +174,7 @@ impl TargetDir {
     }
 
     /// Makes `files`, which is durable, the new content. Returns what could not be removed of the old one.
-    pub(super) fn put_in_place(
+    pub(in crate::client::restore) fn put_in_place(
         mut self,
         files: &Path,
         epoch: Epoch,

@@ -257,9 +257,16 @@ impl Tree {
 
     /// How many names are not those of directories.
     pub(crate) fn files(&self) -> u64 {
-        let inodes = self
-            .entries()
-            .filter_map(|slot| self.inode(self.name(slot).inode));
-        inodes.filter(|inode| !inode.is_dir()).count() as u64
+        self.named_files().count() as u64
+    }
+
+    /// The inodes that these names lead to.
+    pub(crate) fn file_inodes(&self) -> BTreeSet<usize> {
+        self.named_files().collect()
+    }
+
+    fn named_files(&self) -> impl Iterator<Item = usize> {
+        let inodes = self.entries().map(|slot| self.name(slot).inode);
+        inodes.filter(|it| self.inode(*it).is_some_and(|inode| !inode.is_dir()))
     }
 }

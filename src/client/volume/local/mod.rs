@@ -38,6 +38,7 @@ use crate::{
 pub(crate) use affiliation::Affiliation;
 pub(crate) use examine::Examined;
 pub(crate) use journal::{EPOCH_SHIFT, VolumeJournal};
+pub(super) use repair::Files;
 use replica::Replica;
 
 /// Exists in a volume that was synced and closed although the cluster may lack its last changes.

@@ -138,6 +138,8 @@ pub(crate) struct Extract {
     bounds: Bounds,
     current: Option<Current>,
     plan: Plan,
+    /// The data in the plan.
+    left_bytes: u64,
     is_copying: bool,
     is_swept: bool,
 }
@@ -163,9 +165,15 @@ impl Extract {
             bounds,
             current: None,
             plan: Plan::default(),
+            left_bytes: 0,
             is_copying: false,
             is_swept: false,
         }
+    }
+
+    /// The data that later steps give at least.
+    pub(crate) fn left_bytes(&self) -> u64 {
+        self.left_bytes
     }
 
     /// Does a bounded part of the work, which may find no part; `None` at the end.
@@ -272,6 +280,7 @@ impl Extract {
                     hides: true,
                 };
                 self.plan.add(&file.path, at..end, fill);
+                self.left_bytes += end - at;
             }
             None => parts.push(part(&file.path, at, Content::Zeros(end - at))),
         }
@@ -280,10 +289,11 @@ impl Extract {
         Ok(())
     }
 
-    fn add_write(&self, write: Op, parts: &mut Vec<FilePart>) {
+    fn add_write(&mut self, write: Op, parts: &mut Vec<FilePart>) {
         let Op::WriteV { offset, path, data } = write else {
             unreachable!("a plan's writes are writes");
         };
+        self.left_bytes = self.left_bytes.saturating_sub(data.len() as u64);
         if self.gives_hashes {
             let offsets = (offset..).step_by(HASHED_BYTES_MAX);
             let blocks = offsets.zip(data.chunks(HASHED_BYTES_MAX));

@@ -14,10 +14,12 @@
 //! | `patch.rs` | supplies what the others had |
 //! | `whole.rs` | copies everything instead |
 //! | `extract.rs` | gives parts of the files, such as all that differs between two positions |
+//! | `excerpt.rs` | gives the records of one file |
 //! | `edit.rs`, `live.rs`, `window.rs` | what both ways use to read records, note their effect, and write new ones |
 
 mod choice;
 mod edit;
+mod excerpt;
 mod extract;
 mod index;
 mod live;
@@ -38,6 +40,7 @@ pub(crate) use self::extract::{HASHED_BYTES_MAX, hash};
 pub(crate) use self::tests::fold_whole;
 pub(crate) use self::{
     choice::{Purpose, Rules, Urgency},
+    excerpt::Excerpt,
     extract::{Extract, RANGES_MAX},
     patch::Patch,
     usage::{Count, Usage},

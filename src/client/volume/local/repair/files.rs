@@ -23,11 +23,11 @@ use crate::{
         fold::{HASHED_BYTES_MAX, hash},
     },
     env::fs::{self, File},
-    pb::{FilePart, file_part::Content},
+    pb::{FilePart, FileParts, file_part::Content},
 };
 
 #[derive(Debug)]
-pub(super) struct Files {
+pub(in crate::client::volume) struct Files {
     directory: PathBuf,
     /// The files that the copy is known to have.
     pub(super) made: MadeFiles,
@@ -41,7 +41,7 @@ pub(super) struct Files {
 
 impl Files {
     /// `made`: its files, if the copy is sound.
-    pub(super) fn new(directory: &Path, made: Option<MadeFiles>) -> Self {
+    pub(in crate::client::volume) fn new(directory: &Path, made: Option<MadeFiles>) -> Self {
         Self {
             directory: directory.to_owned(),
             is_doubted: made.is_none(),
@@ -49,6 +49,10 @@ impl Files {
             differing: Ranges::default(),
             open: None,
         }
+    }
+
+    pub(in crate::client::volume) fn apply_all(&mut self, parts: FileParts) -> io::Result<()> {
+        parts.parts.into_iter().try_for_each(|it| self.apply(it))
     }
 
     pub(super) fn apply(&mut self, part: FilePart) -> io::Result<()> {
@@ -81,7 +85,9 @@ impl Files {
                     self.differing.add(&path, up_to(wanted.length.into()));
                 }
             }
-            None => return Err(io::Error::other("a part of a file is of an unknown kind")),
+            Some(Content::Record(_)) | None => {
+                return Err(io::Error::other("a part of a file is of an unknown kind"));
+            }
         }
         Ok(())
     }

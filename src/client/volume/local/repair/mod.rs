@@ -9,7 +9,7 @@
 
 mod files;
 mod fork;
-mod reader;
+
 #[cfg(test)]
 mod tests;
 
@@ -26,18 +26,18 @@ use crate::{
         identity::{IDENTITY_FILE, LOCK_FILE, Provenance, this_boot},
         local_journal::{Beginning, open_local, settle},
         mirror,
+        read_files::{Answer, FilesReader},
         restore::{OnProgress, RestorePhase, RestoreProgress},
         small_file,
         volume::format::{DATA_DIR, TABLE_FILES, journal_name},
     },
-    codec::{ops::fold::RANGES_MAX, wire::journal_to_pb},
+    codec::ops::fold::RANGES_MAX,
     domain::{ByteSize, Epoch, JournalRef, Offset},
     env::{fs, task},
     pb::{self, file_part::Content},
 };
-use files::Files;
+pub(in crate::client::volume) use files::Files;
 use fork::Fork;
-use reader::{Answer, FilesReader};
 
 /// Exists while the files are a mix of two states.
 const REPAIRING_FILE: &str = "repairing";
@@ -193,11 +193,8 @@ impl Repair<'_> {
 
     fn request(&self) -> pb::ReadFilesRequest {
         pb::ReadFilesRequest {
-            journal: Some(journal_to_pb(&self.journal)),
             id: self.copy.journal_id,
-            end_cuts: self.target.end_cuts(),
-            position: self.position.0,
-            ..Default::default()
+            ..pb::ReadFilesRequest::at(&self.target, self.position)
         }
     }
 
@@ -207,36 +204,36 @@ impl Repair<'_> {
         mut files: Files,
         request: pb::ReadFilesRequest,
     ) -> Result<(Files, Offset), ClientError> {
-        let what = format!("read the files of worker {}", self.journal.owner);
-        let mut reader = FilesReader::new(self.client, what, request);
+        let gives_hashes = request.hashes;
+        let mut reader = FilesReader::new(self.client, &self.journal.owner, request);
         loop {
             let answer = reader.next().await?;
             self.check_cluster()?;
             let parts = match answer {
-                Answer::Parts(parts) if parts.is_empty() => continue,
+                Answer::Parts(parts) if parts.parts.is_empty() => continue,
                 Answer::Parts(parts) => parts,
                 Answer::End(position) => return Ok((files, position)),
             };
-            self.count(&parts);
-            let apply = |files: &mut Files| parts.into_iter().try_for_each(|it| files.apply(it));
-            files = self.change(files, apply).await?;
+            self.count(&parts, gives_hashes);
+            files = self.change(files, |it| it.apply_all(parts)).await?;
         }
     }
 
-    fn count(&mut self, parts: &[pb::FilePart]) {
-        for content in parts.iter().flat_map(|it| &it.content) {
+    fn count(&mut self, parts: &pb::FileParts, are_hashes: bool) {
+        for content in parts.parts.iter().flat_map(|it| &it.content) {
             match content {
                 Content::Data(data) => self.fetched_bytes += data.len() as u64,
                 Content::Hash(hash) => self.compared_bytes += u64::from(hash.length),
                 _ => {}
             }
         }
+        let unhashed = self.files_bytes.saturating_sub(self.compared_bytes);
+        let bytes_done = self.compared_bytes + self.fetched_bytes;
+        let left_bytes = parts.left_bytes.max(if are_hashes { unhashed } else { 0 });
         (self.on_progress)(RestoreProgress {
             phase: RestorePhase::Fetching,
-            bytes_done: self
-                .files_bytes
-                .min(self.compared_bytes + self.fetched_bytes),
-            bytes_total: self.files_bytes,
+            bytes_done,
+            bytes_total: bytes_done.saturating_add(left_bytes),
         });
     }
 

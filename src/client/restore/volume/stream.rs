@@ -22,13 +22,13 @@ use crate::{
 /// Most answers of a read that wait for the replay.
 const PIECES_MAX: usize = 8;
 
-pub(super) type Piece = (Offset, Bytes);
+pub(in crate::client::restore) type Piece = (Offset, Bytes);
 
 /// A journal that can be read once, from front to back.
-pub(super) struct Arriving(Mutex<(mpsc::Receiver<Piece>, Piece)>);
+pub(in crate::client::restore) struct Arriving(Mutex<(mpsc::Receiver<Piece>, Piece)>);
 
 impl Arriving {
-    pub(super) fn channel() -> (mpsc::Sender<Piece>, Self) {
+    pub(in crate::client::restore) fn channel() -> (mpsc::Sender<Piece>, Self) {
         let (sender, pieces) = mpsc::channel(PIECES_MAX);
         (sender, Self(Mutex::new((pieces, Piece::default()))))
     }
@@ -56,16 +56,18 @@ impl ReadAt for Arriving {
 }
 
 /// The journal of a volume in the cluster.
-pub(super) struct Source<'a> {
-    pub(super) client: &'a Client,
-    pub(super) journal: JournalRef,
-    pub(super) padding: OffsetRange,
-    pub(super) tail: Offset,
+pub(in crate::client::restore) struct Source<'a> {
+    pub(in crate::client::restore) client: &'a Client,
+    pub(in crate::client::restore) journal: JournalRef,
+    pub(in crate::client::restore) padding: OffsetRange,
+    pub(in crate::client::restore) tail: Offset,
 }
 
 impl Source<'_> {
     /// Its bytes, which arrive while the future is awaited.
-    pub(super) fn stream(&self) -> (Arriving, impl Future<Output = Result<Fetched, ClientError>>) {
+    pub(in crate::client::restore) fn stream(
+        &self,
+    ) -> (Arriving, impl Future<Output = Result<Fetched, ClientError>>) {
         let (sender, arriving) = Arriving::channel();
         let feed = async move {
             let mut fetched = Fetched::new();
@@ -90,7 +92,7 @@ impl Source<'_> {
     }
 
     /// Fetches its last records, with which the local journal begins.
-    pub(super) async fn fetch_end(
+    pub(in crate::client::restore) async fn fetch_end(
         &self,
         staging: &Staging,
         from: Offset,

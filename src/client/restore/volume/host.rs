@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use super::{
-    folds,
-    options::{OnProgress, Restore, RestoreOptions},
-    space,
-    staging::Staging,
-    strategy::{Found, Strategy},
-};
 use crate::{
     client::{
         Client, ClientError,
         beginning::Hold,
         identity::{FOLDED_FILE, IDENTITY_FILE, Provenance, this_boot},
+        restore::{
+            folds,
+            options::{OnProgress, Restore, RestoreOptions},
+            space,
+            staging::Staging,
+            strategy::{Found, Goal, Strategy},
+        },
         volume::{LocalVolume, format},
     },
     domain::{Epoch, Offset, TakenOver},
@@ -38,7 +38,7 @@ pub(in crate::client) async fn restore_volume(
     };
 
     let mut restore = Restore::new(client, given.clone(), on_progress).await?;
-    let found = Found::find(client, options).await?;
+    let found = Found::find(client, options, Goal::Host).await?;
     let mut unfenced = None;
     let written = taken.is_some();
     let taken = match taken {
@@ -70,8 +70,8 @@ pub(in crate::client) async fn restore_volume(
         space::check(client, &place.parent, &[need]).await?;
     }
     restore.remake(&mut strategy, &staging, taken).await?;
-    let Strategy::Native(native) = strategy else {
-        unreachable!("the options ask for a native worker");
+    let Strategy::Volume(volume) = strategy else {
+        unreachable!("a host gets a volume");
     };
     let id = found.answer.journals.iter().find(|it| {
         it.journal
@@ -89,7 +89,9 @@ pub(in crate::client) async fn restore_volume(
     (provenance.cluster, provenance.written) = (cluster, written.then_some(taken.epoch));
     // Not on another thread, which would go on after this is cancelled.
     LocalVolume::note_restored(&staging.files())?;
-    native.add_journals(options, &staging, taken, &provenance, this_boot())?;
+    volume
+        .native
+        .add_journals(options, &staging, taken, &provenance, this_boot())?;
     replace(&staging, &options.to).map(|()| hold)
 }
 

@@ -4,16 +4,17 @@ use std::path::PathBuf;
 
 use tokio::sync::{mpsc, watch};
 
-use super::{
-    replay,
-    stream::{Arriving, Piece},
-    target::TargetDir,
-};
+use super::stream::{Arriving, Piece};
 use crate::{
     client::{
         ClientError,
         restore::{
-            listed::Listed, options::RestoreOptions, owner::Created, refusal, staging::Staging,
+            listed::Listed,
+            native::{replay, target::TargetDir},
+            options::RestoreOptions,
+            owner::Created,
+            refusal,
+            staging::Staging,
         },
         volume::format,
     },

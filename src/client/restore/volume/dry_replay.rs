@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::{native::unusable, rehearsal::while_cut};
+use super::unusable;
 use crate::{
     client::{
         Client, ClientError, Floor,
         replay::{PathMap, ReplayError, Replayer},
+        restore::rehearsal::while_cut,
         volume::format::{self, Tree},
     },
     codec::ops::{OpReader, OpenGroup, Record},

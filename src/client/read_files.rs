@@ -11,7 +11,7 @@ use crate::{
         connections::Place,
         failure::{Failure, FailureKind},
     },
-    domain::Offset,
+    domain::{Offset, WorkerRef},
     env::time::Instant,
     pb::{self, journals_client::JournalsClient},
 };
@@ -20,8 +20,21 @@ const ATTEMPTS_MAX: u32 = 5;
 
 type Call = (Streaming<pb::ReadFilesResponse>, Option<Place>);
 
+impl pb::ReadFilesRequest {
+    /// Selects nothing yet of the files at a position.
+    pub(super) fn at(journal: &pb::JournalStat, position: Offset) -> Self {
+        Self {
+            journal: journal.journal.clone(),
+            id: journal.id,
+            end_cuts: journal.end_cuts(),
+            position: position.0,
+            ..Self::default()
+        }
+    }
+}
+
 pub(super) enum Answer {
-    Parts(Vec<pb::FilePart>),
+    Parts(pb::FileParts),
     /// The files are those at this position.
     End(Offset),
 }
@@ -36,17 +49,27 @@ pub(super) struct FilesReader<'a> {
 }
 
 impl<'a> FilesReader<'a> {
-    pub(super) fn new(client: &'a Client, what: String, request: pb::ReadFilesRequest) -> Self {
+    pub(super) fn new(
+        client: &'a Client,
+        worker: &WorkerRef,
+        request: pb::ReadFilesRequest,
+    ) -> Self {
         Self {
             client,
             plan: Plan {
                 is_bulk: true,
-                ..client.plan(what, true)
+                ..client.plan(format!("read the files of worker {worker}"), true)
             },
             request,
             open: None,
             attempts: 0,
         }
+    }
+
+    /// The address of the member that has given the last answer.
+    #[cfg(feature = "cli")]
+    pub(super) fn member(&self) -> &str {
+        self.open.as_ref().map_or("", |(_, member)| member)
     }
 
     pub(super) async fn next(&mut self) -> Result<Answer, ClientError> {
@@ -114,5 +137,5 @@ fn decode(message: pb::ReadFilesResponse) -> Result<Answer, Failure> {
     }
     let parts = Some(message.parts).filter(|it| crc32c::crc32c(it) == message.crc32c);
     let decoded = parts.and_then(|it| pb::FileParts::decode(it).ok());
-    Ok(Answer::Parts(decoded.ok_or_else(damaged)?.parts))
+    Ok(Answer::Parts(decoded.ok_or_else(damaged)?))
 }
