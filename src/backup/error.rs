@@ -41,6 +41,8 @@ pub(crate) struct Unreadable {
     pub(super) name: String,
     pub(super) url: String,
     pub(super) flaw: Flaw,
+    /// The name of the base for which it was read, if any.
+    pub(super) base: Option<String>,
     /// How to get a state that does not need it.
     pub(super) advice: Option<String>,
 }

@@ -15,6 +15,8 @@ use super::{
 use crate::console::{Failure, arguments::looks_like_url};
 
 const PLAIN: &str = "plain";
+/// The format of an archive whose bases may be lists. Its objects stay in the folder of format 1, so an upgrade uploads nothing again.
+const LISTS_FORMAT: u32 = 2;
 
 /// A place as users name it.
 #[derive(Debug, Clone)]
@@ -55,6 +57,11 @@ impl Kind {
         let (name, format) = self.name_and_format();
         format!("dos-{name}-{format}-{}", key_id(key))
     }
+}
+
+/// The folder whose name says that an archive has [`LISTS_FORMAT`].
+pub(super) fn lists_folder(key: Option<&Key>) -> String {
+    format!("dos-archive-{LISTS_FORMAT}-{}", key_id(key))
 }
 
 fn key_id(key: Option<&Key>) -> String {
@@ -163,7 +170,8 @@ impl Place {
             else {
                 continue;
             };
-            if format != kind.name_and_format().1 {
+            if format != kind.name_and_format().1 && (kind, format) != (Kind::Archive, LISTS_FORMAT)
+            {
                 return Err(Failure::refused(format!("{self} has format {format}"))
                     .try_next("a newer dos-cluster")
                     .into());

@@ -195,6 +195,7 @@ impl Chain {
             name: name.into(),
             url: self.place().url(folder, name),
             flaw,
+            base: None,
             advice: None,
         }
     }

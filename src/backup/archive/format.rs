@@ -11,6 +11,10 @@ pub(crate) const PART_BYTES: u64 = 4 << 20;
 pub(crate) const HEADER_BYTES_MAX: u64 = 2 << 20;
 /// Offsets and times are below this, so that no sum of them overflows.
 const NUMBER_END: u64 = 1 << 62;
+const LIST: &str = "-list";
+const PIECE: &str = "piece-";
+/// Takes the place of the offset in the name of a map.
+pub(crate) const MAP: &str = "map";
 
 /// The name of a *segment*: the records between two offsets. Both are *settled*: no takeover cuts a journal before them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,26 +88,33 @@ pub(crate) struct Base {
     pub(crate) bytes: u64,
     /// The number of its journal in the cluster.
     pub(crate) id: u64,
+    /// Whether its object lists where its bytes are. Otherwise they are in parts with its own name.
+    pub(crate) is_list: bool,
 }
 
 impl fmt::Display for Base {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{:x}-{:x}-{:x}-{:x}",
-            self.at, self.valid_from, self.bytes, self.id
+            "{:x}-{:x}-{:x}-{:x}{}",
+            self.at,
+            self.valid_from,
+            self.bytes,
+            self.id,
+            if self.is_list { LIST } else { "" }
         )
     }
 }
 
 impl Base {
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let [at, valid_from, bytes, id] = numbers(name)?;
+        let [at, valid_from, bytes, id] = numbers(name.trim_end_matches(LIST))?;
         let it = Self {
             valid_from,
             at,
             bytes,
             id,
+            is_list: name.ends_with(LIST),
         };
         (bytes < at && at <= valid_from && valid_from < NUMBER_END && it.to_string() == name)
             .then_some(it)
@@ -115,6 +126,13 @@ impl Base {
 pub(crate) enum Parts {
     Base(Base),
     Records(u64, u64),
+    /// Whole records that the base `at` an offset was the first to need. The servers store them under this `holder` and these offsets.
+    Piece {
+        at: u64,
+        holder: u64,
+        from: u64,
+        to: u64,
+    },
 }
 
 impl fmt::Display for Parts {
@@ -122,28 +140,51 @@ impl fmt::Display for Parts {
         match self {
             Self::Base(base) => base.fmt(f),
             Self::Records(from, to) => write!(f, "{from:x}-{to:x}"),
+            Self::Piece {
+                at,
+                holder,
+                from,
+                to,
+            } => write!(f, "{PIECE}{at:x}-{holder:x}-{from:x}-{to:x}"),
         }
     }
 }
 
 impl Parts {
-    /// What an object is a part of.
+    /// What an object is a part or the map of.
     pub(crate) fn of(name: &str) -> Option<Self> {
-        let (whole, _) = name
-            .split_once('.')
-            .filter(|(_, at)| numbers::<1>(at).is_some())?;
-        let records = numbers(whole).filter(|[from, to]| from < to && *to < NUMBER_END);
-        records
-            .map(|[from, to]| Self::Records(from, to))
-            .or_else(|| Base::parse(whole).map(Self::Base))
+        let (whole, at) = name.split_once('.')?;
+        Self::parse(whole).filter(|_| at == MAP || numbers::<1>(at).is_some())
+    }
+
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let parts = match (name.strip_prefix(PIECE).and_then(numbers), numbers(name)) {
+            (Some([at, holder, from, to]), _) => Self::Piece {
+                at,
+                holder,
+                from,
+                to,
+            },
+            (_, Some([from, to])) => Self::Records(from, to),
+            _ => return Base::parse(name).map(Self::Base),
+        };
+        (!parts.range().is_empty() && parts.range().end < NUMBER_END).then_some(parts)
+    }
+
+    pub(crate) fn range(self) -> Range<u64> {
+        match self {
+            Self::Base(base) if base.is_list => 0..0,
+            Self::Base(base) => 0..base.bytes,
+            Self::Records(from, to) | Self::Piece { from, to, .. } => from..to,
+        }
     }
 
     /// The name and the offsets of each.
     pub(crate) fn each(self) -> impl Iterator<Item = (String, Range<u64>)> {
-        let (from, to) = match self {
-            Self::Base(base) => (0, base.bytes),
-            Self::Records(from, to) => (from, to),
-        };
+        let Range {
+            start: from,
+            end: to,
+        } = self.range();
         let starts = (0..(to - from).div_ceil(PART_BYTES)).map(move |nth| from + nth * PART_BYTES);
         starts.map(move |at| (format!("{self}.{at:x}"), at..to.min(at + PART_BYTES)))
     }

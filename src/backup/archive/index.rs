@@ -70,6 +70,7 @@ impl Index {
         };
         let lost_segments: Vec<_> = names(Folder::Segments).filter_map(Segment::parse).collect();
         let lost_bases = names(Folder::Bases)
+            .chain(objects.iter().filter_map(|it| it.base.as_deref()))
             .filter_map(Base::parse)
             .map(Parts::Base);
         let lost: Vec<_> = names(Folder::Parts)
@@ -200,6 +201,7 @@ pub(super) mod tests {
                     at,
                     bytes: 1,
                     id: at,
+                    is_list: false,
                 })
                 .collect(),
         )
@@ -222,6 +224,7 @@ pub(super) mod tests {
             name,
             url: String::new(),
             flaw: crate::backup::Flaw::Cold,
+            base: None,
             advice: None,
         };
         let segment = |nth: usize| object(Folder::Segments, index.segments[nth].to_string());

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::{
     chain::Chain,
+    extent::{Extent, Unit},
     format::{Base, Parts, Segment},
     index::Index,
 };
 use crate::backup::{
-    Error,
+    Error, Unreadable,
     s3::{Folder, Object},
 };
 
@@ -18,10 +19,12 @@ pub(super) struct Listing {
     pub(super) segments: BTreeMap<Segment, Object>,
     pub(super) bases: BTreeMap<Base, Object>,
     pub(super) parts: BTreeMap<String, Object>,
+    /// What the bases lack whose lists were [noted](Self::note_list).
+    pub(super) lacks: BTreeMap<Base, Lack>,
 }
 
 /// An object that a restore could not read.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lack {
     pub(super) folder: Folder,
     pub(super) name: String,
@@ -45,15 +48,50 @@ impl Listing {
     pub(super) async fn of(chain: &Chain, from: u64) -> Result<Self, Error> {
         let place = chain.place();
         let is_last = |name: &str| Segment::parse(name).is_some_and(|it| it.to < from);
-        // IMPORTANT: parts are written first, so they are listed last.
-        let segments = place.list(Folder::Segments, "", is_last).await?;
+        // IMPORTANT: an object is written after those that it needs, so it is listed before them.
         let bases = place.list(Folder::Bases, "", |_| false).await?;
+        let segments = place.list(Folder::Segments, "", is_last).await?;
         let parts = place.list(Folder::Parts, "", |_| false).await?;
         Ok(Self {
             segments: by_name(segments, Segment::parse),
             bases: by_name(bases, Base::parse),
             parts: by_name(parts, |name| Parts::of(name).map(|_| name.to_owned())),
+            lacks: BTreeMap::new(),
         })
+    }
+
+    /// Lists what a base needs, and all after it. Also returns its extents, unless they cannot be read.
+    pub(super) async fn from_base(chain: &Chain, base: Base) -> Result<(Self, Vec<Extent>), Error> {
+        let list = Error::split(chain.extents(base).await)?;
+        let inline = list
+            .iter()
+            .flatten()
+            .filter(|it| matches!(it.unit, Unit::Inline(_)));
+        let from = inline.map(|it| it.range.start).fold(base.at, u64::min);
+        let mut listing = Self::of(chain, from).await?;
+        listing.note_list(base, list.as_deref());
+        Ok((listing, list.unwrap_or_default()))
+    }
+
+    pub(super) fn note_list(&mut self, base: Base, list: Result<&[Extent], &Unreadable>) {
+        let lack = match list {
+            Ok(extents) => extents.iter().find_map(|it| self.lack_in_extent(it)),
+            Err(object) => Some(Lack {
+                folder: object.folder,
+                name: object.name.clone(),
+                is_cold: object.is_cold(),
+            }),
+        };
+        self.lacks.extend(lack.map(|it| (base, it)));
+    }
+
+    pub(super) fn lack_in_extent(&self, extent: &Extent) -> Option<Lack> {
+        match extent.unit {
+            Unit::Inline(segment) => self.lack_in_segment(segment),
+            Unit::Parts(_) => extent
+                .sources()
+                .find_map(|it| Lack::of(Folder::Parts, &it.name, self.parts.get(&it.name))),
+        }
     }
 
     pub(super) fn index(&self) -> Index {
@@ -113,6 +151,11 @@ impl Listing {
     }
 
     pub(super) fn lack_in_parts(&self, parts: Parts) -> Option<Lack> {
+        if let Parts::Base(base) = parts
+            && base.is_list
+        {
+            return self.lacks.get(&base).cloned();
+        }
         parts
             .each()
             .find_map(|(name, _)| Lack::of(Folder::Parts, &name, self.parts.get(&name)))
@@ -147,6 +190,7 @@ pub(super) mod tests {
             at,
             bytes: 1,
             id: at,
+            is_list: false,
         }
     }
 
@@ -164,6 +208,7 @@ pub(super) mod tests {
             .map(Parts::Base)
             .chain(segments.iter().filter_map(|it| it.parts()));
         Listing {
+            lacks: BTreeMap::new(),
             segments: segments
                 .iter()
                 .map(|it| (*it, object(it.to_string())))

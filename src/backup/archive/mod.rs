@@ -7,16 +7,20 @@
 //! reader    one chain during a restore            locate    the state that an `--at` means there
 //! search    that state, from any chain            restore   files, or a new cluster
 //! upload    the leader's work                     prune     removes what no kept state needs
-//! listing   which objects a state lacks
+//! listing   which objects a state lacks           extent    the lists that bases are
+//! map       which files some records change       partial   restores only some paths
 //! ```
 
 mod chain;
 mod choice;
 mod dates;
+mod extent;
 mod format;
 mod index;
 mod listing;
 mod locate;
+mod map;
+mod partial;
 pub(crate) mod prune;
 mod reader;
 mod restore;
@@ -79,6 +83,17 @@ impl Archive {
     /// Of objects, without listings.
     pub(crate) fn downloaded_bytes(&self) -> u64 {
         self.0.downloaded_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Makes release 0.3.0 refuse the archive. It would take a base that is a list for a lost one.
+    async fn note_lists(&self) -> Result<(), Error> {
+        let folder = self
+            .0
+            .place
+            .below(&super::place::lists_folder(self.0.key.as_ref()));
+        folder
+            .put(Folder::Notes, "lists", bytes::Bytes::new())
+            .await
     }
 
     fn id_of(&self, worker: &WorkerRef) -> String {

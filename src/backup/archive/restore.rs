@@ -8,14 +8,16 @@ use std::{
 
 use bytes::Bytes;
 use futures::{
-    StreamExt, TryStreamExt,
+    FutureExt, StreamExt, TryStreamExt,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 
 use super::{
     Archive, Fallback, READS_MAX, Search,
     chain::{COLD, Chain, DAMAGED},
-    format::{Base, Header, Mark, Parts, Segment},
+    extent::Extent,
+    format::{Base, Header, Mark},
     index::Index,
 };
 use crate::{
@@ -40,84 +42,92 @@ pub(crate) struct Found {
     pub(super) header: Header,
 }
 
-/// An object with bytes of a journal.
-enum Source {
-    Part(String, Range<u64>),
-    Segment(Segment),
+/// Bytes of a journal, with their offset.
+pub(super) type Download = BoxFuture<'static, Result<(Offset, Bytes), Error>>;
+
+/// An extent of a state.
+#[derive(Clone)]
+pub(super) struct Placed {
+    pub(super) chain: Arc<Chain>,
+    pub(super) extent: Extent,
+    /// Its offset in the journal.
+    at: u64,
+    /// The base that lists it. That is lost with any of its objects.
+    base: Option<Base>,
 }
 
-async fn download(
-    chain: Chain,
-    source: Source,
-    wanted: Range<u64>,
-) -> Result<(Offset, Bytes), Error> {
-    let (from, data) = match source {
-        Source::Segment(segment) => (segment.from, chain.segment(segment).await?.1),
-        Source::Part(name, range) => match chain
-            .read(Folder::Parts, &name, range.end - range.start)
-            .await?
-        {
-            data if data.len() as u64 == range.end - range.start => (range.start, data),
-            _ => return Err(chain.damage(Folder::Parts, &name, Flaw::Malformed)),
-        },
-    };
-    let within = |at: u64| {
-        usize::try_from(at.saturating_sub(from)).map_or(data.len(), |it| it.min(data.len()))
-    };
-    Ok((
-        Offset(wanted.start.max(from)),
-        data.slice(within(wanted.start)..within(wanted.end)),
-    ))
-}
-
-fn parts(
-    of: Option<Parts>,
-    wanted: Range<u64>,
-) -> impl Iterator<Item = (Source, Range<u64>)> + Send {
-    of.into_iter()
-        .flat_map(Parts::each)
-        .filter_map(move |(name, range)| {
-            (range.start < wanted.end && wanted.start < range.end)
-                .then(|| (Source::Part(name, range), wanted.clone()))
+impl Placed {
+    /// One download for each object that has some of these ranges.
+    pub(super) fn downloads(
+        &self,
+        wanted: Vec<Range<u64>>,
+    ) -> impl Iterator<Item = Download> + use<> {
+        let Self {
+            chain,
+            extent,
+            at,
+            base,
+        } = self.clone();
+        extent.sources().filter_map(move |source| {
+            let overlaps =
+                |it: &&Range<u64>| it.start < source.range.end && source.range.start < it.end;
+            let wanted: Vec<_> = wanted.iter().filter(overlaps).cloned().collect();
+            let at =
+                Offset(at + (wanted.first()?.start.max(source.range.start) - extent.range.start));
+            let chain = chain.clone();
+            let download = async move {
+                match Error::split(chain.download(&source, &wanted).await)? {
+                    Ok(data) => Ok((at, data)),
+                    Err(object) => Err(Error::Unreadable(Unreadable {
+                        base: base.map(|it| it.to_string()),
+                        ..object
+                    })),
+                }
+            };
+            Some(download.boxed())
         })
-}
-
-/// The base for an offset, once its seal has proven its name.
-async fn base(chain: &Chain, index: &Index, offset: u64) -> Result<Base, Error> {
-    let base = index.base_for(offset);
-    if base != Base::default() {
-        chain.read(Folder::Bases, &base.to_string(), 0).await?;
     }
-    Ok(base)
 }
 
-/// The bytes of the base, and of the records up to `end`, in order.
-fn journal(
-    chain: &Chain,
-    index: &Index,
-    base: Base,
-    end: u64,
-) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
-    let records = index
-        .records(end)
-        .into_iter()
-        .flat_map(|(segment, wanted)| {
-            let inline = segment
-                .parts()
-                .is_none()
-                .then(|| (Source::Segment(segment), wanted.clone()));
-            parts(segment.parts(), wanted).chain(inline)
+/// Those of the base, and of the records up to `end`.
+async fn extents(chain: &Chain, index: &Index, end: u64) -> Result<Vec<Placed>, Error> {
+    let chain = Arc::new(chain.clone());
+    let base = index.base_for(end);
+    let mut all = Vec::<Placed>::new();
+    for extent in chain.extents(base).await? {
+        let at = all.last().map_or(0, |it| it.at + it.extent.bytes());
+        all.push(Placed {
+            chain: chain.clone(),
+            extent,
+            at,
+            base: Some(base),
         });
-    let chain = chain.clone();
-    stream::iter(parts(Some(Parts::Base(base)), 0..base.bytes).chain(records))
-        .map(move |(source, wanted)| download(chain.clone(), source, wanted))
-        .buffered(READS_MAX)
-        .boxed()
+    }
+    all.extend(
+        index
+            .records(end)
+            .into_iter()
+            .map(|(segment, range)| Placed {
+                chain: chain.clone(),
+                at: range.start,
+                extent: Extent::of_records(segment, range),
+                base: None,
+            }),
+    );
+    Ok(all)
+}
+
+/// Their bytes, in order.
+fn journal(extents: Vec<Placed>) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
+    let downloads = extents
+        .into_iter()
+        .flat_map(|it| it.downloads(vec![it.extent.range.clone()]));
+    stream::iter(downloads).buffered(READS_MAX).boxed()
 }
 
 /// Reads all objects of the state at an offset, and keeps nothing.
 pub(super) async fn check(chain: &Chain, index: &Index, offset: u64) -> Result<(), Error> {
-    let mut pieces = journal(chain, index, base(chain, index, offset).await?, offset);
+    let mut pieces = journal(extents(chain, index, offset).await?);
     while pieces.try_next().await?.is_some() {}
     Ok(())
 }
@@ -130,22 +140,22 @@ impl Found {
 
     /// Of its base and its records.
     pub(crate) fn bytes(&self) -> u64 {
-        let base = self.index.base_for(self.mark.offset);
+        let base = self.base();
         base.bytes + self.mark.offset - base.at
     }
 
-    async fn base(&self) -> Result<Base, Error> {
-        base(&self.chain, &self.index, self.mark.offset).await
+    fn base(&self) -> Base {
+        self.index.base_for(self.mark.offset)
     }
 
-    fn journal(&self, base: Base, end: u64) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
-        journal(&self.chain, &self.index, base, end)
+    pub(super) async fn extents(&self, end: u64) -> Result<Vec<Placed>, Error> {
+        extents(&self.chain, &self.index, end).await
     }
 
     /// Checks the state without writing the content of its files, and returns their number.
     async fn replay_dry(&self, dir: PathBuf) -> Result<u64, Error> {
         let mut replay = DryReplay::begin(self.worker.clone(), dir).await?;
-        let mut journal = self.journal(self.base().await?, self.mark.offset);
+        let mut journal = journal(self.extents(self.mark.offset).await?);
         while let Some((at, data)) = journal.try_next().await? {
             replay = replay.push(at, data).await?;
         }
@@ -159,8 +169,11 @@ impl Found {
         only: &[PathBuf],
         progress: impl Fn(u64) + Sync,
     ) -> Result<u64, Error> {
-        let (base, mut end) = (self.base().await?, self.mark.offset);
+        let (base, mut end) = (self.base(), self.mark.offset);
         let replay = VolumeReplay::begin(self.worker.clone(), to).await?;
+        if !only.is_empty() && Box::pin(self.replay_only(replay.directory(), only)).await? {
+            return Ok(replay.finish(only.to_vec()).await?);
+        }
         let padding = OffsetRange {
             from: Offset(base.bytes),
             to: Offset(base.at),
@@ -168,7 +181,8 @@ impl Found {
         loop {
             let (pieces, replayed) = replay.replay(padding, Offset(end));
             let feed = async {
-                let (pieces, mut journal, mut done) = (pieces, self.journal(base, end), 0);
+                let (pieces, mut journal, mut done) =
+                    (pieces, journal(self.extents(end).await?), 0);
                 while let Some(piece) = journal.try_next().await? {
                     done += piece.1.len() as u64;
                     progress(done);
@@ -257,7 +271,7 @@ impl Archive {
         let mut image = NewImage::begin(from, data_dir, total).await?;
         let progress = Progress::bytes(total, format!("reading {self}"));
         for found in states {
-            let (base, header) = (found.base().await?, &found.header);
+            let (base, header) = (found.base(), &found.header);
             let journal = image
                 .add(Revived {
                     name: found.worker.clone(),
@@ -274,7 +288,7 @@ impl Archive {
                     retired_at_unix_ms: header.retired_ms,
                 })
                 .await?;
-            let mut pieces = found.journal(base, found.mark.offset);
+            let mut pieces = journal(found.extents(found.mark.offset).await?);
             while let Some((at, data)) = pieces.try_next().await? {
                 done += data.len() as u64;
                 image.append(&journal, at, data).await?;

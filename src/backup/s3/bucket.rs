@@ -255,6 +255,7 @@ impl Bucket {
                     name: name.into(),
                     url: self.url(folder, name),
                     flaw: Flaw::Cold,
+                    base: None,
                     advice: None,
                 }))
             }

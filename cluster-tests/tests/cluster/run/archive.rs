@@ -167,7 +167,11 @@ async fn wrong_keys_and_objects_are_named_and_the_archive_heals() {
     }
     let mut cluster = start(ClusterOptions::new(1), None).await;
     let host = Host::new(&cluster, 1);
-    host.sh(&format!("$RUN -- sh -c '{}'; $BIN worker bookmark shop/db b; $BIN worker rewind shop/db --at b --yes", noise("big", 5, 1))).await;
+    // The first rewind leaves `big` out of the newest base, so the second one gets parts that no other state needs.
+    host.sh(&format!("$RUN -- true; $BIN worker bookmark shop/db empty; $RUN -- sh -c '{}; cp /srv/shop/big /srv/big'
+        $BIN worker bookmark shop/db b; $BIN worker rewind shop/db --at empty --yes; $RUN -- cp /srv/big /srv/shop/big", noise("big", 5, 1))).await;
+    caught_up(&cluster).await;
+    host.sh("$BIN worker rewind shop/db --at b --yes").await;
     for text in ["1", "2", "3"] {
         host.sh(&format!("$RUN -- sh -c 'printf {text} >/srv/shop/f'"))
             .await;
@@ -486,7 +490,7 @@ async fn either_clusters_chain_is_enough(host: &Host) {
 /// The base of the rewind is lost, so only the states before it are left.
 async fn the_nearest_state_is_named_and_taken(host: &Host) {
     const RESTORE: &str = "$BIN backup restore copy --key-file key";
-    host.sh("rm -rf copy; cp -a archive copy; cd copy/*/*-0; rm parts/$(ls bases).0")
+    host.sh("rm -rf copy; cp -a archive copy; cd copy/*/*-0; rm $(ls -S parts/piece* | head -1)")
         .await;
     for target in ["shop/db --to /srv/near", "--data-dir /srv/node"] {
         host.fails(
@@ -507,10 +511,10 @@ async fn the_nearest_state_is_named_and_taken(host: &Host) {
 
 async fn damage_is_named(host: &Host) {
     for (harm, folder, why) in [
-        ("rm $part.0", "/parts/", "is missing"),
-        ("cp $part.400000 $part.0", "/parts/", "swapped"),
+        ("rm $1", "/parts/", "is missing"),
+        ("cp $2 $1", "/parts/", "swapped"),
         (
-            "printf xxxx | dd of=$part.0 seek=9 conv=notrunc",
+            "printf xxxx | dd of=$1 seek=9 conv=notrunc",
             "/parts/",
             "was changed",
         ),
@@ -527,7 +531,7 @@ async fn damage_is_named(host: &Host) {
         ),
     ] {
         let script = format!(
-            "rm -rf copy; cp -r archive copy; (cd copy/*/*-0; part=parts/$(ls bases); {harm})
+            "rm -rf copy; cp -r archive copy; (cd copy/*/*-0; set -- $(ls -S parts/piece*); {harm})
             $BIN backup restore copy shop/db --key-file key --to /srv/out/x"
         );
         host.fails(&script, 6, &[folder, why]).await;

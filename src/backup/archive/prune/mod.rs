@@ -228,7 +228,11 @@ impl Run {
     async fn thin(&mut self, head: &Head, is_live: bool, is_replaced: bool) -> Result<(), Error> {
         head.require_whole()?;
         let chain = &head.chain;
-        let listing = Listing::of(chain, 0).await?;
+        let mut listing = Listing::of(chain, 0).await?;
+        // The lists are read one at a time, and the kept ones twice, because together they may not fit into memory.
+        for base in listing.index().bases.into_iter().filter(|it| it.is_list) {
+            listing.note_list(base, Error::split(chain.extents(base).await)?.as_deref());
+        }
         // No server ends the bookmarks of a chain that is not written any more.
         let bookmarks = head
             .header
@@ -242,7 +246,13 @@ impl Run {
             end: head.segment.to,
             bookmarks: bookmarks.map(|it| it.mark.offset).collect(),
         };
-        let plan = plan::thin(&listing, &facts);
+        let mut plan = plan::thin(&listing, &facts);
+        for base in std::mem::take(&mut plan.lists) {
+            plan.spare(
+                base,
+                Error::split(chain.extents(base).await)?.as_deref().ok(),
+            );
+        }
         if let Some(lack) = plan.missing.filter(|_| !is_replaced) {
             return Err(chain.damage(lack.folder, &lack.name, Flaw::Missing));
         }

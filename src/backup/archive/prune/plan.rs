@@ -2,13 +2,18 @@
 //!
 //! States are kept as ranges of offsets, and only what lies outside all ranges goes. The last range has no end, so whatever the leader
 //! writes meanwhile stays, and no lock is needed. A listing that lacks an object only makes a range longer.
+//!
+//! What a kept base lists stays too. A new base shares only what the newest one lists, and the records after that, so all of it is kept.
+
+use std::collections::HashSet;
 
 use serde::Serialize;
 
 use crate::{
     backup::{
         archive::{
-            format::{Parts, Segment},
+            extent::Extent,
+            format::{Base, Parts, Segment},
             index::Index,
             listing::{Lack, Listing},
         },
@@ -36,6 +41,29 @@ pub(super) struct Plan<'a> {
     pub(super) removals: Vec<Removal<'a>>,
     /// A part that a kept state needs, and that is not listed.
     pub(super) missing: Option<Lack>,
+    /// The kept bases that are lists. IMPORTANT: each must be [spared](Self::spare) before anything is removed.
+    pub(super) lists: Vec<Base>,
+}
+
+impl Plan<'_> {
+    /// Leaves the objects that a base lists. If its list cannot be read, those may be any before it.
+    pub(super) fn spare(&mut self, base: Base, extents: Option<&[Extent]>) {
+        let names = |it: &Extent| it.sources().map(|it| it.name).chain(it.unit.map_name());
+        let needed: Option<HashSet<_>> = extents.map(|all| all.iter().flat_map(names).collect());
+        let earlier = Kept(vec![(0, base.at)]);
+        let is_needed = |name: &String| match &needed {
+            Some(needed) => needed.contains(name),
+            None => {
+                let records = Segment::parse(name).map(|it| Parts::Records(it.from, it.to));
+                records
+                    .or_else(|| Parts::of(name))
+                    .is_some_and(|it| earlier.needs(it))
+            }
+        };
+        for removal in &mut self.removals {
+            removal.objects.retain(|it| !is_needed(&it.name));
+        }
+    }
 }
 
 pub(super) struct Removal<'a> {
@@ -91,7 +119,7 @@ impl Kept {
 
     fn needs(&self, what: Parts) -> bool {
         let (from, to) = match what {
-            Parts::Base(base) => (base.at, base.at),
+            Parts::Base(Base { at, .. }) | Parts::Piece { at, .. } => (at, at),
             Parts::Records(from, to) => (from, to),
         };
         self.0
@@ -150,6 +178,12 @@ pub(super) fn thin<'a>(listing: &'a Listing, facts: &Facts) -> Plan<'a> {
     Plan {
         kept_ms,
         removals: kept.removals(listing),
+        lists: listing
+            .bases
+            .keys()
+            .copied()
+            .filter(|it| it.is_list && kept.needs(Parts::Base(*it)))
+            .collect(),
         missing: lacks.find(|it| !it.is_cold),
     }
 }
@@ -346,6 +380,19 @@ mod tests {
         let plan = planned(&listing, "--keep-last=1", &[]);
         assert_eq!(removed(&plan), "123");
         assert_eq!(plan.missing.unwrap().name, part);
+    }
+
+    #[test]
+    fn what_a_kept_base_lists_stays() {
+        let listing = chain(RIGHT, RIGHT);
+        let base = crate::backup::archive::listing::tests::base(25);
+        let second = *listing.segments.keys().nth(1).unwrap();
+        let list = [Extent::of_records(second, 12..15)];
+        for (list, expected) in [(Some(&list[..]), "134"), (None, "4")] {
+            let mut plan = planned(&listing, "--keep-last=1", &[]);
+            plan.spare(base, list);
+            assert_eq!(removed(&plan), expected);
+        }
     }
 
     #[test]

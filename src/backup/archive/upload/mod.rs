@@ -9,6 +9,7 @@
 //! receipt    remembers that there was an archive
 //! ```
 
+mod base;
 mod plan;
 mod prefix;
 mod progress;

@@ -11,13 +11,13 @@ use crate::{
     backup::{
         archive::{
             chain::Chain,
-            format::{Bookmark, Header, Mark, Segment},
+            format::{Bookmark, Header, Mark, Parts, Segment},
+            map::Mapper,
         },
         s3::Folder,
     },
     client::volume::EPOCH_SHIFT,
-    codec::ops::{OpReader, OpenGroup, Record},
-    console::Failure,
+    codec::ops::OpenGroup,
     domain::{
         Epoch, Journal, Offset, State,
         history::{self, History},
@@ -25,9 +25,6 @@ use crate::{
     node::Stamp,
 };
 
-/// A backlog is cut into segments of about this length.
-const SEGMENT_BYTES: u64 = 32 << 20;
-const SCAN_BYTES: u64 = 1 << 20;
 /// This many of the last bytes identify a chain's end.
 const END_BYTES: u64 = 64 << 10;
 /// A new chain begins with the base of so long ago, so that a new worker's first fold costs no state.
@@ -196,32 +193,22 @@ impl OpenChain {
             .scanned
             .take()
             .filter(|(_, group)| group.0 == Some(from));
-        let (mut at, mut group) = scanned.unwrap_or((from.0, OpenGroup::default()));
-        let mut reader = OpReader::new(at);
-        let mut settled = from;
-        let mut epoch = Epoch(0);
-        let _memory = shared.limits.request((tail - at).min(2 * SCAN_BYTES)).await;
-        while at < tail && settled.since(from) < SEGMENT_BYTES {
-            let _core = shared.limits.core.acquire().await;
-            let to = tail.min(at + SCAN_BYTES);
-            reader.push(shared.read(&next.view, at..to, Vec::new()).await?.into());
-            while let Some(record) = reader
-                .next_record()
-                .map_err(|error| Failure::error(error.to_string()))?
-            {
-                group.note(&record);
-                if let Record::Op { record, .. } = record {
-                    epoch = epoch.max(Epoch(record.tag >> EPOCH_SHIFT));
-                }
-            }
-            at = to;
-            settled = group.0.unwrap_or(Offset(reader.offset()));
-        }
-        self.scanned = Some((reader.offset(), group));
+        let (at, group) = scanned.unwrap_or((from.0, OpenGroup::default()));
+        let unit = |to| Parts::Records(from.0, to);
+        let scanned = shared
+            .scan(
+                &self.chain,
+                &next.view,
+                at..tail,
+                Mapper::new(at, group),
+                unit,
+            )
+            .await?;
+        self.scanned = Some((scanned.end, scanned.group));
         Ok(Records {
-            to: settled,
-            epoch,
-            has_more: at < tail,
+            to: Offset(scanned.settled),
+            epoch: Epoch(scanned.tag >> EPOCH_SHIFT),
+            has_more: scanned.has_more,
         })
     }
 
@@ -259,7 +246,9 @@ impl OpenChain {
             header.end_crc = shared.checksum(&next.view, header.end_from..to).await?;
         }
         if let Some(parts) = segment.parts() {
-            shared.put_parts(&self.chain, &next.view, parts).await?;
+            shared
+                .put_parts(&self.chain, &next.view, parts, from)
+                .await?;
         }
         let inline = from..from + segment.inline_bytes();
         shared

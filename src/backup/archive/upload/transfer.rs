@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use prost::Message;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Shared;
@@ -11,14 +12,20 @@ use crate::{
         Error,
         archive::{
             chain::Chain,
-            format::{Base, PART_BYTES, Parts},
+            extent::Unit,
+            format::{PART_BYTES, Parts},
+            map::Mapper,
         },
         s3::Folder,
     },
+    codec::ops::OpenGroup,
     console::Failure,
     domain::Journal,
 };
 
+/// A backlog and a base are cut into units of about this length.
+const UNIT_BYTES: u64 = 32 << 20;
+const SCAN_BYTES: u64 = 1 << 20;
 /// The bytes under way. A request counts as [`REQUEST_BYTES`] at least, which bounds their number.
 const BYTES_MAX: u32 = 24 << 20;
 const REQUEST_BYTES: u32 = 512 << 10;
@@ -107,12 +114,13 @@ impl Shared {
         Ok(chain.put(folder, name, sealed).await?)
     }
 
-    /// Writes the parts that no earlier attempt or leader has written.
+    /// Writes the parts that no earlier attempt or leader has written. The view has their bytes from `at` on.
     pub(super) async fn put_parts(
         &self,
         chain: &Chain,
         view: &Journal,
         parts: Parts,
+        at: u64,
     ) -> Result<(), Stop> {
         let turn = self.limits.request(0).await;
         let listed = chain
@@ -124,6 +132,7 @@ impl Shared {
             chain,
             view,
             parts,
+            at,
             listed.into_iter().map(|it| it.name).collect(),
         )
         .await
@@ -134,6 +143,7 @@ impl Shared {
         chain: &'a Chain,
         view: &'a Journal,
         parts: Parts,
+        at: u64,
         there: BTreeSet<String>,
     ) -> BoxFuture<'a, Result<(), Stop>> {
         let puts = parts
@@ -141,27 +151,66 @@ impl Shared {
             .filter(move |(name, _)| !there.contains(name))
             .map(move |(name, range)| async move {
                 let _turn = self.limits.parts.acquire().await;
+                let in_view = |offset| at + (offset - parts.range().start);
+                let range = in_view(range.start)..in_view(range.end);
                 self.put(chain, (Folder::Parts, &name), Vec::new(), view, range)
                     .await
             });
         Box::pin(stream::iter(puts).buffer_unordered(PARTS_MAX).try_collect())
     }
 
-    pub(super) async fn put_base(
+    /// Gives a mapper the records in a range, until they are enough for a unit or end. Uploads their map under the name of the `unit`
+    /// that ends at an offset of the mapper.
+    pub(super) async fn scan(
         &self,
         chain: &Chain,
         view: &Journal,
-        base: Base,
-    ) -> Result<Base, Stop> {
-        self.put_parts(chain, view, Parts::Base(base)).await?;
-        self.put(
-            chain,
-            (Folder::Bases, &base.to_string()),
-            Vec::new(),
-            view,
-            0..0,
-        )
-        .await?;
-        Ok(base)
+        mut unread: Range<u64>,
+        mut mapper: Mapper,
+        unit: impl Fn(u64) -> Parts,
+    ) -> Result<Scanned, Stop> {
+        let _memory = self
+            .limits
+            .request((unread.end - unread.start).min(2 * SCAN_BYTES))
+            .await;
+        let settled = |it: &Mapper| it.group.0.map_or(it.end(), |group| group.0);
+        let from = settled(&mapper);
+        while !unread.is_empty()
+            && settled(&mapper) - from < if mapper.is_full() { 1 } else { UNIT_BYTES }
+        {
+            let _core = self.limits.core.acquire().await;
+            let to = unread.end.min(unread.start + SCAN_BYTES);
+            let data = self.read(view, unread.start..to, Vec::new()).await?;
+            mapper
+                .push(data.into())
+                .map_err(|error| Failure::error(error.to_string()))?;
+            unread.start = to;
+        }
+        let scanned = Scanned {
+            settled: settled(&mapper),
+            end: mapper.end(),
+            group: mapper.group,
+            tag: mapper.tag,
+            has_more: !unread.is_empty(),
+        };
+        if let Some((name, map)) = Unit::Parts(unit(scanned.settled))
+            .map_name()
+            .zip(mapper.finish())
+        {
+            let sealed = chain.seal(Folder::Parts, &name, map.encode_to_vec()).await;
+            chain.put(Folder::Parts, &name, sealed).await?;
+        }
+        Ok(scanned)
     }
+}
+
+/// The records of a unit.
+pub(super) struct Scanned {
+    /// The end of the last whole record, and of the last one that is in no unfinished `group`.
+    pub(super) end: u64,
+    pub(super) settled: u64,
+    pub(super) group: OpenGroup,
+    /// The highest of their tags.
+    pub(super) tag: u64,
+    pub(super) has_more: bool,
 }

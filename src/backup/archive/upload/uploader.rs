@@ -238,6 +238,8 @@ impl ChainUploader {
             at: fold.own_from.0,
             bytes: fold.base_end.0,
             id: fold.base.0,
+            // Until then a leader of 0.3.0 may go on with the chain.
+            is_list: self.with(|state, _, _| state.has_pieces())?,
         };
         if open.end.is_base_due(base) {
             let shared = self.shared.clone();
@@ -264,9 +266,13 @@ impl ChainUploader {
     /// Has the servers fold a journal of many small segments, so that there is a new base to upload.
     async fn ask_for_fold(&self, open: &OpenChain) -> Result<(), Stop> {
         let end = &open.end;
-        let is_due = self.with(|_, journal, history| {
+        let is_due = self.with(|state, journal, history| {
             end.base.is_some_and(|it| it.at == journal.own_from().0)
-                && end.has_many_segments(history.size.bytes)
+                && end.has_many_segments(if state.has_pieces() {
+                    0
+                } else {
+                    history.size.bytes
+                })
         })?;
         if is_due {
             self.shared
@@ -306,15 +312,17 @@ async fn check(
     last: Segment,
 ) -> Result<Option<Lack>, Error> {
     let _turn = shared.limits.checks.acquire().await;
-    if Listing::of(&chain, base.at)
+    if Listing::from_base(&chain, base)
         .await?
+        .0
         .lack_in_state(base, last)
         .is_none()
     {
         return Ok(None);
     }
     time::sleep(ROUND_EVERY).await;
-    Ok(Listing::of(&chain, base.at)
+    Ok(Listing::from_base(&chain, base)
         .await?
+        .0
         .lack_in_state(base, last))
 }

@@ -1,6 +1,7 @@
-//! Checks a volume like a restore, but writes only its tables. So it needs no space for the content of the files.
+//! Checks a volume like a restore, but writes only its tables. So it needs no space for the content of the files. A second pass
+//! can add the content of some paths.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use bytes::Bytes;
 
@@ -24,7 +25,9 @@ pub(crate) struct DryReplay {
     /// Where the bytes so far end.
     end: Offset,
     group: OpenGroup,
-    tables: Replayer,
+    files: Replayer,
+    /// The inodes whose content the second pass writes.
+    inodes: Option<BTreeSet<usize>>,
 }
 
 impl DryReplay {
@@ -34,16 +37,33 @@ impl DryReplay {
             let made = fs::unless_missing(fs::remove_dir_all(&dir))
                 .and_then(|()| fs::create_private_dir_all(&dir));
             made.map_err(|error| ClientError::local("create", &dir, error))?;
-            Ok(Box::new(Self {
-                tables: Replayer::into_new_files(PathMap::new(dir.clone())),
-                worker,
-                dir,
-                reader: OpReader::new(0),
-                end: Offset::ZERO,
-                group: OpenGroup::default(),
-            }))
+            Ok(Self::new(worker, dir, None))
         })
         .await
+    }
+
+    fn new(worker: WorkerRef, dir: PathBuf, inodes: Option<BTreeSet<usize>>) -> Box<Self> {
+        Box::new(Self {
+            files: Replayer::into_new_files(PathMap::new(dir.clone())),
+            inodes,
+            worker,
+            dir,
+            reader: OpReader::new(0),
+            end: Offset::ZERO,
+            group: OpenGroup::default(),
+        })
+    }
+
+    pub(crate) fn inodes(&self) -> Option<&BTreeSet<usize>> {
+        self.inodes.as_ref()
+    }
+
+    fn writes(&self, path: &[u8]) -> bool {
+        let inode = str::from_utf8(path).ok().and_then(format::inode_of);
+        match &self.inodes {
+            None => inode.is_none(),
+            Some(inodes) => inode.is_some_and(|it| inodes.contains(&it)),
+        }
     }
 
     /// Takes the next bytes of the journal. The padding may be left out.
@@ -71,12 +91,9 @@ impl DryReplay {
         while let Some(record) = self.reader.next_record().map_err(malformed)? {
             self.group.note(&record);
             if let Record::Op { offset, record } = record
-                && str::from_utf8(record.op.path())
-                    .ok()
-                    .and_then(format::inode_of)
-                    .is_none()
+                && self.writes(record.op.path())
             {
-                self.tables
+                self.files
                     .apply(offset, &record)
                     .map_err(|error| failure(&self.worker, &self.dir, error))?;
             }
@@ -86,21 +103,34 @@ impl DryReplay {
 
     /// Checks the tables, and returns the number of files; `None` while a host is replacing all files.
     pub(crate) async fn finish(self: Box<Self>) -> Result<Option<u64>, ClientError> {
+        Ok(self.load().await?.map(|it| it.files()))
+    }
+
+    /// Ends the first pass like [`Self::finish`], and begins the second.
+    pub(crate) async fn go_on_with(
+        self: Box<Self>,
+        only: Vec<PathBuf>,
+    ) -> Result<Option<Box<Self>>, ClientError> {
+        let worker = self.worker.clone();
+        let dir = self.dir.clone();
+        let tree = self.load().await?.map(|it| it.only(&only)).transpose()?;
+        Ok(tree.map(|it| Self::new(worker, dir, Some(it.file_inodes()))))
+    }
+
+    async fn load(self: Box<Self>) -> Result<Option<Tree>, ClientError> {
         let Self {
             worker,
             dir,
             group,
-            tables,
+            files,
             ..
         } = *self;
         task::blocking(move || {
-            tables
+            files
                 .finish_unsynced()
                 .map_err(|error| failure(&worker, &dir, error))?;
             let tree = group.0.is_none().then(|| Tree::load(&dir)).transpose();
-            Ok(tree
-                .map_err(|error| unusable(&worker, &error))?
-                .map(|it| it.files()))
+            tree.map_err(|error| unusable(&worker, &error))
         })
         .await
     }

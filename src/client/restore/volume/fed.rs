@@ -81,6 +81,11 @@ impl VolumeReplay {
         (pieces, replayed)
     }
 
+    /// Where the volume is made.
+    pub(crate) fn directory(&self) -> PathBuf {
+        self.staging.files()
+    }
+
     /// Puts the plain files into place, durably, and returns their number.
     pub(crate) async fn finish(self, only: Vec<PathBuf>) -> Result<u64, ClientError> {
         task::blocking(move || {

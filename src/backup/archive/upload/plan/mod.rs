@@ -12,7 +12,7 @@ use crate::{
 const SLACK_BYTES: u64 = 96 << 20;
 /// A restore needs a request for each segment, so a base is due after a busy day's segments.
 const SEGMENTS_MAX: u64 = 8640;
-/// Large bases wait for one segment per 256 KiB.
+/// A base that is uploaded whole waits for one segment per 256 KiB.
 const BASE_BYTES_PER_SEGMENT: u64 = 256 << 10;
 /// The changes of one second share a mark.
 const MARK_MS: u64 = 1000;
@@ -158,7 +158,8 @@ impl End {
         self.base.is_none_or(|old| {
             let read_bytes = old.bytes + last.to - old.at;
             old.at < new.at
-                && (read_bytes >= 3 * new.bytes + SLACK_BYTES || self.has_many_segments(new.bytes))
+                && (read_bytes >= 3 * new.bytes + SLACK_BYTES
+                    || self.has_many_segments(if new.is_list { 0 } else { new.bytes }))
         })
     }
 

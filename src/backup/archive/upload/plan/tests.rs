@@ -18,6 +18,7 @@ fn base(at: u64, bytes: u64) -> Base {
         at,
         bytes,
         id: 1,
+        is_list: false,
     }
 }
 
