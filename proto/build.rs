@@ -17,6 +17,8 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "GroupEffect",
     "ReadFilesRequest",
     "ReadFilesResponse",
+    "RepairStat",
+    "ReportRepair",
     "StoredList",
     "StoredPiece",
     "StoredRange",

@@ -442,6 +442,18 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "report-repair",
+            Command::ReportRepair(crate::domain::ReportRepair {
+                worker: worker(),
+                repair: pb::RepairStat {
+                    host: "h".into(),
+                    left_bytes: Some(2),
+                    rewind: Some(3),
+                    at_unix_ms: 4,
+                },
+            }),
+        ),
+        (
             "note-restore",
             Command::NoteRestore(NoteRestore {
                 complete_unix_ms: 1,

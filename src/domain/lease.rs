@@ -41,6 +41,7 @@ pub(crate) struct Lease {
     pub(crate) standbys: Vec<Runner>,
     pub(crate) copies: Option<pb::Copies>,
     pub(crate) control: Option<pb::Control>,
+    pub(crate) repairs: Vec<pb::RepairStat>,
 }
 
 impl Lease {
@@ -48,10 +49,11 @@ impl Lease {
         self.control.as_ref().is_some_and(|it| it.stopped)
     }
 
-    /// Drops the standbys and the offer of hosts that have stopped reporting.
+    /// Drops the standbys, the repairs and the offer of hosts that have stopped reporting.
     pub(crate) fn drop_silent(&mut self, now_unix_ms: u64) {
         let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
         self.standbys.retain(|it| it.seen_unix_ms >= since);
+        self.repairs.retain(|it| it.at_unix_ms >= since);
         if let Some(copies) = self.copies.as_mut().filter(|it| it.offered_unix_ms < since) {
             copies.offer = None;
         }
@@ -195,7 +197,7 @@ impl State {
 }
 
 message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
-message! { Lease = pb::Lease { holder, revision, standbys, copies, control } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

@@ -32,7 +32,7 @@ impl ClusterVersion {
     pub const CONTROL: Self = Self(10);
     /// Histories know when the cluster [was restored](super::NoteRestore), and when its clocks went back.
     pub const DATING: Self = Self(11);
-    /// Bases [share](super::TendPieces) the bytes that have not changed.
+    /// Bases [share](super::TendPieces) the bytes that have not changed, and hosts [report](super::ReportRepair) their repairs.
     pub const PIECES: Self = Self(12);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::PIECES;

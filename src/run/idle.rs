@@ -153,9 +153,13 @@ impl IdleHost {
         let held = Candidate::new(&self.run, &self.host, Some(disk.clone()), None)
             .acquire()
             .await?;
-        let (journal, epoch) = Box::pin(self.copy().promote(&|_| {})).await?;
-        held.bind_to(epoch);
-        let mut volume = Volume::load(&self.run.dir.join(VOLUME_DIR), Arc::new(journal))?;
+        let promoted = Box::pin(self.copy().promote(&|_| {})).await?;
+        held.bind_to(promoted.epoch);
+        let mut volume = Volume::load(
+            &self.run.dir.join(VOLUME_DIR),
+            Arc::new(promoted.journal),
+            promoted.tree,
+        )?;
         let created = volume
             .set_inode(ROOT, Inode::new(0o040_700, now()))
             .and_then(|()| volume.finish_creation(""));

@@ -44,6 +44,7 @@ mod mount;
 mod ports;
 mod processes;
 mod program;
+mod repairs;
 mod rhythm;
 pub(crate) mod seal;
 mod shell;

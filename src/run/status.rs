@@ -61,6 +61,8 @@ pub(crate) struct Status {
     pub(super) is_blocked: watch::Sender<bool>,
     /// `Starting` also while there is no program, or it is being stopped.
     pub(super) stage: watch::Sender<ProgramStage>,
+    /// The bytes that a repair or a restore has left, while one is under way.
+    pub(super) repair: watch::Sender<Option<u64>>,
     role: Mutex<Role>,
     /// Where the program was last heard to be, in words.
     place: Mutex<String>,
@@ -89,6 +91,7 @@ impl Status {
             tell: Box::new(tell),
             is_blocked: watch::Sender::default(),
             stage: watch::Sender::default(),
+            repair: watch::Sender::default(),
             role: Mutex::new(Role::Standby(None)),
             place: Mutex::new("it has not heard from the cluster yet".into()),
             waits: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
@@ -102,6 +105,13 @@ impl Status {
     }
 
     pub(crate) fn tell(&self, event: Event) {
+        if let Event::Restoring(progress) = &event {
+            self.repair.send_replace(
+                progress
+                    .as_ref()
+                    .map(|it| it.bytes_total.saturating_sub(it.bytes_done)),
+            );
+        }
         (self.tell)(event);
     }
 

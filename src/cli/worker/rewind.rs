@@ -29,7 +29,7 @@ Examples:
   dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker rewind shop/db --at before-migration --yes
 
-The program goes on while the servers copy the old files. Then it is killed, and `run` starts it again on them. Standbys follow. The
+The program goes on while its host fetches what differs. Then it is killed, and `run` starts it again on them. Standbys follow. The
 files that it had get a bookmark, and the command prints how to get them back. To look first, use `dos-cluster restore --copy`.
 
 With a live holder, exit code 0 means that the program serves again. Exit code 4 means that nothing was stopped: the state is not kept

@@ -30,8 +30,17 @@ struct Shown {
     stopped: Option<Stopped>,
     /// The last time that a host found its copy damaged, and restored it.
     last_repair: Option<Repair>,
+    /// The hosts that are fetching what their copies lack.
+    repairs: Vec<Repairing>,
     /// `null` for other workers.
     history: Option<History>,
+}
+
+#[derive(Debug, Serialize)]
+struct Repairing {
+    host: String,
+    /// At least so much is still to be fetched or compared.
+    left_bytes: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -208,6 +217,16 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         history: past
             .history
             .map(|it| History::of(it, past.timeline.unwrap_or_default())),
+        repairs: lease
+            .repairs
+            .into_iter()
+            .filter_map(|it| {
+                Some(Repairing {
+                    left_bytes: it.left_bytes?,
+                    host: it.host,
+                })
+            })
+            .collect(),
         last_repair: lease
             .copies
             .filter(|it| !it.repaired.is_empty())
@@ -251,6 +270,12 @@ fn text(shown: &Shown, silent: &str) -> String {
         lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
         lines.push(("standbys", or_dash(standbys)));
         lines.extend(listed(&program.ports).map(|it| ("ports", it)));
+        lines.extend(shown.repairs.iter().map(|it| {
+            (
+                "repair",
+                format!("{}, {} left", it.host, ByteSize(it.left_bytes)),
+            )
+        }));
         lines.extend(shown.last_repair.iter().map(|it| {
             (
                 "last repair",

@@ -123,7 +123,7 @@ impl JournaledDir {
         directory: &Path,
         options: JournaledDirOptions,
     ) -> Result<Self, ClientError> {
-        open::open(client, worker, directory, options, Mode::Plain).await
+        open::open(client, worker, directory, options, Mode::Plain, None).await
     }
 
     /// Overwrites the file at `path` from `offset` on; creates it if it does not exist. A hole before `offset` reads as zeros.

@@ -13,7 +13,7 @@ use crate::{
         AppendOptions, AppendStream, Client, ClientError, Effect,
         append::MakesRoom,
         identity::{self, DirectoryLock, Provenance, WorkerIdentity},
-        local_journal::{Beginning, RESTORE, Segments, open_local, settle},
+        local_journal::{Beginning, RESTORE, Segments, open_local_from, settle},
         mirror::{self, JournalMirror},
         read::Floor,
         replay::PathMap,
@@ -41,6 +41,7 @@ pub(in crate::client) async fn open(
     directory: &Path,
     options: JournaledDirOptions,
     mode: Mode,
+    known: Option<Beginning>,
 ) -> Result<JournaledDir, ClientError> {
     let journal = &worker.journal(journal_name(worker, options.journal.clone())?);
     let place = Place {
@@ -55,13 +56,13 @@ pub(in crate::client) async fn open(
         lock: Arc::new(prepare(worker, directory).await?),
     };
     if !new_beginning::is_due(directory)?
-        && let Some(opened) = opening.resume().await?
+        && let Some(opened) = opening.resume(known).await?
     {
         return Ok(opened);
     }
     Box::pin(place.begin_anew(mode)).await?;
     let again = || place.refuse("the cluster went back once more".into(), "open it again");
-    opening.resume().await?.ok_or_else(again)
+    opening.resume(None).await?.ok_or_else(again)
 }
 
 /// What a full cluster still takes of a journal of this length: a volume must be able to start there.
@@ -88,13 +89,13 @@ impl Opening<'_> {
         clippy::too_many_lines,
         reason = "half of it lists the fields of the result"
     )]
-    async fn resume(&self) -> Result<Option<JournaledDir>, ClientError> {
+    async fn resume(&self, known: Option<Beginning>) -> Result<Option<JournaledDir>, ClientError> {
         let (client, journal) = (self.place.client, self.place.journal);
         let (directory, name, mode) = (self.place.directory, &journal.journal, self.mode);
         let Some(mut identity) = self.attach().await? else {
             return Ok(None);
         };
-        let (begin, local, scan) = open_local(directory, name).await?;
+        let (begin, local, scan) = open_local_from(directory, name, known).await?;
         let there = There::find(client, journal).await?;
         // IMPORTANT: what is before `own_from` must never be sent.
         if there.tail < scan.own_from {

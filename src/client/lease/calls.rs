@@ -113,6 +113,20 @@ impl Client {
         unary!(self, plan, WorkersClient.control_program(request)).map(drop)
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) async fn report_repair(
+        &self,
+        worker: &WorkerRef,
+        repair: pb::RepairStat,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan("report the repair of this host's copy", true);
+        let request = pb::ReportRepair {
+            worker: Some(worker_to_pb(worker)),
+            repair: Some(repair),
+        };
+        unary!(self, plan, WorkersClient.report_repair(request)).map(drop)
+    }
+
     /// A worker with its lease; `None` if it is not known.
     pub(crate) async fn stat_worker(
         &self,

@@ -127,6 +127,28 @@ impl Beginning {
         Self::read_from(FOLDED_FILE, directory, journal).map(Option::unwrap_or_default)
     }
 
+    /// Reads only where it begins. A damaged file gives 0, and [`Beginning::read`] reports it.
+    #[cfg(feature = "cli")]
+    pub(in crate::client) fn read_offset(
+        directory: &Path,
+        journal: &JournalName,
+    ) -> Result<Offset, ClientError> {
+        let path = directory.join(FOLDED_FILE);
+        let mut head = vec![0; fs::BLOCK_BYTES];
+        let read = fs::open(&path).and_then(|file| fs::read_at(&file, &mut head, 0));
+        fs::unless_missing(read.map(|bytes| head.truncate(bytes)))
+            .map_err(|error| ClientError::local("read", &path, error))?;
+        let mut reader = OpReader::new(0);
+        reader.push(head.into());
+        if let Ok(Some(Record::Op { record, .. })) = reader.next_record()
+            && let Op::SetLength { path, length } = record.op
+            && path == journal.as_str()
+        {
+            return Ok(Offset(length));
+        }
+        Ok(Offset::ZERO)
+    }
+
     /// Reads it from a file of the directory; `None` if that is missing, or is about another journal.
     pub(in crate::client) fn read_from(
         file: &str,

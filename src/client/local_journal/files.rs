@@ -26,6 +26,17 @@ pub(in crate::client) struct Local {
     pub(in crate::client) broken: Option<ClientError>,
 }
 
+#[cfg(feature = "cli")]
+impl Local {
+    /// Takes what spares the next opening its work for each file.
+    pub(in crate::client) fn take_end(&mut self) -> Beginning {
+        Beginning {
+            at: self.journal.length(),
+            made: std::mem::take(&mut self.made),
+        }
+    }
+}
+
 /// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
 /// out, and carries out those that may not have been.
 pub(in crate::client) fn settle(
@@ -74,9 +85,18 @@ pub(in crate::client) async fn open_local(
     directory: &Path,
     journal: &JournalName,
 ) -> Result<(Offset, LocalJournal, Scan), ClientError> {
+    open_local_from(directory, journal, None).await
+}
+
+/// The same, but reads nothing before a beginning that is `known`.
+pub(in crate::client) async fn open_local_from(
+    directory: &Path,
+    journal: &JournalName,
+    known: Option<Beginning>,
+) -> Result<(Offset, LocalJournal, Scan), ClientError> {
     let (directory, journal) = (directory.to_owned(), journal.clone());
     let opening = move || {
-        let beginning = Beginning::read(&directory, &journal)?;
+        let beginning = known.map_or_else(|| Beginning::read(&directory, &journal), Ok)?;
         let begin = beginning.at;
         LocalJournal::open(&directory, &journal, beginning)
             .map(|(local, scan)| (begin, local, scan))

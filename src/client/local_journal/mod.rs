@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub(super) use beginning::{Beginning, MadeFiles};
-pub(super) use files::{Local, open_local, replay_error, settle};
+pub(super) use files::{Local, open_local, open_local_from, replay_error, settle};
 pub(super) use segments::{SEGMENT_BYTES, Segments};
 
 /// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.

@@ -13,8 +13,8 @@ use crate::{
             volume::host::{lacks_space, restore_volume},
         },
         volume::{
-            format,
-            local::{Examined, LocalVolume, VolumeJournal},
+            format::{self, Tree},
+            local::{Examined, LastTurn, LocalVolume, VolumeJournal},
         },
     },
     domain::{Epoch, JournalRef, Offset, TakenOver},
@@ -28,6 +28,14 @@ const OFFER_EVERY: Duration = Duration::from_secs(5);
 const REPAIRS_MAX: usize = 3;
 /// The extension of the directory in which a restore is prepared.
 const REST: &str = "restoring-0";
+
+/// A copy that is open for writing.
+pub(crate) struct Promoted {
+    pub(crate) journal: VolumeJournal,
+    pub(crate) epoch: Epoch,
+    /// What is known of its tables, which must still be refreshed.
+    pub(crate) tree: Tree,
+}
 
 /// The copy in the directory `options.to`. The caller keeps other processes out of it and of its parent.
 #[derive(Debug)]
@@ -46,6 +54,8 @@ pub(crate) struct VolumeCopy {
     repaired: Option<String>,
     /// Keeps the records after a restored copy in the cluster, until the copy follows them.
     hold: Option<Hold>,
+    /// Spares the first examination and repair their work. Nothing may have changed the copy since that turn.
+    pub(crate) last_turn: Option<LastTurn>,
 }
 
 impl VolumeCopy {
@@ -59,6 +69,7 @@ impl VolumeCopy {
             damage: None,
             repaired: None,
             hold: None,
+            last_turn: None,
         }
     }
 
@@ -76,6 +87,7 @@ impl VolumeCopy {
                     &self.client,
                     &self.options.worker,
                     &self.options.to,
+                    self.last_turn.take(),
                 ))
                 .await?;
                 self.former = found.former.or(self.former);
@@ -212,7 +224,7 @@ impl VolumeCopy {
     pub(crate) async fn promote(
         &mut self,
         on_progress: OnProgress<'_>,
-    ) -> Result<(VolumeJournal, Epoch), ClientError> {
+    ) -> Result<Promoted, ClientError> {
         let (client, options, journal) =
             (self.client.clone(), self.options.clone(), self.journal());
         client.find_leader().await;
@@ -226,6 +238,7 @@ impl VolumeCopy {
         self.repair(on_progress).await?;
         self.send_if_ahead().await?;
         let mut taken = takeover::take_over(&client, &options).await?;
+        let mut known = None;
         match (
             self.catch_up(None).await?,
             self.known.take().map(|it| it.volume),
@@ -239,21 +252,28 @@ impl VolumeCopy {
                     takeover::cut(&client, &mut taken, &journal, end, &options.by).await?;
                 }
                 replica.mark(taken.epoch, Some(taken.epoch)).await?;
+                known = replica.into_known();
             }
             _ => Box::pin(self.restore(Some(&mut taken), on_progress)).await?,
         }
-        let open = || VolumeJournal::open(&client, &options.worker, &options.to);
-        let opened = match open().await {
+        let (end, mut tree) = known.unzip();
+        let open = |end| VolumeJournal::open(&client, &options.worker, &options.to, end);
+        let opened = match open(end).await {
             Err(ClientError::LocalState { why, .. }) => {
                 self.give_up(format!("its journal is damaged: {why}"))?;
                 Box::pin(self.restore(Some(&mut taken), on_progress)).await?;
-                open().await?
+                tree = None;
+                open(None).await?
             }
             opened => opened?,
         };
 
         Provenance::learn_journal(&client, &journal, &options.to).await?;
-        Ok((opened, taken.epoch))
+        Ok(Promoted {
+            journal: opened,
+            epoch: taken.epoch,
+            tree: tree.unwrap_or_default(),
+        })
     }
 
     /// Sends what the cluster lacks. If that went back, tells the other hosts which of their copies it has now.

@@ -28,6 +28,6 @@ pub(crate) mod seal;
 pub(super) use partial::PartialCopy;
 #[cfg(feature = "cli")]
 pub(crate) use {
-    copy::VolumeCopy,
-    local::{Affiliation, EPOCH_SHIFT, LocalVolume, VolumeJournal},
+    copy::{Promoted, VolumeCopy},
+    local::{Affiliation, EPOCH_SHIFT, LastTurn, LocalVolume, Prefetched, VolumeJournal},
 };

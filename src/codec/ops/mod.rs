@@ -74,6 +74,17 @@ pub enum Op {
 }
 
 impl Op {
+    /// The bytes of its file that may differ afterwards.
+    #[cfg(feature = "cli")]
+    pub(crate) fn changed_range(&self) -> std::ops::Range<u64> {
+        match self {
+            Self::WriteV { offset, data, .. } => *offset..offset.saturating_add(data.len() as u64),
+            // With the last byte, which tells the length.
+            Self::SetLength { length, .. } => length.saturating_sub(1)..u64::MAX,
+            Self::Remove { .. } => 0..u64::MAX,
+        }
+    }
+
     /// The path of the file that the operation changes, as the worker wrote it.
     pub fn path(&self) -> &Bytes {
         match self {

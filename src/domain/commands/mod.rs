@@ -25,6 +25,7 @@ mod raise_version;
 mod record_backup;
 mod remove_worker;
 mod report_copy;
+mod report_repair;
 mod reset_retention;
 mod reused_outcomes;
 mod revoke_certificate;
@@ -57,6 +58,7 @@ pub use raise_version::RaiseVersion;
 pub use record_backup::RecordBackup;
 pub use remove_worker::RemoveWorker;
 pub use report_copy::ReportCopy;
+pub use report_repair::ReportRepair;
 pub use revoke_certificate::RevokeCertificate;
 pub use set_endpoint::SetEndpoint;
 pub use set_keep_bytes::SetKeepBytes;
@@ -188,6 +190,8 @@ commands! { |state, log_index, it, changes|
     NoteRestore(NoteRestore) since DATING => Ok(state.note_restore(it, changes));
     /// One step of the servers' work on the pieces of a journal.
     TendPieces(TendPieces) since PIECES => state.tend_pieces(it, changes);
+    /// How far a host is with the repair of its copy.
+    ReportRepair(ReportRepair) since PIECES => state.report_repair(it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -207,6 +211,7 @@ impl Command {
             | Self::ReportCopy(ReportCopy { at_unix_ms, .. })
             | Self::ChangeLeases(ChangeLeases { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),
+            Self::ReportRepair(it) => Some(&mut it.repair.at_unix_ms),
             Self::ChangeLease(change) => Some(&mut change.runner.seen_unix_ms),
             _ => None,
         }

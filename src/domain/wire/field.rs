@@ -58,6 +58,7 @@ fields! { |it|
     u64 = u64: *it, Ok(it);
     String = String: it.clone(), Ok(it);
     pb::Rewind = pb::Rewind: it.clone(), Ok(it);
+    pb::RepairStat = pb::RepairStat: it.clone(), Ok(it);
     pb::Control = pb::Control: it.clone(), Ok(it);
     pb::Copies = pb::Copies: it.clone(), Ok(it);
     Epoch = u64: it.0, Ok(Self(it));

@@ -170,8 +170,8 @@ impl Fold {
             Some(choice) => self.patch(&choice).await?,
             None => self.copy_whole().await?,
         };
-        if self.pending.rewind.is_some() {
-            super::check_not_full(&self.keeper.active).map_err(End::Failed)?;
+        if let Some(rewind) = &self.pending.rewind {
+            self.await_holder(rewind.id).await?;
         } else if !self.is_state {
             let kept = self.choice.iter().flat_map(|it| &it.kept);
             let base_end = self.end + kept.map(|it| it.offsets().bytes()).sum::<u64>();
@@ -321,7 +321,7 @@ impl Fold {
     }
 
     /// The length and the checksum of what the cluster has of the new base, as far as this member knows.
-    fn stored(&self) -> Result<(u64, u32), End> {
+    pub(super) fn stored(&self) -> Result<(u64, u32), End> {
         if !self.keeper.context.is_still_active(&self.keeper.active) {
             return Err(End::Left);
         }

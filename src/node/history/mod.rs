@@ -6,7 +6,7 @@
 //! | `pieces.rs` | indexes the pieces of a journal, and counts what its files need of them |
 //! | `fold.rs` | makes the bases of folds, rewinds and whole states |
 //! | `mixed.rs` | makes them as whole copies, while the cluster has earlier releases |
-//! | `rewind.rs` | refuses a rewind after which the program could not run |
+//! | `rewind.rs` | refuses a rewind after which the program could not run, and waits for the holder |
 //! | `dates.rs` | notes which changes were dated while the clocks disagreed |
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
 //! | `readers.rs` | which bases are being read at this member |

@@ -1,16 +1,58 @@
-//! Refuses a rewind whose failure can be foreseen. The program is stopped only when the rewind is finished.
+//! Refuses a rewind whose failure can be foreseen, and lets the holder fetch its files. The program is stopped only when the rewind is finished.
 
-use super::{Keeper, ROUND_EVERY, space};
+use super::{
+    Keeper, ROUND_EVERY,
+    fold::{End, Fold},
+    space,
+};
 use crate::{
     codec::ops::fold::Usage,
     domain::{ByteSize, JournalId},
     env::time::{self, Duration, Instant},
+    pb,
 };
 
 /// The size of the files and the hosts' free space are reported apart, so after a removal they do not add up for a moment.
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 /// What a host needs beside the files.
 const BUFFER_BYTES: u64 = 8 << 20;
+
+/// A holder hears of a rewind with its next renewal. One of 0.3.0 never reports.
+const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(2);
+const NEXT_REPORT_WITHIN: Duration = Duration::from_secs(10);
+
+impl Fold {
+    /// Waits while a live holder fetches what a rewind changes.
+    pub(super) async fn await_holder(&self, rewind: u64) -> Result<(), End> {
+        let mut until = time::deadline(FIRST_REPORT_WITHIN);
+        let mut last = None;
+        loop {
+            self.stored()?;
+            space::check_not_full(&self.keeper.active).map_err(End::Failed)?;
+            let lease = {
+                let state = self.keeper.view().read();
+                let lease = state.lease(self.view.owner).filter(|_| state.has_pieces());
+                pb::Lease::from(lease.cloned().unwrap_or_default())
+            };
+            let has_holder = lease.live_holder(self.keeper.context.now()).is_some();
+            let report = lease
+                .repairs
+                .into_iter()
+                .find(|it| it.rewind == Some(rewind));
+            if !has_holder
+                || Instant::now() >= until
+                || report.as_ref().is_some_and(|it| it.left_bytes.is_none())
+            {
+                return Ok(());
+            }
+            if report != last {
+                until = time::deadline(NEXT_REPORT_WITHIN);
+                last = report;
+            }
+            time::sleep(ROUND_EVERY / 10).await;
+        }
+    }
+}
 
 impl Keeper {
     /// Whether the program can start on these files, whose restore also writes `removed_bytes` for a while.

@@ -165,11 +165,17 @@ impl pb::workers_server::Workers for Workers {
             let command = Command::ChangeLease(change);
             decide_until(&self.context, command, until, Outcome::into_lease).await?
         };
-        // So a holder hears of a switchover or a stop without asking.
+        // So a holder hears of a switchover, a rewind or a stop without asking.
         let told = answer.get_mut();
         {
             let state = active.router.group().view().read();
             let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
+            let volume = state
+                .worker(&worker)
+                .ok()
+                .and_then(|it| state.volume_of(it))
+                .filter(|_| state.has_pieces());
+            told.rewind = volume.and_then(|(_, it)| Some(it.pending.as_ref()?.rewind.as_ref()?.id));
             told.switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
             if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
                 (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);
@@ -179,6 +185,20 @@ impl pb::workers_server::Workers for Workers {
             time::sleep(REFUSE_STOPPED_AFTER).await;
         }
         Ok(answer)
+    }
+
+    async fn report_repair(
+        &self,
+        request: Request<pb::ReportRepair>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        decide(
+            &self.context,
+            request,
+            Command::ReportRepair,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
     async fn control_program(

@@ -42,7 +42,7 @@ use crate::{
         lease::Tenure,
         restore::RestoreOptions,
         retry::Backoff,
-        volume::{LocalVolume, VolumeCopy},
+        volume::{LastTurn, LocalVolume, VolumeCopy},
     },
     env::time::{self, Instant, uptime},
 };
@@ -76,6 +76,8 @@ struct Supervisor<'a> {
     pending_kill: Option<PendingKill>,
     /// Since when the next start of the program has been waiting for the cluster.
     outage_since: Option<Instant>,
+    /// Kept until the next copy is made: a rewind uses it, and a switchover does not wait while it is freed.
+    last_turn: Option<LastTurn>,
 }
 
 /// Runs the program, or stands by. Returns its exit code, once all that it wrote is durable.
@@ -95,6 +97,7 @@ pub(crate) async fn supervise(
         .map_err(|e| ClientError::local("write to", &directory.path, e))?;
     held.iter().for_each(|held| held.depend_on(&disk));
     let _reporting = super::space::report(host, directory.own());
+    let _reporting_repairs = super::repairs::report(host);
     let mut supervisor = Supervisor {
         run,
         host,
@@ -111,6 +114,7 @@ pub(crate) async fn supervise(
         restarts: Backoff::new(RESTART_AFTER.0, RESTART_AFTER.1),
         pending_kill: None,
         outage_since: None,
+        last_turn: None,
     };
     let ended = Box::pin(supervisor.run(held)).await;
     supervisor.mounted = None;
@@ -138,6 +142,7 @@ impl Supervisor<'_> {
         let mut not_before = Duration::ZERO;
         loop {
             let mut copy = self.copy();
+            copy.last_turn = self.last_turn.take().filter(|_| seized.is_some());
             let mut held = match seized.take() {
                 Some(held) => held,
                 None => match self.wait(&mut copy, not_before).await {

@@ -17,7 +17,7 @@ use super::{CHECK_EVERY, Supervisor, lapse::Lapse};
 use crate::{
     client::{
         ClientError,
-        volume::{VolumeCopy, format::Tree},
+        volume::{LastTurn, Promoted, VolumeCopy, format::Tree},
     },
     env::{
         fs,
@@ -37,6 +37,7 @@ use crate::{
         mount::{self, Mounted},
         ports::Ownership,
         program::Program,
+        repairs,
         signals::exit_code,
         stall::Stall,
         status::Role,
@@ -100,6 +101,7 @@ impl Supervisor<'_> {
         let (run, host) = (self.run, self.host);
         let volume = self.prepare(copy, held).await?;
         let _changing = self.disk.changing();
+        let journal = volume.journal().clone();
         let (serving, mut program) = self.start(volume, held)?;
         self.outage_since = None;
         let connections = self.ports.lead_to_program(serving.gate.clone());
@@ -107,7 +109,12 @@ impl Supervisor<'_> {
             .set(Role::Holder(serving.gate.clone(), held.tenure.clone()));
         host.status.tell(Event::Ready(Condition::Running));
         let mut stall = Stall::new(host, serving.live.mirror());
-        let exit = self.serve(&mut program, held, &serving, &mut stall).await;
+        let mut prefetched = None;
+        let exit = tokio::select! {
+            biased;
+            exit = self.serve(&mut program, held, &serving, &mut stall) => exit,
+            never = Box::pin(repairs::prepare_rewinds(host, held, journal, &mut prefetched)) => match never {},
+        };
         let was_stable = self.stop_serving();
         host.status.set(Role::Promoting);
         match exit.is_ok() && program.has_exited() {
@@ -122,6 +129,14 @@ impl Supervisor<'_> {
             .affiliation()
             .cluster()
             .or(self.held_in.take());
+        let keep = |volume: Volume| {
+            let (journal, tree) = volume.unload();
+            Some(LastTurn::new(Arc::into_inner(journal)?, tree, prefetched))
+        };
+        if let Err(Ended::Fenced) = exit {
+            self.last_turn = keep(volume);
+            return Err(Ended::Fenced);
+        }
         let (exit, is_asked) = (exit?, self.is_stopping);
         self.is_stopping |= matches!(exit, Exit::Code(_));
         self.drain(&mut volume, stall).await?;
@@ -140,7 +155,10 @@ impl Supervisor<'_> {
             }
             Exit::Terminated => Ok((exit_code(SIGKILL), volume)),
             _ if self.is_stopping => Ok((0, volume)),
-            Exit::HandedOver(why) => Err(Ended::HandedOver(why)),
+            Exit::HandedOver(why) => {
+                self.last_turn = keep(volume);
+                Err(Ended::HandedOver(why))
+            }
             Exit::Unhealthy(why) => {
                 held.report_failure(why).await;
                 Err(Ended::Unhealthy)
@@ -364,9 +382,13 @@ async fn promote(
             Box::pin(copy.promote(&|progress| host.status.tell(Event::Restoring(Some(progress)))))
                 .await;
         host.status.tell(Event::Restoring(None));
-        let (journal, epoch) = promoted?;
+        let Promoted {
+            journal,
+            epoch,
+            tree,
+        } = promoted?;
         run.fold.inspect(|options| journal.fold_when(*options));
-        match Volume::load(&directory.volume(), Arc::new(journal)) {
+        match Volume::load(&directory.volume(), Arc::new(journal), tree) {
             Ok(volume) => {
                 held.bind_to(epoch);
                 tracing::info!(worker = %host.worker, %epoch, "took the worker over");

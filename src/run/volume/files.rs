@@ -46,6 +46,11 @@ pub(in crate::run) trait Journal {
     /// As [`VolumeJournal::freed`].
     fn freed(&self, _bytes: u64) {}
 
+    /// As [`VolumeJournal::length`].
+    fn length(&self, _path: &str) -> Option<u64> {
+        None
+    }
+
     /// As [`VolumeJournal::check_length`].
     fn check_length(&self, _path: &str, _length: Option<u64>) -> io::Result<()> {
         Ok(())
@@ -59,6 +64,10 @@ impl Journal for VolumeJournal {
 
     fn freed(&self, bytes: u64) {
         self.freed(bytes);
+    }
+
+    fn length(&self, path: &str) -> Option<u64> {
+        self.length(path)
     }
 
     fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
@@ -131,7 +140,14 @@ impl<J: Journal> Files<J> {
         paths: impl Iterator<Item = String>,
     ) -> io::Result<()> {
         self.quota = Some(Quota::new(bytes_max));
-        paths.into_iter().try_for_each(|path| self.account(&path))
+        // The program waits for this, so the disk is asked only where the journal cannot tell.
+        for path in paths {
+            match self.journal.length(&path).zip(self.quota.as_mut()) {
+                Some((length, quota)) if !quota.is_sparse(length) => quota.note(&path, length),
+                _ => self.account(&path)?,
+            }
+        }
+        Ok(())
     }
 
     /// Counts a file anew, if the size is bounded.

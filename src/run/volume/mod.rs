@@ -81,8 +81,6 @@ pub(super) struct Volume<J> {
     pub(super) commits: commits::Commits,
     /// By inode.
     references: Vec<References>,
-    /// Directory and slot of each entry. A listing continues at a slot, whatever was added or removed meanwhile.
-    listing: BTreeSet<[u32; 2]>,
     free_inodes: Vec<usize>,
     free_names: Vec<usize>,
     /// Slots of names that a rename has replaced.
@@ -96,19 +94,25 @@ pub(super) struct Volume<J> {
 }
 
 impl<J: Journal> Volume<J> {
-    pub(super) fn load(directory: &Path, journal: Arc<J>) -> Result<Self, ClientError> {
-        let mut tree = Tree::load(directory)?;
+    /// `known` is what the host has of the tables in memory.
+    pub(super) fn load(
+        directory: &Path,
+        journal: Arc<J>,
+        known: Tree,
+    ) -> Result<Self, ClientError> {
+        let mut tree = known.refresh(directory)?;
         tree.inodes.resize(tree.inodes.len().max(ROOT + 1), None);
         let mut volume = Self {
             files: Files::open(directory, journal)
                 .map_err(|e| ClientError::local("open", directory, e))?,
             references: vec![References::default(); tree.inodes.len()],
+            replaced: tree.uncounted(),
             tree,
             commits: commits::Commits::default(),
-            listing: BTreeSet::new(),
+
             free_inodes: Vec::new(),
             free_names: Vec::new(),
-            replaced: Vec::new(),
+
             orphans: Vec::new(),
             touched: BTreeSet::new(),
             has_removed: false,
@@ -117,9 +121,7 @@ impl<J: Journal> Volume<J> {
         for slot in (0..volume.tree.names.len()).rev() {
             match &volume.tree.names[slot] {
                 None => volume.free_names.push(slot),
-                Some(name) if volume.tree.find(name.parent, &name.name) != Some(slot) => {
-                    volume.replaced.push(slot)
-                }
+                Some(_) if volume.replaced.binary_search(&slot).is_ok() => {}
                 Some(_) => volume.count(slot),
             }
         }
@@ -131,6 +133,17 @@ impl<J: Journal> Volume<J> {
             }
         }
         Ok(volume)
+    }
+
+    /// Returns the journal, and the tables for the next [`Volume::load`].
+    pub(super) fn unload(mut self) -> (Arc<J>, Tree) {
+        for number in self.touched {
+            self.tree.forget_inode(number);
+        }
+        for slot in self.replaced {
+            self.tree.forget_name(slot);
+        }
+        (self.files.journal, self.tree)
     }
 
     /// Refuses with ENOSPC what would make the files larger than this, with their tables.

@@ -24,10 +24,7 @@ impl<J: Journal> Volume<J> {
         parent: usize,
         from: usize,
     ) -> impl Iterator<Item = (usize, &Name)> {
-        let slots = self
-            .listing
-            .range([parent, from].map(short)..=[short(parent), u32::MAX]);
-        slots.map(|[_, slot]| (*slot as usize, self.tree.name(*slot as usize)))
+        self.tree.list(parent, from)
     }
 
     /// The name by which an inode was last reached, if it still has it.
@@ -199,7 +196,7 @@ impl<J: Journal> Volume<J> {
     /// Adds an entry to what is derived from the entries.
     pub(super) fn count(&mut self, slot: usize) {
         let Name { parent, inode, .. } = *self.tree.name(slot);
-        self.listing.insert([parent, slot].map(short));
+
         self.references[inode].names += 1;
         self.references[inode].slot = short(slot);
         self.references[parent].subdirectories +=
@@ -211,7 +208,7 @@ impl<J: Journal> Volume<J> {
         let Name { parent, inode, .. } = *self.tree.name(slot);
         self.tree.remove_entry(slot);
         self.tree.names[slot] = None;
-        self.listing.remove(&[parent, slot].map(short));
+
         self.references[inode].names -= 1;
         self.references[parent].subdirectories -=
             u32::from(self.tree.inode(inode).is_some_and(Inode::is_dir));

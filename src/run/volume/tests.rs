@@ -117,13 +117,22 @@ fn change(
     done.map(Result::unwrap)
 }
 
+/// Refreshes a tree, which must then equal one that is read as a whole.
+fn refreshed(tree: Tree, directory: &Path) -> Tree {
+    let tree = tree.refresh(directory).unwrap();
+    let whole = Tree::load(directory).unwrap();
+    assert_eq!((&tree.inodes, &tree.names), (&whole.inodes, &whole.names));
+    assert!(tree.entries().eq(whole.entries()));
+    tree
+}
+
 /// An empty volume on a disk that takes so many more writes.
 fn created(directory: &Path, room: usize) -> (Volume<Recorded>, Arc<Recorded>) {
     let journal = Arc::new(Recorded {
         room: Mutex::new(2 + room),
         ..Recorded::default()
     });
-    let mut volume = Volume::load(directory, journal.clone()).unwrap();
+    let mut volume = Volume::load(directory, journal.clone(), Tree::default()).unwrap();
     volume.set_inode(ROOT, inode(0o40_755)).unwrap();
     volume.finish_creation("").unwrap();
     (volume, journal)
@@ -303,19 +312,23 @@ proptest! {
         let [live, copy, model] = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let (mut volume, journal) = created(live.path(), 0);
         let mut replayer = Replayer::new(PathMap::new(copy.path().to_owned()));
+        let mut following = Tree::default();
         for (kind, one, other, room, restarts) in steps {
             *journal.room.lock() = room;
             let mut state = picture(model.path());
             change(&mut volume, model.path(), kind, one, other).ok();
             let after = picture(model.path());
             for op in journal.ops.lock().drain(..) {
+                following.forget(op.path(), &op.changed_range());
                 replayer.apply(0, &OpRecord { tag: 0, op }).unwrap();
+                following = refreshed(following, copy.path());
                 let before = std::mem::replace(&mut state, exported(copy.path()));
                 prop_assert!(state == before || state == after, "{state:?}");
             }
             prop_assert_eq!(state, after);
             if restarts {
-                volume = Volume::load(live.path(), journal.clone()).unwrap();
+                let known = refreshed(volume.unload().1, live.path());
+                volume = Volume::load(live.path(), journal.clone(), known).unwrap();
             }
         }
     }

@@ -8,12 +8,12 @@
 //!
 //! No slot crosses a page, so neither a kill nor a full disk leaves half of one.
 
-use std::{io, path::Path};
+use std::{collections::BTreeSet, io, ops::Range, path::Path};
 
 use bytes::{Buf, BufMut};
 use rustix::fs::{FileType, Timespec};
 
-use crate::{client::local_journal::blocks, env::fs};
+use crate::{client::local_journal::read_block, domain::Offset, env::fs};
 
 /// The content of a slot.
 pub(crate) trait Slot: Sized {
@@ -146,29 +146,69 @@ impl Slot for Name {
     }
 }
 
-/// Reads a table; a missing one is empty.
-pub(super) fn read<S: Slot>(volume: &Path) -> io::Result<Vec<Option<S>>> {
-    let (path, mut table) = (volume.join(S::FILE), Vec::new());
+/// The slots of a table that a range of its file touches.
+pub(super) fn touched<S: Slot>(table: &[Option<S>], bytes: &Range<u64>) -> Range<usize> {
+    let within = |slot: u64| usize::try_from(slot).unwrap_or(usize::MAX).min(table.len());
+    within(bytes.start / S::BYTES as u64)..within(bytes.end.div_ceil(S::BYTES as u64))
+}
+
+/// Reads the `stale` slots of a table, and those that its file has gained. A missing file is an empty table.
+pub(super) fn refresh<S: Slot>(
+    volume: &Path,
+    table: &mut Vec<Option<S>>,
+    stale: &BTreeSet<usize>,
+) -> io::Result<()> {
+    let wanted = stale
+        .iter()
+        .map(|it| *it..it + 1)
+        .chain(std::iter::once(table.len()..S::COUNT_MAX));
+    let count = read(volume, wanted, |slot, content| match table.get_mut(slot) {
+        Some(known) => *known = content,
+        None => table.push(content),
+    })?;
+    match table.drain(count..).any(|it| it.is_some()) {
+        true => Err(damaged::<S>(count)),
+        false => Ok(()),
+    }
+}
+
+/// Checks each slot of a table by itself.
+pub(super) fn check<S: Slot>(volume: &Path) -> io::Result<()> {
+    read::<S>(volume, std::iter::once(0..S::COUNT_MAX), |_, _| {}).map(drop)
+}
+
+/// Passes the `wanted` slots of a file to `each`, and returns how many it has.
+fn read<S: Slot>(
+    volume: &Path,
+    wanted: impl Iterator<Item = Range<usize>>,
+    mut each: impl FnMut(usize, Option<S>),
+) -> io::Result<usize> {
+    const AT_ONCE: usize = 2048;
+    let path = volume.join(S::FILE);
     if !fs::exists(&path)? {
-        return Ok(table);
+        return Ok(0);
     }
     let file = fs::open(&path)?;
-    let length = file.metadata()?.len();
-    if length / S::BYTES as u64 > S::COUNT_MAX as u64 {
+    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    let count = length.div_ceil(S::BYTES);
+    if count > S::COUNT_MAX {
         return Err(damaged::<S>(S::COUNT_MAX));
     }
-    for block in blocks(&file, length) {
-        for slot in block?.1.chunks(S::BYTES) {
-            table.push(match body(slot) {
-                Some([]) => None,
-                body => Some(
-                    body.and_then(S::decode)
-                        .ok_or_else(|| damaged::<S>(table.len()))?,
-                ),
-            });
+    for slots in wanted {
+        for first in (slots.start..slots.end.min(count)).step_by(AT_ONCE) {
+            let from = first * S::BYTES;
+            let to = length.min(slots.end.min(first + AT_ONCE) * S::BYTES);
+            let block = read_block(&file, Offset(from as u64), to - from)?;
+            for (slot, bytes) in (first..).zip(block.chunks(S::BYTES)) {
+                let content = match body(bytes) {
+                    Some([]) => None,
+                    body => Some(body.and_then(S::decode).ok_or_else(|| damaged::<S>(slot))?),
+                };
+                each(slot, content);
+            }
         }
     }
-    Ok(table)
+    Ok(count)
 }
 
 pub(crate) fn body(mut slot: &[u8]) -> Option<&[u8]> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{
     LocalVolume, PARKED_FILE, Replica, consent,
     journal::EPOCH_SHIFT,
-    repair::Repairable,
+    repair::{LastTurn, Repairable},
     replica::{find_damage, find_last_missing, is_journal_lost},
     trust,
     verdict::{Bytes, Facts, Lineage, Local, Verdict, decide},
@@ -19,7 +19,7 @@ use crate::{
             open::COMPARED_BYTES,
             went_back::{Doubt, InCluster},
         },
-        local_journal::{Beginning, LocalJournal, Scan, open_local, settle},
+        local_journal::{Beginning, LocalJournal, Scan, open_local_from, settle},
         mirror,
         volume::format::{DATA_DIR, JOURNAL, journal_name},
     },
@@ -58,6 +58,7 @@ struct Examination<'a> {
     provenance: Provenance,
     /// The local journal, if the copy is sound.
     opened: Option<(LocalJournal, Scan)>,
+    last_turn: Option<LastTurn>,
     damage: Option<String>,
 }
 
@@ -67,6 +68,7 @@ impl LocalVolume {
         client: &Client,
         worker: &WorkerRef,
         directory: &Path,
+        last_turn: Option<LastTurn>,
     ) -> Result<Examined, ClientError> {
         let (identity, damage) = match WorkerIdentity::read(directory) {
             Ok(None) if directory.join(JOURNAL).exists() => {
@@ -98,6 +100,7 @@ impl LocalVolume {
             provenance: Provenance::default(),
             earlier: None,
             opened: None,
+            last_turn,
         };
         let mut facts = examination.of_cluster();
         if let Some(identity) = &identity {
@@ -153,7 +156,8 @@ impl Examination<'_> {
         }
         // A new beginning needs no journal, and may have removed it.
         if is_intact && !(is_sending && facts.begins_anew) {
-            match open_local(directory, &self.journal.journal).await {
+            let end = self.last_turn.as_mut().and_then(LastTurn::take_end);
+            match open_local_from(directory, &self.journal.journal, end).await {
                 Ok((_, _, scan)) if is_journal_lost(directory, &scan) => {
                     self.damage = Some("its journal is missing".into());
                 }
@@ -218,11 +222,7 @@ impl Examination<'_> {
         if has_epoch && provenance.journal.is_some_and(|id| id != self.seen.id) {
             return Ok(Lineage::Removed);
         }
-        let begins_at = match Beginning::read(self.directory, &self.journal.journal) {
-            // Opening the journal reports this damage.
-            Err(ClientError::LocalState { .. }) => Offset::ZERO,
-            read => read?.at,
-        };
+        let begins_at = Beginning::read_offset(self.directory, &self.journal.journal)?;
         if has_epoch && begins_at.0 <= self.seen.tail {
             return Ok(Lineage::Same);
         }
@@ -258,7 +258,7 @@ impl Examination<'_> {
 
     /// A cluster that went back uses positions again, so its copies are restored as a whole.
     fn repairable(
-        &self,
+        &mut self,
         facts: &Facts,
         identity: Option<&WorkerIdentity>,
         is_sending: bool,
@@ -268,12 +268,20 @@ impl Examination<'_> {
             && self.seen.tail > 0
             && self.directory.join(DATA_DIR).is_dir();
         let identity = identity.filter(|it| it.journals.contains_key(&self.journal.journal));
-        identity.filter(|_| is_worth_it).map(|identity| Repairable {
-            identity: identity.clone(),
+        let identity = identity.filter(|_| is_worth_it)?.clone();
+        let is_sound =
+            !is_sending && matches!(facts.copy, Some(Local::Known { is_sound: true, .. }));
+        let made = self
+            .opened
+            .take()
+            .map(|(_, scan)| scan.made)
+            .filter(|_| is_sound);
+        Some(Repairable {
+            identity,
             cluster: self.found.cluster.clone(),
             journal_id: self.seen.id,
-            is_sound: !is_sending
-                && matches!(facts.copy, Some(Local::Known { is_sound: true, .. })),
+            is_sound,
+            last_turn: self.last_turn.take().zip(made).map(Box::new),
         })
     }
 

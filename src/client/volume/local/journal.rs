@@ -6,12 +6,12 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use super::Affiliation;
+use super::{Affiliation, ranges::Ranges};
 use crate::{
     client::{
         Client, ClientError, MirrorHandle,
@@ -107,20 +107,30 @@ pub(crate) struct VolumeJournal {
     marks: Mutex<Marks>,
     /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
     freed: Mutex<(u64, Offset)>,
+    tracked: Mutex<Weak<Mutex<Ranges>>>,
 }
 
 impl VolumeJournal {
     /// As [`JournaledDir::open`].
-    pub(crate) async fn open(
+    pub(in crate::client) async fn open(
         client: &Client,
         worker: &WorkerRef,
         directory: &Path,
+        known: Option<Beginning>,
     ) -> Result<Self, ClientError> {
         let options = JournaledDirOptions {
             journal: Some(journal_name()),
             window_bytes: None,
         };
-        let mut dir = Box::pin(open(client, worker, directory, options, Mode::Volume)).await?;
+        let mut dir = Box::pin(open(
+            client,
+            worker,
+            directory,
+            options,
+            Mode::Volume,
+            known,
+        ))
+        .await?;
         // The caller writes the files, so closing must sync all of them.
         dir.unclean = true;
         // Records of two epochs always differ, so the end of a journal tells whose it is.
@@ -140,6 +150,7 @@ impl VolumeJournal {
             end,
             marks: Mutex::default(),
             freed: Mutex::default(),
+            tracked: Mutex::default(),
         })
     }
 
@@ -213,6 +224,10 @@ impl VolumeJournal {
         let written = applied?;
         local.made.note(&record.op);
         self.end.store(local.journal.length().0, Ordering::Release);
+        // IMPORTANT: after the end is stored, so that `track` misses no change.
+        if let Some(changed) = self.tracked.lock().upgrade() {
+            changed.lock().add_change(&record.op);
+        }
         self.marks.lock().note(at);
         if self.end().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
             self.send();
@@ -243,6 +258,15 @@ impl VolumeJournal {
         self.dir.makes_room.extend(end);
     }
 
+    /// The length that its changes have given a file, unless that is empty or not known.
+    pub(crate) fn length(&self, path: &str) -> Option<u64> {
+        self.dir
+            .local()
+            .made
+            .least_length(path.as_bytes())
+            .filter(|it| *it > 0)
+    }
+
     /// Fails for good if a file is shorter than its changes have made it: the program would append over what the cluster has.
     pub(crate) fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
         let mut local = self.dir.local();
@@ -263,6 +287,24 @@ impl VolumeJournal {
             });
         local.broken = Some(error.clone());
         Err(io::Error::other(error))
+    }
+
+    /// Notes in `changed` all changes after the offset that it returns, as long as that is kept.
+    pub(super) fn track(&self, changed: &Arc<Mutex<Ranges>>) -> Offset {
+        *self.tracked.lock() = Arc::downgrade(changed);
+        self.send()
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Closes it without a sync, and returns its end, unless journal and files differ.
+    pub(super) fn leave(self) -> Option<Beginning> {
+        let local = self.dir.local.clone();
+        drop(self);
+        let mut local = local.lock();
+        local.broken.is_none().then(|| local.take_end())
     }
 
     /// The offset after the last change.

@@ -39,6 +39,7 @@ pub(crate) use affiliation::Affiliation;
 pub(crate) use examine::Examined;
 pub(crate) use journal::{EPOCH_SHIFT, VolumeJournal};
 pub(super) use repair::Files;
+pub(crate) use repair::{LastTurn, Prefetched};
 use replica::Replica;
 
 /// Exists in a volume that was synced and closed although the cluster may lack its last changes.
@@ -69,7 +70,7 @@ impl LocalVolume {
         worker: &WorkerRef,
         directory: &Path,
     ) -> Result<(), ClientError> {
-        let journal = VolumeJournal::open(client, worker, directory).await?;
+        let journal = VolumeJournal::open(client, worker, directory, None).await?;
         journal
             .mirror()
             .wait_durable(journal.send())

@@ -42,17 +42,7 @@ impl Ranges {
     }
 
     pub(super) fn add_change(&mut self, op: &Op) {
-        self.add(
-            op.path(),
-            match op {
-                Op::WriteV { offset, data, .. } => {
-                    *offset..offset.saturating_add(data.len() as u64)
-                }
-                // With the last byte, which tells the length.
-                Op::SetLength { length, .. } => length.saturating_sub(1)..u64::MAX,
-                Op::Remove { .. } => 0..u64::MAX,
-            },
-        );
+        self.add(op.path(), op.changed_range());
     }
 
     /// The first offset of `within` that is in no range of a file.

@@ -17,7 +17,7 @@ use crate::{
     client::{
         Client, ClientError, Floor, JournalReader, WorkerIdentity,
         identity::{self, Provenance},
-        local_journal::{Local, Scan, open_local, replay_error},
+        local_journal::{Beginning, Local, Scan, open_local, replay_error},
         mirror,
         volume::format::{Name, Slot, Tree, journal_name},
     },
@@ -37,7 +37,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// How long after a verification that did not come to its end the next one begins.
 const VERIFY_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// More files would delay a promotion. Each is checked at its first use in any case.
+/// More files would delay a promotion, so then it checks none, and takes the tables from memory. Each is checked at its first use.
 const FILES_AT_PROMOTION_MAX: u64 = 10_000;
 
 /// The caller keeps other processes out of its directory.
@@ -57,6 +57,8 @@ pub(crate) struct Replica {
     /// Once this is set, the copy does not follow any more.
     pub(crate) damage: Option<String>,
     verification: Option<Verification>,
+    /// Kept only with many files.
+    pub(super) tree: Option<Tree>,
     check_at: Instant,
     verify_not_before: Instant,
 }
@@ -81,6 +83,7 @@ impl Replica {
             history: None,
             damage: None,
             verification: None,
+            tree: None,
             check_at: Instant::now(),
             verify_not_before: Instant::now(),
         }
@@ -174,6 +177,9 @@ impl Replica {
         if let Some(verification) = &self.verification {
             verification.leave_out(&record.op);
         }
+        if let Some(tree) = &mut self.tree {
+            tree.forget(record.op.path(), &record.op.changed_range());
+        }
         let local = self.local.get_mut();
         local.journal.append(record)?;
         local
@@ -208,7 +214,10 @@ impl Replica {
         } else {
             Vec::new()
         };
-        let mut found = find_damage(&self.directory, made, tables).await;
+        let mut found = find_damage(&self.directory, made, false).await;
+        if tables && found.is_none() {
+            found = self.check_tables().await.err();
+        }
         if tables && found.is_none() {
             found = self.find_damage_in_journal().await;
         }
@@ -217,6 +226,23 @@ impl Replica {
                 .then(|| "it may have lost pages that were not synced".to_owned())
         };
         self.damage = self.damage.take().or(found).or_else(lost);
+    }
+
+    async fn check_tables(&mut self) -> Result<(), String> {
+        let directory = self.directory.clone();
+        let Some(known) = self.tree.take() else {
+            let loaded = task::blocking(move || Tree::load(&directory)).await;
+            self.tree = Some(loaded.map_err(|it| Tree::damage(&it))?).filter(has_many_files);
+            return Ok(());
+        };
+        self.tree = Some(known.refresh(&directory).map_err(|it| Tree::damage(&it))?);
+        task::blocking(move || Tree::check_slots(&directory).map_err(|it| it.to_string())).await
+    }
+
+    /// What a promotion need not read from the disk.
+    pub(in crate::client) fn into_known(mut self) -> Option<(Beginning, Tree)> {
+        let tree = self.tree.take().filter(has_many_files)?;
+        Some((self.local().take_end(), tree))
     }
 
     async fn find_damage_in_journal(&mut self) -> Option<String> {
@@ -284,6 +310,10 @@ impl Replica {
     fn local(&mut self) -> &mut Local {
         self.local.get_mut()
     }
+}
+
+fn has_many_files(tree: &Tree) -> bool {
+    tree.names.len() as u64 > FILES_AT_PROMOTION_MAX
 }
 
 /// What is wrong with a volume that must have the files `made`, as far as that shows without reading them.

@@ -14,7 +14,7 @@ use crate::{
         files::next_data,
         local_journal::MadeFiles,
         volume::{
-            format::{DATA_DIR, TABLE_FILES, data_path, inode_of},
+            format::{DATA_DIR, TABLE_FILES, Tree, data_path, inode_of},
             local::{ranges::Ranges, replica::shortness, verify::read_padded},
         },
     },
@@ -33,6 +33,8 @@ pub(in crate::client::volume) struct Files {
     pub(super) made: MadeFiles,
     /// Where they differ from the hashes so far.
     pub(super) differing: Ranges,
+    /// What the host has of their tables in memory.
+    pub(super) tree: Option<Tree>,
     /// Whether the copy is compared with hashes.
     is_doubted: bool,
     /// The file that was used last.
@@ -47,6 +49,7 @@ impl Files {
             is_doubted: made.is_none(),
             made: made.unwrap_or_default(),
             differing: Ranges::default(),
+            tree: None,
             open: None,
         }
     }
@@ -58,6 +61,15 @@ impl Files {
     pub(super) fn apply(&mut self, part: FilePart) -> io::Result<()> {
         let FilePart { path, offset, .. } = part;
         let up_to = |bytes| offset..offset.saturating_add(bytes);
+        if let Some(tree) = &mut self.tree {
+            let changed = match &part.content {
+                Some(Content::Length(length)) => *length..u64::MAX,
+                Some(Content::Data(data)) => up_to(data.len() as u64),
+                Some(Content::Zeros(bytes)) => up_to(*bytes),
+                _ => 0..u64::MAX,
+            };
+            tree.forget(&path, &changed);
+        }
         match part.content {
             Some(Content::Length(length)) => {
                 let is_new = self.is_doubted && self.made.least_length(&path).is_none();

@@ -1,7 +1,8 @@
 //! Repairs a stale copy in place, so that it costs what differs.
 //!
 //! ```text
-//! sound     its journal shows where it has left the cluster's history; the servers send what differs between there and now
+//! rewound   the holder has fetched the difference beforehand, and asks only for what the program has changed since
+//! sound      its journal shows where it has left the cluster's history; the servers send what differs between there and now
 //! doubted   the servers send hashes of all files; the host compares, and asks for the ranges that differ
 //! ```
 //!
@@ -9,6 +10,7 @@
 
 mod files;
 mod fork;
+mod prefetch;
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +26,7 @@ use crate::{
         Client, ClientError, WorkerIdentity,
         beginning::Hold,
         identity::{IDENTITY_FILE, LOCK_FILE, Provenance, this_boot},
-        local_journal::{Beginning, open_local, settle},
+        local_journal::{Beginning, MadeFiles, open_local_from, settle},
         mirror,
         read_files::{Answer, FilesReader},
         restore::{OnProgress, RestorePhase, RestoreProgress},
@@ -38,6 +40,7 @@ use crate::{
 };
 pub(in crate::client::volume) use files::Files;
 use fork::Fork;
+pub(crate) use prefetch::{LastTurn, Prefetched};
 
 /// Exists while the files are a mix of two states.
 const REPAIRING_FILE: &str = "repairing";
@@ -54,6 +57,8 @@ pub(crate) struct Repairable {
     pub(super) journal_id: u64,
     /// Whether its files are what its journal says.
     pub(super) is_sound: bool,
+    /// Set with its files, if it is sound and has just been written by this process.
+    pub(super) last_turn: Option<Box<(LastTurn, MadeFiles)>>,
 }
 
 struct Repair<'a> {
@@ -103,7 +108,7 @@ impl Repairable {
             position: Offset(target.tail),
             target,
             on_progress,
-            files_bytes: worker.history.map_or(0, |it| it.files_bytes),
+            files_bytes: worker.history.as_ref().map_or(0, |it| it.files_bytes),
             compared_bytes: 0,
             fetched_bytes: 0,
             has_begun: false,
@@ -112,8 +117,9 @@ impl Repairable {
         if repair.unless_futile(aimed).await?.is_none() {
             return Ok(None);
         }
-        let mut repaired = None;
-        if repair.copy.is_sound {
+        let attempt = Box::pin(repair.by_prefetch(&worker)).await;
+        let mut repaired = repair.unless_futile(attempt).await?.flatten();
+        if repair.copy.is_sound && !repair.has_begun {
             let attempt = Box::pin(repair.by_journal()).await;
             repaired = repair.unless_futile(attempt).await?.flatten();
         }
@@ -121,10 +127,10 @@ impl Repairable {
             let attempt = Box::pin(repair.by_hashes()).await;
             repaired = repair.unless_futile(attempt).await?;
         }
-        let Some(beginning) = repaired else {
+        let Some((files, at)) = repaired else {
             return Ok(None);
         };
-        let finished = Box::pin(repair.finish(beginning, Epoch(worker.epoch))).await;
+        let finished = Box::pin(repair.finish(files, at, Epoch(worker.epoch))).await;
         Ok(repair.unless_futile(finished).await?.map(|it| (it, hold)))
     }
 }
@@ -132,25 +138,47 @@ impl Repairable {
 impl Repair<'_> {
     /// Leaves the last whole record to be followed, because a later examination knows a copy by the end of its journal.
     async fn leave_last_record(&mut self) -> Result<(), ClientError> {
+        if self.position == self.target.own_from() {
+            return Ok(());
+        }
         let untouched = Files::new(&self.directory, None);
         let (_, end) = self.read(untouched, self.request()).await?;
         self.position = Offset(end.0.saturating_sub(1)).max(self.target.own_from());
         Ok(())
     }
 
-    async fn by_journal(&mut self) -> Result<Option<Beginning>, ClientError> {
+    async fn by_prefetch(
+        &mut self,
+        worker: &pb::WorkerStat,
+    ) -> Result<Option<(Files, Offset)>, ClientError> {
+        let Some((turn, made)) = self.copy.last_turn.take().map(|it| *it) else {
+            return Ok(None);
+        };
+        let Some(prefetched) = turn
+            .prefetched
+            .filter(|it| it.is_current(&self.copy.cluster, worker, &self.target))
+        else {
+            return Ok(None);
+        };
+        tracing::info!(worker = %self.journal.owner, bytes = %ByteSize(prefetched.bytes), "applying what was fetched while the program ran");
+        let changed = std::mem::take(&mut *prefetched.changed.lock());
+        let mut files = Files::new(&self.directory, Some(made));
+        files.tree = Some(turn.tree);
+        files = self.change(files, |it| prefetched.apply_to(it)).await?;
+        self.fetch(files, None, changed).await.map(Some)
+    }
+
+    async fn by_journal(&mut self) -> Result<Option<(Files, Offset)>, ClientError> {
         let Some(fork) = Fork::find(self.client, &self.journal, &self.directory).await? else {
             return Ok(None);
         };
         let files = Files::new(&self.directory, Some(fork.made));
-        let (files, at) = self.fetch(files, Some(fork.position), fork.changed).await?;
-        Ok(Some(Beginning {
-            at,
-            made: files.made,
-        }))
+        self.fetch(files, Some(fork.position), fork.changed)
+            .await
+            .map(Some)
     }
 
-    async fn by_hashes(&mut self) -> Result<Beginning, ClientError> {
+    async fn by_hashes(&mut self) -> Result<(Files, Offset), ClientError> {
         tracing::info!(worker = %self.journal.owner, "the local copy is compared with the cluster's hashes");
         let request = pb::ReadFilesRequest {
             hashes: true,
@@ -163,10 +191,7 @@ impl Repair<'_> {
         let differing = std::mem::take(&mut files.differing);
         let (files, at) = self.fetch(files, None, differing).await?;
         verify::note_done(&self.directory)?;
-        Ok(Beginning {
-            at,
-            made: files.made,
-        })
+        Ok((files, at))
     }
 
     /// Fetches these ranges, and what has changed `since` a position.
@@ -269,20 +294,26 @@ impl Repair<'_> {
     /// Gives the copy a journal that begins at its new position, has it catch up, and then trusts it.
     async fn finish(
         &mut self,
-        begin: Beginning,
+        files: Files,
+        at: Offset,
         epoch: Epoch,
     ) -> Result<Box<Replica>, ClientError> {
         self.begin()?;
         let directory = &self.directory;
         let name = &self.journal.journal;
+        let begin = Beginning {
+            at,
+            made: files.made,
+        };
         let renewed = remove_notes(directory).and_then(|()| begin.create(directory, name));
         renewed.map_err(|error| ClientError::local("repair", directory, error))?;
         begin.write(directory, name)?;
-        let (_, local, scan) = open_local(directory, name).await?;
+        let (_, local, scan) = open_local_from(directory, name, Some(begin)).await?;
         let identity = self.copy.identity.clone();
-        let local = settle(directory, local, scan, begin.at, &identity)?;
+        let local = settle(directory, local, scan, at, &identity)?;
         let seen = (self.copy.cluster.clone(), self.target.clone());
         let mut replica = Box::new(Replica::new(self.client, directory, identity, local, seen));
+        replica.tree = files.tree;
         if Box::pin(replica.catch_up(None)).await?.is_none() {
             return Err(self.cut());
         }

@@ -63,6 +63,14 @@ fn made_by(ops: &[Op]) -> MadeFiles {
     made
 }
 
+fn changed_by(ops: &[Op]) -> Vec<pb::FileRange> {
+    let mut changed = Ranges::default();
+    for op in ops {
+        changed.add_change(op);
+    }
+    changed.into_list()
+}
+
 fn apply(files: &mut Files, journal: &[Op], request: &pb::ReadFilesRequest, bounds: Bounds) {
     for part in extracted(&encoded(journal.to_vec()), request, bounds) {
         files.apply(part).unwrap();
@@ -80,13 +88,9 @@ proptest! {
         let common = &journal[..fork.index(journal.len() + 1)];
         let local = [common, &unsent].concat();
         let copy = copy_with(&local);
-        let mut changed = Ranges::default();
-        for op in &unsent {
-            changed.add_change(op);
-        }
         let request = pb::ReadFilesRequest {
             since: Some(encoded(common.to_vec()).len() as u64),
-            ranges: changed.into_list(),
+            ranges: changed_by(&unsent),
             ..Default::default()
         };
         let mut files = Files::new(copy.path(), Some(made_by(&local)));
@@ -96,6 +100,25 @@ proptest! {
             prop_assert_eq!(contents_of(copy.path()), contents_after(&journal));
             prop_assert_eq!(&files.made, &made_by(&journal));
         }
+    }
+
+    #[test]
+    fn a_prefetched_repair_equals_a_restore_whatever_the_program_does_meanwhile(
+        journal in any_ops(40),
+        since in any::<Index>(),
+        meanwhile in any_ops(8),
+        bounds in any_bounds(),
+    ) {
+        let before = &journal[..since.index(journal.len() + 1)];
+        let local = [before, &meanwhile].concat();
+        let copy = copy_with(&local);
+        let mut files = Files::new(copy.path(), Some(made_by(&local)));
+        let since = Some(encoded(before.to_vec()).len() as u64);
+        apply(&mut files, &journal, &pb::ReadFilesRequest { since, ..Default::default() }, bounds);
+        let ranges = changed_by(&meanwhile);
+        apply(&mut files, &journal, &pb::ReadFilesRequest { ranges, ..Default::default() }, bounds);
+        prop_assert_eq!(contents_of(copy.path()), contents_after(&journal));
+        prop_assert_eq!(&files.made, &made_by(&journal));
     }
 
     #[test]

@@ -1,0 +1,236 @@
+//! The tables of a volume in memory. They can follow the files at the cost of what changes there.
+
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher, RandomState},
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use super::{Inode, Name, ROOT, Slot, origin_of, short, slots};
+use crate::client::ClientError;
+
+/// The default has read nothing yet.
+#[derive(Debug, Default)]
+pub(crate) struct Tree {
+    /// What follows the version in `format`; `None` if the creation of the volume was not finished.
+    pub(crate) origin: Option<String>,
+    pub(crate) inodes: Vec<Option<Inode>>,
+    /// By slot; also those that a rename has replaced.
+    pub(crate) names: Vec<Option<Name>>,
+    /// The *entries*, which are the names that count: directory, hash of the name, and slot. This takes a third of a map by name.
+    entries: BTreeSet<[u32; 3]>,
+    hasher: RandomState,
+    /// Directory and slot of each entry. A listing continues at a slot, whatever was added or removed meanwhile.
+    listing: BTreeSet<[u32; 2]>,
+    /// The slots that were [forgotten](Self::forget).
+    stale_inodes: BTreeSet<usize>,
+    stale_names: BTreeSet<usize>,
+}
+
+impl Tree {
+    /// Reads and checks the tables. A volume may come from anybody who may write the worker.
+    pub(crate) fn load(volume: &Path) -> Result<Self, ClientError> {
+        Self::default().refresh(volume)
+    }
+
+    /// The same, but reads only the slots that were forgotten or are new.
+    pub(crate) fn refresh(mut self, volume: &Path) -> Result<Self, ClientError> {
+        self.origin = origin_of(volume)?;
+        self.read(volume)
+            .map_err(|e| ClientError::local("load the volume", volume, e))?;
+        Ok(self)
+    }
+
+    /// Notes that a range of one of the volume's files changes. Only [`Tree::refresh`] makes the tree usable again.
+    pub(crate) fn forget(&mut self, path: &[u8], bytes: &Range<u64>) {
+        if path == Inode::FILE.as_bytes() {
+            slots::touched(&self.inodes, bytes).for_each(|it| self.forget_inode(it));
+        } else if path == Name::FILE.as_bytes() {
+            slots::touched(&self.names, bytes).for_each(|it| self.forget_name(it));
+        }
+    }
+
+    pub(crate) fn forget_inode(&mut self, number: usize) {
+        self.inodes[number] = None;
+        self.stale_inodes.insert(number);
+    }
+
+    pub(crate) fn forget_name(&mut self, slot: usize) {
+        if self.names[slot].is_some() {
+            self.remove_entry(slot);
+        }
+        self.names[slot] = None;
+        self.stale_names.insert(slot);
+    }
+
+    /// Checks each slot on the disk by itself, which takes no memory.
+    pub(crate) fn check_slots(volume: &Path) -> io::Result<()> {
+        slots::check::<Inode>(volume)?;
+        slots::check::<Name>(volume)
+    }
+
+    /// What an error of [`Tree::load`] says about the volume, without its path.
+    pub(crate) fn damage(error: &ClientError) -> String {
+        match error {
+            ClientError::Local { source, .. } => source.to_string(),
+            ClientError::LocalState { why, .. } => why.clone(),
+            other => other.to_string(),
+        }
+    }
+
+    fn read(&mut self, volume: &Path) -> io::Result<()> {
+        slots::refresh(
+            volume,
+            &mut self.inodes,
+            &std::mem::take(&mut self.stale_inodes),
+        )?;
+        slots::refresh(
+            volume,
+            &mut self.names,
+            &std::mem::take(&mut self.stale_names),
+        )?;
+        for slot in self.uncounted() {
+            let name = self.name(slot);
+            match self.find(name.parent, &name.name) {
+                Some(other) if self.name(other).sequence >= name.sequence => continue,
+                Some(other) => self.remove_entry(other),
+                None => {}
+            }
+            self.add_entry(slot);
+        }
+        self.check()
+    }
+
+    /// The slots of the names that are no entries.
+    pub(crate) fn uncounted(&self) -> Vec<usize> {
+        let mut is_left: Vec<_> = self.names.iter().map(Option::is_some).collect();
+        self.entries().for_each(|slot| is_left[slot] = false);
+        (0..is_left.len()).filter(|slot| is_left[*slot]).collect()
+    }
+
+    /// Checks that every name leads from a directory to an inode, and that no directory has two.
+    fn check(&self) -> io::Result<()> {
+        let is_dir = |inode| self.inode(inode).map(Inode::is_dir);
+        if self.origin.is_some() && is_dir(ROOT) != Some(true) {
+            return Err(slots::damaged::<Inode>(ROOT));
+        }
+        let mut is_named = vec![false; self.inodes.len()];
+        for slot in self.entries() {
+            let name = self.name(slot);
+            let is_valid = is_dir(name.inode).is_some_and(|is_dir| {
+                !is_dir || !std::mem::replace(&mut is_named[name.inode], true)
+            });
+            if !is_valid || name.inode <= ROOT || is_dir(name.parent) != Some(true) {
+                return Err(slots::damaged::<Name>(slot));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn inode(&self, number: usize) -> Option<&Inode> {
+        self.inodes.get(number)?.as_ref()
+    }
+
+    /// The name in one of the slots of `entries`.
+    pub(crate) fn name(&self, slot: usize) -> &Name {
+        self.names[slot]
+            .as_ref()
+            .expect("an entry's slot has its name")
+    }
+
+    /// The slot of the entry with this name in a directory.
+    pub(crate) fn find(&self, parent: usize, name: &[u8]) -> Option<usize> {
+        let alike = self
+            .entries
+            .range(self.key(parent, name, 0)..=self.key(parent, name, usize::MAX));
+        let mut slots = alike.map(|[_, _, slot]| *slot as usize);
+        slots.find(|slot| (self.name(*slot).parent, &*self.name(*slot).name) == (parent, name))
+    }
+
+    /// Makes the name in a slot count.
+    pub(crate) fn add_entry(&mut self, slot: usize) {
+        let name = self.name(slot);
+        let key @ [parent, _, slot] = self.key(name.parent, &name.name, slot);
+        self.entries.insert(key);
+        self.listing.insert([parent, slot]);
+    }
+
+    /// Undoes that, while the slot still has its name.
+    pub(crate) fn remove_entry(&mut self, slot: usize) {
+        let name = self.name(slot);
+        let key @ [parent, _, slot] = self.key(name.parent, &name.name, slot);
+        self.entries.remove(&key);
+        self.listing.remove(&[parent, slot]);
+    }
+
+    fn key(&self, parent: usize, name: &[u8], slot: usize) -> [u32; 3] {
+        [
+            short(parent),
+            (self.hasher.hash_one(name) >> 32) as u32,
+            short(slot),
+        ]
+    }
+
+    /// The slots of all entries.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = usize> {
+        self.listing.iter().map(|[_, slot]| *slot as usize)
+    }
+
+    /// The entries of a directory with their slots, from the slot `from` on.
+    pub(crate) fn list(&self, parent: usize, from: usize) -> impl Iterator<Item = (usize, &Name)> {
+        let slots = self
+            .listing
+            .range([parent, from].map(short)..=[short(parent), u32::MAX]);
+        slots.map(|[_, slot]| (*slot as usize, self.name(*slot as usize)))
+    }
+
+    pub(crate) fn children(&self, parent: usize) -> impl Iterator<Item = &Name> {
+        self.list(parent, 0).map(|(_, name)| name)
+    }
+
+    /// Leaves only the entries at and below some paths, and the directories above them. Without paths all stay.
+    pub(crate) fn only(mut self, paths: &[PathBuf]) -> Result<Self, ClientError> {
+        let (mut kept, mut below) = (BTreeSet::new(), Vec::new());
+        for path in paths {
+            let mut inode = ROOT;
+            for name in path {
+                let slot = self.find(inode, name.as_encoded_bytes()).ok_or_else(|| ClientError::Refused {
+                    what: format!("copy {}", path.display()),
+                    why: "those files have no such path, and symbolic links are not followed; `dos-cluster worker changes` shows when it was there".into(),
+                })?;
+                kept.insert(short(slot));
+                inode = self.name(slot).inode;
+            }
+            below.push(inode);
+        }
+        let mut whole = BTreeSet::new();
+        while let Some(inode) = below.pop() {
+            if whole.insert(short(inode)) {
+                below.extend(self.children(inode).map(|it| it.inode));
+            }
+        }
+        let stays =
+            |parent, slot| paths.is_empty() || whole.contains(&parent) || kept.contains(&slot);
+        self.entries
+            .retain(|[parent, _, slot]| stays(*parent, *slot));
+        self.listing.retain(|[parent, slot]| stays(*parent, *slot));
+        Ok(self)
+    }
+
+    /// How many names are not those of directories.
+    pub(crate) fn files(&self) -> u64 {
+        self.named_files().count() as u64
+    }
+
+    /// The inodes that these names lead to.
+    pub(crate) fn file_inodes(&self) -> BTreeSet<usize> {
+        self.named_files().collect()
+    }
+
+    fn named_files(&self) -> impl Iterator<Item = usize> {
+        let inodes = self.entries().map(|slot| self.name(slot).inode);
+        inodes.filter(|it| self.inode(*it).is_some_and(|inode| !inode.is_dir()))
+    }
+}

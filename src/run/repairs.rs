@@ -1,0 +1,126 @@
+//! Tells the servers how much this host has left to fetch, and fetches what a rewind changes while the program still runs.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use super::{Host, lease::Held};
+use crate::{
+    client::{
+        Client,
+        volume::{Prefetched, VolumeJournal},
+    },
+    domain::WorkerRef,
+    env::{task::JoinSet, time},
+    pb::RepairStat,
+};
+
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+struct Reporter {
+    client: Client,
+    worker: WorkerRef,
+    stat: RepairStat,
+}
+
+impl Reporter {
+    /// Uses the connections of the renewals, on which no fetched data comes first.
+    fn new(host: &Host, rewind: Option<u64>) -> Self {
+        Self {
+            client: host.renewals.0.clone(),
+            worker: host.worker.clone(),
+            stat: RepairStat {
+                host: host.whoami.clone(),
+                rewind,
+                ..RepairStat::default()
+            },
+        }
+    }
+
+    /// The servers forget a host that stops reporting, so a failure only delays them.
+    async fn send(&self, left_bytes: Option<u64>) {
+        let stat = RepairStat {
+            left_bytes,
+            ..self.stat.clone()
+        };
+        if let Err(error) = self.client.report_repair(&self.worker, stat).await {
+            tracing::debug!(%error, "the servers do not know how far the repair is");
+        }
+    }
+}
+
+/// Reports the repairs and restores that take a while, until the result is dropped.
+pub(super) fn report(host: &Host) -> JoinSet<()> {
+    let reporter = Reporter::new(host, None);
+    let mut progress = host.status.repair.subscribe();
+    let reports = async move {
+        let mut is_listed = false;
+        while is_listed || progress.wait_for(Option::is_some).await.is_ok() {
+            time::sleep(REPORT_EVERY).await;
+            let left_bytes = *progress.borrow();
+            if is_listed || left_bytes.is_some() {
+                reporter.send(left_bytes).await;
+            }
+            is_listed = left_bytes.is_some();
+        }
+    };
+    let mut reporting = JoinSet::new();
+    reporting.spawn_on(reports, &host.renewals.1);
+    reporting
+}
+
+/// Fills `prefetched` for each rewind that a renewal tells of. The servers finish the rewind when that has ended, or the reports stop.
+pub(super) async fn prepare_rewinds(
+    host: &Host,
+    held: &Held,
+    journal: Arc<VolumeJournal>,
+    prefetched: &mut Option<Prefetched>,
+) -> Infallible {
+    let mut heard = held.tenure.clone();
+    let mut last = None;
+    while heard.changed().await {
+        let rewind = heard.answer().rewind;
+        match (std::mem::replace(&mut last, rewind), rewind) {
+            // One answer without it may come just before the fence. A second one shows that it was given up.
+            (None, None) => *prefetched = None,
+            (before, Some(id)) if before != rewind => {
+                *prefetched = None;
+                let mut reporting = JoinSet::new();
+                let left_bytes = Arc::<AtomicU64>::default();
+                reporting.spawn_on(
+                    keep_reporting(Reporter::new(host, rewind), left_bytes.clone()),
+                    &host.renewals.1,
+                );
+                match Prefetched::fetch(&host.client, &host.worker, &journal, id, |it| {
+                    left_bytes.store(it, Relaxed)
+                })
+                .await
+                {
+                    Ok(fetched) => *prefetched = Some(fetched),
+                    Err(error) => host.note(format!(
+                        "the files of the rewind are fetched once the program has ended: {error}"
+                    )),
+                }
+                reporting.shutdown().await;
+                let reporter = Reporter::new(host, rewind);
+                host.renewals
+                    .1
+                    .spawn(async move { reporter.send(None).await });
+            }
+            _ => {}
+        }
+    }
+    std::future::pending().await
+}
+
+async fn keep_reporting(reporter: Reporter, left_bytes: Arc<AtomicU64>) {
+    loop {
+        reporter.send(Some(left_bytes.load(Relaxed))).await;
+        time::sleep(REPORT_EVERY).await;
+    }
+}
