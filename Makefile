@@ -59,7 +59,7 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record \
-	thaws-without-lease
+	thaws-without-lease repair-skips-range
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 # Every target with a plain name is a command, not a file.

@@ -29,6 +29,9 @@ pub(crate) enum Bug {
     /// The gate of `run` lets an answer pass before the cluster has the data.
     #[cfg(feature = "cli")]
     GateOpensEarly,
+    /// The repair of a host's copy leaves out some ranges.
+    #[cfg(feature = "cli")]
+    RepairSkipsRange,
     /// The guard of `run` thaws a program whose lease was not renewed.
     #[cfg(feature = "cli")]
     ThawsWithoutLease,
@@ -59,6 +62,8 @@ pub(crate) fn has(bug: Bug) -> bool {
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
             #[cfg(feature = "cli")]
             "gate-opens-early" => Bug::GateOpensEarly,
+            #[cfg(feature = "cli")]
+            "repair-skips-range" => Bug::RepairSkipsRange,
             #[cfg(feature = "cli")]
             "thaws-without-lease" => Bug::ThawsWithoutLease,
             _ => panic!("there is no planted bug {name:?}"),

@@ -43,6 +43,7 @@ const IN_THE_TABLE: u64 = 64 + 10;
 enum Fault {
     Hangs,
     IsCutOff,
+    IsCutOffInARepair,
     FlipsABit,
     LosesAFile,
 }
@@ -124,9 +125,10 @@ impl Pair {
             let fault = [
                 Fault::Hangs,
                 Fault::IsCutOff,
+                Fault::IsCutOffInARepair,
                 Fault::FlipsABit,
                 Fault::LosesAFile,
-            ][self.pick(4)];
+            ][self.pick(5)];
             let host = self.pick(2);
             self.make(fault, host, load).await?;
         }
@@ -184,12 +186,17 @@ impl Pair {
                 self.hosts[at].on_disk(Disk::thaw).await?;
                 kept
             }
-            Fault::IsCutOff => {
-                self.hosts[at].on_disk(cut_off).await?;
-                self.hosts[at].kill().await?;
-                self.hosts[at]
-                    .on_disk(|disk| disk.unmount().and_then(|()| disk.mount()))
-                    .await
+            Fault::IsCutOff => self.hosts[at].lose_power(cut_off).await,
+            Fault::IsCutOffInARepair => {
+                self.hosts[at].lose_power(cut_off).await?;
+                self.hosts[at].run = Some(self.start(at)?);
+                self.hosts[at].lose_power(cut_off_in_repair).await?;
+                if store.join("repairing").exists() {
+                    self.clients
+                        .log(NAME)?
+                        .write_all(b"fault: a repair was interrupted\n")?;
+                }
+                Ok(())
             }
             Fault::FlipsABit => {
                 if !is_standby {
@@ -281,6 +288,13 @@ impl Host {
         spawn_blocking(move || work(&disk)).await?
     }
 
+    async fn lose_power(&mut self, cut: fn(&Disk) -> Result<()>) -> Result<()> {
+        self.on_disk(cut).await?;
+        self.kill().await?;
+        self.on_disk(|disk| disk.unmount().and_then(|()| disk.mount()))
+            .await
+    }
+
     fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self
             .run
@@ -309,5 +323,16 @@ fn cut_off(disk: &Disk) -> Result<()> {
         .arg(disk.path().join("dir"))
         .stderr(Stdio::null())
         .status()?;
+    switch.cut()
+}
+
+/// Cuts a disk off at some moment of its next repair, or after a while if the cluster serves none.
+fn cut_off_in_repair(disk: &Disk) -> Result<()> {
+    let switch = disk.power_switch()?;
+    let until = Instant::now() + Duration::from_secs(3);
+    while Instant::now() < until && !disk.path().join("dir/.dos/store/repairing").exists() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    std::thread::sleep(Duration::from_millis(dos_cluster::env::rng::u64() % 40));
     switch.cut()
 }

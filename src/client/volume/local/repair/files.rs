@@ -24,6 +24,7 @@ use crate::{
     },
     env::fs::{self, File},
     pb::{FilePart, FileParts, file_part::Content},
+    planted::{self, Bug},
 };
 
 #[derive(Debug)]
@@ -88,6 +89,10 @@ impl Files {
                 fs::unless_missing(fs::remove_unsynced(&self.path(&path)?))?;
                 self.made.note(&Op::Remove { path });
             }
+            Some(Content::Data(_))
+                if planted::has(Bug::RepairSkipsRange)
+                    && path.starts_with(DATA_DIR.as_bytes())
+                    && offset % 2 == 1 => {}
             Some(Content::Data(data)) => fs::write_all_at(self.file(&path)?, &data, offset)?,
             Some(Content::Zeros(bytes)) => clear(self.file(&path)?, up_to(bytes))?,
             Some(Content::Hash(wanted)) => {
