@@ -42,7 +42,7 @@ pub(crate) struct Unreadable {
     pub(super) url: String,
     pub(super) flaw: Flaw,
     /// The name of the base for which it was read, if any.
-    pub(super) base: Option<String>,
+    pub(super) base: Option<Box<str>>,
     /// How to get a state that does not need it.
     pub(super) advice: Option<String>,
 }

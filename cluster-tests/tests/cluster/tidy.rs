@@ -18,7 +18,7 @@ const FLOORS: [&[&str]; 8] = [
 ];
 /// Workers link the client without the server: it stands on floor 0 and the door to the outside world. It is listed with floor 4 because
 /// no floor of the server uses it.
-const CLIENT_MAY_USE: &[&str] = &["domain", "codec", "pb", "env", "client"];
+const CLIENT_MAY_USE: &[&str] = &["domain", "codec", "pb", "planted", "env", "client"];
 const LINES_MAX: usize = 800;
 /// Tests are lists: a little more is still read with ease.
 const TEST_LINES_MAX: usize = 1000;

@@ -79,7 +79,7 @@ impl Placed {
                 match Error::split(chain.download(&source, &wanted).await)? {
                     Ok(data) => Ok((at, data)),
                     Err(object) => Err(Error::Unreadable(Unreadable {
-                        base: base.map(|it| it.to_string()),
+                        base: base.map(|it| it.to_string().into()),
                         ..object
                     })),
                 }
@@ -272,7 +272,7 @@ impl Archive {
         let progress = Progress::bytes(total, format!("reading {self}"));
         for found in states {
             let (base, header) = (found.base(), &found.header);
-            let journal = image
+            let revived = image
                 .add(Revived {
                     name: found.worker.clone(),
                     epoch: Epoch(header.epoch),
@@ -291,7 +291,7 @@ impl Archive {
             let mut pieces = journal(found.extents(found.mark.offset).await?);
             while let Some((at, data)) = pieces.try_next().await? {
                 done += data.len() as u64;
-                image.append(&journal, at, data).await?;
+                image.append(&revived, at, data).await?;
                 progress.set(done);
             }
         }

@@ -30,8 +30,8 @@ use super::{Client, ClientOptions};
 use crate::{
     codec::{CodecError, wire},
     domain::{
-        Change, Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset,
-        Outcome, Rejected, State, WorkerRef,
+        Change, Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Outcome,
+        Rejected, State, WorkerRef,
     },
     env::{
         net::{self, ChannelOptions},

@@ -50,12 +50,6 @@ impl List {
         self.0.iter().map(|(_, range)| *range)
     }
 
-    /// Each range with the offset at which it is read.
-    #[cfg(feature = "server")]
-    pub(crate) fn placed(&self) -> impl Iterator<Item = (Offset, StoredRange)> {
-        self.0.iter().copied()
-    }
-
     /// Where the first bytes of `wanted` are stored; `None` beyond the end.
     pub(crate) fn find(&self, wanted: OffsetRange) -> Option<StoredRange> {
         let next = self.0.partition_point(|(at, _)| *at <= wanted.from);

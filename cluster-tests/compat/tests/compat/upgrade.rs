@@ -419,5 +419,23 @@ async fn an_archive_of_the_release_opens_and_goes_on() {
         sh(&cluster, read).await,
         "1\nwater\ntea\ncoffee\n".repeat(2)
     );
+
+    phase("a new base shares the release's, and then the release refuses the archive");
+    eventually(RAISED, SETTLE_WITHIN, async || {
+        check(is_raised(&cluster), String::new)
+    })
+    .await;
+    sh(
+        &cluster,
+        "$NEW worker bookmark shop/db last; $NEW worker rewind shop/db --at last --yes",
+    )
+    .await;
+    is_archived(&cluster).await;
+    let prune = "$OLD backup prune archive --key-file key --keep-last 1 --keep-within 0s 2>&1 | grep -o 'has format 2'
+        $NEW backup prune archive --key-file key --keep-last 1 --keep-within 0s >&2
+        for at in first latest; do
+            rm -rf copy; $NEW backup restore archive $DB --key-file key --at $at --path orders --to copy >&2; cat copy/orders
+        done";
+    assert_eq!(sh(&cluster, prune).await, "has format 2\nwater\ncoffee\n");
     cluster.finish().await;
 }

@@ -1,6 +1,7 @@
 //! `dos-cluster run`, on hosts that have a network and mounts of their own.
 
 mod archive;
+mod archive_sizes;
 mod archive_upkeep;
 mod clients;
 mod command;

@@ -11,6 +11,7 @@ use super::{
 /// What `run` logs after a repair, and before one that reads the whole copy.
 const REPAIRED: &str = "up to date in place";
 const COMPARED: &str = "the cluster's hashes";
+const PREFETCHED: &str = "fetched while the program ran";
 /// Each step changes 1 MiB. A repair also compares up to 1 MiB of the journal, and follows the last record.
 const RECEIVED_BYTES_MAX: u64 = 4 << 20;
 
@@ -31,6 +32,15 @@ async fn cut_power(host: &Host, running: Running) {
 async fn has_received_little(host: &Host, before: u64) {
     let bytes = host.received_bytes().await - before;
     assert!(bytes <= RECEIVED_BYTES_MAX, "{bytes} bytes were received");
+}
+
+async fn one_file_costs_little(host: &Host) {
+    phase("one file, and its changes");
+    let before = host.received_bytes().await;
+    let script = "$BIN restore shop/db --copy --at good --path upload0001 --to /srv/one >&2; cmp /srv/one/* /srv/shop/upload0001
+        $BIN worker changes shop/db upload0001";
+    assert!(host.sh(script).await.contains("removed"));
+    has_received_little(host, before).await;
 }
 
 /// The bounds are the same for each size.
@@ -63,6 +73,8 @@ async fn a_host_receives_what_has_changed(uploads_mib: u64) {
     // The standby has also received the changes that were undone.
     has_received_little(&b, before[1] + (1 << 20)).await;
     assert_eq!(sum(&a).await, good);
+
+    one_file_costs_little(&a).await;
 
     phase("the holder loses its link, with changes that never arrive");
     a.sh("echo sent > /srv/shop/sent; sync /srv/shop/sent")
@@ -155,5 +167,65 @@ async fn an_interrupted_repair_leaves_no_copy_that_passes_for_whole() {
         );
         assert_eq!(a.sh(&exported).await, good);
     }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_program_runs_while_a_rewind_is_fetched_and_what_is_left_is_shown() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster_on_network().await;
+    let a = Host::on_network(&cluster, 1).await;
+    let good = change(&a, &format!("{}; echo same > kept", uploads(16))).await;
+    let mut running = start(&a);
+    running.says("holding").await;
+    a.sh("$BIN worker bookmark shop/db good; rm /srv/shop/upload*; sync /srv/shop")
+        .await;
+    a.receive_at("4mbit");
+    let meanwhile = async {
+        shows(&cluster, "much is left", |it| {
+            it["repairs"][0]["left_bytes"].as_u64() > Some(4 << 20)
+        })
+        .await;
+        a.sh("cd /srv/shop; echo more >> kept; echo new > upload0003; echo new > new; sync .")
+            .await;
+        a.receive_at("1gbit");
+    };
+    let (rewound, ()) = tokio::join!(
+        cluster.cli(&["worker", "rewind", "shop/db", "--at", "good", "--yes"]),
+        meanwhile
+    );
+    let _ = rewound.done();
+    running.says_again("holding", 2).await;
+    running.says(PREFETCHED).await;
+    assert_eq!(sum(&a).await, good);
+    shows(&cluster, "nothing is left", |it| it["repairs"][0].is_null()).await;
+    drop(running);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_tables_of_many_files_follow_a_switchover_and_a_rewind_in_memory() {
+    const PICTURE: &str =
+        "cd /srv/shop; ls many | md5sum; stat -c '%n %a %h %s' * many/1?; cat many/1?";
+    let Some((cluster, a, b)) = super::site::two_hosts().await else {
+        return;
+    };
+    a.sh("mkdir -p /srv/shop/many; (cd /srv/shop/many; seq 10100 | xargs touch); $RUN --import -- true").await;
+    let mut first = start(&a);
+    first.says("holding").await;
+    let mut second = start(&b);
+    second.says("has caught up").await;
+    a.sh("cd /srv/shop/many; echo one > 1; mv 1 10; rm 11 2??; chmod 600 12; ln 13 ../link; mkdir ../new; sync .").await;
+    let good = a.sh(PICTURE).await;
+    a.sh("$BIN worker switchover shop/db").await;
+    second.says("holding").await;
+    assert_eq!(b.sh(PICTURE).await, good);
+    b.sh("$BIN worker bookmark shop/db good; cd /srv/shop/many; mv 14 10; rm ../link; seq 20000 20200 | xargs touch; cd /
+        $BIN worker rewind shop/db --at good --yes").await;
+    second.says_again("holding", 2).await;
+    assert_eq!(b.sh(PICTURE).await, good);
+    drop((first, second));
     cluster.finish().await;
 }

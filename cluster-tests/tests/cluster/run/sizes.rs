@@ -9,7 +9,7 @@ use crate::disk_full::{allow_full_disks, on_disks};
 
 const MIB: u64 = 1 << 20;
 /// Pieces and segments have a sixteenth of their usual size.
-const SMALL_PIECES: [&str; 2] = ["--piece-bytes", "1MiB"];
+pub(super) const SMALL_PIECES: [&str; 2] = ["--piece-bytes", "1MiB"];
 pub(super) const SUM: &str = "cksum * | md5sum";
 
 /// The size of a data directory in MiB, without these names. Files come and go meanwhile, so `du` may fail.
@@ -89,6 +89,8 @@ async fn costs_follow_the_changes(uploads_mib: u64) {
     .await;
     shrinks_to(node, imported + 24).await;
     assert_eq!(copied(&host, "--at b0").await, sums[0]);
+    let one = "$BIN restore shop/db --copy --at b0 --path db --to /srv/one --log info 2>&1; cmp /srv/one/* /srv/copy/db";
+    assert!(!host.sh(one).await.contains("all files are fetched"));
 
     phase("a rewind");
     let before = written_mib(node);

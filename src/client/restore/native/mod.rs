@@ -13,10 +13,9 @@ use super::{
     folds::Folds,
     listed::Listed,
     options::{Restore, RestoreOptions, RestorePhase, watching},
-    owner::Created,
     report::{RefusalReason, RefusedPath, Replayed},
     segmented::Segmented,
-    staging::{Numbered, Staging},
+    staging::Staging,
     volume::stream,
 };
 use crate::{

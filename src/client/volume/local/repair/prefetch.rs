@@ -59,9 +59,9 @@ impl LastTurn {
 pub(crate) struct Prefetched {
     rewind: u64,
     cluster: Option<String>,
-    /// The journal before the rewind.
+    /// Those of the journal before the rewind.
     end_cuts: u64,
-    writer: Option<pb::FencingToken>,
+
     /// What the program has changed since that moment.
     pub(super) changed: Arc<Mutex<Ranges>>,
     file: File,
@@ -108,7 +108,7 @@ impl Prefetched {
             rewind,
             cluster,
             end_cuts: stat.end_cuts(),
-            writer: stat.token,
+
             changed,
             file: task::blocking(create).await.map_err(failed)?,
             answers: Vec::new(),
@@ -149,7 +149,6 @@ impl Prefetched {
         let rewound = worker.history.as_ref().and_then(|it| it.rewound);
         journal.end_cuts() == self.end_cuts + 1
             && journal.tail == journal.own_from().0
-            && journal.token == self.writer
             && self.cluster.as_deref() == Some(cluster)
             && rewound.is_some_and(|it| it.id == self.rewind && it.epoch == worker.epoch)
     }
