@@ -68,7 +68,7 @@ def mounts(cluster: Cluster) -> None:
     stats = "kubectl get --raw /api/v1/nodes/node1/proxy/stats/summary"
     wait_until("the kubelet has the size", lambda: f'"capacityBytes":{8 << 20}' in sh(stats).replace(" ", ""))
 
-    say("a pod on another node waits, and the copy follows it")
+    say("a pod on another node waits")
     worker = worker_of("shared")
     start("second", pod({"/data": "shared"}, node="node2"))
     has_event("second", "FailedMount", f"node1 holds {worker}")
@@ -78,8 +78,15 @@ def mounts(cluster: Cluster) -> None:
     sh("kubectl delete pod reader")
     running("second")
     assert inside("second", "cat /data/a/b/orders") == "tea\n"
-    wait_until("the copy is removed", lambda: has_copy(cluster, worker) == ["node2"], 30)
+    inside("second", "echo milk >>/data/a/b/orders; sync /data/a/b/orders")
     sh("kubectl delete pod second")
+
+    say("a pod that returns finds the old copy, and gets the newest files")
+    assert has_copy(cluster, worker) == ["node1", "node2"]
+    start("back", pod({"/data": "shared"}, node="node1"))
+    running("back")
+    assert inside("back", "cat /data/a/b/orders") == "tea\nmilk\n"
+    sh("kubectl delete pod back")
 
 
 def other_namespaces() -> None:

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! JOB/WORKER/files   the --dir of `run`, with the local copy
-//! JOB/WORKER/size    its --max-size-file, with the time at which a restore was last at work
+//! JOB/WORKER/size    its --max-size-file, with the time at which a `run` was last at work
 //! JOB/WORKER/note    what the copy is worth
 //! ```
 
@@ -38,8 +38,8 @@ impl Note {
     pub(super) fn is_spent(&self, now: &Present<'_>, is_old: bool) -> bool {
         self.cluster == now.cluster
             && now.worker.map_or(!now.has_volume, |it| {
-                let is_idle = self.is_sent && is_old && it.epoch == self.epoch && !it.went_back;
-                it.retired_at_unix_ms.is_some() || it.epoch > self.epoch || is_idle
+                let is_idle = self.is_sent && it.epoch == self.epoch && !it.went_back;
+                it.retired_at_unix_ms.is_some() || is_old && (it.epoch > self.epoch || is_idle)
             })
     }
 }
@@ -204,10 +204,12 @@ mod tests {
         assert!(!is_spent(false, true, same), "its run was killed");
         assert!(!is_spent(true, false, same), "its pod may come back");
         assert!(is_spent(true, true, same));
+        let moved = ("first", Some(4), true);
         assert!(
-            is_spent(false, false, ("first", Some(4), true)),
-            "it has moved"
+            !is_spent(false, false, moved),
+            "it can be repaired if its pod returns"
         );
+        assert!(is_spent(false, true, moved));
         assert!(is_spent(false, false, ("first", None, false)), "it is gone");
         for went_back in [
             ("restored", Some(1_000_001), true),

@@ -55,7 +55,7 @@ pub struct Options {
     /// Directory for the local copies of volumes
     #[arg(long, default_value = "/var/lib/dos-csi")]
     copies_dir: PathBuf,
-    /// How long the copy of a volume that no node uses is kept, to spare a restore
+    /// How long the copy of a volume is kept after its last use on this node, to spare a restore
     #[arg(long, default_value = "10m", value_parser = humantime::parse_duration)]
     keep_copies: Duration,
     /// How long mounts stay after SIGTERM, while containers use them

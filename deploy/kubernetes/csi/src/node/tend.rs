@@ -70,10 +70,7 @@ impl Node {
                         .await
                         .map_err(|it| it.context(worker)),
                 );
-            } else if slot
-                .as_ref()
-                .is_some_and(|run| run.state() == State::Starting)
-            {
+            } else {
                 outcome = outcome.and(self.copy(&worker).touch().map_err(Into::into));
             }
         }
@@ -110,7 +107,10 @@ impl Node {
             has_volume: self.persistent_volume(worker).is_some(),
         };
         let is_spent = match copy.note()? {
-            Some((note, age)) => note.is_spent(&present, age >= self.options.keep_copies),
+            Some((note, age)) => note.is_spent(
+                &present,
+                age.min(copy.untouched_for()?) >= self.options.keep_copies,
+            ),
             // It may be a part of a restore, with which the kubelet's next try goes on.
             None => {
                 let has_moved =
