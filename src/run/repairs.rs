@@ -13,11 +13,12 @@ use super::{Host, lease::Held};
 use crate::{
     client::{
         Client,
+        lease::Tenure,
         volume::{Prefetched, VolumeJournal},
     },
     domain::WorkerRef,
     env::{task::JoinSet, time},
-    pb::RepairStat,
+    pb::{ChangeLeaseResponse, RepairStat},
 };
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
@@ -82,40 +83,55 @@ pub(super) async fn prepare_rewinds(
     prefetched: &mut Option<Prefetched>,
 ) -> Infallible {
     let mut heard = held.tenure.clone();
-    let mut last = None;
-    while heard.changed().await {
-        let rewind = heard.answer().rewind;
-        match (std::mem::replace(&mut last, rewind), rewind) {
+    loop {
+        let Some(id) = heard.answer().rewind else {
             // One answer without it may come just before the fence. A second one shows that it was given up.
-            (None, None) => *prefetched = None,
-            (before, Some(id)) if before != rewind => {
-                *prefetched = None;
-                let mut reporting = JoinSet::new();
-                let left_bytes = Arc::<AtomicU64>::default();
-                reporting.spawn_on(
-                    keep_reporting(Reporter::new(host, rewind), left_bytes.clone()),
-                    &host.renewals.1,
-                );
-                match Prefetched::fetch(&host.client, &host.worker, &journal, id, |it| {
-                    left_bytes.store(it, Relaxed)
-                })
-                .await
-                {
-                    Ok(fetched) => *prefetched = Some(fetched),
-                    Err(error) => host.note(format!(
-                        "the files of the rewind are fetched once the program has ended: {error}"
-                    )),
-                }
-                reporting.shutdown().await;
-                let reporter = Reporter::new(host, rewind);
-                host.renewals
-                    .1
-                    .spawn(async move { reporter.send(None).await });
-            }
-            _ => {}
+            next_answer(&mut heard).await;
+            *prefetched = None;
+            continue;
+        };
+        *prefetched = None;
+        let prepare = async {
+            *prefetched = prefetch(host, &journal, id).await;
+            let reporter = Reporter::new(host, Some(id));
+            host.renewals
+                .1
+                .spawn(async move { reporter.send(None).await });
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = prepare => {}
+            () = async { while next_answer(&mut heard).await.rewind == Some(id) {} } => {}
         }
     }
-    std::future::pending().await
+}
+
+/// Never returns once the tenure has ended.
+async fn next_answer(tenure: &mut Tenure) -> ChangeLeaseResponse {
+    match tenure.changed().await && !tenure.is_lost() {
+        true => tenure.answer(),
+        false => std::future::pending().await,
+    }
+}
+
+async fn prefetch(host: &Host, journal: &VolumeJournal, rewind: u64) -> Option<Prefetched> {
+    let left_bytes = Arc::<AtomicU64>::default();
+    let mut reporting = JoinSet::new();
+    reporting.spawn_on(
+        keep_reporting(Reporter::new(host, Some(rewind)), left_bytes.clone()),
+        &host.renewals.1,
+    );
+    let fetched = Prefetched::fetch(&host.client, &host.worker, journal, rewind, |it| {
+        left_bytes.store(it, Relaxed)
+    })
+    .await;
+    fetched
+        .inspect_err(|error| {
+            host.note(format!(
+                "the files of the rewind are fetched once the program has ended: {error}"
+            ))
+        })
+        .ok()
 }
 
 async fn keep_reporting(reporter: Reporter, left_bytes: Arc<AtomicU64>) {

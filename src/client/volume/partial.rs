@@ -41,33 +41,27 @@ impl PartialCopy<'_> {
         &self,
         only: &[PathBuf],
     ) -> Result<Option<Received>, ClientError> {
-        match self.try_fetch(only).await {
-            Err(error)
-                if !error.kind().is_outage() && !matches!(error, ClientError::Local { .. }) =>
-            {
-                tracing::info!(%error, "all files are fetched, and not only those of --path");
-                Ok(None)
-            }
-            fetched => fetched.map(Some),
-        }
-    }
-
-    async fn try_fetch(&self, only: &[PathBuf]) -> Result<Received, ClientError> {
         let data = self.directory.join(DATA_DIR);
         fs::create_dir(&data).map_err(|error| ClientError::local("create", data, error))?;
         let mut received = Received::new();
-        self.read(TABLE_FILES.map(String::from).into(), &mut received)
-            .await?;
+        if !is_served(
+            self.read(TABLE_FILES.map(String::from).into(), &mut received)
+                .await,
+        )? {
+            return Ok(None);
+        }
         let directory = self.directory.clone();
         let only = only.to_vec();
-        let tree = task::blocking(move || Tree::load(&directory)?.only(&only)).await;
-        // The caller loads the tables too, and reports what is wrong with them or with a path.
-        let inodes = Vec::from_iter(tree.map(|it| it.file_inodes()).unwrap_or_default());
-        for some in inodes.chunks(RANGES_MAX) {
-            self.read(some.iter().copied().map(data_path).collect(), &mut received)
-                .await?;
+        let tree = task::blocking(move || Tree::load(&directory)?.only(&only)).await?;
+        for some in Vec::from_iter(tree.file_inodes()).chunks(RANGES_MAX) {
+            if !is_served(
+                self.read(some.iter().copied().map(data_path).collect(), &mut received)
+                    .await,
+            )? {
+                return Ok(None);
+            }
         }
-        Ok(received)
+        Ok(Some(received))
     }
 
     async fn read(&self, paths: Vec<String>, received: &mut Received) -> Result<(), ClientError> {
@@ -96,5 +90,16 @@ impl PartialCopy<'_> {
                 applied.map_err(|error| ClientError::local("write to", &self.directory, error))?;
         }
         Ok(())
+    }
+}
+
+/// Returns false for an error that a whole restore may not meet.
+fn is_served(read: Result<(), ClientError>) -> Result<bool, ClientError> {
+    match read {
+        Err(error) if !error.kind().is_outage() && !matches!(error, ClientError::Local { .. }) => {
+            tracing::info!(%error, "all files are fetched, and not only those of --path");
+            Ok(false)
+        }
+        read => read.map(|()| true),
     }
 }

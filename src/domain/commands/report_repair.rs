@@ -40,7 +40,7 @@ impl State {
         {
             lease
                 .repairs
-                .retain(|it| (&it.host, it.rewind) != (&new.host, new.rewind));
+                .retain(|it| it.host != new.host || it.rewind.is_some() != new.rewind.is_some());
             lease.repairs.truncate(STANDBYS_MAX);
             lease.repairs.insert(0, new);
             changes.push(Change::Worker(id));

@@ -3,7 +3,13 @@
 //! The leader takes them up, and goes on with them if it loses its lead. The next leader makes the same bytes, and sends only those that
 //! are missing. So no election undoes any of the work.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::FuturesOrdered};
@@ -68,9 +74,9 @@ impl From<Stop> for End {
 }
 
 pub(super) async fn run(keeper: Keeper) {
-    let mut running = BTreeMap::<JournalId, JoinHandle<()>>::new();
+    let mut running = BTreeMap::<JournalId, (JoinHandle<()>, Arc<AtomicBool>)>::new();
     while keeper.rest(ROUND_EVERY / 4).await {
-        running.retain(|_, task| !task.is_finished());
+        running.retain(|_, (task, _)| !task.is_finished());
         if !keeper.leads() {
             continue;
         }
@@ -89,6 +95,7 @@ pub(super) async fn run(keeper: Keeper) {
                     .lease(journal.owner)
                     .is_some_and(|it| !it.standbys.is_empty()),
                 is_state: history.timeline.making.is_some(),
+                is_waiting: Arc::default(),
                 end: 0,
                 crc32c: 0,
                 flight: Flight::new(Duration::ZERO),
@@ -99,8 +106,12 @@ pub(super) async fn run(keeper: Keeper) {
         found.sort_by_key(|fold| (fold.pending.rewind.is_none(), fold.pending.base));
         for fold in found {
             // Somebody waits for a rewind, so it has a place of its own.
-            if running.len() < FOLDS_AT_ONCE + usize::from(fold.pending.rewind.is_some()) {
-                running.insert(fold.pending.base, task::spawn(fold.run()));
+            let working = running
+                .values()
+                .filter(|(_, is_waiting)| !is_waiting.load(Relaxed));
+            if working.count() < FOLDS_AT_ONCE + usize::from(fold.pending.rewind.is_some()) {
+                let is_waiting = fold.is_waiting.clone();
+                running.insert(fold.pending.base, (task::spawn(fold.run()), is_waiting));
             }
         }
     }
@@ -119,6 +130,8 @@ pub(super) struct Fold {
     has_standbys: bool,
     /// Whether it becomes a whole state, and replaces nothing.
     is_state: bool,
+    /// Set once a rewind only waits for its holder, which keeps no other fold waiting.
+    is_waiting: Arc<AtomicBool>,
     /// The length and the checksum of what is made so far.
     end: u64,
     crc32c: u32,
@@ -171,6 +184,7 @@ impl Fold {
             None => self.copy_whole().await?,
         };
         if let Some(rewind) = &self.pending.rewind {
+            self.is_waiting.store(true, Relaxed);
             self.await_holder(rewind.id).await?;
         } else if !self.is_state {
             let kept = self.choice.iter().flat_map(|it| &it.kept);

@@ -20,12 +20,15 @@ const BUFFER_BYTES: u64 = 8 << 20;
 /// A holder hears of a rewind with its next renewal. One of 0.3.0 never reports.
 const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(2);
 const NEXT_REPORT_WITHIN: Duration = Duration::from_secs(10);
+/// A holder that still reports, but gets nothing, is given up after this.
+const PROGRESS_WITHIN: Duration = Duration::from_mins(2);
 
 impl Fold {
     /// Waits while a live holder fetches what a rewind changes.
     pub(super) async fn await_holder(&self, rewind: u64) -> Result<(), End> {
         let mut until = time::deadline(FIRST_REPORT_WITHIN);
-        let mut last = None;
+        let mut last = pb::RepairStat::default();
+        let mut progressed = Instant::now();
         loop {
             self.stored()?;
             space::check_not_full(&self.keeper.active).map_err(End::Failed)?;
@@ -45,8 +48,11 @@ impl Fold {
             {
                 return Ok(());
             }
-            if report != last {
-                until = time::deadline(NEXT_REPORT_WITHIN);
+            if let Some(report) = report.filter(|it| *it != last) {
+                if report.left_bytes != last.left_bytes {
+                    progressed = Instant::now();
+                }
+                until = time::deadline(NEXT_REPORT_WITHIN).min(progressed + PROGRESS_WITHIN);
                 last = report;
             }
             time::sleep(ROUND_EVERY / 10).await;

@@ -139,6 +139,15 @@ fn created(directory: &Path, room: usize) -> (Volume<Recorded>, Arc<Recorded>) {
 }
 
 #[test]
+fn a_tree_in_memory_shows_that_the_disk_has_lost_a_slot() {
+    let live = tempfile::tempdir().unwrap();
+    let (_, tree) = created(live.path(), 0).0.unload();
+    tree.checker(live.path().into())().unwrap();
+    fs::write(live.path().join(Inode::FILE), [0; 2 * Inode::BYTES]).unwrap();
+    assert!(tree.checker(live.path().into())().is_err());
+}
+
+#[test]
 fn the_journal_gets_neither_zeros_that_extend_a_file_nor_what_a_page_had_before() {
     let live = tempfile::tempdir().unwrap();
     let (mut volume, journal) = created(live.path(), 9);

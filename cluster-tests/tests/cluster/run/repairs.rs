@@ -180,22 +180,30 @@ async fn the_program_runs_while_a_rewind_is_fetched_and_what_is_left_is_shown() 
     let good = change(&a, &format!("{}; echo same > kept", uploads(16))).await;
     let mut running = start(&a);
     running.says("holding").await;
-    a.sh("$BIN worker bookmark shop/db good; rm /srv/shop/upload*; sync /srv/shop")
+    a.sh("$BIN worker bookmark shop/db good; touch /srv/shop/x; sync /srv/shop; $BIN worker bookmark shop/db wrong; rm /srv/shop/upload*; sync /srv/shop")
         .await;
     a.receive_at("4mbit");
-    let meanwhile = async {
+    let rewind = async |to| {
+        cluster
+            .cli(&["worker", "rewind", "shop/db", "--at", to, "--yes"])
+            .await
+    };
+    let is_fetching = || {
         shows(&cluster, "much is left", |it| {
             it["repairs"][0]["left_bytes"].as_u64() > Some(4 << 20)
         })
-        .await;
+    };
+    let corrected = async {
+        is_fetching().await;
+        rewind("good").await
+    };
+    let meanwhile = async {
+        let _ = rewind("wrong").await.exits_with(4, &["came in between"]);
         a.sh("cd /srv/shop; echo more >> kept; echo new > upload0003; echo new > new; sync .")
             .await;
         a.receive_at("1gbit");
     };
-    let (rewound, ()) = tokio::join!(
-        cluster.cli(&["worker", "rewind", "shop/db", "--at", "good", "--yes"]),
-        meanwhile
-    );
+    let (rewound, ()) = tokio::join!(corrected, meanwhile);
     let _ = rewound.done();
     running.says_again("holding", 2).await;
     running.says(PREFETCHED).await;

@@ -172,9 +172,15 @@ pub(super) fn refresh<S: Slot>(
     }
 }
 
-/// Checks each slot of a table by itself.
-pub(super) fn check<S: Slot>(volume: &Path) -> io::Result<()> {
-    read::<S>(volume, std::iter::once(0..S::COUNT_MAX), |_, _| {}).map(drop)
+/// Checks each slot of a table by itself, and that exactly those are in use that should be: lost pages read as free slots.
+pub(super) fn check<S: Slot>(volume: &Path, is_used: &[bool]) -> io::Result<()> {
+    let mut wrong = None;
+    read::<S>(volume, std::iter::once(0..S::COUNT_MAX), |slot, content| {
+        if is_used.get(slot) != Some(&content.is_some()) {
+            wrong.get_or_insert(slot);
+        }
+    })?;
+    wrong.map_or(Ok(()), |slot| Err(damaged::<S>(slot)))
 }
 
 /// Passes the `wanted` slots of a file to `each`, and returns how many it has.

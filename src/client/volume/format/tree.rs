@@ -65,10 +65,14 @@ impl Tree {
         self.stale_names.insert(slot);
     }
 
-    /// Checks each slot on the disk by itself, which takes no memory.
-    pub(crate) fn check_slots(volume: &Path) -> io::Result<()> {
-        slots::check::<Inode>(volume)?;
-        slots::check::<Name>(volume)
+    /// A check of the tables on the disk, which needs neither this tree nor a second one.
+    pub(crate) fn checker(&self, volume: PathBuf) -> impl FnOnce() -> io::Result<()> + use<> {
+        let inodes: Vec<_> = self.inodes.iter().map(Option::is_some).collect();
+        let names: Vec<_> = self.names.iter().map(Option::is_some).collect();
+        move || {
+            slots::check::<Inode>(&volume, &inodes)
+                .and_then(|()| slots::check::<Name>(&volume, &names))
+        }
     }
 
     /// What an error of [`Tree::load`] says about the volume, without its path.

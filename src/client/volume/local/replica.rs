@@ -235,8 +235,10 @@ impl Replica {
             self.tree = Some(loaded.map_err(|it| Tree::damage(&it))?).filter(has_many_files);
             return Ok(());
         };
-        self.tree = Some(known.refresh(&directory).map_err(|it| Tree::damage(&it))?);
-        task::blocking(move || Tree::check_slots(&directory).map_err(|it| it.to_string())).await
+        let tree = known.refresh(&directory).map_err(|it| Tree::damage(&it))?;
+        task::blocking(self.tree.insert(tree).checker(directory))
+            .await
+            .map_err(|it| it.to_string())
     }
 
     /// What a promotion need not read from the disk.
