@@ -26,8 +26,9 @@ async fn a_follower_restores_every_worker_for_a_trial_and_harms_none() {
     let options = ClusterOptions::new(3).with(&["--rehearse-every", "1s"]);
     let mut cluster = TestCluster::start_with(options).await;
     let client = cluster.client();
-    let load = Load::start(&client, "job/a/log", LoadOptions::default()).await;
-    let other = Load::start(&client, "job/b/log", LoadOptions::default()).await;
+    // The growing worker is tried last, because the rest after a trial grows with it.
+    let load = Load::start(&client, "job/b/log", LoadOptions::default()).await;
+    let other = Load::start(&client, "job/a/log", LoadOptions::default()).await;
     other.advance(1).await;
     other.stop().await;
     eventually("both workers are verified", WITHIN, async || {
@@ -64,7 +65,7 @@ async fn a_follower_restores_every_worker_for_a_trial_and_harms_none() {
     load.advance(1 << 20).await;
     let workers = cluster.cli(&["worker", "list", "job", "-o", "json"]).await;
     let workers = workers.done().json();
-    assert_eq!(workers["workers"][0]["epoch"], 1, "{workers}");
+    assert_eq!(workers["workers"][1]["epoch"], 1, "{workers}");
 
     phase("when it dies, another one begins");
     cluster.nodes[first].kill9();

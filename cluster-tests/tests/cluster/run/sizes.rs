@@ -89,8 +89,8 @@ async fn costs_follow_the_changes(uploads_mib: u64) {
     .await;
     shrinks_to(node, imported + 24).await;
     assert_eq!(copied(&host, "--at b0").await, sums[0]);
-    let one = "$BIN restore shop/db --copy --at b0 --path db --to /srv/one --log info 2>&1; cmp /srv/one/* /srv/copy/db";
-    assert!(!host.sh(one).await.contains("all files are fetched"));
+    let one = "$BIN restore shop/db --copy --at b0 --path db --to /srv/one -o json | jq '.journals[0].records'; cmp /srv/one/* /srv/copy/db";
+    assert_eq!(host.sh(one).await, "0\n", "no journal is replayed");
 
     phase("a rewind");
     let before = written_mib(node);
