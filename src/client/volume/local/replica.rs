@@ -49,6 +49,8 @@ pub(crate) struct Replica {
     identity: WorkerIdentity,
     local: Mutex<Local>,
     marks: Mutex<Marks>,
+    /// The part of a record with which the last read ended, and where that was. A copy does not follow across a cut, so it stays valid.
+    unfinished: Option<(OpReader, Offset)>,
     /// The cluster and its journal, when they were last known to continue this copy.
     cluster: Option<String>,
     seen: pb::JournalStat,
@@ -78,6 +80,7 @@ impl Replica {
             identity,
             local: Mutex::new(local),
             marks: Mutex::default(),
+            unfinished: None,
             cluster: Some(cluster),
             seen,
             history: None,
@@ -96,8 +99,9 @@ impl Replica {
         &mut self,
         heard: Option<&pb::StatResponse>,
     ) -> Result<Option<Offset>, ClientError> {
-        let from = self.end();
-        let client = self.client.with_beginning(from);
+        let end = self.end();
+        let from = self.unfinished.as_ref().map_or(end, |(_, at)| *at);
+        let client = self.client.with_beginning(end);
         let heard = heard.and_then(|it| Some((it.stat.as_ref()?, it.applied_index)));
         let history = heard.map(|(stat, _)| (stat.id, stat.cuts, stat.token));
         // While the journal only grows, no majority need be asked about it.
@@ -105,7 +109,7 @@ impl Replica {
             heard.filter(|_| self.history == history && self.damage.is_none())
         {
             if now.tail <= from.0 {
-                return Ok(Some(from));
+                return Ok(Some(end));
             }
             // It may have been cut since, which the stat below finds out.
             if let Ok(read) = client
@@ -122,7 +126,7 @@ impl Replica {
         }
         self.history = history;
         if now.tail == from.0 {
-            return Ok(Some(from));
+            return Ok(Some(end));
         }
         let read = client
             .read(
@@ -148,8 +152,12 @@ impl Replica {
             journal: journal_name(),
             source,
         };
-        let mut records = OpReader::new(from.0);
+        let (mut records, mut read_to) = self
+            .unfinished
+            .take()
+            .unwrap_or_else(|| (OpReader::new(from.0), from));
         while let Some((at, bytes)) = read.next().await? {
+            read_to = Offset(at.0 + bytes.len() as u64);
             records.push(bytes);
             let mut present = HashSet::new();
             while let Some(record) = records.next_record().map_err(malformed)? {
@@ -170,6 +178,7 @@ impl Replica {
             }
             trim(&self.directory, &self.local, &self.marks, at)?;
         }
+        self.unfinished = (read_to > self.end()).then_some((records, read_to));
         Ok(Some(self.end()))
     }
 
@@ -194,10 +203,11 @@ impl Replica {
     /// Whether the journal as it is `now` continues this copy; records its epoch if so.
     async fn is_continued_by(&mut self, now: &pb::JournalStat) -> Result<bool, ClientError> {
         let end = self.end().0;
+        let read_to = self.unfinished.as_ref().map_or(end, |(_, at)| at.0);
         let continues = self.damage.is_none()
             && self.cluster == self.client.cluster_id()
             && !now.rewound
-            && now.tail >= end
+            && now.tail >= read_to
             && self.seen.goes_on(now, end);
         let epoch = Epoch(now.token.unwrap_or_default().epoch);
         if continues && epoch > self.identity.epoch {
