@@ -26,9 +26,13 @@ async fn a_follower_restores_every_worker_for_a_trial_and_harms_none() {
     let options = ClusterOptions::new(3).with(&["--rehearse-every", "1s"]);
     let mut cluster = TestCluster::start_with(options).await;
     let client = cluster.client();
-    // The growing worker is tried last, because the rest after a trial grows with it.
-    let load = Load::start(&client, "job/b/log", LoadOptions::default()).await;
-    let other = Load::start(&client, "job/a/log", LoadOptions::default()).await;
+    // A server rests nine times as long as a trial took, so the journal must stay short on a busy machine too.
+    let gentle = LoadOptions {
+        every: Duration::from_millis(100),
+        ..LoadOptions::default()
+    };
+    let load = Load::start(&client, "job/a/log", gentle).await;
+    let other = Load::start(&client, "job/b/log", LoadOptions::default()).await;
     other.advance(1).await;
     other.stop().await;
     eventually("both workers are verified", WITHIN, async || {
@@ -62,10 +66,10 @@ async fn a_follower_restores_every_worker_for_a_trial_and_harms_none() {
     assert!((0.0..60.0).contains(&ago), "{ago} s ago");
     let took = value("dos_restore_duration_seconds");
     assert!(took > 0.0 && took < 60.0, "it took {took} s");
-    load.advance(1 << 20).await;
+    load.advance(64 << 10).await;
     let workers = cluster.cli(&["worker", "list", "job", "-o", "json"]).await;
     let workers = workers.done().json();
-    assert_eq!(workers["workers"][1]["epoch"], 1, "{workers}");
+    assert_eq!(workers["workers"][0]["epoch"], 1, "{workers}");
 
     phase("when it dies, another one begins");
     cluster.nodes[first].kill9();
