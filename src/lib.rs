@@ -10,6 +10,8 @@
 #[cfg(feature = "cli")]
 mod backup;
 #[cfg(feature = "cli")]
+mod ca;
+#[cfg(feature = "cli")]
 pub mod cli;
 pub mod client;
 pub mod codec;
@@ -26,14 +28,19 @@ pub mod gateway;
 mod health;
 #[cfg(feature = "server")]
 pub mod node;
+#[cfg(feature = "cli")]
+mod operations;
 pub mod pb;
 mod planted;
+mod quote;
 #[cfg(feature = "server")]
 pub mod raft;
 #[cfg(feature = "cli")]
 mod rehearsal;
 #[cfg(feature = "cli")]
 mod run;
+#[cfg(feature = "cli")]
+mod ssh;
 #[cfg(feature = "server")]
 pub mod storage;
 #[cfg(feature = "cli")]

@@ -17,8 +17,8 @@ use std::{fmt::Display, io};
 
 use crate::{
     console::{Exit, Failure, cannot},
-    health::words::quoted,
     node::backup::BackupError,
+    quote::quoted,
     storage::StorageError,
 };
 use error::Flaw;

@@ -1,14 +1,12 @@
 //! `dos-cluster init`: forms a cluster, once.
 
-use std::path::Path;
-
 use clap::Args;
 use serde::Serialize;
 
-use super::{member::MemberRow, ssh};
+use super::member::MemberRow;
 use crate::{
     console::{Context, Exit, Failure, Progress, fields},
-    pb,
+    ssh::{self, cluster},
 };
 
 /// Form a cluster from empty machines, or from waiting servers
@@ -58,23 +56,16 @@ struct Formed {
 
 impl Init {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let Self {
+            targets, archive, ..
+        } = &self;
         if self.restore.restore {
-            return Box::pin(ssh::cluster::restore(
-                context,
-                &self.targets,
-                &self.archive,
-                &self.restore,
-            ))
-            .await;
+            let formed = Box::pin(cluster::restore(context, targets, archive, &self.restore));
+            return show(context, formed.await?);
         }
-        if self.targets.are_given() {
-            return Box::pin(ssh::cluster::init(
-                context,
-                &self.targets,
-                &self.archive,
-                self.upgrade,
-            ))
-            .await;
+        if targets.are_given() {
+            let formed = Box::pin(cluster::init(context, targets, archive, self.upgrade));
+            return show(context, formed.await?);
         }
         let nodes = if self.nodes.is_empty() {
             &context.endpoints
@@ -113,19 +104,24 @@ impl Formed {
 }
 
 /// Shows a cluster that was set up through ssh, and the workers that were restored into it.
-pub(super) fn show(
-    context: &Context,
-    status: &pb::StatusResponse,
-    variables: &Path,
-    workers: Vec<ssh::RestoredWorker>,
-) -> Result<(), Failure> {
-    let formed = Formed {
-        cluster_id: status.cluster_id.clone(),
-        members: status.members.iter().filter_map(MemberRow::of).collect(),
-        variables: Some(variables.display().to_string()),
-        workers,
+pub(super) fn show(context: &Context, formed: Option<cluster::Formed>) -> Result<Exit, Failure> {
+    let Some(formed) = formed else {
+        return Ok(Exit::Done);
     };
-    formed.show(context)
+    let members = formed.status.members.iter().filter_map(MemberRow::of);
+    Formed {
+        cluster_id: formed.status.cluster_id,
+        members: members.collect(),
+        variables: Some(formed.variables.display().to_string()),
+        workers: formed.workers,
+    }
+    .show(context)?;
+    formed
+        .warnings
+        .iter()
+        .for_each(|it| context.output.warn(it));
+    formed.advice.iter().for_each(|it| context.output.talk(it));
+    formed.failure.map_or(Ok(Exit::Done), Err)
 }
 
 /// Refuses a node that is named twice, because it cannot be two members.

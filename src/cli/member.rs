@@ -3,10 +3,9 @@
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::recover;
 use crate::{
     client::Client,
-    console::{Column, Context, Exit, Failure, Progress, table},
+    console::{Column, Context, Exit, Failure, Progress, nodes::or_recover, table},
     domain::NodeId,
     env::tls,
     pb,
@@ -137,7 +136,7 @@ impl Member {
                 drop(progress);
                 let removed = match removed {
                     Ok(removed) => removed,
-                    Err(error) => return Err(recover::or_recover(&client, error.into()).await),
+                    Err(error) => return Err(or_recover(&client, error.into()).await),
                 };
                 context.output.talk(&format!(
                     "removed {node}; its data directory can be deleted"

@@ -12,6 +12,7 @@ mod checkpoint;
 mod children;
 mod completions;
 mod confirm;
+mod deploy;
 
 mod endpoint;
 
@@ -31,13 +32,11 @@ mod mirror;
 mod recover;
 
 mod removal;
-mod replace;
 mod restore;
 mod run;
 mod serve;
 mod service_manager;
 mod setting_flags;
-mod ssh;
 
 mod status;
 mod usage;
@@ -47,13 +46,13 @@ mod worker_name;
 
 use crate::{
     client::IDENTITY_VARIABLE,
-    console::{Context, Exit, Failure, Output, arguments, log, output::Format, signals},
+    console::{
+        Context, DEFAULT_ENDPOINT, Exit, Failure, Output, arguments, log, output::Format, signals,
+    },
     env::task,
+    ssh,
     tools::{bench, demo, dev},
 };
-
-/// The address that the client tries when none is given.
-const DEFAULT_ENDPOINT: &str = "127.0.0.1:7420";
 
 /// How long a node that has stopped may take to close its stores.
 const CLOSE_WITHIN: Duration = Duration::from_secs(10);
@@ -140,7 +139,7 @@ enum Command {
     Serve(Box<serve::Serve>),
     Init(init::Init),
     Join(join::Join),
-    Deploy(Box<ssh::Deploy>),
+    Deploy(Box<deploy::Deploy>),
     SshHelper(ssh::SshHelper),
     Status(status::Status),
     Member(member::Member),

@@ -11,23 +11,11 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use crate::{
-    client::Client,
-    console::{
-        Column, Context, Exit, Failure, Progress, cannot, fields, moment, nodes::ask_all, table,
-    },
+    console::{Column, Context, Exit, Failure, Progress, cannot, fields, moment, table},
     env::fs,
-    health::{Report, way_back},
     node::recover::{RecoverError, StoppedNode},
     storage::StorageError,
 };
-
-/// Adds the way back to the failure of a command that found no majority, unless one answers: that is slow, not lost.
-pub(super) async fn or_recover(client: &Client, failure: Failure) -> Failure {
-    if failure.exit == Exit::Unhealthy && Report::of(&ask_all(client).await).lacks_majority() {
-        return failure.try_next(way_back().to_string());
-    }
-    failure
-}
 
 /// Make a new cluster from the data of one surviving server
 ///

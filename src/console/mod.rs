@@ -10,6 +10,7 @@ pub(crate) mod log;
 pub(crate) mod nodes;
 pub(crate) mod output;
 mod progress;
+pub(crate) mod replace;
 pub(crate) mod signals;
 
 use std::{path::PathBuf, sync::OnceLock, time::Duration};
@@ -25,6 +26,9 @@ pub(crate) use exit::{Exit, Failure, cannot};
 pub(crate) use output::{Column, Output, counted, fields, moment, or_dash, table};
 pub(crate) use progress::Progress;
 pub(crate) use signals::stop_signal;
+
+/// The address that the client tries when none is given.
+pub(crate) const DEFAULT_ENDPOINT: &str = "127.0.0.1:7420";
 
 /// What every command gets: options, output, and how to make clients.
 #[derive(Debug, Clone)]

@@ -21,6 +21,14 @@ use crate::{
 /// A node's address, and its status or why there is none.
 pub(crate) type Asked = (String, Result<pb::StatusResponse, Silence>);
 
+/// Adds the way back to the failure of a command that found no majority, unless one answers: that is slow, not lost.
+pub(crate) async fn or_recover(client: &Client, failure: Failure) -> Failure {
+    if failure.exit == Exit::Unhealthy && Report::of(&ask_all(client).await).lacks_majority() {
+        return failure.try_next(health::way_back().to_string());
+    }
+    failure
+}
+
 /// Asks every node for its status. Where the leader cannot be asked from here, asks one of its followers whether the cluster serves.
 pub(crate) async fn ask_all(client: &Client) -> Vec<Asked> {
     let options = client.options();

@@ -6,9 +6,9 @@ use serde::Serialize;
 
 use super::{
     Finding, Report,
-    words::{counted, quoted, span},
+    words::{counted, span},
 };
-use crate::pb;
+use crate::{pb, quote::quoted};
 
 /// A lag of more intervals is a finding.
 const LAG_INTERVALS_MAX: u64 = 6;

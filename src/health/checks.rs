@@ -6,9 +6,12 @@ use super::{
     Step, archive,
     report::Backups,
     rows::TlsRow,
-    words::{argument, counted, latency, quoted, span},
+    words::{counted, latency, span},
 };
-use crate::pb;
+use crate::{
+    pb,
+    quote::{argument, quoted},
+};
 
 type Check = fn(&Report, &mut Finding);
 

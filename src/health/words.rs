@@ -24,22 +24,6 @@ pub(crate) fn latency(micros: u64) -> String {
     }
 }
 
-/// Quotes a word for a shell.
-pub(crate) fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:=,+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
-}
-
-/// A name as the last argument of a command: neither the shell nor the command takes it for anything else.
-pub(crate) fn argument(name: &str) -> String {
-    let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
-    format!("{end_of_flags}{}", quoted(name))
-}
-
 /// The items with commas between them; `None` if there is none.
 pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
     items

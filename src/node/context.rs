@@ -40,8 +40,6 @@ use crate::{
 /// How long a cluster's claim that another node belongs here is remembered. It is repeated at each heartbeat, and at each attempt
 /// to catch the node up.
 const WRONG_NODE_TTL: Duration = Duration::from_secs(5);
-/// How long a node stays claimed after its adoption. An init usually takes less, and checks again before it forms the cluster.
-const CLAIM_TTL: Duration = Duration::from_secs(5);
 
 /// The node's addresses, as it gives them to others.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,8 +112,8 @@ pub(super) struct ActiveNode {
 
 /// The log and the state store of a node: opened once, whatever identity the node gets.
 #[derive(Debug, Clone)]
-struct Stores {
-    wal: Wal,
+pub(super) struct Stores {
+    pub(super) wal: Wal,
     state: Arc<dyn StateStore>,
 }
 
@@ -148,7 +146,7 @@ pub(super) struct NodeContext {
     /// Drawn at start, so that no other process has it; becomes part of the identity when the node is adopted.
     fresh_incarnation: u64,
     /// When the last adoption was; locked during an adoption, so that there is one at a time.
-    adopting: tokio::sync::Mutex<Option<Instant>>,
+    pub(super) adopting: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl NodeContext {
@@ -195,7 +193,7 @@ impl NodeContext {
     }
 
     /// Does what takes as long as the disk needs.
-    async fn in_data_dir<T: Send + 'static>(
+    pub(super) async fn in_data_dir<T: Send + 'static>(
         &self,
         work: impl FnOnce(&DataDir) -> T + Send + 'static,
     ) -> T {
@@ -281,14 +279,6 @@ impl NodeContext {
         self.is_still_active(active)
     }
 
-    /// Makes the node active, and starts its background work.
-    pub(super) async fn recover(self: &Arc<Self>) -> Result<Arc<ActiveNode>, Fault> {
-        let active = self.activate().await?;
-        super::bootstrap::announce(self.clone(), active.clone());
-        super::tasks::start(self, &active);
-        Ok(active)
-    }
-
     /// Recovers the group from the disk and makes the node active.
     pub(super) async fn activate(self: &Arc<Self>) -> Result<Arc<ActiveNode>, Fault> {
         let identity = self
@@ -345,7 +335,7 @@ impl NodeContext {
     }
 
     /// Opens the log and the state store, once.
-    async fn stores(&self) -> Result<Stores, Fault> {
+    pub(super) async fn stores(&self) -> Result<Stores, Fault> {
         if let Some(stores) = self.stores.lock().clone() {
             return Ok(stores);
         }
@@ -439,106 +429,6 @@ impl NodeContext {
 
     pub(super) async fn end_refill(&self) -> Result<(), StorageError> {
         self.in_data_dir(DataDir::end_refill).await
-    }
-
-    /// Whether this node may be given an identity: it has none, or has one but no log and no vote yet.
-    pub(super) fn is_adoptable(&self) -> bool {
-        match self.phase() {
-            Phase::Waiting(_) => true,
-            Phase::Active(active) => active.router.group().wal().is_pristine(),
-            Phase::Starting | Phase::Stopping | Phase::Failed(_) => false,
-        }
-    }
-
-    /// # Errors
-    /// `AlreadyFormed` when this node cannot be given an identity.
-    pub(super) fn check_adoptable(&self) -> Result<(), NodeError> {
-        if self.is_adoptable() {
-            return Ok(());
-        }
-        let identity = self.identity();
-        Err(NodeError::AlreadyFormed {
-            address: self.addresses.client.clone(),
-            cluster: identity.map_or_else(String::new, |identity| identity.cluster.to_string()),
-        })
-    }
-
-    /// Gives this node an identity: writes it, then starts the group. A node without vote and log can be given another identity,
-    /// but not while the init or join that gave it the last one may still be at work.
-    pub(super) async fn adopt(
-        self: &Arc<Self>,
-        cluster: ClusterId,
-        node: NodeId,
-    ) -> Result<Member, NodeError> {
-        let mut adopted_at = self.adopting.lock().await;
-        self.check_adoptable()?;
-        let claimed = adopted_at.is_some_and(|at| at.elapsed() < CLAIM_TTL);
-        let another = |known: &PeerIdentity| (known.cluster, known.node) != (cluster, node);
-        if let Some(identity) = self.identity().filter(another)
-            && claimed
-        {
-            return Err(self.under_way(identity.cluster));
-        }
-        if let Phase::Active(active) = self.phase() {
-            self.set_phase(Phase::Starting);
-            active.router.group().stop().await;
-            // The group may have received something from a leader before it stopped: then the node keeps its identity.
-            if !active.router.group().wal().is_pristine() {
-                self.recover().await.map_err(|fault| self.unfit(&fault))?;
-                self.check_adoptable()?;
-            }
-        }
-        let adopted = self.take_on(cluster, node).await;
-        adopted.map_err(|fault| self.unfit(&fault))?;
-        *adopted_at = Some(Instant::now());
-        Ok(self.as_member(node))
-    }
-
-    async fn take_on(self: &Arc<Self>, cluster: ClusterId, node: NodeId) -> Result<(), Fault> {
-        // IMPORTANT: write the log before the identity. An identity without a log means that the disk lost it.
-        let stores = self.stores().await?;
-        let identity = storage::identity::Identity {
-            cluster_id: cluster.0,
-            node_id: node.0,
-            incarnation: self.incarnation(),
-            recovery: None,
-        };
-        let wal = stores.wal;
-        self.in_data_dir(move |dir| dir.set_identity(identity, &wal))
-            .await?;
-        self.recover().await?;
-        Ok(())
-    }
-
-    /// Forms the cluster that this node was adopted into.
-    pub(super) async fn form(
-        &self,
-        cluster: ClusterId,
-        node: NodeId,
-        members: Vec<Member>,
-    ) -> Result<Arc<ActiveNode>, NodeError> {
-        let _nobody_adopts_meanwhile = self.adopting.lock().await;
-        let active = self.active()?;
-        if (active.identity.cluster, active.identity.node) != (cluster, node) {
-            return Err(self.under_way(active.identity.cluster));
-        }
-        active.router.group().form(members).await?;
-        Ok(active)
-    }
-
-    fn under_way(&self, cluster: ClusterId) -> NodeError {
-        NodeError::InitUnderWay {
-            address: self.addresses.client.clone(),
-            cluster: cluster.to_string(),
-        }
-    }
-
-    /// Reports a failed adoption. A node that was waiting keeps waiting; one whose group is gone must end.
-    fn unfit(&self, fault: &Fault) -> NodeError {
-        if matches!(self.phase(), Phase::Starting) {
-            self.set_phase(Phase::Failed(fault.to_string()));
-        }
-        NodeError::Unfit(fault.to_string())
     }
 
     /// Records that a cluster takes this empty node for one of its members: that member's disk was wiped. Returns the error to

@@ -4,6 +4,7 @@
 //! its group from its own disk at each start. `bootstrap.rs` gives identities.
 
 mod access;
+mod adoption;
 mod append;
 pub mod backup;
 mod backup_images;

@@ -18,8 +18,8 @@ use crate::{
     },
     domain::Epoch,
     env::time::uptime,
-    health::words::argument,
     pb::{self, change_lease::Action},
+    quote::argument,
 };
 
 /// How often a wait for something else than the lease is decided anew.

@@ -7,18 +7,18 @@ use std::{
 
 /// Modules of `src`, by floor.
 const FLOORS: [&[&str]; 8] = [
-    &["domain", "codec", "pb", "health", "planted"],
+    &["domain", "codec", "pb", "health", "planted", "quote"],
     &["env", "storage"],
     &["raft"],
     &["node"],
     &["client", "gateway", "run"],
     &["console"],
-    &["backup", "rehearsal", "tools"],
+    &["backup", "ca", "operations", "rehearsal", "ssh", "tools"],
     &["cli"],
 ];
 /// Workers link the client without the server: it stands on floor 0 and the door to the outside world. It is listed with floor 4 because
 /// no floor of the server uses it.
-const CLIENT_MAY_USE: &[&str] = &["domain", "codec", "pb", "planted", "env", "client"];
+const CLIENT_MAY_USE: &[&str] = &["domain", "codec", "pb", "planted", "quote", "env", "client"];
 const LINES_MAX: usize = 800;
 /// Tests are lists: a little more is still read with ease.
 const TEST_LINES_MAX: usize = 1000;

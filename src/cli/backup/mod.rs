@@ -22,8 +22,8 @@ use crate::{
     },
     console::{Context, Exit, Failure, arguments::local_path, fields, signals::until_signal},
     domain::ClusterId,
-    health::words::quoted,
     node::backup::{self, OldCluster},
+    quote::quoted,
 };
 use summary::{Restored, Summary};
 

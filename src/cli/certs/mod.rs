@@ -1,8 +1,6 @@
 //! `dos-cluster certs`: a CA, and certificates for nodes and clients. Only `revoke` needs the cluster.
 
-mod authority;
 mod issue;
-mod keyring;
 mod revoke;
 
 use std::path::PathBuf;
@@ -11,11 +9,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
+    ca::{Keyring, authority},
     console::{Column, Context, Exit, Failure, table},
     env::tls::{self, Certificate},
 };
-pub(super) use issue::{for_loopback, host};
-pub(super) use keyring::Keyring;
+pub(super) use issue::for_loopback;
 
 /// Create, renew and revoke certificates for mutual TLS
 #[derive(Debug, Args)]

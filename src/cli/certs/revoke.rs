@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 
-use super::authority;
 use crate::{
+    ca::authority,
     console::{Context, Exit, Failure},
     env::{fs, time},
 };

@@ -13,8 +13,10 @@ use super::{
     template::{Template, TemplateError},
 };
 use crate::{
-    cli::replace::{replace, update},
-    console::{Failure, Output, cannot},
+    console::{
+        Failure, Output, cannot,
+        replace::{replace, update},
+    },
     env::fs,
 };
 

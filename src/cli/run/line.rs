@@ -1,40 +1,22 @@
 //! The flags of `run` as `deploy` takes them: checked here, and passed on as they were written.
 
-use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{ffi::OsString, net::SocketAddr, path::PathBuf};
 
 use clap::{
     Arg, ArgMatches, Args, Command, FromArgMatches, builder::Resettable::Reset, parser::ValueSource,
 };
 
 use super::Run;
-use crate::{cli::worker_name::Named, console::Failure, domain::WorkerRef, run::Publish};
-
-/// Stands for each machine's name in the flags of [`PER_HOST`].
-pub(in crate::cli) const HOST: &str = "{host}";
-pub(in crate::cli) const PER_HOST: [&str; 3] = ["--address=", "--advertise=", "--host-name="];
+use crate::{
+    cli::worker_name::Named,
+    console::Failure,
+    domain::WorkerRef,
+    run::Publish,
+    ssh::deploy::{HOST, Line},
+};
 
 #[derive(Debug)]
 pub(in crate::cli) struct RunFlags(ArgMatches);
-
-/// A command line of `run`, and what it needs of a host.
-#[derive(Debug)]
-pub(in crate::cli) struct Line {
-    pub(in crate::cli) flags: Vec<OsString>,
-    pub(in crate::cli) command: Vec<OsString>,
-    pub(in crate::cli) dir: String,
-    pub(in crate::cli) workdir: PathBuf,
-    pub(in crate::cli) imports: bool,
-    pub(in crate::cli) published: Vec<SocketAddr>,
-    /// Where the program and `--http-listen` listen.
-    pub(in crate::cli) other_ports: Vec<SocketAddr>,
-    /// What `run` would only write into each host's journal.
-    pub(in crate::cli) warnings: Vec<String>,
-    pub(in crate::cli) has_low_port: bool,
-    pub(in crate::cli) stops_within: Duration,
-    pub(in crate::cli) kill_command: Option<String>,
-    /// As `--check-start`, if that is given.
-    pub(in crate::cli) starts_within: Option<Duration>,
-}
 
 impl Args for RunFlags {
     fn augment_args(command: Command) -> Command {

@@ -12,8 +12,9 @@ use crate::{
     },
     domain::{ControlProgram, WorkerRef},
     env::time::{self, Duration, Instant},
-    health::{program::ProgramState, words::argument},
+    health::program::ProgramState,
     pb,
+    quote::argument,
 };
 
 /// A holder of this release stops serving sooner, and a host that waits takes the lease sooner.

@@ -18,8 +18,8 @@ use crate::{
     },
     domain::{RestorePoint, WorkerRef},
     env::time::{self, Duration},
-    health::words::quoted,
     pb,
+    quote::quoted,
 };
 
 /// Have a worker of `run` go on with the files that it had at an earlier time; it can be undone

@@ -2,9 +2,9 @@
 
 use crate::{
     domain::{ByteSize, Journal, Offset, State, Worker, WorkerRef, history::History},
-    health::words::quoted,
     node::NodeConfig,
     pb::{self, TrimCause},
+    quote::quoted,
 };
 
 /// For how long it is a finding that history was dropped for lack of space.

@@ -14,7 +14,7 @@ use super::ports::{Layout, write_file};
 use crate::{
     console::{Context, Failure, exit, lifeline::UNTIL_STDIN_CLOSES},
     env::{fs, time},
-    health::words::quoted,
+    quote::quoted,
 };
 
 /// How long a node may take to stop in order.
@@ -197,18 +197,5 @@ pub(crate) async fn stop_all(nodes: &mut [DevNode], context: &Context) {
     }
     for node in nodes {
         node.wait_for_its_end(context).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn words_are_quoted_where_a_shell_would_split_them() {
-        assert_eq!(quoted("/a/b-1"), "/a/b-1");
-        assert_eq!(quoted("a b"), "'a b'");
-        assert_eq!(quoted("it's"), "'it'\\''s'");
-        assert_eq!(quoted(""), "''");
     }
 }

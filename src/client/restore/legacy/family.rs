@@ -7,6 +7,7 @@ use crate::{
         restore::{listed::Listed, options::RestoreOptions},
     },
     domain::{JournalName, JournalRef, WorkerRef, legacy},
+    quote::quoted,
 };
 
 /// The suffixes of a legacy worker's files, after `P`, except for those of event logs.
@@ -57,16 +58,7 @@ fn incomplete(listed: &Listed, worker: &WorkerRef) -> Option<String> {
 
 /// The command that removes a journal, quoted for a shell.
 pub(super) fn remove_command(journal: &JournalRef) -> String {
-    let journal = journal.to_string();
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@".contains(&byte);
-    if journal.bytes().all(is_plain) {
-        format!("`dos-cluster journal rm {journal}`")
-    } else {
-        format!(
-            "`dos-cluster journal rm '{}'`",
-            journal.replace('\'', "'\\''")
-        )
-    }
+    format!("`dos-cluster journal rm {}`", quoted(&journal.to_string()))
 }
 
 impl Family {

@@ -5,8 +5,9 @@ use crate::{
     domain::ByteSize,
     health::{
         DiskRow, Finding, NodeRow, Report, Severity, Step,
-        words::{counted, latency, quoted},
+        words::{counted, latency},
     },
+    quote::quoted,
 };
 
 pub(super) const ALL_IS_WELL: &str = "All is well";

@@ -25,15 +25,17 @@ use x509_parser::{
 };
 
 use crate::{
-    cli::replace::{replace, replace_secret},
-    console::{Failure, cannot},
+    console::{
+        Failure, cannot,
+        replace::{replace, replace_secret},
+    },
     env::{
         fs, rng, time,
         tls::{CA_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE, Pem, Role, Subject},
     },
 };
 
-pub(super) const CA_KEY: &str = "ca.key";
+pub(crate) const CA_KEY: &str = "ca.key";
 const NEXT_KEY: &str = "ca-next.key";
 const ISSUED: &str = "issued";
 /// How much longer a CA is valid than the certificate for which it is made or extended.
@@ -43,7 +45,7 @@ const BACKDATED: Duration = Duration::from_hours(24);
 
 /// A step in the replacement of a CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Step {
+pub(crate) enum Step {
     /// Make a new CA, and trust it beside the old one
     Add,
     /// Sign with the new CA
@@ -54,16 +56,16 @@ pub(super) enum Step {
 
 /// A certificate to issue.
 #[derive(Debug)]
-pub(super) struct Order {
-    pub(super) role: Role,
-    pub(super) name: String,
-    pub(super) hosts: Vec<String>,
-    pub(super) path: PathBuf,
+pub(crate) struct Order {
+    pub(crate) role: Role,
+    pub(crate) name: String,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) path: PathBuf,
     /// Whether `path` is a folder of three files, or one file.
-    pub(super) is_folder: bool,
+    pub(crate) is_folder: bool,
 }
 
-pub(super) struct Authority {
+pub(crate) struct Authority {
     dir: PathBuf,
     key: KeyPair,
     trusted: Vec<CertificateDer<'static>>,
@@ -71,7 +73,7 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    pub(super) fn create(dir: &Path, cluster: &str) -> Result<Self, Failure> {
+    pub(crate) fn create(dir: &Path, cluster: &str) -> Result<Self, Failure> {
         fs::create_dir_all_synced(dir).map_err(|error| cannot("create", dir, &error))?;
         let _lock = lock(dir)?;
         if [CA_KEY, CA_FILE].iter().any(|name| dir.join(name).exists()) {
@@ -89,7 +91,7 @@ impl Authority {
         Ok(authority)
     }
 
-    pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, Failure> {
         if !dir.join(CA_KEY).try_exists().unwrap_or(true) {
             return Err(no_ca(dir, CA_KEY));
         }
@@ -146,7 +148,7 @@ impl Authority {
     }
 
     /// Refuses a certificate that somebody else has made: renewing it would grant whatever role it claims.
-    pub(super) fn check_own(
+    pub(crate) fn check_own(
         &self,
         path: &Path,
         der: &CertificateDer<'_>,
@@ -164,7 +166,7 @@ impl Authority {
     }
 
     /// Makes a new key and its certificate, and writes them with the trusted CAs.
-    pub(super) fn issue(
+    pub(crate) fn issue(
         &mut self,
         order: &Order,
         valid_for: Duration,
@@ -183,7 +185,7 @@ impl Authority {
     }
 
     /// Makes a new key and its certificate. Returns the texts of the certificate, the trusted CAs and the key.
-    pub(super) fn issue_texts(
+    pub(crate) fn issue_texts(
         &mut self,
         order: &Order,
         valid_for: Duration,
@@ -247,7 +249,7 @@ impl Authority {
     }
 
     /// Takes one step, which cannot be skipped. The first two may be repeated.
-    pub(super) fn replace(&mut self, step: Step) -> Result<(), Failure> {
+    pub(crate) fn replace(&mut self, step: Step) -> Result<(), Failure> {
         let next = self.dir.join(NEXT_KEY);
         let is_added = next.exists() && self.ca_of(&read_key(&next)?).is_ok();
         let first = |step| {
@@ -281,7 +283,7 @@ impl Authority {
 }
 
 /// All that the CA in `dir` has issued, by name and expiry.
-pub(super) fn issued(dir: &Path) -> Result<Vec<Certificate>, Failure> {
+pub(crate) fn issued(dir: &Path) -> Result<Vec<Certificate>, Failure> {
     let names = fs::list_dir(&dir.join(ISSUED)).map_err(|_| no_ca(dir, ISSUED))?;
     let paths = names.iter().map(|name| dir.join(ISSUED).join(name));
     let paths = paths.filter(|path| path.extension().is_some_and(|kind| kind == "crt"));
@@ -296,16 +298,16 @@ fn record(dir: &Path, serial: &str) -> PathBuf {
     dir.join(ISSUED).join(format!("{serial}.crt"))
 }
 
-pub(super) fn has_issued(dir: &Path, der: &CertificateDer<'_>, serial: &str) -> bool {
+pub(crate) fn has_issued(dir: &Path, der: &CertificateDer<'_>, serial: &str) -> bool {
     certificates(&record(dir, serial)).is_ok_and(|recorded| recorded[0] == *der)
 }
 
-pub(super) fn revoked_mark(dir: &Path, serial: &str) -> PathBuf {
+pub(crate) fn revoked_mark(dir: &Path, serial: &str) -> PathBuf {
     dir.join(ISSUED).join(format!("{serial}.revoked"))
 }
 
 /// The certificate in a file or folder, valid or not.
-pub(super) fn read(path: &Path) -> Result<(Certificate, Vec<CertificateDer<'static>>), Failure> {
+pub(crate) fn read(path: &Path) -> Result<(Certificate, Vec<CertificateDer<'static>>), Failure> {
     let file = if path.is_dir() {
         &path.join(CERTIFICATE_FILE)
     } else {

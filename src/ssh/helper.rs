@@ -21,10 +21,12 @@ use tokio::{
 
 use super::program;
 use crate::{
-    cli::replace::{replace, replace_secret},
-    console::{Context, Exit, Failure},
+    console::{
+        Context, Exit, Failure,
+        replace::{replace, replace_secret},
+    },
     env::{fs, net, time, tls},
-    health::words::quoted,
+    quote::quoted,
 };
 
 /// The helper's first line. A login script may print others before it.
@@ -131,10 +133,10 @@ impl fmt::Display for Step {
 /// The other end of --ssh
 #[derive(Debug, Args)]
 #[command(hide = true)]
-pub(in crate::cli) struct SshHelper;
+pub(crate) struct SshHelper;
 
 impl SshHelper {
-    pub(in crate::cli) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let _lock = lock().await?;
         context.output.raw(format!("\n{READY}\n").as_bytes())?;
         let (mut lines, mut listeners) = (BufReader::new(tokio::io::stdin()).lines(), Vec::new());

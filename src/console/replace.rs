@@ -32,12 +32,12 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Replaces a file's content, atomically where that is possible; returns false if it had that content already. An existing file
 /// keeps its mode and owner, and a link still leads to it. When this returns, the new content is durable.
-pub(super) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
+pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<bool, Failure> {
     update(path, |_| Ok(content.to_vec()))
 }
 
 /// Replaces a file atomically by one that only its owner can read.
-pub(super) fn replace_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
+pub(crate) fn replace_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
     let write = || {
         let target = behind_links(path)?;
         let beside = Beside::create(directory(&target), 0o600)?;
@@ -51,7 +51,7 @@ pub(super) fn replace_secret(path: &Path, content: &[u8]) -> Result<(), Failure>
 
 /// Like [`replace`], with content that `make` derives from the old one, which is empty if there is no file. Other renderers
 /// wait meanwhile, so that none undoes the change of another.
-pub(super) fn update(
+pub(crate) fn update(
     path: &Path,
     make: impl FnOnce(io::Result<Vec<u8>>) -> io::Result<Vec<u8>>,
 ) -> Result<bool, Failure> {

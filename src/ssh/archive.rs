@@ -14,8 +14,7 @@ use super::{
 };
 use crate::{
     backup::{Key, Kind, Location, Place},
-    cli::replace::replace_secret,
-    console::{Context, Exit, Failure, cannot},
+    console::{Context, Exit, Failure, cannot, replace::replace_secret},
     env::fs,
 };
 
@@ -37,7 +36,7 @@ const PASSED: [&str; 9] = [
 ];
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ArchiveFlags {
+pub(crate) struct ArchiveFlags {
     /// Archive all workers of `run` there, encrypted: s3://BUCKET/PREFIX with the AWS_* variables of this shell, or a directory that all servers share
     #[arg(
         long,

@@ -4,15 +4,15 @@ use std::ops::Range;
 
 use super::host::Host;
 use crate::{
-    cli::ssh::{checks::Problems, helper::Step, machine::Machine},
     console::Failure,
     health::words::listed,
+    ssh::{checks::Problems, helper::Step, machine::Machine},
 };
 
 /// Neither `useradd` nor systemd hands these out, so they are free on a replacement too.
 const UIDS: Range<u32> = 60_706..61_184;
 
-pub(super) fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, String> {
     let is_plain = text.len() < 32
         && text
             .chars()

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
     authority::{self, Authority, CA_KEY, Order},
-    issue::{self, ADMIN_FILE, LOOPBACK},
+    orders::{self, ADMIN_FILE, LOOPBACK},
 };
 use crate::{
     console::{Failure, cannot},
@@ -22,27 +22,27 @@ use crate::{
 
 const VALID_FOR: Duration = Duration::from_hours(365 * 24);
 
-pub(in crate::cli) struct Keyring {
-    pub(in crate::cli) dir: PathBuf,
+pub(crate) struct Keyring {
+    pub(crate) dir: PathBuf,
 }
 
 impl Keyring {
     /// The directory of an identity, if that has a CA.
-    pub(in crate::cli) fn beside(identity: &Path) -> Option<PathBuf> {
+    pub(crate) fn beside(identity: &Path) -> Option<PathBuf> {
         let dir = std::path::absolute(identity).ok()?.parent()?.to_owned();
         dir.join(CA_KEY).exists().then_some(dir)
     }
 
-    pub(in crate::cli) fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.dir.join(CA_FILE).exists()
     }
 
-    pub(in crate::cli) fn admin(&self) -> PathBuf {
+    pub(crate) fn admin(&self) -> PathBuf {
         self.dir.join(ADMIN_FILE)
     }
 
     /// Makes the CA and the admin's certificate, as far as they are missing.
-    pub(in crate::cli) fn prepare(&self, renews: bool) -> Result<(), Failure> {
+    pub(crate) fn prepare(&self, renews: bool) -> Result<(), Failure> {
         if !self.exists() {
             fs::create_private_dir_all(&self.dir)
                 .map_err(|error| cannot("create", &self.dir, &error))?;
@@ -54,15 +54,15 @@ impl Keyring {
             }
             Authority::create(&self.dir, "default")?;
         }
-        self.provide(&issue::client(Role::Admin, self.admin()), renews)
+        self.provide(&orders::client(Role::Admin, self.admin()), renews)
     }
 
     /// Returns the folder of a server. A renewal keeps its other names.
-    pub(in crate::cli) fn server(&self, host: &str, renews: bool) -> Result<PathBuf, Failure> {
-        let mut order = issue::node(host, self.dir.join(host));
+    pub(crate) fn server(&self, host: &str, renews: bool) -> Result<PathBuf, Failure> {
+        let mut order = orders::node(host, self.dir.join(host));
         match authority::read(&order.path) {
             Ok((old, _)) => order.hosts = old.hosts,
-            Err(_) => order.hosts.extend(issue::shared_names(&self.dir)?),
+            Err(_) => order.hosts.extend(orders::shared_names(&self.dir)?),
         }
         order.hosts.retain(|it| !LOOPBACK.contains(&it.as_str()));
         order.hosts.extend(LOOPBACK.map(String::from));
@@ -79,11 +79,11 @@ impl Keyring {
     }
 
     /// A new identity for one host of a worker. Its key is not kept here. It has the host's name, so that `certs revoke --name` finds it.
-    pub(in crate::cli) fn writer(&self, worker: &WorkerRef, host: &str) -> Result<String, Failure> {
+    pub(crate) fn writer(&self, worker: &WorkerRef, host: &str) -> Result<String, Failure> {
         let role = Role::Writer(worker.job.clone(), Some(worker.worker.clone()));
         let order = Order {
             name: host.into(),
-            ..issue::client(role, host.into())
+            ..orders::client(role, host.into())
         };
         Ok(Authority::open(&self.dir)?
             .issue_texts(&order, VALID_FOR)?
@@ -92,14 +92,14 @@ impl Keyring {
     }
 
     /// The first certificate of a text, if this CA has issued it.
-    pub(in crate::cli) fn own(&self, pem: &str) -> Option<Certificate> {
+    pub(crate) fn own(&self, pem: &str) -> Option<Certificate> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
         Certificate::parse(&der)
             .ok()
             .filter(|it| authority::has_issued(&self.dir, &der, &it.serial))
     }
 
-    pub(in crate::cli) fn is_valid(&self, certificate: &Certificate) -> bool {
+    pub(crate) fn is_valid(&self, certificate: &Certificate) -> bool {
         certificate.expires_unix_s > time::unix_millis() / 1000
             && !authority::revoked_mark(&self.dir, &certificate.serial).exists()
     }

@@ -16,10 +16,10 @@ use super::{
     program,
 };
 use crate::{
-    cli::certs,
+    ca::orders,
     console::{Context, Exit, Failure, Output, Progress},
     env::{fs, task, time},
-    health::words::quoted,
+    quote::quoted,
 };
 
 /// The line with which `connect.sh` asks for the program.
@@ -108,7 +108,7 @@ async fn configure(destination: &str) -> anyhow::Result<(String, Command)> {
         .find_map(|it| it.strip_prefix("hostname "))
         .unwrap_or_default();
     let name =
-        certs::host(name).map_err(|why| anyhow!("{name:?} cannot be a machine's name: {why}"))?;
+        orders::host(name).map_err(|why| anyhow!("{name:?} cannot be a machine's name: {why}"))?;
     let mut ssh = Command::new("ssh");
     ssh.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes"]);
     // This end gives a dead connection up about when the helper does. With BatchMode, Debian's ssh would wait for 20 minutes.

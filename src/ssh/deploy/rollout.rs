@@ -6,12 +6,13 @@ use super::{
     serving::{Seen, Verdict, Watch},
 };
 use crate::{
-    cli::{ssh::helper::Step, worker::switchover},
     client::Client,
     console::{Failure, Progress},
     env::time::{self, Duration, Instant},
+    operations::Switchover,
     pb,
     run::Condition,
+    ssh::helper::Step,
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -78,7 +79,11 @@ impl<'a> Rollout<'a> {
                 .is_some_and(|it| self.hosts[last].is(&it.host))
             {
                 self.hosts[0].machine.say("switching over to this host");
-                switchover::begin(self.client, &self.service.worker, lease, to).await?;
+                let switchover = Switchover {
+                    client: self.client,
+                    worker: &self.service.worker,
+                };
+                switchover.begin(Some(lease), to.as_deref()).await?;
             }
         } else {
             // No old line may start in between, and the host with the files must be the first to start.

@@ -18,7 +18,7 @@ use crate::{
     console::{Context, Failure, Progress},
     domain::ClusterId,
     env::time::{self, Duration},
-    health::words::quoted,
+    quote::quoted,
 };
 
 const UNIT: &str = "dos-cluster-restore.service";
@@ -32,10 +32,10 @@ const VARIABLES: &str = "/run/dos-cluster-restore/archive.env";
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct RestoreFlags {
+pub(crate) struct RestoreFlags {
     /// Begin with the latest state of all workers in --archive, after the loss of all servers
     #[arg(long, requires = "archive", conflicts_with_all = ["upgrade", "nodes"])]
-    pub(in crate::cli) restore: bool,
+    pub(crate) restore: bool,
     /// Only read the archive: the restored servers get neither its address, nor its key, nor credentials
     #[arg(long, requires_all = ["restore", "ca_dir"], conflicts_with_all = ["upgrade", "nodes"])]
     pub(super) drill: bool,

@@ -18,7 +18,7 @@ pub(super) struct Report {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct RestoredWorker {
+pub(crate) struct RestoredWorker {
     worker: String,
     at_unix_ms: Option<u64>,
     /// Why the worker may have had later files.
@@ -95,7 +95,7 @@ fn exit(code: u8) -> Exit {
 }
 
 impl RestoredWorker {
-    pub(in crate::cli) fn table(rows: &[Self]) -> String {
+    pub(crate) fn table(rows: &[Self]) -> String {
         let columns: &[Column<Self>] = &[
             ("worker", |it| it.worker.clone()),
             ("result", |it| match &it.problem {

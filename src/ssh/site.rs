@@ -6,11 +6,11 @@ use anyhow::Context as _;
 
 use super::{Targets, helper};
 use crate::{
-    cli::{DEFAULT_ENDPOINT, certs::Keyring, replace::update},
+    ca::Keyring,
     client::IDENTITY_VARIABLE,
-    console::{Context, Failure, cannot},
-    health::words::quoted,
+    console::{Context, DEFAULT_ENDPOINT, Failure, cannot, replace::update},
     pb,
+    quote::quoted,
 };
 
 const ENDPOINTS: &str = "export DOS_CLUSTER_ENDPOINTS=";

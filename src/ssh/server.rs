@@ -15,7 +15,7 @@ use super::{
     unit::{self, Unit},
 };
 use crate::{
-    cli::certs::Keyring,
+    ca::Keyring,
     console::{Failure, cannot},
     env::{
         net,
@@ -159,14 +159,14 @@ impl Server {
         if !self.machine.succeeds(&["id", USER]).await? {
             self.steps.push(Step::write(
                 SYSUSERS,
-                include_str!("../../../deploy/dos-cluster.sysusers"),
+                include_str!("../../deploy/dos-cluster.sysusers"),
                 None,
             ));
             self.steps.push(Step::run(&["systemd-sysusers", SYSUSERS]));
         }
         let (path, shipped) = (
             Unit::server().path(),
-            unit::stamped(include_str!("../../../deploy/dos-cluster.service")),
+            unit::stamped(include_str!("../../deploy/dos-cluster.service")),
         );
         let is_due = match self.machine.read(&path).await? {
             Some(file) if upgrades && !unit::is_unedited(&file) => {
@@ -198,7 +198,7 @@ impl Server {
         let old = machine.read(SETTINGS).await?;
         let text = old
             .as_deref()
-            .unwrap_or(include_str!("../../../deploy/dos-cluster.toml"));
+            .unwrap_or(include_str!("../../deploy/dos-cluster.toml"));
         let (text, config) = match complete(text, any, |port| machine.address(port)) {
             Ok(completed) => completed,
             Err(why) => {

@@ -11,8 +11,8 @@
 
 mod archive;
 mod checks;
-pub(super) mod cluster;
-mod deploy;
+pub(crate) mod cluster;
+pub(crate) mod deploy;
 mod helper;
 mod machine;
 mod program;
@@ -27,19 +27,18 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 
-use crate::console::{Column, Context, Exit, Failure, table};
-pub(super) use archive::ArchiveFlags;
-pub(super) use deploy::Deploy;
-pub(super) use helper::SshHelper;
-pub(super) use report::RestoredWorker;
-pub(super) use restore::RestoreFlags;
+use crate::console::{Column, Context, Failure, table};
+pub(crate) use archive::ArchiveFlags;
+pub(crate) use helper::SshHelper;
+pub(crate) use report::RestoredWorker;
+pub(crate) use restore::RestoreFlags;
 
 /// The machines that a command works on.
 #[derive(Debug, Args)]
-pub(super) struct Targets {
+pub(crate) struct Targets {
     /// Machines to set up through ssh, as root or as a user with `sudo -n`
     #[arg(long, value_delimiter = ',', value_name = "[USER@]HOST,...", value_parser = destination)]
-    ssh: Vec<String>,
+    pub(crate) ssh: Vec<String>,
     /// This machine's directory for the cluster's CA and variables [default: that of --identity, or ~/.config/dos-cluster]
     #[arg(long, value_name = "DIR", requires = "ssh")]
     ca_dir: Option<PathBuf>,
@@ -49,7 +48,7 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) fn are_given(&self) -> bool {
+    pub(crate) fn are_given(&self) -> bool {
         !self.ssh.is_empty()
     }
 }
@@ -99,11 +98,10 @@ impl Plan {
         }));
     }
 
-    fn show(&self, context: &Context) -> Result<Exit, Failure> {
+    fn show(&self, context: &Context) -> Result<(), Failure> {
         let columns: &[Column<Planned>] =
             &[("on", |it| it.on.clone()), ("step", |it| it.step.clone())];
-        context.output.show(self, |it| table(&it.steps, columns))?;
-        Ok(Exit::Done)
+        context.output.show(self, |it| table(&it.steps, columns))
     }
 }
 

@@ -2,23 +2,20 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use super::service::Service;
+use super::{Line, service::Service};
 use crate::{
-    cli::{
-        certs::Keyring,
-        run::line::Line,
-        ssh::{
-            checks::Problems,
-            helper::{RESOLVE_WITHIN, Step},
-            machine::Machine,
-            program::Installed,
-            unit::{self, Unit, UnitState},
-        },
-    },
+    ca::Keyring,
     client::{restore::mounts, volume::format::RUN_DIR},
     console::Failure,
     env::net,
-    health::words::quoted,
+    quote::quoted,
+    ssh::{
+        checks::Problems,
+        helper::{RESOLVE_WITHIN, Step},
+        machine::Machine,
+        program::Installed,
+        unit::{self, Unit, UnitState},
+    },
 };
 
 /// The commands that install a package, by distribution.

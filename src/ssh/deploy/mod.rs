@@ -1,14 +1,14 @@
 //! `dos-cluster deploy`.
 
 mod host;
+mod line;
 mod rollout;
 mod service;
 mod serving;
-mod user;
+pub(crate) mod user;
 
 use std::time::Duration;
 
-use clap::Args;
 use serde::Serialize;
 
 use super::{
@@ -18,53 +18,27 @@ use super::{
     site::{self, Site},
 };
 use crate::{
-    cli::run::line::{Line, RunFlags},
     client::{Client, Effect, history::sortable_time},
-    console::{Context, Exit, Failure, arguments::positive_duration, fields, or_dash},
-    health::{
-        program::ProgramState,
-        words::{argument, listed},
-    },
+    console::{Context, Exit, Failure, fields, or_dash},
+    domain::WorkerRef,
+    health::{program::ProgramState, words::listed},
     pb::{self, report_copy::Report},
+    quote::argument,
     run::Condition,
 };
 use host::Host;
+pub(crate) use line::{HOST, Line};
 use rollout::Rollout;
 use service::Service;
 
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Put a program under `run` on several hosts, through ssh
-#[derive(Debug, Args)]
-#[command(mut_arg("ssh", |it| it.required(true)))]
-#[command(after_help = "\
-Examples:
-  dos-cluster deploy --ssh root@n1,root@n2 --user shop shop/web --dir /srv/shop \\
-    --publish 80=3000,from=host -- /opt/shop/app
-  dos-cluster deploy --ssh root@n1,root@n2 shop/web --remove
-
-Gives each host a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and the standbys
-have caught up. The application must be on the hosts already. In --address, --advertise and --host-name, {host} stands for each host's name.
-
-Run it again for a new version. It makes a bookmark, changes the standbys, switches over, and changes the old holder. If the new line
-does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that nothing was changed.")]
-pub(in crate::cli) struct Deploy {
-    #[command(flatten)]
-    targets: Targets,
-    /// User that runs the program; it is created where it is missing
-    #[arg(long, value_name = "NAME", value_parser = user::name, required_unless_present = "remove")]
-    user: Option<String>,
-    /// How long the program may take from its start until it serves [default: --check-start if that is given, or 1m]
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
-    wait: Option<Duration>,
-    /// Make no bookmark, as when the servers lack the space for one
-    #[arg(long)]
-    no_bookmark: bool,
-    /// Take the units away from these hosts, and keep the data
-    #[arg(long)]
-    remove: bool,
-    #[command(flatten)]
-    flags: RunFlags,
+/// The flags of `deploy` that are not those of `run`.
+pub(crate) struct Options<'a> {
+    pub(crate) targets: &'a Targets,
+    pub(crate) worker: WorkerRef,
+    pub(crate) wait: Option<Duration>,
+    pub(crate) no_bookmark: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -79,7 +53,7 @@ struct Deployed {
 
 /// What the steps of a deploy share.
 struct Deployment<'a> {
-    options: &'a Deploy,
+    options: &'a Options<'a>,
     context: &'a Context,
     site: Site,
     client: Client,
@@ -94,17 +68,19 @@ struct Before {
     serves: bool,
 }
 
-impl Deploy {
-    pub(in crate::cli) async fn run(&self, context: &Context) -> Result<Exit, Failure> {
-        let line = (!self.remove)
-            .then(|| self.flags.line(self.targets.ssh.len()))
-            .transpose()?;
-        let site = Site::find(context, &self.targets)?;
+impl Options<'_> {
+    /// Without a line and its user, removes the worker from the hosts.
+    pub(crate) async fn run(
+        &self,
+        context: &Context,
+        line: Option<(&Line, &str)>,
+    ) -> Result<Exit, Failure> {
+        let site = Site::find(context, self.targets)?;
         let (client, service) = (
             site.cluster(context)?.client()?,
-            Service::of(self.flags.worker()?),
+            Service::of(self.worker.clone()),
         );
-        if !self.remove {
+        if line.is_some() {
             checks::require_reachable(&client.addresses()).await?;
         }
         let (mut hosts, mut problems) = (Vec::new(), Problems::default());
@@ -118,7 +94,7 @@ impl Deploy {
             client,
             service,
         };
-        let Some((line, user)) = line.as_ref().zip(self.user.as_deref()) else {
+        let Some((line, user)) = line else {
             problems.refuse()?;
             return deployment.remove(hosts).await;
         };
@@ -130,7 +106,10 @@ impl Deploy {
             context.output.warn(&format!("warning: {warning}"));
         }
         match self.targets.dry_run {
-            true => deployment.plan(&hosts, user, &before).show(context),
+            true => deployment
+                .plan(&hosts, user, &before)
+                .show(context)
+                .map(|()| Exit::Done),
             false => deployment.deploy(hosts, (line, user), &before).await,
         }
     }
@@ -391,7 +370,7 @@ impl Deployment<'_> {
             }
         }
         if self.options.targets.dry_run {
-            return plan.show(self.context);
+            return plan.show(self.context).map(|()| Exit::Done);
         }
         let removed: Vec<_> = hosts
             .iter()

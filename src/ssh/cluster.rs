@@ -1,5 +1,7 @@
 //! Forms, restores, grows and upgrades a cluster through ssh.
 
+use std::path::PathBuf;
+
 use futures::future::join_all;
 
 use super::{
@@ -8,16 +10,17 @@ use super::{
     checks::{self, Problems},
     helper, machine,
     program::VERSION,
+    report::RestoredWorker,
     restore::{Restore, RestoreFlags},
     server::{self, Purpose, Server},
     site::{self, Site},
 };
 use crate::{
-    cli::{init, join},
     client::Client,
     console::{Context, Exit, Failure, Progress},
     domain::{NodeId, limits::MEMBERS_MAX},
     env::time::{self, Duration, Instant},
+    operations,
     pb::{self, NodeState},
 };
 
@@ -25,12 +28,52 @@ use crate::{
 const BACK_WITHIN: Duration = Duration::from_secs(60);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
-pub(in crate::cli) async fn init(
+/// A cluster that serves. A dry run has printed its steps, and has none.
+pub(crate) struct Formed {
+    pub(crate) status: pb::StatusResponse,
+    /// The file with the variables that other commands need.
+    pub(crate) variables: PathBuf,
+    /// Those that were restored into it.
+    pub(crate) workers: Vec<RestoredWorker>,
+    pub(crate) warnings: Vec<String>,
+    pub(crate) advice: Vec<String>,
+    /// Set if a restore has left workers out.
+    pub(crate) failure: Option<Failure>,
+}
+
+impl Formed {
+    fn new(site: &Site, status: pb::StatusResponse) -> Self {
+        Self {
+            status,
+            variables: site.file(),
+            workers: Vec::new(),
+            warnings: Vec::new(),
+            advice: Vec::new(),
+            failure: None,
+        }
+    }
+
+    fn advise(mut self, site: &Site, purpose: Purpose) -> Self {
+        if self.status.members.len() < 3 {
+            self.warnings.push("warning: fewer than three servers survive the loss of none; add more with `dos-cluster join --ssh`".into());
+        }
+        self.advice.push(match purpose {
+            Purpose::Upgrade => "the hosts of `run` get this version and new certificates with their next `dos-cluster deploy`".into(),
+            _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
+        });
+        if purpose == Purpose::Restore {
+            self.advice.push("next: `deploy` each program again, with the same --ca-dir if you gave one, and repeat any `job set` and `certs revoke`, which an archive does not have".into());
+        }
+        self
+    }
+}
+
+pub(crate) async fn init(
     context: &Context,
     targets: &Targets,
     archive: &ArchiveFlags,
     upgrades: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Option<Formed>, Failure> {
     let site = Site::find(context, targets)?;
     let purpose = if upgrades {
         Purpose::Upgrade
@@ -65,7 +108,8 @@ pub(in crate::cli) async fn init(
                 "form the cluster"
             },
         )?
-        .show(context);
+        .show(context)
+        .map(|()| None);
     }
     site.keyring.prepare(upgrades)?;
     if let Some(archive) = archive {
@@ -90,31 +134,16 @@ pub(in crate::cli) async fn init(
         }
         await_caught_up(&client, server).await?;
     }
-    init::show(context, &status, &site.file(), Vec::new())?;
-    advise(context, &site, &status, purpose);
-    Ok(Exit::Done)
-}
-
-fn advise(context: &Context, site: &Site, status: &pb::StatusResponse, purpose: Purpose) {
-    if status.members.len() < 3 {
-        context.output.warn("warning: fewer than three servers survive the loss of none; add more with `dos-cluster join --ssh`");
-    }
-    context.output.talk(&match purpose {
-        Purpose::Upgrade => "the hosts of `run` get this version and new certificates with their next `dos-cluster deploy`".into(),
-        _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
-    });
-    if purpose == Purpose::Restore {
-        context.output.talk("next: `deploy` each program again, with the same --ca-dir if you gave one, and repeat any `job set` and `certs revoke`, which an archive does not have");
-    }
+    Ok(Some(Formed::new(&site, status).advise(&site, purpose)))
 }
 
 /// Restores the archive on one server, and lets the others join it.
-pub(in crate::cli) async fn restore(
+pub(crate) async fn restore(
     context: &Context,
     targets: &Targets,
     archive: &ArchiveFlags,
     flags: &RestoreFlags,
-) -> Result<Exit, Failure> {
+) -> Result<Option<Formed>, Failure> {
     let site = Site::find(context, targets)?;
     if flags.drill && Archive::remembered(&site)?.is_some() {
         return Err(Failure::refused(format!(
@@ -149,7 +178,7 @@ pub(in crate::cli) async fn restore(
             servers[0].machine.name,
             archive.target()
         );
-        return plan(&site, &servers, &then)?.show(context);
+        return plan(&site, &servers, &then)?.show(context).map(|()| None);
     }
     site.keyring.prepare(false)?;
     if begun.is_none() {
@@ -166,14 +195,13 @@ pub(in crate::cli) async fn restore(
     }
     set_up(&site, &servers).await?;
     let status = join_first(context, &site, &servers).await?;
-    init::show(context, &status, &site.file(), report.workers)?;
-    for warning in &report.warnings {
-        context.output.warn(warning);
-    }
-    advise(context, &site, &status, Purpose::Restore);
-    report
-        .failure
-        .map_or(Ok(Exit::Done), |it| Err(incomplete(it)))
+    let formed = Formed {
+        workers: report.workers,
+        warnings: report.warnings,
+        failure: report.failure.map(incomplete),
+        ..Formed::new(&site, status)
+    };
+    Ok(Some(formed.advise(&site, Purpose::Restore)))
 }
 
 /// The failure of a restore that has left workers out, with the steps that fit a cluster that runs.
@@ -219,7 +247,7 @@ async fn check_lost(site: &Site, servers: &[Server], problems: &mut Problems) {
     }
 }
 
-pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result<Exit, Failure> {
+pub(crate) async fn join(context: &Context, targets: &Targets) -> Result<Option<Formed>, Failure> {
     let site = Site::find(context, targets)?;
     let admin = site.cluster(context)?;
     let client = admin.client()?;
@@ -238,14 +266,15 @@ pub(in crate::cli) async fn join(context: &Context, targets: &Targets) -> Result
         .await?;
     problems.refuse()?;
     if targets.dry_run {
-        return plan(&site, &servers, "admit each server, and wait for its vote")?.show(context);
+        return plan(&site, &servers, "admit each server, and wait for its vote")?
+            .show(context)
+            .map(|()| None);
     }
     set_up(&site, &servers).await?;
     admit(&admin, &client, &status, &servers).await?;
     let status = client.status().await?;
     site.remember(&status)?;
-    init::show(context, &status, &site.file(), Vec::new())?;
-    Ok(Exit::Done)
+    Ok(Some(Formed::new(&site, status)))
 }
 
 /// An empty server cannot join at the address of a member.
@@ -279,7 +308,7 @@ async fn admit(
             .any(|it| it.client_address == *address)
         {
             let asked = format!("the member that has tried it is {}", status.client_address);
-            join::admit(admin, client, address)
+            operations::admit(admin, client, address)
                 .await
                 .map_err(|it| it.after(&asked))?;
         }

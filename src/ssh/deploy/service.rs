@@ -2,15 +2,13 @@
 
 use std::os::unix::ffi::OsStrExt;
 
+use super::line::{HOST, Line, PER_HOST};
 use crate::{
-    cli::{
-        run::line::{HOST, Line, PER_HOST},
-        ssh::{
-            helper::Step,
-            unit::{self, Unit},
-        },
-    },
     domain::WorkerRef,
+    ssh::{
+        helper::Step,
+        unit::{self, Unit},
+    },
 };
 
 /// What `run` gets beyond `--stop-timeout`, to make the last changes durable and to sync its copy.
