@@ -236,7 +236,7 @@ csi-program: packages
 machines-test: build
 	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster first_weeks
 
-MACHINES_STORIES = obstacles upgrades deploys archive disaster mishaps
+MACHINES_STORIES = obstacles upgrades deploys applications archive disaster mishaps
 machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
 machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB) $(DOS_TEST_SERVERS)

@@ -11,14 +11,18 @@ use std::{env, fs, path::PathBuf};
 const NON_EXHAUSTIVE: &[&str] = &[
     "BaseChoice",
     "BlockHash",
+    "Deploy",
+    "Deploys",
     "FilePart",
     "FileParts",
     "FileRange",
     "GroupEffect",
+    "NoteDeploy",
     "ReadFilesRequest",
     "ReadFilesResponse",
     "RepairStat",
     "ReportRepair",
+    "RunnerDeploy",
     "StoredList",
     "StoredPiece",
     "StoredRange",
@@ -52,6 +56,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_client(true)
         // Some messages were released with these, which prost leaves out once there is a list of messages inside.
         .type_attribute(".dos.v1.Lease", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.Deploys", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.TlsStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")

@@ -58,12 +58,19 @@ def await_archived(archive: str, bookmark: str) -> None:
 def make_shop() -> None:
     sh(f"mkdir -p shop; cp {ROOT}/cluster-tests/python/programs/shop.py shop")
     sh("install /dev/stdin shop/app", '#!/bin/sh\nexec python3 "${0%/*}/shop.py" db\n')
+    sh("cp shop/app shop/serve; touch shop.env")
 
 
 def copy_shop(*machines: Machine) -> None:
     make_shop()
     for it in machines:
         sh(f"cp -rT shop {it.root}/opt/shop; cp -rT shop {it.root}/opt/shop-2")
+
+
+def deployed_files(machine: Machine) -> str:
+    """All that a deploy changes on a host."""
+    places = "/etc/systemd/system/dos-run-* /etc/dos-cluster/workers /opt /usr/local/bin"
+    return machine.sh(f"find {places} -type f -exec md5sum {{}} + | sort")
 
 
 def other_build() -> str:

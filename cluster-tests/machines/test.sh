@@ -10,19 +10,19 @@ skip() { echo "skipped: the stories on machines: needs $1" >&2 && exit; }
 command -v apt-get >/dev/null || skip 'apt: it makes a clean Debian'
 unshare --net --mount --pid --fork true 2>/dev/null || skip 'root: each machine has its own namespaces'
 [ -c /dev/fuse ] || skip 'fuse: there is no /dev/fuse'
-NO_RECOMMENDS=1 ../../.ci/packages systemd-nspawn=systemd-container ssh=openssh-client ip=iproute2 nft=nftables pgrep=procps python3=python3 curl=curl
+NO_RECOMMENDS=1 ../../.ci/packages systemd-nspawn=systemd-container ssh=openssh-client ip=iproute2 nft=nftables pgrep=procps python3=python3 curl=curl faketime=faketime
 
 # The machines lack fuse3, but can install it without a network.
 umask 022
 clean=$(../clean-debian)
-image=$clean-sshd
+image=$clean-hosts
 if [ ! -d "$image" ]; then
 	rm -rf "$image.new"
 	cp -a "$clean" "$image.new"
 	cp /etc/resolv.conf /etc/hosts "$image.new/etc"
 	printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$image.new/usr/sbin/policy-rc.d"
 	DEBIAN_FRONTEND=noninteractive unshare --pid --fork --root "$image.new" --mount-proc sh -ec 'apt-get update
-		apt-get install --yes --no-install-recommends openssh-server python3 sudo tcsh
+		apt-get install --yes --no-install-recommends gunicorn iproute2 openssh-server python3 python3-django sudo tcsh
 		apt-get install --yes --download-only fuse3' >"$image.log" 2>&1 || { tail "$image.log" >&2; exit 1; }
 	rm "$image.new"/{usr/sbin/policy-rc.d,etc/resolv.conf}
 	mv "$image.new" "$image"

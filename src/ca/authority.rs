@@ -41,7 +41,7 @@ const ISSUED: &str = "issued";
 /// How much longer a CA is valid than the certificate for which it is made or extended.
 const CA_MARGIN: Duration = Duration::from_hours(10 * 365 * 24);
 /// Certificates are valid from so long ago, for machines whose clocks are behind.
-const BACKDATED: Duration = Duration::from_hours(24);
+pub(crate) const BACKDATED: Duration = Duration::from_hours(24);
 
 /// A step in the replacement of a CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

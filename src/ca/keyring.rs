@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use ring::hmac;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
@@ -89,6 +90,13 @@ impl Keyring {
             .issue_texts(&order, VALID_FOR)?
             .1
             .concat())
+    }
+
+    /// A checksum of a secret, from which nobody can guess it who lacks the CA's key.
+    pub(crate) fn checksum(&self, secret: &[u8]) -> Result<hmac::Tag, Failure> {
+        let path = self.dir.join(CA_KEY);
+        let key = fs::read(&path).map_err(|error| cannot("read", &path, &error))?;
+        Ok(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), secret))
     }
 
     /// The first certificate of a text, if this CA has issued it.

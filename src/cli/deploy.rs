@@ -1,15 +1,18 @@
 //! `dos-cluster deploy`.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 
 use super::run::line::RunFlags;
 use crate::{
-    console::{Context, Exit, Failure, arguments::positive_duration},
+    console::{Context, Exit, Failure, arguments::positive_duration, fields, or_dash},
+    health::words::listed,
+    quote::argument,
+    run::env_file::EnvFile,
     ssh::{
-        Targets,
-        deploy::{Options, user},
+        Application, Targets,
+        deploy::{self, Deployed, Release, user},
     },
 };
 
@@ -19,20 +22,24 @@ use crate::{
 #[command(after_help = "\
 Examples:
   dos-cluster deploy --ssh root@n1,root@n2 --user shop shop/web --dir /srv/shop \\
-    --publish 80=3000,from=host -- /opt/shop/app
+    --copy ./shop --env-file shop.env --publish 80=3000,from=host -- {app}/serve
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --remove
 
-Gives each host a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and the standbys
-have caught up. The application must be on the hosts already. In --address, --advertise and --host-name, {host} stands for each host's name.
+Gives each host the application, a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and
+the standbys have caught up. In --address, --advertise and --host-name, {host} stands for each host's name.
 
-Run it again for a new version. It makes a bookmark, changes the standbys, switches over, and changes the old holder. If the new line
-does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that nothing was changed.")]
+Run it again for a new version. It makes a bookmark, changes the standbys, switches over, and changes the old holder. A host that is left
+out does not take over any more. If the new version does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that
+nothing was changed.")]
 pub(super) struct Deploy {
     #[command(flatten)]
     targets: Targets,
     /// User that runs the program; it is created where it is missing
     #[arg(long, value_name = "NAME", value_parser = user::name, required_unless_present = "remove")]
     user: Option<String>,
+    /// Folder with the application, which each host gets beside its earlier versions; {app} in an argument and $DOS_APP name the copy
+    #[arg(long, value_name = "DIR", conflicts_with = "remove")]
+    copy: Option<PathBuf>,
     /// How long the program may take from its start until it serves [default: --check-start if that is given, or 1m]
     #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
     wait: Option<Duration>,
@@ -48,17 +55,59 @@ pub(super) struct Deploy {
 
 impl Deploy {
     pub(super) async fn run(&self, context: &Context) -> Result<Exit, Failure> {
-        let line = (!self.remove)
-            .then(|| self.flags.line(self.targets.ssh.len()))
-            .transpose()?;
-        let options = Options {
-            targets: &self.targets,
-            worker: self.flags.worker()?,
+        let worker = self.flags.worker()?;
+        let Some(user) = self.user.clone().filter(|_| !self.remove) else {
+            deploy::remove(context, &self.targets, worker).await?;
+            return Ok(Exit::Done);
+        };
+        let line = self
+            .flags
+            .line(self.targets.ssh.len(), self.copy.is_some())?;
+        let env_file = self.flags.env_file().map(PathBuf::as_path);
+        let release = Release {
+            line,
+            user,
+            variables: env_file
+                .map(EnvFile::read)
+                .transpose()
+                .map_err(Failure::usage)?,
+            application: self
+                .copy
+                .as_ref()
+                .map(|it| Application::read(it, env_file))
+                .transpose()?,
             wait: self.wait,
             no_bookmark: self.no_bookmark,
         };
-        options
-            .run(context, line.as_ref().zip(self.user.as_deref()))
-            .await
+        if let Some(deployed) = deploy::deploy(context, &self.targets, worker, release).await? {
+            show(context, &deployed)?;
+        }
+        Ok(Exit::Done)
     }
+}
+
+fn show(context: &Context, deployed: &Deployed) -> Result<(), Failure> {
+    let output = &context.output;
+    output.show(deployed, |it| {
+        let mut lines = vec![
+            ("deployed", it.worker.clone()),
+            ("state", it.state.into()),
+            ("holder", or_dash(it.holder.as_ref())),
+            ("standbys", or_dash(listed(&it.standbys))),
+            (
+                "its output",
+                format!("dos-cluster logs {}", argument(&it.worker)),
+            ),
+            ("bookmark", or_dash(it.bookmark.as_ref())),
+        ];
+        lines.extend(listed(&it.unreachable).map(|it| ("not reached from here", it)));
+        lines.extend(listed(&it.addresses).map(|it| ("answers at", it)));
+        fields(&lines)
+    })?;
+    if deployed.is_stopped {
+        output.talk("note: the worker stays stopped, so the new version was not tried; `dos-cluster worker start` starts it");
+    } else if deployed.standbys.is_empty() {
+        output.talk("note: with one host, the files survive its loss, but nothing starts the program elsewhere");
+    }
+    Ok(())
 }

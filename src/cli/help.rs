@@ -12,6 +12,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
         &[
             "run",
             "exec",
+            "logs",
             "worker",
             "restore",
             "export",

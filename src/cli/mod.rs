@@ -23,6 +23,7 @@ mod job;
 mod join;
 mod journal;
 mod leader;
+mod logs;
 
 mod man_pages;
 mod member;
@@ -155,6 +156,7 @@ enum Command {
     Run(Box<run::Run>),
     RunGuard(run::RunGuard),
     Exec(run::Exec),
+    Logs(logs::Logs),
     Export(run::Export),
     Restore(restore::Restore),
     Gateway(gateway::GatewayCommand),
@@ -269,6 +271,7 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
             | Command::Init(_)
             | Command::Join(_)
             | Command::Deploy(_)
+            | Command::Logs(_)
             | Command::SshHelper(_)
     ) {
         children::reap()?;
@@ -297,6 +300,7 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Run(_) | Command::RunGuard(_) | Command::Exec(_) => {
             unreachable!("`main` runs them")
         }
+        Command::Logs(command) => command.run(context).await,
         Command::Export(command) => command.run(context).await,
         Command::Restore(command) => command.run(context).await,
         Command::Gateway(command) => command.run(context).await,

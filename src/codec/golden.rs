@@ -454,6 +454,17 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "note-deploy",
+            Command::NoteDeploy(crate::domain::NoteDeploy {
+                worker: worker(),
+                runner: Some(1),
+                deploy: Some(pb::Deploy {
+                    serial: 2,
+                    digest: 3,
+                }),
+            }),
+        ),
+        (
             "note-restore",
             Command::NoteRestore(NoteRestore {
                 complete_unix_ms: 1,

@@ -42,6 +42,7 @@ pub(crate) struct Lease {
     pub(crate) copies: Option<pb::Copies>,
     pub(crate) control: Option<pb::Control>,
     pub(crate) repairs: Vec<pb::RepairStat>,
+    pub(crate) deploys: Option<pb::Deploys>,
 }
 
 impl Lease {
@@ -74,6 +75,25 @@ impl Lease {
 
 #[cfg(feature = "server")]
 impl Lease {
+    /// How a live standby differs from the current deploy, if one does. An outdated one comes first.
+    pub(crate) fn differing_standby(&self, now_unix_ms: u64) -> Option<String> {
+        let deploys = self.deploys.as_ref()?;
+        let current = deploys.current?;
+        let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        let differs =
+            |it: &&Runner| it.seen_unix_ms >= since && deploys.of(it.id).digest != current.digest;
+        let standby = self
+            .standbys
+            .iter()
+            .filter(differs)
+            .max_by_key(|it| self.is_outdated(it))?;
+        let how = match self.is_outdated(standby) {
+            true => "has missed a deploy, so it does not take over",
+            false => "has a later deploy than the program",
+        };
+        Some(format!("{} {how}", standby.host))
+    }
+
     /// The last failure of its program, if more than one program has failed since one was stable, and that is less than an hour ago.
     pub(crate) fn repeated_failure(&self, now_unix_ms: u64) -> Option<&pb::ProgramFailure> {
         let failure = self
@@ -106,6 +126,13 @@ impl pb::Lease {
         self.holder
             .as_ref()
             .filter(|it| it.seen_unix_ms.saturating_add(it.lease_ms) >= now_unix_ms)
+    }
+
+    /// Whether a standby has missed a deploy, and so does not take over.
+    pub(crate) fn is_outdated(&self, standby: &pb::Runner) -> bool {
+        self.deploys
+            .as_ref()
+            .is_some_and(|it| it.outdates(it.of(standby.id)))
     }
 
     /// Who has stopped the worker, if it is stopped.
@@ -197,7 +224,7 @@ impl State {
 }
 
 message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
-message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

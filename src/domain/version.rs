@@ -34,8 +34,10 @@ impl ClusterVersion {
     pub const DATING: Self = Self(11);
     /// Bases [share](super::TendPieces) the bytes that have not changed, and hosts [report](super::ReportRepair) their repairs.
     pub const PIECES: Self = Self(12);
+    /// Hosts whose [deploy](super::NoteDeploy) is outdated do not take over.
+    pub const DEPLOYS: Self = Self(13);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::PIECES;
+    pub const NEWEST: Self = Self::DEPLOYS;
 }
 
 impl Default for ClusterVersion {

@@ -30,6 +30,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
     ("program_failing", Warning, "A program under run keeps failing", program_failing),
+    ("hosts_differ", Warning, "The hosts of a program differ", hosts_differ),
     ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
     ("history_dropped", Warning, "Old history was dropped to make room", history_dropped),
@@ -413,6 +414,18 @@ fn program_failing(report: &Report, found: &mut Finding) {
     found.advise(
         "read the program's output on that host; if it has a --check, run that there by hand",
     );
+}
+
+fn hosts_differ(report: &Report, found: &mut Finding) {
+    found.advise("repeat the last `dos-cluster deploy`, and name that host in --ssh");
+    for stat in &report.differing_hosts {
+        let (name, all) = concerned(stat);
+        found.fact(format!("{all}: {}", stat.why));
+        found.command(
+            "if no other host is left, let the old version go on with the new one's files",
+            format!("dos-cluster worker start --outdated {}", argument(&name)),
+        );
+    }
 }
 
 fn standby_lost(report: &Report, found: &mut Finding) {

@@ -67,6 +67,8 @@ pub(crate) struct Report {
     pub(crate) lost_standbys: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) failing_programs: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) differing_hosts: Vec<pb::WorkerProblemStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -212,6 +214,7 @@ impl Report {
             short_histories: best.map_or_else(Vec::new, |it| it.short_histories.clone()),
             bookmarks: best.map_or_else(Vec::new, |it| it.bookmarks.clone()),
             lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
+            differing_hosts: best.map_or_else(Vec::new, |it| it.differing_hosts.clone()),
             failing_programs: best.map_or_else(Vec::new, |it| it.failing_programs.clone()),
             history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),
             histories_dropped: best.map_or_else(Vec::new, |it| it.histories_dropped.clone()),

@@ -10,6 +10,7 @@ use crate::{
         rng,
         time::{self, Duration, Instant},
     },
+    health::program::host_of,
     pb::{self, SwitchoverStage, report_copy::Report},
     quote::quoted,
 };
@@ -154,11 +155,11 @@ fn choose(
     if lease.stop().is_some() {
         return Err("it is stopped".into());
     }
-    let holder = lease.holder.ok_or("no host runs its program")?;
+    let holder = lease.holder.clone().ok_or("no host runs its program")?;
     let is_wanted = |it: &pb::Runner| {
-        wanted.is_none_or(|wanted| it.host == wanted || it.host.split(" (").next() == Some(wanted))
+        wanted.is_none_or(|wanted| it.host == wanted || host_of(&it.host) == wanted)
     };
-    let standbys = lease.standbys.into_iter().filter(is_wanted);
+    let standbys = lease.standbys.iter().filter(|it| is_wanted(it)).cloned();
     match (
         standbys.max_by_key(|it| (it.caught_up, it.seen_unix_ms)),
         wanted,
@@ -168,6 +169,10 @@ fn choose(
         }
         (None, Some(wanted)) => Err(format!("it has no standby on {wanted:?}")),
         (None, None) => Err("it has no standby".into()),
+        (Some(standby), _) if lease.is_outdated(&standby) => Err(format!(
+            "the standby on {} has missed a deploy; repeat that with this host",
+            standby.host
+        )),
         (Some(standby), _) if !standby.caught_up => {
             Err(format!("the standby on {} has not caught up", standby.host))
         }

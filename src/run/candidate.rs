@@ -35,6 +35,7 @@ const HURRY_MS: u64 = 15_000;
 pub(super) struct Candidate<'a> {
     host: &'a Host,
     pub(super) claim: Claim,
+    pub(super) deploy: Option<pb::Deploy>,
     /// `None` while another process has the directory.
     disk: Option<Disk>,
     pub(super) standing: watch::Sender<Standing>,
@@ -72,6 +73,7 @@ impl<'a> Candidate<'a> {
         Self {
             host,
             claim: Claim::of(run, host),
+            deploy: run.deploy,
             disk,
             standing: watch::Sender::default(),
             volume: watch::Sender::default(),
@@ -126,7 +128,7 @@ impl<'a> Candidate<'a> {
                 Some(it) if wait == Chance::AfterLease => {
                     wait_for(it.lease_ms).saturating_sub(it.silent_for)
                 }
-                _ if wait == Chance::AfterStart => RENEW_EVERY,
+                _ if matches!(wait, Chance::AfterStart | Chance::AfterDeploy) => RENEW_EVERY,
                 _ => DECIDE_EVERY,
             };
             if self.stands_by && wait == Chance::AfterLease {
@@ -195,21 +197,9 @@ impl<'a> Candidate<'a> {
             self.standing
                 .send_if_modified(|it| !std::mem::replace(&mut it.has_seen_holder, true));
         }
+        self.update_standing(holder);
         let switchover = lease.switchover();
         let is_for_this = |it: &pb::Switchover| it.to == self.claim.runner.id;
-        let asked = switchover.filter(|it| {
-            is_for_this(it)
-                && it.stage() != pb::SwitchoverStage::Cancelled
-                && holder.is_some_and(|holder| {
-                    holder.seen_unix_ms.saturating_sub(it.at_unix_ms) < HURRY_MS
-                })
-        });
-        let is_expected = lease.copies.as_ref().is_some_and(|it| it.expects_standby);
-        self.standing.send_if_modified(|it| {
-            let before = *it;
-            (it.switchover, it.is_expected) = (asked, is_expected);
-            *it != before
-        });
         let is_promised = holder.is_none()
             && switchover
                 .is_some_and(|it| !is_for_this(&it) && it.stage() == pb::SwitchoverStage::Stopping);
@@ -221,6 +211,11 @@ impl<'a> Candidate<'a> {
             seizes: self.seizes,
             is_removed,
             is_stopped: self.is_stopped(),
+            is_outdated: self.claim.runner.guarded
+                && lease
+                    .deploys
+                    .as_ref()
+                    .is_some_and(|it| it.outdates(self.deploy.unwrap_or_default())),
             holder: holder.map(|holder| Holder {
                 lease_ms: holder.lease_ms,
                 silent_for: self.silence.so_far(),
@@ -234,6 +229,29 @@ impl<'a> Candidate<'a> {
             offer: lease.copies.as_ref().and_then(|copies| copies.offer),
             own,
         }
+    }
+
+    /// Tells the reports what the lease asks of this host. `holder` is another process that has it.
+    fn update_standing(&self, holder: Option<&pb::Runner>) {
+        let lease = &self.seen.0;
+        let switchover = lease.switchover();
+        let is_for_this = |it: &pb::Switchover| it.to == self.claim.runner.id;
+        let asked = switchover.filter(|it| {
+            is_for_this(it)
+                && it.stage() != pb::SwitchoverStage::Cancelled
+                && holder.is_some_and(|holder| {
+                    holder.seen_unix_ms.saturating_sub(it.at_unix_ms) < HURRY_MS
+                })
+        });
+        let is_expected = lease.copies.as_ref().is_some_and(|it| it.expects_standby);
+        let deploys = lease.deploys.clone().unwrap_or_default();
+        self.standing.send_if_modified(|it| {
+            let before = *it;
+            it.is_deploy_noted =
+                deploys.of(self.claim.runner.id) == self.deploy.unwrap_or_default();
+            (it.switchover, it.is_expected) = (asked, is_expected);
+            *it != before
+        });
     }
 
     /// Whether the worker was stopped when it was last heard of.
@@ -274,6 +292,12 @@ impl<'a> Candidate<'a> {
                 ));
                 self.host.status.stand_by();
             }
+            (Chance::AfterDeploy, _) => {
+                let worker = argument(&self.host.worker.to_string());
+                self.host.note(format!(
+                    "this host has missed a deploy, so it does not take over; repeat that deploy, or allow it by `dos-cluster worker start --outdated {worker}`"
+                ));
+            }
             _ => {}
         }
     }
@@ -307,6 +331,9 @@ impl<'a> Candidate<'a> {
     pub(super) async fn try_acquire(&mut self) -> Result<Option<Held>, ClientError> {
         if let Some(disk) = &self.disk {
             disk.prove().await?;
+        }
+        if !self.standing.borrow().is_deploy_noted {
+            self.claim.note_deploy(self.deploy).await;
         }
         let (lease, _) = &self.seen;
         let seized = lease.holder.as_ref().filter(|_| self.seizes);

@@ -18,6 +18,8 @@ pub(super) struct Facts {
     /// Whether this process has seen the worker go out of its job.
     pub(super) is_removed: bool,
     pub(super) is_stopped: bool,
+    /// Whether this process has `--standby`, and has missed a deploy.
+    pub(super) is_outdated: bool,
     /// `None`: the lease is free, or this process has it.
     pub(super) holder: Option<Holder>,
     /// `None`: the cluster has not gone back, or the worker has gone on since.
@@ -63,6 +65,8 @@ pub(super) enum Chance {
     AfterPause,
     /// The operator has stopped the worker.
     AfterStart,
+    /// This host must be deployed again, or be allowed to run its old version.
+    AfterDeploy,
     Held,
     Removed,
 }
@@ -87,6 +91,7 @@ pub(super) fn decide(facts: &Facts) -> Chance {
         _ if facts.is_removed => Chance::Removed,
         _ if facts.is_stopped => Chance::AfterStart,
         _ if facts.seizes => Chance::Now,
+        _ if facts.is_outdated => Chance::AfterDeploy,
         (Some(holder), _) if holder.is_alive && !facts.stands_by => Chance::Held,
         _ if is_outdone => Chance::AfterOffer,
         (_, Some(wait)) => Chance::AfterOthers(wait),
@@ -127,6 +132,7 @@ mod tests {
             ("a dead holder", Facts { holder: holder(2_502, false), ..alone }, Now),
             ("a holder that has died", Facts { holder: holder(2_502, true), ..standby }, Now),
             ("a stopped worker", Facts { is_stopped: true, ..seizing }, AfterStart),
+            ("a host that has missed a deploy", Facts { is_outdated: true, ..standby }, AfterDeploy),
             ("a removed worker", Facts { is_removed: true, ..seizing }, Removed),
             ("the last holder lets the others speak", Facts { went_back: back(2_999, false), ..standby }, AfterOthers(ms(3_000))),
             ("and then goes", Facts { went_back: back(3_000, false), own: at(5, 9), offer: at(5, 9), ..standby }, Now),

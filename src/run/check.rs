@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::VecDeque, convert::Infallible, time::Duration
 use rustix::process::Pid;
 use tokio::sync::watch;
 
-use super::{gate::Gate, processes::kill_descendants, shell};
+use super::{Variables, gate::Gate, processes::kill_descendants, shell};
 use crate::{
     domain::Offset,
     env::time::{self, Instant},
@@ -29,6 +29,7 @@ pub(super) type Checked = Result<ProgramStage, String>;
 #[derive(Debug, Clone)]
 pub(crate) struct Check {
     pub(crate) command: String,
+    pub(crate) variables: Variables,
     pub(crate) every: Duration,
     pub(crate) timeout: Duration,
     pub(crate) failures: u32,
@@ -65,7 +66,7 @@ impl Check {
             let result = tokio::select! {
                 biased;
                 () = gate.frozen() => None,
-                result = shell::run(&self.command, self.timeout) => Some(result),
+                result = shell::run(&self.command, &self.variables, self.timeout) => Some(result),
             };
             // What a check leaves behind becomes a child of `run`. The next round reaps those that are not dead yet.
             kill_descendants(spared);
@@ -208,6 +209,7 @@ mod tests {
         let second = Duration::from_secs(1);
         let check = Check {
             command: String::new(),
+            variables: Variables::default(),
             every: second,
             timeout: second,
             failures: 2,

@@ -6,7 +6,7 @@
 
 use std::{ffi::OsString, io, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
-use super::{directory::Directory, shell};
+use super::{Variables, directory::Directory, shell};
 use crate::{
     client::retry::Backoff,
     env::{
@@ -34,6 +34,7 @@ const ENGINE_CLIENTS: [&str; 7] = [
 #[derive(Debug, Clone)]
 pub(crate) struct KillCommand {
     pub(crate) command: String,
+    pub(crate) variables: Variables,
     pub(crate) timeout: Duration,
 }
 
@@ -101,7 +102,7 @@ impl PendingKill {
         if self.is_settled() {
             return Ok(());
         }
-        shell::run(&self.kill.command, self.kill.timeout)
+        shell::run(&self.kill.command, &self.kill.variables, self.kill.timeout)
             .await
             .map_err(io::Error::other)
     }

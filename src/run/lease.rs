@@ -44,6 +44,18 @@ impl Claim {
             .await
     }
 
+    /// After a failure the cluster takes this process for outdated at worst, until it is told again.
+    pub(super) async fn note_deploy(&self, deploy: Option<pb::Deploy>) {
+        if deploy.is_some()
+            && let Err(error) = self
+                .client
+                .note_deploy(&self.worker, Some(self.runner.id), deploy)
+                .await
+        {
+            tracing::debug!(%error, "the cluster was not told of this host's deploy");
+        }
+    }
+
     fn program(&self, stage: ProgramStage, addresses: Vec<String>) -> Report {
         Report::Program(pb::ProgramState {
             runner: self.runner.id,

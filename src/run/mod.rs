@@ -17,6 +17,7 @@
 //! intake       the writes that are on their way here   stall    says when changes wait
 //! status       what the user and `--http-listen` see   idle     many workers without programs, for `bench`
 //! exec         commands beside the program             strays   moves other files aside
+//! variables    what the program and its commands get   env_file   the syntax of `--env-file`
 //! ```
 //!
 //! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
@@ -28,6 +29,7 @@ mod chance;
 mod check;
 mod directory;
 mod disk;
+pub(crate) mod env_file;
 pub(crate) mod exec;
 mod fuse;
 mod gate;
@@ -55,6 +57,7 @@ mod standby;
 mod status;
 mod strays;
 mod supervisor;
+mod variables;
 mod volume;
 
 use std::{
@@ -77,6 +80,7 @@ pub(crate) use ports::{Ports, Publish};
 pub(crate) use signals::Signals;
 pub(crate) use status::{Condition, Event, Status};
 pub(crate) use supervisor::supervise;
+pub(crate) use variables::{APP, APP_VARIABLE, Variables, with_app};
 
 /// What to run, and how. `dos-cluster run --help` explains the options.
 #[derive(Debug, Default)]
@@ -84,6 +88,9 @@ pub(crate) struct Run {
     pub(crate) dir: PathBuf,
     pub(crate) workdir: Option<PathBuf>,
     pub(crate) command: Vec<OsString>,
+    pub(crate) variables: Variables,
+    /// Set if `deploy` has made the command line.
+    pub(crate) deploy: Option<crate::pb::Deploy>,
     pub(crate) addresses: Option<Addresses>,
     pub(crate) import: bool,
     pub(crate) take_over: bool,

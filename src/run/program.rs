@@ -1,6 +1,7 @@
 //! The program as `run` sees it: through its [guard](super::guard).
 
 use std::{
+    ffi::OsString,
     io,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
@@ -34,13 +35,13 @@ pub(super) struct Program {
 
 impl Program {
     /// Checks what can be known before the mount is there.
-    pub(super) fn check(name: &Path, mount: &Path) -> io::Result<()> {
+    pub(super) fn check(name: &Path, path: Option<OsString>, mount: &Path) -> io::Result<()> {
         if fs::read_link(Path::new("/proc/self"))? != Path::new(&std::process::id().to_string()) {
             return Err(io::Error::other(
                 "/proc is that of another PID namespace; mount this one's",
             ));
         }
-        let places: Vec<PathBuf> = match std::env::var_os("PATH") {
+        let places: Vec<PathBuf> = match path {
             _ if name.components().count() > 1 => vec![name.to_owned()],
             Some(path) => std::env::split_paths(&path)
                 .map(|directory| directory.join(name))
@@ -89,7 +90,9 @@ impl Program {
             ));
         }
         let mut command = Command::from(guard::command(&flags, &run.command));
-        command.env_remove("NOTIFY_SOCKET");
+        command
+            .envs(run.variables.all())
+            .env_remove("NOTIFY_SOCKET");
         if let Some(directory) = directory {
             command.current_dir(directory);
         }

@@ -12,6 +12,7 @@ use tokio::{
     process::{Child, Command},
 };
 
+use super::Variables;
 use crate::env::time;
 
 const SAID_BYTES_MAX: u64 = 160;
@@ -29,9 +30,13 @@ impl Drop for Shell {
 }
 
 /// The error has the beginning of what the command wrote to stderr.
-pub(super) async fn run(command: &str, within: Duration) -> Result<(), String> {
+pub(super) async fn run(
+    command: &str,
+    variables: &Variables,
+    within: Duration,
+) -> Result<(), String> {
     let mut said = Vec::new();
-    let how = match time::timeout(within, wait_for(command, &mut said)).await {
+    let how = match time::timeout(within, wait_for(command, variables, &mut said)).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
         Ok(Ok(status)) => status.to_string(),
         Ok(Err(error)) => format!("cannot start it: {error}"),
@@ -43,9 +48,14 @@ pub(super) async fn run(command: &str, within: Duration) -> Result<(), String> {
     })
 }
 
-async fn wait_for(command: &str, said: &mut Vec<u8>) -> io::Result<ExitStatus> {
+async fn wait_for(
+    command: &str,
+    variables: &Variables,
+    said: &mut Vec<u8>,
+) -> io::Result<ExitStatus> {
     let child = Command::new("/bin/sh")
         .args(["-c", command])
+        .envs(variables.all())
         .env_remove("NOTIFY_SOCKET")
         // A shell compares this path with its working directory, and would wait for the mount.
         .env_remove("PWD")

@@ -34,6 +34,8 @@ pub(super) struct Standing {
     pub(super) is_expected: bool,
     /// The switchover that is to bring the program to this host.
     pub(super) switchover: Option<pb::Switchover>,
+    /// Whether the cluster knows which deploy this process has.
+    pub(super) is_deploy_noted: bool,
 }
 
 /// Returns whether the copy had caught up before.
@@ -172,6 +174,7 @@ impl Standby<'_> {
         reporting.spawn_on(
             report(
                 claim,
+                candidate.deploy,
                 candidate.stands_by,
                 candidate.standing.subscribe(),
                 self.disk.clone(),
@@ -185,6 +188,7 @@ impl Standby<'_> {
 /// Has a standby listed and a newer copy offered, as long as the disk works. A report that fails is repeated by the next.
 async fn report(
     mut claim: Claim,
+    deploy: Option<pb::Deploy>,
     stands_by: bool,
     mut standing: watch::Receiver<Standing>,
     disk: Disk,
@@ -196,8 +200,12 @@ async fn report(
             has_seen_holder,
             is_expected,
             switchover,
+            is_deploy_noted,
         } = *standing.borrow_and_update();
         let works = disk.works();
+        if !is_deploy_noted {
+            claim.note_deploy(deploy).await;
+        }
         let reports = async {
             if let Some((position, true)) = former.filter(|_| works) {
                 claim.report(Report::Offer(position)).await?;

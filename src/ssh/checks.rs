@@ -47,6 +47,10 @@ impl Problems {
         self.0.push(format!("\n  {machine}: {why}"));
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Fails with all of them.
     pub(super) fn refuse(self) -> Result<(), Failure> {
         self.refuse_after("nothing was changed")

@@ -74,7 +74,7 @@ pub(crate) async fn init(
     archive: &ArchiveFlags,
     upgrades: bool,
 ) -> Result<Option<Formed>, Failure> {
-    let site = Site::find(context, targets)?;
+    let site = Site::find(context, targets.ca_dir.as_deref())?;
     let purpose = if upgrades {
         Purpose::Upgrade
     } else {
@@ -144,7 +144,7 @@ pub(crate) async fn restore(
     archive: &ArchiveFlags,
     flags: &RestoreFlags,
 ) -> Result<Option<Formed>, Failure> {
-    let site = Site::find(context, targets)?;
+    let site = Site::find(context, targets.ca_dir.as_deref())?;
     if flags.drill && Archive::remembered(&site)?.is_some() {
         return Err(Failure::refused(format!(
             "{} belongs to a cluster that has an archive",
@@ -248,7 +248,7 @@ async fn check_lost(site: &Site, servers: &[Server], problems: &mut Problems) {
 }
 
 pub(crate) async fn join(context: &Context, targets: &Targets) -> Result<Option<Formed>, Failure> {
-    let site = Site::find(context, targets)?;
+    let site = Site::find(context, targets.ca_dir.as_deref())?;
     let admin = site.cluster(context)?;
     let client = admin.client()?;
     checks::require_reachable(&client.addresses()).await?;
@@ -386,6 +386,12 @@ fn plan(site: &Site, servers: &[Server], then: &str) -> Result<Plan, Failure> {
 }
 
 async fn set_up(site: &Site, servers: &[Server]) -> Result<(), Failure> {
+    let machines = servers.iter().map(|it| &it.machine);
+    site.update_hosts(|hosts| {
+        hosts
+            .destinations
+            .extend(machines.map(|it| (it.name.clone(), it.destination.clone())))
+    })?;
     for server in servers {
         server
             .set_up(&site.keyring, false)

@@ -22,5 +22,5 @@ for directory in /var/tmp /usr/local/bin /run; do
 done
 printf '\ndos-cluster: upload\n'
 head -c "$2" >$copy && has_sum $copy "$1" || fail "this program cannot be copied to $directory"
-$copy --version >/dev/null || fail "this program does not run there ($(uname -sm)); install a package of version $3 that was built for that system"
+$copy --version >/dev/null || fail "this program does not run there ($(uname -sm)); build it on the oldest of your systems, or there"
 exec $copy ssh-helper

@@ -6,7 +6,7 @@ use std::{
     io::{self, Read},
     net::SocketAddr,
     os::unix::fs::OpenOptionsExt,
-    path::Path,
+    path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
 };
@@ -15,11 +15,14 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
+    io::{AsyncBufReadExt, BufReader, Stdin},
     process::Command,
 };
 
-use super::program;
+use super::{
+    program,
+    transfer::{self, Entry, Incoming},
+};
 use crate::{
     console::{
         Context, Exit, Failure,
@@ -33,7 +36,7 @@ use crate::{
 pub(super) const READY: &str = "dos-cluster: ready";
 /// Written when the helper begins.
 pub(super) const LOCK: &str = "/run/dos-cluster-ssh.lock";
-/// After so long without a line the helper ends, and frees its lock. The machine's sshd may take hours to notice a dead connection.
+/// After so long without a byte the helper ends, and frees its lock. The machine's sshd may take hours to notice a dead connection.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub(super) const HEARTBEAT_EVERY: Duration = Duration::from_secs(5);
 /// The helper of an interrupted command may still be finishing its steps, or waiting for a line.
@@ -41,6 +44,7 @@ const LOCK_WITHIN: Duration = Duration::from_secs(40);
 const CONNECT_WITHIN: Duration = Duration::from_secs(4);
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(15);
 const FILE_BYTES_MAX: u64 = 1 << 20;
+const NO_COPY: &str = "no copy was begun";
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
@@ -55,6 +59,14 @@ pub(super) enum Request {
         is_own: bool,
     },
     Apply(Vec<Step>),
+    /// Begins the copy of an application. Answers with the places of the entries whose content the machine lacks, as JSON.
+    BeginCopy {
+        path: PathBuf,
+        entries: Vec<Entry>,
+    },
+    /// So many bytes of that content follow the line.
+    Content(usize),
+    EndCopy,
 }
 
 pub(super) type Reply = Result<String, String>;
@@ -70,6 +82,12 @@ pub(super) enum Step {
         owner: Option<String>,
     },
     Run(Vec<String>),
+    /// Removes all but so many entries of a directory. The `current` one stays, and those that were current last.
+    Prune {
+        dir: String,
+        current: Option<String>,
+        keep: usize,
+    },
 }
 
 impl Step {
@@ -89,6 +107,11 @@ impl Step {
         match self {
             Self::InstallProgram => Ok(program::install()?),
             Self::Run(words) => run(words).await.map(drop),
+            Self::Prune { dir, current, keep } => Ok(transfer::prune(
+                dir.as_ref(),
+                current.as_deref().map(Path::new),
+                *keep,
+            )?),
             Self::Write { path, text, owner } => {
                 let file = Path::new(path);
                 fs::create_dir_all_synced(file.parent().unwrap_or(file))?;
@@ -117,6 +140,7 @@ impl fmt::Display for Step {
                 owner: Some(owner),
                 ..
             } => write!(f, "write {path} for {owner}"),
+            Self::Prune { dir, .. } => write!(f, "remove the old versions in {dir}"),
             Self::Run(words) => write!(
                 f,
                 "run {}",
@@ -139,17 +163,28 @@ impl SshHelper {
     pub(crate) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let _lock = lock().await?;
         context.output.raw(format!("\n{READY}\n").as_bytes())?;
-        let (mut lines, mut listeners) = (BufReader::new(tokio::io::stdin()).lines(), Vec::new());
-        while let Some(line) = time::timeout(SILENCE_MAX, lines.next_line())
-            .await
-            .context("the command has been silent for too long")?
-            .context("cannot read a request")?
+        let mut input = BufReader::with_capacity(1 << 18, tokio::io::stdin());
+        let mut session = Session::default();
+        while let Some(line) = receive(&mut input, |_, more| {
+            Some(more.iter().position(|it| *it == b'\n')? + 1)
+        })
+        .await?
         {
-            if line.is_empty() {
+            if line == b"\n" {
                 continue;
             }
-            let request = serde_json::from_str(&line).context("a request is incomplete")?;
-            let reply: Reply = answer(request, &mut listeners)
+            let request = serde_json::from_slice(&line).context("a request is incomplete")?;
+            let data = match request {
+                Request::Content(bytes @ 1..) => {
+                    let end = |has, more: &[u8]| Some(bytes - has).filter(|it| *it <= more.len());
+                    receive(&mut input, end)
+                        .await?
+                        .context("a request is incomplete")?
+                }
+                _ => Vec::new(),
+            };
+            let reply: Reply = session
+                .answer(request, &data)
                 .await
                 .map_err(|it| format!("{it:#}"));
             context
@@ -157,6 +192,30 @@ impl SshHelper {
                 .raw(format!("{}\n", serde_json::json!(reply)).as_bytes())?;
         }
         Ok(Exit::Done)
+    }
+}
+
+/// Reads until `end` finds the end in the next bytes, after so many; `None` if the input ends before.
+async fn receive(
+    input: &mut BufReader<Stdin>,
+    end: impl Fn(usize, &[u8]) -> Option<usize>,
+) -> anyhow::Result<Option<Vec<u8>>> {
+    let mut received = Vec::new();
+    loop {
+        let more = time::timeout(SILENCE_MAX, input.fill_buf()).await;
+        let more = more
+            .context("the command has been silent for too long")?
+            .context("cannot read a request")?;
+        if more.is_empty() {
+            return Ok(None);
+        }
+        let found = end(received.len(), more);
+        let bytes = found.unwrap_or(more.len());
+        received.extend(&more[..bytes]);
+        input.consume(bytes);
+        if found.is_some() {
+            return Ok(Some(received));
+        }
     }
 }
 
@@ -182,22 +241,40 @@ async fn lock() -> anyhow::Result<fs::File> {
     Ok(file)
 }
 
-async fn answer(request: Request, listeners: &mut Vec<net::TcpListener>) -> anyhow::Result<String> {
-    match request {
-        Request::Run(words) => return run(&words).await,
-        Request::Read(path) => return Ok(read(&path)?),
-        Request::Listen(address) => listeners.push(net::bind_families(address, true).await?),
-        Request::Connect { address, is_own } => connect(&address, is_own).await?,
-        Request::Apply(steps) => {
-            listeners.clear();
-            for step in steps {
-                step.take()
-                    .await
-                    .with_context(|| format!("cannot {step}"))?;
+/// What lasts from one request to the next.
+#[derive(Default)]
+struct Session {
+    listeners: Vec<net::TcpListener>,
+    incoming: Option<Incoming>,
+}
+
+impl Session {
+    async fn answer(&mut self, request: Request, data: &[u8]) -> anyhow::Result<String> {
+        match request {
+            Request::Run(words) => return run(&words).await,
+            Request::Read(path) => return Ok(read(&path)?),
+            Request::Listen(address) => self
+                .listeners
+                .push(net::bind_families(address, true).await?),
+            Request::Connect { address, is_own } => connect(&address, is_own).await?,
+            Request::BeginCopy { path, entries } => {
+                self.incoming = None;
+                let incoming = self.incoming.insert(Incoming::begin(path, entries)?);
+                return Ok(serde_json::to_string(incoming.lacking())?);
+            }
+            Request::Content(_) => self.incoming.as_mut().context(NO_COPY)?.write(data)?,
+            Request::EndCopy => self.incoming.take().context(NO_COPY)?.end()?,
+            Request::Apply(steps) => {
+                self.listeners.clear();
+                for step in steps {
+                    step.take()
+                        .await
+                        .with_context(|| format!("cannot {step}"))?;
+                }
             }
         }
+        Ok(String::new())
     }
-    Ok(String::new())
 }
 
 /// A file's text, which is empty if the file is missing.

@@ -18,18 +18,21 @@ use super::{
 use crate::{
     ca::orders,
     console::{Context, Exit, Failure, Output, Progress},
-    env::{fs, task, time},
+    env::{task, time},
     quote::quoted,
 };
 
 /// The line with which `connect.sh` asks for the program.
 const UPLOAD: &str = "dos-cluster: upload";
+pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(15);
 const LINE_BYTES_MAX: u64 = 16 << 20;
 const SAID_BYTES_MAX: usize = 2048;
 
 pub(super) struct Machine {
     /// The name or address that ssh connects to. The cluster uses it, too.
     pub(super) name: String,
+    /// As the user has named it.
+    pub(super) destination: String,
     link: Mutex<Link>,
     output: Output,
 }
@@ -52,12 +55,13 @@ pub(super) async fn connect_all(
     destinations: &[String],
     problems: &mut Problems,
 ) -> Result<Vec<Machine>, Failure> {
-    let program = fs::read(program::RUNNING).context("cannot read this program")?;
+    let program = program::for_upload().context("cannot read this program")?;
     let (script, mut machines) = (script(&program), Vec::<Machine>::new());
     for destination in destinations {
         context.output.talk(&format!("checking {destination}"));
         let connected = async {
-            let (name, ssh) = configure(destination).await?;
+            let (name, mut ssh) = configure(destination, CONNECT_WITHIN).await?;
+            ssh.args(["-T", "-C", "--", destination, "sh"]);
             if machines.iter().any(|it| it.name == name) {
                 bail!("{name} is named twice");
             }
@@ -67,6 +71,7 @@ pub(super) async fn connect_all(
             }
             Ok(Machine {
                 name,
+                destination: destination.clone(),
                 link: Mutex::new(link),
                 output: context.output.clone(),
             })
@@ -85,12 +90,7 @@ pub(super) async fn connect_all(
 
 /// The input of the remote `sh`. It is one command, so that the shell reads no further. The login shell, which may be any, sees none of it.
 fn script(program: &[u8]) -> String {
-    let sum = digest(&SHA256, program)
-        .as_ref()
-        .iter()
-        .map(|it| format!("{it:02x}"))
-        .collect::<Vec<_>>()
-        .concat();
+    let sum = super::hex(digest(&SHA256, program).as_ref());
     format!(
         "{{ set -- sh -c {} sh {sum} {} {}; [ $(id -u) != 0 ] || exec \"$@\"; sudo -n true </dev/null && exec sudo -n \"$@\"; \
          echo 'log in as root, or as a user who may use sudo without a password' >&2; exit 1; }}\n",
@@ -100,8 +100,11 @@ fn script(program: &[u8]) -> String {
     )
 }
 
-/// The name of a machine, and the command that connects to it.
-async fn configure(destination: &str) -> anyhow::Result<(String, Command)> {
+/// The name of a machine, and an `ssh` with the options for it, to which the destination must still be added.
+pub(super) async fn configure(
+    destination: &str,
+    within: Duration,
+) -> anyhow::Result<(String, Command)> {
     let settings = helper::run(&["ssh", "-G", "-T", "--", destination].map(String::from)).await?;
     let name = settings
         .lines()
@@ -110,13 +113,12 @@ async fn configure(destination: &str) -> anyhow::Result<(String, Command)> {
     let name =
         orders::host(name).map_err(|why| anyhow!("{name:?} cannot be a machine's name: {why}"))?;
     let mut ssh = Command::new("ssh");
-    ssh.args(["-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes"]);
+    ssh.args(["-oRemoteCommand=none", "-oClearAllForwardings=yes"]);
     // This end gives a dead connection up about when the helper does. With BatchMode, Debian's ssh would wait for 20 minutes.
     ssh.args(["-oServerAliveInterval=5", "-oServerAliveCountMax=6"]);
     if settings.lines().any(|it| it == "connecttimeout none") {
-        ssh.arg("-oConnectTimeout=15");
+        ssh.arg(format!("-oConnectTimeout={}", within.as_secs()));
     }
-    ssh.args(["--", destination, "sh"]);
     Ok((name, ssh))
 }
 
@@ -193,11 +195,12 @@ impl Link {
         }
     }
 
-    async fn exchange(&mut self, request: &Request) -> io::Result<Reply> {
+    async fn exchange(&mut self, request: &Request, data: &[u8]) -> io::Result<Reply> {
+        let line = serde_json::to_string(request)? + "\n";
         self.requests
             .lock()
             .await
-            .write_all((serde_json::to_string(request)? + "\n").as_bytes())
+            .write_all(&[line.as_bytes(), data].concat())
             .await?;
         Ok(serde_json::from_str(&self.line().await?)?)
     }
@@ -226,8 +229,13 @@ async fn send_heartbeats(requests: Arc<Mutex<ChildStdin>>) {
 impl Machine {
     /// Fails only if the connection is lost. Must not be cancelled.
     pub(super) async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+        self.ask_with(request, &[]).await
+    }
+
+    /// The same for a request that is followed by data.
+    pub(super) async fn ask_with(&self, request: Request, data: &[u8]) -> Result<Reply, Failure> {
         let mut link = self.link.lock().await;
-        match link.exchange(&request).await {
+        match link.exchange(&request, data).await {
             Ok(reply) => Ok(reply),
             Err(error) => {
                 let message = format!(

@@ -1,4 +1,5 @@
-//! `init --ssh`, `join --ssh` and `deploy`. Each looks at all machines, reports all problems, and only then takes its steps.
+//! The work on machines through ssh. `init --ssh`, `join --ssh` and `deploy` look at all machines, report all problems, and only then take
+//! their steps.
 //!
 //! ```text
 //! machine   one connection by the system's ssh      helper    this program at its other end
@@ -7,6 +8,8 @@
 //! server    what one server has, and lacks          cluster   forms, grows and upgrades a cluster
 //! deploy    puts a program under `run`              archive   its settings and key for the servers
 //! restore   the archive into a first server         report    what that restore has printed
+//! transfer  copies an application                   strip     makes this program small
+//! remote    runs a command on a worker's host       logs      joins the output of all of them
 //! ```
 
 mod archive;
@@ -14,12 +17,16 @@ mod checks;
 pub(crate) mod cluster;
 pub(crate) mod deploy;
 mod helper;
+mod logs;
 mod machine;
 mod program;
+pub(crate) mod remote;
 mod report;
 mod restore;
 mod server;
 mod site;
+mod strip;
+mod transfer;
 mod unit;
 
 use std::path::PathBuf;
@@ -30,8 +37,10 @@ use serde::Serialize;
 use crate::console::{Column, Context, Failure, table};
 pub(crate) use archive::ArchiveFlags;
 pub(crate) use helper::SshHelper;
+pub(crate) use logs::{Entry, Selection, logs};
 pub(crate) use report::RestoredWorker;
 pub(crate) use restore::RestoreFlags;
+pub(crate) use transfer::Application;
 
 /// The machines that a command works on.
 #[derive(Debug, Args)]
@@ -74,6 +83,10 @@ fn destination(text: &str) -> Result<String, String> {
         true => Ok(text.into()),
         false => Ok(text.replace(['[', ']'], "")),
     }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    Vec::from_iter(bytes.iter().map(|it| format!("{it:02x}"))).concat()
 }
 
 /// What `--dry-run` prints.

@@ -2,13 +2,16 @@
 
 use std::{io, path::Path};
 
-use super::machine::Machine;
+use super::{helper::Step, machine::Machine, strip};
 use crate::{console::Failure, env::fs};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(super) const INSTALLED: &str = "/usr/local/bin/dos-cluster";
-pub(super) const RUNNING: &str = "/proc/self/exe";
+/// The program that a deploy has replaced, until it is known to have succeeded.
+pub(super) const PREVIOUS: &str = "/usr/local/bin/.dos-cluster.previous";
+const RUNNING: &str = "/proc/self/exe";
 const PACKAGED: &str = "/usr/bin/dos-cluster";
+const NEEDRESTART: &str = "/etc/needrestart/conf.d/dos-cluster.conf";
 
 /// The program that a machine's units start.
 #[derive(Debug)]
@@ -66,6 +69,24 @@ fn numbers(version: &str) -> Vec<u64> {
         .split(['.', '-', '+'])
         .map_while(|it| it.parse().ok())
         .collect()
+}
+
+/// This program as the machines get it.
+pub(super) fn for_upload() -> io::Result<Vec<u8>> {
+    let whole = fs::read(RUNNING)?;
+    Ok(strip::without_debug_information(&whole).unwrap_or(whole))
+}
+
+/// Keeps needrestart from restarting the units unasked, if the machine has it.
+pub(super) async fn plan_needrestart(machine: &Machine) -> Result<Option<Step>, Failure> {
+    let is_due = machine.has("/etc/needrestart").await? && !machine.has(NEEDRESTART).await?;
+    Ok(is_due.then(|| {
+        Step::write(
+            NEEDRESTART,
+            include_str!("../../deploy/dos-cluster.needrestart"),
+            None,
+        )
+    }))
 }
 
 /// Installs the running program on this machine. Processes of the previous one go on.

@@ -11,7 +11,7 @@ use super::{
     checks::Problems,
     helper::{self, Step},
     machine::Machine,
-    program::{Installed, VERSION},
+    program::{self, Installed, VERSION},
     unit::{self, Unit},
 };
 use crate::{
@@ -89,6 +89,9 @@ impl Server {
             restarts: !has_data,
         };
         server.plan_program(state.pid, upgrades, problems).await?;
+        server
+            .steps
+            .extend(program::plan_needrestart(&server.machine).await?);
         server.plan_unit(state.exists, upgrades).await?;
         server.plan_settings(state.pid.is_some(), problems).await?;
         if let Some(archive) = archive {

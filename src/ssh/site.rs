@@ -1,10 +1,14 @@
 //! What the user's machine keeps of a cluster: the directory of its CA, which also has the file `env` once the cluster is formed.
 
-use std::path::PathBuf;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
 
-use super::{Targets, helper};
+use super::helper;
 use crate::{
     ca::Keyring,
     client::IDENTITY_VARIABLE,
@@ -23,10 +27,20 @@ pub(super) struct Site {
     pub(super) endpoints: Vec<String>,
 }
 
+/// How the machines were last reached. `exec` and `logs` go by it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Hosts {
+    /// By the machine's name, and by the one that it has in a lease.
+    pub(super) destinations: BTreeMap<String, String>,
+    /// The names in the lease of those that each worker was last deployed to.
+    pub(super) workers: BTreeMap<String, Vec<String>>,
+}
+
 impl Site {
-    pub(super) fn find(context: &Context, targets: &Targets) -> Result<Self, Failure> {
-        let dir = match (&targets.ca_dir, &context.identity) {
-            (Some(dir), _) => dir.clone(),
+    pub(super) fn find(context: &Context, ca_dir: Option<&Path>) -> Result<Self, Failure> {
+        let dir = match (ca_dir, &context.identity) {
+            (Some(dir), _) => dir.to_owned(),
             // The default directory may well be that of another cluster.
             (None, Some(identity)) => Keyring::beside(identity).ok_or_else(|| {
                 Failure::usage(format!(
@@ -64,6 +78,39 @@ impl Site {
 
     pub(super) fn file(&self) -> PathBuf {
         self.keyring.dir.join("env")
+    }
+
+    fn hosts_file(&self) -> PathBuf {
+        self.keyring.dir.join("hosts.json")
+    }
+
+    pub(super) fn hosts(&self) -> Result<Hosts, Failure> {
+        let file = self.hosts_file();
+        let text = helper::read(&file).map_err(|error| cannot("read", &file, &error))?;
+        self.parse_hosts(text.as_bytes())
+    }
+
+    fn parse_hosts(&self, text: &[u8]) -> Result<Hosts, Failure> {
+        if text.is_empty() {
+            return Ok(Hosts::default());
+        }
+        serde_json::from_slice(text).map_err(|error| {
+            Failure::error(format!(
+                "{} is damaged: {error}",
+                self.hosts_file().display()
+            ))
+            .try_next("delete it; the next deploy writes it anew")
+        })
+    }
+
+    /// Replaces a file that is damaged.
+    pub(super) fn update_hosts(&self, change: impl FnOnce(&mut Hosts)) -> Result<(), Failure> {
+        let changed = |old: Vec<u8>| {
+            let mut hosts = self.parse_hosts(&old).unwrap_or_default();
+            change(&mut hosts);
+            format!("{:#}\n", serde_json::json!(hosts)).into_bytes()
+        };
+        update(&self.hosts_file(), |old| old.map(changed)).map(drop)
     }
 
     /// The shell command that sets the variables.

@@ -123,3 +123,53 @@ pub(super) fn argument(word: &[u8]) -> String {
     }
     text + "\""
 }
+
+/// The flags of `run` in a unit that `deploy` has written. This undoes [`argument`].
+fn flags(unit: &str) -> Vec<String> {
+    let line = unit
+        .lines()
+        .find_map(|it| it.strip_prefix("ExecStart=dos-cluster run "));
+    let mut rest = line.unwrap_or_default().as_bytes();
+    let mut flags = Vec::new();
+    // The `--` before the program is the only word without quotes.
+    while let Some(quoted) = rest.strip_prefix(b"\"") {
+        rest = quoted;
+        let mut word = Vec::new();
+        loop {
+            let (byte, length) = match rest {
+                [] | [b'"', ..] => break,
+                [b'\\', b'x', high, low, ..] => {
+                    let digits = String::from_utf8_lossy(&[*high, *low]).into_owned();
+                    (u8::from_str_radix(&digits, 16).unwrap_or(b'?'), 4)
+                }
+                [b'\\', byte, ..] | [b'%', byte @ b'%', ..] | [b'$', byte @ b'$', ..] => (*byte, 2),
+                [byte, ..] => (*byte, 1),
+            };
+            word.push(byte);
+            rest = &rest[length..];
+        }
+        rest = rest.get(2..).unwrap_or_default();
+        flags.push(String::from_utf8_lossy(&word).into());
+    }
+    flags
+}
+
+/// The values that one of those flags has.
+pub(super) fn values(unit: &str, flag: &str) -> Vec<String> {
+    let value = |word: &String| Some(word.strip_prefix(flag)?.strip_prefix('=')?.to_owned());
+    flags(unit).iter().filter_map(value).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_flags_of_a_unit_are_read_as_they_were_given() {
+        let given = ["--dir=/a \"b\" -- \\x41 %H $$ é\n", "--standby"];
+        let words = given.map(|it| argument(it.as_bytes())).join(" ");
+        let unit = format!("[Service]\nExecStart=dos-cluster run {words} -- \"--dir=other\"\n");
+        assert_eq!(flags(&unit), given);
+        assert_eq!(values(&unit, "--dir"), [&given[0][6..]]);
+    }
+}

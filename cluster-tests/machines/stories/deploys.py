@@ -49,7 +49,7 @@ def play() -> None:
     sh(deploy("--remove", "root@n2,root@n4"))
     sh(deploy(hosts="root@n1"))
     customers.check("n1")
-    said = expect(deploy("-- rm old", "root@n1"), 1, "old line is back")
+    said = expect(deploy("-- rm old", "root@n1"), 1, "what they had before")
     n1.sh("dos-cluster exec --dir /srv/shop -- test ! -e old")
     sh(said.split("try: ")[-1].strip() + " --yes")
     assert n1.sh("dos-cluster exec --dir /srv/shop -- cat old") == "kept\n"
@@ -92,7 +92,7 @@ def refusals(n1: Machine, n2: Machine) -> None:
         deploy(),
         4,
         "uid 1234, but 1233",
-        "does not copy",
+        "--copy DIR",
         "cannot listen on 0.0.0.0:80",
         "--import",
         "n1: cannot reach n2:80",
@@ -132,5 +132,5 @@ def bad_lines(hosts: list[Machine]) -> None:
         ("--publish 81=22 -- /opt/shop/app", "cannot start the program"),
     ]:
         say(line)
-        expect(deploy(line, THREE), 1, why, "old line is back")
+        expect(deploy(line, THREE), 1, why, "what they had before")
         assert {it.sh(f"systemctl cat {UNIT}") for it in hosts} == {good}

@@ -1,20 +1,26 @@
-"""The README's commands and the manual's page, as they are written, with a bad deploy in between."""
+"""The README's commands and the manual's page, as they are written, with a Django site."""
 
-from machines import boot
-from product import UNIT, VARIABLES, Customers, ask, copy_shop, deploy, expect, holder, make_shop, manual, other_build
-from shell import follow, say
+import subprocess
+
+import django_site
+from machines import Machine, boot
+from product import UNIT, VARIABLES, Customers, ask, deployed_files, expect, holder, manual, other_build, request
+from shell import blocks, follow, say, sh, wait_until
+
+(DEPLOY,) = blocks("Deploy a new version", "cluster.md")
 
 
 def play() -> None:
     n1, n2, n3 = boot("n1", "n2", "n3")
-    make_shop()
-    follow("On three machines", "../../README.md")
+    django_site.make(n3)
+    assert follow("On three machines", "../../README.md").split()[-4:] == ["answers", "at", "n1:80,", "n2:80"]
     customers = Customers()
     customers.check("n1", "n2")
     assert n1.sh("id shop") == n2.sh("id shop")
     expect("dos-cluster --endpoints n1:7420 worker list", 4, "certificate")
     expect(f"! grep -rqF -e $(sed -n 3p .config/dos-cluster/ca.key) {n1.root}/etc/dos-cluster", 0)
     expect("ssh root@n1 'set -a; . /etc/dos-cluster/workers/*.env; dos-cluster worker open shop/other'", 4, "writer")
+    commands_and_secrets(n1, n2)
 
     pids = [it.pid() for it in (n1, n2, n3)]
     manual("Set up the servers")
@@ -24,44 +30,78 @@ def play() -> None:
         assert it.sh(f"md5sum </proc/{it.pid()}/exe") == expect("md5sum <next/dos-cluster", 0)
     customers.check("n1", "n2")
 
-    copy_shop(n1, n2)
-    manual("Deploy a new version")
-    assert holder() is n2 and "/opt/shop-2/shop.py" in n2.sh(f"systemctl status --full {UNIT}")
-    assert "from=host" in n2.sh(f"systemctl cat {UNIT}"), "the manual has dropped a part of the README's command"
-    assert [it["expires"] for it in ask("worker bookmark shop/web --list")["bookmarks"]] == [True]
-    assert n2.sh("dos-cluster exec --dir /srv/shop -- sh -c 'id -un; ls db'") == "shop\ndb\n"
-    expect("ssh root@n1 dos-cluster exec --dir /srv/shop -- true", 4, "the holder is n2")
-
-    say("a bad deploy")
-    good = n1.sh(f"systemctl cat {UNIT}")
-    expect(
-        deploy("-- sh -c 'echo no such table | tr a-z A-Z; exit 3'"),
-        1,
-        "NO SUCH TABLE",
-        "old line is back",
-        "rewind --at deploy-",
-    )
-    assert [it.sh(f"systemctl cat {UNIT}") for it in (n1, n2)] == [good, good]
+    second_version(n1, n2)
     manual("Stop it, and run commands beside it")
     customers.check("n1", "n2")
-
-    say("the holder's machine is lost")
-    if holder() is not n2:
-        ask("worker switchover shop/web")
-    n2.switch_off()
-    copy_shop(*boot("n4"))
+    missed_deploy(n1, n2)
     customers.check("n1")
     manual("Replace a lost machine")
     customers.check("n1", "n4")
-    expect(
-        f"{VARIABLES}; echo $DOS_CLUSTER_ENDPOINTS; dos-cluster worker list",
-        0,
-        "n1:7420,n3:7420,n4:7420",
-        "serving",
-        " 80 ",
-    )
+    assert request("n4", "GET", "/VERSION") == "3"
+    listed = f"{VARIABLES}; echo $DOS_CLUSTER_ENDPOINTS; dos-cluster worker list"
+    expect(listed, 0, "n1:7420,n3:7420,n4:7420", "serving", " 80 ")
     manual("Remove a program")
-    assert (
-        n1.sh("ls -A /srv/shop; ls /etc/dos-cluster/workers; systemctl list-units --all --quiet 'dos-run*'") == ".dos\n"
-    )
+    left = "ls -A /srv/shop; find /etc/dos-cluster/workers /opt/dos-cluster -mindepth 1; systemctl list-units --all -q 'dos-run*'"
+    assert n1.sh(left) == ".dos\n"
     assert ask("worker show shop/web")["program"]["state"] == "not running"
+
+
+def commands_and_secrets(n1: Machine, n2: Machine) -> None:
+    say("an admin user is made at a terminal, and the secret arrives unseen")
+    password = "a-long-pass-phrase"
+    answers = [("Username", "ada"), ("Email", ""), ("Password:", password), ("(again):", password)]
+    shown = django_site.converse("dos-cluster exec shop/web -- {app}/manage.py createsuperuser", answers)
+    assert "Superuser created" in shown and password not in shown, shown
+    assert request("n2", "GET", "/SECRET_KEY") == django_site.SECRET
+    assert sh("dos-cluster exec shop/web -- printenv SECRET_KEY") == django_site.SECRET + "\n"
+    assert sh("dos-cluster exec shop/web -- sh -c 'id -un; ls db; touch ~/mine'") == "shop\ndb\n"
+    expect("ssh root@n2 dos-cluster exec --dir /srv/shop -- true", 4, "the holder is n1")
+    public = "cat /proc/*/cmdline /proc/*/environ; grep -rh . /etc/dos-cluster /etc/systemd /opt; systemctl show 'dos*'"
+    for it in n1, n2:
+        assert "--env-file" in it.sh(f"runuser -u nobody -- sh -c \"{public}\" 2>/dev/null | grep -a -e s3cr3t -e env-file")
+        it.sh(f"! {{ runuser -u nobody -- sh -c \"{public}\"; journalctl --all -o verbose; }} 2>&1 | grep -a s3cr3[t]")
+
+
+def second_version(n1: Machine, n2: Machine) -> None:
+    say("a second version has a migration, and the output of both hosts is followed")
+    with subprocess.Popen(["dos-cluster", "logs", "shop/web", "--follow"], stdout=subprocess.PIPE, text=True) as logs:
+        lines = logs.stdout
+        assert lines and any(" n1 " in it and "POST /" in it for it in lines)
+        django_site.configure('VERSION = 2; INSTALLED_APPS += ["django.contrib.sites"]')
+        with subprocess.Popen(["bash", "-c", DEPLOY], stderr=subprocess.PIPE, text=True) as deploy:
+            assert any(" n2 " in it and "Applying sites.0001_initial" in it for it in lines)
+            logs.terminate()
+            lines.read()
+            assert deploy.stderr and "n2: has the application; sent 1 file" in deploy.stderr.read()
+    assert (logs.returncode, deploy.returncode) == (0, 0)
+    assert holder() is n2 and request("n1", "GET", "/VERSION") == "2"
+    assert "from=host" in n2.sh(f"systemctl cat {UNIT}"), "the manual has dropped a part of the README's command"
+    assert [it["expires"] for it in ask("worker bookmark shop/web --list")["bookmarks"]] == [True]
+
+    say("a bad deploy")
+    good = [deployed_files(it) for it in (n1, n2)]
+    sh("cp -r shop bad; echo 'import missing' >>bad/config/settings.py; echo SECRET_KEY=other >bad.env")
+    bad = DEPLOY.replace("./shop", "./bad").replace("shop.env", "bad.env")
+    expect(bad, 1, "No module named 'missing'", "what they had before", "rewind --at deploy-")
+    assert [deployed_files(it) for it in (n1, n2)] == good
+    if holder() is not n2:
+        ask("worker switchover shop/web")
+
+
+def missed_deploy(n1: Machine, n2: Machine) -> None:
+    say("a host misses a deploy, and then the holder is lost")
+    n1.switch_off()
+    django_site.configure("VERSION = 3")
+    expect(DEPLOY, 4, "root@n1", "leave it out of --ssh")
+    sh(DEPLOY.replace("root@n1,", ""))
+    n1.boot()
+    wait_until("n1 is back", lambda: [it["outdated"] for it in ask("worker show shop/web")["standbys"]] == [True])
+    wait_until("it is a member again", lambda: "member_" not in expect(f"{VARIABLES}; dos-cluster status -o json || :", 0))
+    expect(f"{VARIABLES}; dos-cluster status", 0, "has missed a deploy", "worker start --outdated shop/web")
+    assert wait_until("n1 forwards", lambda: request("n1", "GET", "/VERSION")) == "3"
+    n2.switch_off()
+    boot("n4")
+    expect(f"{VARIABLES}; dos-cluster worker start shop/web", 1, "missed a deploy")
+    assert ask("worker show shop/web")["program"]["state"] == "silent"
+    follow("Deploy while a host is down", "cluster.md", VARIABLES)
+    assert wait_until("the old version serves", lambda: request("n1", "GET", "/VERSION")) == "2"

@@ -52,13 +52,16 @@ def killed_with_its_guard() -> None:
 
 
 def only_ipv6(n4: Machine) -> None:
-    say("a machine that is named by its IPv6 address")
+    say("a machine that has only IPv6")
     sh("ip addr add fd85::fe/64 dev switch nodad; ip -n n4 addr add fd85::4/64 dev eth0 nodad")
+    sh("ip -n n4 -4 addr flush dev eth0")
     target = "'root@[fd85::4]' --ca-dir six"
     sh(f"dos-cluster init --ssh {target}")
-    expect(deploy(hosts=target), 4, "[::]:80")
-    sh(deploy(hosts=target).replace("80=3000", "'[::]:80=3000'"))
+    expect(deploy(hosts=target).replace("80=3000", "0.0.0.0:80=3000"), 4, "[::]:80")
+    expect(deploy(hosts=target), 0, "[fd85::4]:80")
     assert request("[fd85::4]", "POST", "/tea")
+    assert sh("dos-cluster exec --ca-dir six shop/web -- ls db") == "db\n"
+    sh(f"ip -n n4 addr add {SUBNET}.4/24 dev eth0")
     n4.sh(f"systemctl stop {UNIT} dos-cluster")
 
 

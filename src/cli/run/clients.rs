@@ -11,7 +11,7 @@ use crate::{
     domain::{WorkerRef, limits::PUBLISHED_PORTS_MAX},
     env::net,
     node::config::HttpAuth,
-    run::{Check, Ports, Publish, Status},
+    run::{Check, Ports, Publish, Status, Variables},
 };
 
 #[derive(Debug, Args)]
@@ -83,9 +83,10 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 }
 
 impl Clients {
-    pub(super) fn check(&self) -> Option<Check> {
+    pub(super) fn check(&self, variables: &Variables) -> Option<Check> {
         Some(Check {
             command: self.check.clone()?,
+            variables: variables.clone(),
             every: self.check_every,
             timeout: self.check_timeout,
             failures: self.check_failures,

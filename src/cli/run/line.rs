@@ -11,7 +11,7 @@ use crate::{
     cli::worker_name::Named,
     console::Failure,
     domain::WorkerRef,
-    run::Publish,
+    run::{APP, Publish, Variables},
     ssh::deploy::{HOST, Line},
 };
 
@@ -29,6 +29,7 @@ impl Args for RunFlags {
                 "freeze_for" => it.requires(Reset),
                 "advertise" => it.value_parser(advertise),
                 "workdir" => it.help("Working directory of the program [default: --dir]"),
+                "env_file" => it.help("File on this machine with variables for the program, its check and `exec`, in dotenv's syntax; on the hosts only --user may read it"),
                 "host_name" => it.help(
                     "Name under which `worker show` and messages list a host [default: {host}]",
                 ),
@@ -73,7 +74,15 @@ impl RunFlags {
         Ok(self.parsed::<Named>()?.worker())
     }
 
+    /// The file on this machine. The hosts' flag names their copies of it.
+    pub(in crate::cli) fn env_file(&self) -> Option<&PathBuf> {
+        self.0.get_one("env_file")
+    }
+
     fn check(&self, run: &Run, hosts: usize) -> Result<(), Failure> {
+        if run.deploy.is_some() {
+            return Err(Failure::usage("--deploy is set by this command itself"));
+        }
         if run.take_over {
             return Err(Failure::usage(
                 "--take-over cannot be deployed: each host would kill the program whenever it starts",
@@ -109,15 +118,14 @@ impl RunFlags {
         run.clients.check_ports()
     }
 
-    pub(in crate::cli) fn line(&self, hosts: usize) -> Result<Line, Failure> {
+    pub(in crate::cli) fn line(&self, hosts: usize, has_copy: bool) -> Result<Line, Failure> {
         let run: Run = self.parsed()?;
         self.check(&run, hosts)?;
         let dir: PathBuf = run.dir.components().collect();
         let workdir = run.workdir.clone().unwrap_or(dir.clone());
-        let Some(dir) = dir
-            .to_str()
-            .filter(|_| dir.is_absolute() && workdir.is_absolute())
-        else {
+        let Some(dir) = dir.to_str().filter(|_| {
+            dir.is_absolute() && (workdir.is_absolute() || has_copy && workdir.starts_with(APP))
+        }) else {
             return Err(Failure::usage(
                 "--dir and --workdir must be absolute paths of the hosts",
             ));
@@ -151,12 +159,13 @@ impl RunFlags {
                 .filter_map(Publish::warning)
                 .collect(),
             imports: run.import,
+            needs_ipv4: run.clients.publish.iter().any(Publish::needs_ipv4),
             published,
             other_ports,
             stops_within: run.stop_timeout.saturating_add(run.kill.kill_timeout),
             starts_within: run
                 .clients
-                .check()
+                .check(&Variables::default())
                 .filter(|_| self.is_given("check_start"))
                 .map(|it| it.start_within),
             kill_command: run.kill.kill_command,
@@ -182,7 +191,10 @@ impl RunFlags {
             .collect();
         for argument in Run::augment_args(Command::new("run")).get_arguments() {
             let id = argument.get_id().as_str();
-            let Some(name) = argument.get_long().filter(|_| self.is_given(id)) else {
+            let Some(name) = argument
+                .get_long()
+                .filter(|_| self.is_given(id) && id != "env_file")
+            else {
                 continue;
             };
             for value in self.0.get_raw(id).into_iter().flatten() {

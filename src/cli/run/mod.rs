@@ -5,7 +5,7 @@ mod exec;
 pub(super) mod line;
 mod max_size;
 
-use std::{ffi::OsString, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{ffi::OsString, io, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -21,8 +21,10 @@ use crate::{
         signals,
     },
     domain::WorkerRef,
-    env::{limits, sync::Mutex},
-    run::{self, Event, Host, KillCommand, PendingKill, Signals, Status, guard, seal},
+    env::{fs, limits, sync::Mutex},
+    pb,
+    run::{self, Event, Host, KillCommand, PendingKill, Signals, Status, Variables, guard, seal},
+    ssh,
 };
 pub(super) use exec::Exec;
 
@@ -51,6 +53,12 @@ pub(super) struct Run {
     /// Working directory of the program, which may be in the mount [default: the current one]
     #[arg(long, value_name = "DIR")]
     workdir: Option<PathBuf>,
+    /// File with variables for the program, its check and `exec`, as NAME=VALUE in dotenv's syntax; nothing in it is expanded
+    #[arg(long, value_name = "FILE")]
+    env_file: Option<PathBuf>,
+    /// Set by `deploy`: what it has given this host
+    #[arg(long, hide = true, value_parser = ssh::deploy::parse_stamp)]
+    deploy: Option<pb::Deploy>,
     /// Take in the files that are in the directory, if the worker is new
     #[arg(long)]
     import: bool,
@@ -127,9 +135,10 @@ struct Kill {
 }
 
 impl Kill {
-    fn command(&self) -> Option<KillCommand> {
+    fn command(&self, variables: &Variables) -> Option<KillCommand> {
         Some(KillCommand {
             command: self.kill_command.clone()?,
+            variables: variables.clone(),
             timeout: self.kill_timeout,
         })
     }
@@ -215,11 +224,11 @@ impl Run {
             flags.push(format!("--open-files={}", limits::open_files()));
             super::gateway::raise_open_files();
         }
-        if let Some(KillCommand { command, timeout }) = self.kill.command() {
+        if let Some(command) = &self.kill.kill_command {
             flags.push(format!("--kill-command={command}"));
             flags.push(format!(
                 "--kill-timeout={}",
-                humantime::format_duration(timeout)
+                humantime::format_duration(self.kill.kill_timeout)
             ));
         }
         flags.extend(context.output.is_json().then(|| "--output=json".into()));
@@ -234,6 +243,20 @@ impl Run {
         flags
     }
 
+    fn variables(&self, context: &Context) -> Result<Variables, Failure> {
+        let variables = Variables::read(self.env_file.clone(), self.deploy.is_some())
+            .map_err(Failure::usage)?;
+        if let Some(file) = &self.env_file
+            && fs::metadata(file).is_ok_and(|it| it.is_file() && it.mode() & 0o004 != 0)
+        {
+            context.output.warn(&format!(
+                "warning: all users may read {}; if it has secrets, give it the mode 600",
+                file.display()
+            ));
+        }
+        Ok(variables)
+    }
+
     /// Returns the program's exit code.
     pub(super) fn run(mut self, context: &Context) -> Result<u8, Failure> {
         // What the command ends is no descendant of the guard, and so cannot be frozen.
@@ -244,6 +267,7 @@ impl Run {
         let interrupt = signals.interrupt();
         log::start(&self.log)?;
         let guard_flags = self.guard_flags(context);
+        let variables = self.variables(context)?;
         let start = |threads| {
             let mut runtime = tokio::runtime::Builder::new_multi_thread();
             runtime
@@ -272,10 +296,12 @@ impl Run {
                 status,
             };
             let run = run::Run {
-                check: self.clients.check(),
+                check: self.clients.check(&variables),
                 stop_signal: self.stop_signal,
                 stop_timeout: self.stop_timeout,
-                kill: self.kill.command(),
+                kill: self.kill.command(&variables),
+                variables,
+                deploy: self.deploy,
                 dir: self.dir,
                 workdir: self.workdir,
                 command: self.command,
@@ -361,7 +387,7 @@ impl RunGuard {
             let note = |text: &str| context.output.warn(&format!("note: {text}"));
             let kill = self
                 .kill
-                .command()
+                .command(&Variables::default())
                 .zip(self.kill_pending)
                 .map(|(kill, path)| PendingKill::open(&kill, &path));
             let kill = kill.transpose().context("cannot prepare --kill-command")?;

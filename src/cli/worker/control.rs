@@ -107,6 +107,13 @@ impl Control {
         self.show(context, &client).await
     }
 
+    /// Makes the cluster forget which deploy is current, until a host has acquired the lease.
+    pub(super) async fn allow_outdated(&self, context: &Context) -> Result<(), Failure> {
+        let client = context.client()?;
+        super::find(&client, &self.worker, "start").await?;
+        Ok(client.note_deploy(&self.worker, None, None).await?)
+    }
+
     async fn show(&self, context: &Context, client: &Client) -> Result<Exit, Failure> {
         let lease = self.lease(client).await?;
         let controlled = Controlled {
@@ -164,6 +171,10 @@ impl Control {
                 return Err(Failure::error(
                     "no host has a `run` of it; the next one starts the program",
                 ));
+            }
+            if lease.standbys.iter().all(|it| lease.is_outdated(it)) {
+                return Err(Failure::error("its hosts have missed a deploy")
+                    .try_next("that deploy again, or --outdated"));
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     },
     domain::JobName,
     health::{
-        program::{ProgramState, ports},
+        program::{ProgramState, host_of, ports},
         words::{listed, span},
     },
     pb,
@@ -46,7 +46,19 @@ pub(super) struct Program {
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Standby {
     pub(super) host: String,
-    pub(super) caught_up: bool,
+    caught_up: bool,
+    /// Whether it has missed a deploy, and so does not take over.
+    outdated: bool,
+}
+
+impl Standby {
+    pub(super) fn state(&self) -> &'static str {
+        match (self.outdated, self.caught_up) {
+            (true, _) => "outdated",
+            (_, true) => "caught up",
+            (_, false) => "catching up",
+        }
+    }
 }
 
 const COLUMNS: &[Column<WorkerRow>] = &[
@@ -86,6 +98,7 @@ impl WorkerRow {
                     .map(|it| Standby {
                         host: it.host.clone(),
                         caught_up: it.caught_up,
+                        outdated: lease.is_outdated(it),
                     })
                     .collect(),
                 ports: ports(lease),
@@ -131,8 +144,11 @@ pub(super) async fn list(
 
 /// The table of the programs under `run`, if there are any.
 fn programs(rows: &[WorkerRow], now_unix_ms: u64) -> String {
-    let name = |host: &str| host.split(" (").next().unwrap_or(host).to_owned();
-    let standby = |it: &Standby| name(&it.host) + if it.caught_up { "" } else { " (catching up)" };
+    let name = |host: &str| host_of(host).to_owned();
+    let standby = |it: &Standby| match it.caught_up {
+        true => name(&it.host),
+        false => format!("{} ({})", name(&it.host), it.state()),
+    };
     let cells = rows.iter().filter_map(|row| {
         let it = row.program.as_ref()?;
         Some(vec![

@@ -88,7 +88,13 @@ Returns when the program is gone, and all that it wrote is durable. The hosts' `
     Stop(Control),
     /// Start the program of a stopped worker, and wait until it serves
     #[command(after_help = "Example:\n  dos-cluster worker start shop/db")]
-    Start(Control),
+    Start {
+        #[command(flatten)]
+        control: Control,
+        /// Let a host that has missed a deploy take over, with its old version on the new one's files
+        #[arg(long)]
+        outdated: bool,
+    },
     /// Stop the program in order, start it again on the same host, and wait until it serves
     #[command(
         after_help = "Example:\n  dos-cluster worker restart shop/db\n\nA stopped worker is started."
@@ -192,7 +198,12 @@ impl Worker {
             }
             Verb::Show { worker } => show::show(context, &worker).await,
             Verb::Stop(control) => control.run(context, Action::Stop).await,
-            Verb::Start(control) => control.run(context, Action::Start).await,
+            Verb::Start { control, outdated } => {
+                if outdated {
+                    control.allow_outdated(context).await?;
+                }
+                control.run(context, Action::Start).await
+            }
             Verb::Restart(control) => control.run(context, Action::Restart).await,
             Verb::Bookmark(bookmark) => bookmark.run(context).await,
             Verb::Changes(changes) => changes.run(context).await,

@@ -258,14 +258,10 @@ fn text(shown: &Shown, silent: &str) -> String {
             "state",
             format!("{}{}", program.state, by.unwrap_or_default()),
         ));
-        let standbys = shown.standbys.iter().map(|it| {
-            let state = if it.caught_up {
-                "caught up"
-            } else {
-                "catching up"
-            };
-            format!("{}, {state}", it.host)
-        });
+        let standbys = shown
+            .standbys
+            .iter()
+            .map(|it| format!("{}, {}", it.host, it.state()));
         let standbys = standbys.reduce(|all, next| format!("{all}; {next}"));
         lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
         lines.push(("standbys", or_dash(standbys)));

@@ -127,6 +127,23 @@ impl Client {
         unary!(self, plan, WorkersClient.report_repair(request)).map(drop)
     }
 
+    /// Notes a runner's deploy, or else the current one. Fails while a server has an earlier release.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn note_deploy(
+        &self,
+        worker: &WorkerRef,
+        runner: Option<u64>,
+        deploy: Option<pb::Deploy>,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan(format!("note a deploy of worker {worker}"), true);
+        let request = pb::NoteDeploy {
+            worker: Some(worker_to_pb(worker)),
+            runner,
+            deploy,
+        };
+        unary!(self, plan, WorkersClient.note_deploy(request)).map(drop)
+    }
+
     /// A worker with its lease; `None` if it is not known.
     pub(crate) async fn stat_worker(
         &self,

@@ -83,6 +83,13 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn note_deploy(
+        &self,
+        _: Request<pb::NoteDeploy>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn report_space(
         &self,
         _: Request<pb::ChangeTimeline>,

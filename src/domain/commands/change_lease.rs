@@ -94,8 +94,10 @@ impl ChangeLease {
 
     /// Returns whether the runner holds the lease afterwards.
     fn apply_to(&self, lease: &mut Lease, log_index: u64) -> bool {
+        let is_outdated = lease.is_outdated(&self.runner);
         let runner = Runner {
             host: bounded(&self.runner.host),
+            caught_up: self.runner.caught_up && !is_outdated,
             ..self.runner.clone()
         };
         let holder = lease.holder.as_ref();
@@ -108,14 +110,17 @@ impl ChangeLease {
         let takes = match self.action {
             // A lease without a duration runs no program: it only frees that of a lost holder.
             _ if lease.is_stopped() && runner.lease_ms > 0 => false,
-            Action::Acquire(seen) => seen == lease.revision,
+            Action::Acquire(seen) => seen == lease.revision && !is_outdated,
             Action::Seize(seen) => is_as_seen(seen),
             _ => false,
         };
         lease.drop_silent(runner.seen_unix_ms);
         lease.standbys.retain(|standby| standby.id != runner.id);
         lease.holder = match self.action {
-            _ if takes && !holds => Some(runner),
+            _ if takes && !holds => {
+                lease.follow_deploy_of(runner.id);
+                Some(runner)
+            }
             Action::Acquire(_) | Action::Seize(_) | Action::Renew(_) if renews => Some(runner),
             Action::Release(_) if holds => None,
             Action::StandBy(_) if !holds && lease.standbys.len() < STANDBYS_MAX => {

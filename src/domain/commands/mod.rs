@@ -16,6 +16,7 @@ mod control_program;
 mod delete_journal;
 mod expire;
 mod fold_journal;
+mod note_deploy;
 mod note_restore;
 mod open_journal;
 mod open_worker;
@@ -49,6 +50,7 @@ pub use commit_checkpoint::CommitCheckpoint;
 pub use control_program::ControlProgram;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
+pub use note_deploy::NoteDeploy;
 pub use note_restore::NoteRestore;
 pub use open_journal::{OpenJournal, OpenedJournal};
 pub use open_worker::OpenWorker;
@@ -192,6 +194,8 @@ commands! { |state, log_index, it, changes|
     TendPieces(TendPieces) since PIECES => state.tend_pieces(it, changes);
     /// How far a host is with the repair of its copy.
     ReportRepair(ReportRepair) since PIECES => state.report_repair(it, changes);
+    /// Notes the deploy of a host of `run`, or which one is current.
+    NoteDeploy(NoteDeploy) since DEPLOYS => state.note_deploy(it, changes);
 }
 
 #[cfg(feature = "server")]

@@ -84,6 +84,7 @@ rules! {
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" | "WorkerWatches/Watch" => View, |r: WorkerRef| worker(r);
     "Workers/Bookmark" => Write audited, |r: ChangeTimeline| bookmark(r)?;
+    "Workers/NoteDeploy" => Write, |r: NoteDeploy| worker(r.worker.as_ref()?);
     "Workers/ReportRepair" => Write, |r: ReportRepair| worker(r.worker.as_ref()?);
     "Workers/ReportSpace" => Write, |r: ChangeTimeline| worker(r.worker.as_ref()?);
     "Workers/LocateTimes" => View, |r: LocateTimesRequest| worker(r.worker.as_ref()?);

@@ -48,6 +48,8 @@ pub(in crate::node) struct WorkerSummary<'a> {
     pub(in crate::node) has_lost_standby: bool,
     /// How often and why its program has failed, if it does so again and again.
     failing: Option<String>,
+    /// Which standby has another deploy than the current one.
+    differing: Option<String>,
 }
 
 impl<'a> WorkerSummary<'a> {
@@ -95,6 +97,7 @@ impl<'a> WorkerSummary<'a> {
                     it.count, it.host, it.why
                 )
             }),
+            differing: lease.and_then(|it| it.differing_standby(now)),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))
@@ -139,6 +142,7 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) dropped: Option<pb::WorkerProblemStat>,
     pub(in crate::node) lost_standby: Option<pb::WorkerProblemStat>,
     pub(in crate::node) failing: Option<pb::WorkerProblemStat>,
+    pub(super) differing: Option<pb::WorkerProblemStat>,
     pub(super) short: Option<pb::WorkerProblemStat>,
     /// The largest workers with bookmarks, and their bytes.
     pub(super) bookmarks: Vec<(u64, pb::WorkerProblemStat)>,
@@ -157,6 +161,7 @@ impl JobSummary {
             dropped: None,
             lost_standby: None,
             failing: None,
+            differing: None,
             short: None,
             bookmarks: Vec::new(),
         }
@@ -203,6 +208,7 @@ impl JobSummary {
                     .map(|it| format!("{}GiB", it >> 30)),
             ),
             (&mut self.failing, summary.failing.clone()),
+            (&mut self.differing, summary.differing.clone()),
             (
                 &mut self.lost_standby,
                 summary.has_lost_standby.then(String::new),

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Hosts before 0.3.0 know no stopped workers, and ask for the lease again as soon as it is refused.
-const REFUSE_STOPPED_AFTER: time::Duration = time::Duration::from_secs(1);
+const REFUSE_BARRED_AFTER: time::Duration = time::Duration::from_secs(1);
 
 /// The service.
 #[derive(Debug)]
@@ -158,6 +158,7 @@ impl pb::workers_server::Workers for Workers {
         let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
         let version = active.router.group().view().read().version();
+        let runner = change.runner.clone();
         let takes = matches!(change.action, Action::Acquire(_) | Action::Seize(_));
         let mut answer = if change.is_routine() && version >= ClusterVersion::HISTORY {
             Response::new(active.renewals.change(change, until).await?)
@@ -167,7 +168,7 @@ impl pb::workers_server::Workers for Workers {
         };
         // So a holder hears of a switchover, a rewind or a stop without asking.
         let told = answer.get_mut();
-        {
+        let is_barred = {
             let state = active.router.group().view().read();
             let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
             let volume = state
@@ -180,9 +181,10 @@ impl pb::workers_server::Workers for Workers {
             if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
                 (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);
             }
-        }
-        if takes && told.stopped && !told.holds {
-            time::sleep(REFUSE_STOPPED_AFTER).await;
+            told.stopped || lease.is_some_and(|it| it.is_outdated(&runner))
+        };
+        if takes && is_barred && !told.holds {
+            time::sleep(REFUSE_BARRED_AFTER).await;
         }
         Ok(answer)
     }
@@ -195,6 +197,20 @@ impl pb::workers_server::Workers for Workers {
             &self.context,
             request,
             Command::ReportRepair,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
+    }
+
+    async fn note_deploy(
+        &self,
+        request: Request<pb::NoteDeploy>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        decide(
+            &self.context,
+            request,
+            Command::NoteDeploy,
             Outcome::into_recorded,
         )
         .await?;

@@ -1,6 +1,7 @@
 //! The side of `exec`: finds the directory's `run`, becomes the program's user, and runs the command.
 
 use std::{
+    collections::BTreeMap,
     ffi::{CString, OsString},
     io::{self, ErrorKind, IoSliceMut},
     mem::MaybeUninit,
@@ -27,7 +28,7 @@ use super::Answer;
 use crate::{
     client::{restore::mounts, volume::format::RUN_DIR},
     env::{fs, time},
-    run::{Signals, guard, processes},
+    run::{APP_VARIABLE, Signals, guard, processes, with_app},
 };
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
@@ -143,7 +144,7 @@ async fn ask(
                     gid,
                     guard_flags,
                 },
-                Some(pipe),
+                files,
             ) if mounted_by.is_some() => {
                 // IMPORTANT: only root may choose who root's command runs as.
                 let user = if peer.uid() == 0 {
@@ -151,7 +152,7 @@ async fn ask(
                 } else {
                     (peer.uid(), peer.gid())
                 };
-                return Ok(Ok((run, start(dir, command, user, guard_flags, &pipe)?)));
+                return Ok(Ok((run, start(dir, command, user, guard_flags, files)?)));
             }
             (Answer::Elsewhere(place), _) => return Ok(Err(Executed::Elsewhere(place))),
             (Answer::Refused(why), _) => return refused(&why),
@@ -164,10 +165,10 @@ async fn ask(
     }
 }
 
-fn receive(run: &UnixStream) -> io::Result<(Answer, Option<OwnedFd>)> {
+fn receive(run: &UnixStream) -> io::Result<(Answer, Vec<OwnedFd>)> {
     let (mut line, mut space) = (
         [0; 4096],
-        [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))],
+        [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))],
     );
     let mut attached = RecvAncillaryBuffer::new(&mut space);
     let received = recvmsg(
@@ -176,8 +177,8 @@ fn receive(run: &UnixStream) -> io::Result<(Answer, Option<OwnedFd>)> {
         &mut attached,
         RecvFlags::empty(),
     )?;
-    let pipe = attached.drain().find_map(|it| match it {
-        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+    let files = attached.drain().find_map(|it| match it {
+        RecvAncillaryMessage::ScmRights(descriptors) => Some(descriptors.collect()),
         _ => None,
     });
     let answer = serde_json::from_slice(&line[..received.bytes]);
@@ -185,7 +186,7 @@ fn receive(run: &UnixStream) -> io::Result<(Answer, Option<OwnedFd>)> {
         answer.map_err(|_| {
             io::Error::other("its `run` has closed the connection, or is of another release")
         })?,
-        pipe,
+        files.unwrap_or_default(),
     ))
 }
 
@@ -194,10 +195,27 @@ fn start(
     command: &[OsString],
     (uid, gid): (u32, u32),
     mut flags: Vec<String>,
-    pipe: &OwnedFd,
+    files: Vec<OwnedFd>,
 ) -> io::Result<Guard> {
+    let mut files = files.into_iter();
+    let pipe = files
+        .next()
+        .ok_or_else(|| io::Error::other("its `run` has sent no pipe"))?;
+    // A `run` of 0.3.0 sends none.
+    let variables: BTreeMap<String, String> = match files.next() {
+        Some(file) => {
+            serde_json::from_reader::<_, Vec<_>>(io::BufReader::new(fs::File::from(file)))?
+                .into_iter()
+                .collect()
+        }
+        None => BTreeMap::new(),
+    };
+    let command: Vec<_> = match variables.get(APP_VARIABLE) {
+        Some(app) => command.iter().map(|it| with_app(it, app)).collect(),
+        None => command.into(),
+    };
     flags.push(format!("--pipe={}", pipe.as_raw_fd()));
-    let mut guard = Command::from(guard::command(&flags, command));
+    let mut guard = Command::from(guard::command(&flags, &command));
     if geteuid().is_root() && uid != 0 {
         match User::from_uid(uid.into())? {
             Some(user) => {
@@ -215,6 +233,10 @@ fn start(
     set_child_subreaper(Some(getpid()))?;
     Ok(Guard {
         others: processes::descendants(&[]),
-        child: guard.current_dir(dir).env("PWD", dir).spawn()?,
+        child: guard
+            .envs(variables)
+            .current_dir(dir)
+            .env("PWD", dir)
+            .spawn()?,
     })
 }

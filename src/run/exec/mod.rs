@@ -1,10 +1,10 @@
 //! `dos-cluster exec`: a command beside the program.
 //!
-//! The command is a descendant of `exec`, so it has the caller's terminal and environment. It runs below a [guard](super::guard) of its own,
+//! The command is a descendant of `exec`, so it has the caller's terminal and environment, and in addition the program's variables. It runs below a [guard](super::guard) of its own,
 //! whose pipe comes from `run`. So it is frozen and killed as the program is, whatever becomes of `exec`.
 //!
 //! ```text
-//! run   an Answer, as a line of JSON, with the pipe
+//! run   an Answer, as a line of JSON, with the pipe, and a nameless file that has the variables
 //! exec  a byte for each signal; it shuts its side down when the command has ended
 //! run   a byte, once all is durable
 //! ```

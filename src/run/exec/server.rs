@@ -10,6 +10,7 @@ use std::{
 };
 
 use rustix::{
+    fs::{MemfdFlags, memfd_create},
     net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg},
     process::{Pid, geteuid},
 };
@@ -24,11 +25,12 @@ use super::Answer;
 use crate::{
     client::lease::Tenure,
     env::{
+        fs::{self, File},
         task::{self, JoinSet},
         time,
     },
     run::{
-        Host, Run, Status,
+        Host, Run, Status, Variables,
         gate::Gate,
         guard::{self, GuardPipe},
         health::{Obstacle, SAY_AFTER},
@@ -62,6 +64,7 @@ struct Server {
     status: Arc<Status>,
     renewals: Handle,
     guard_flags: Vec<String>,
+    variables: Variables,
 }
 
 impl Commands {
@@ -71,6 +74,7 @@ impl Commands {
             status: host.status.clone(),
             renewals: host.renewals.1.clone(),
             guard_flags: guard::time_flags(run).into(),
+            variables: run.variables.clone(),
         });
         let mut listening = JoinSet::new();
         listening.spawn(server.clone().listen(directory.to_owned()));
@@ -140,6 +144,13 @@ impl Server {
         }
     }
 
+    /// The variables may be longer than what a socket takes at once.
+    fn variables_file(&self) -> io::Result<File> {
+        let file = File::from(memfd_create("variables", MemfdFlags::CLOEXEC)?);
+        fs::write_all_at(&file, &serde_json::to_vec(&self.variables.all())?, 0)?;
+        Ok(file)
+    }
+
     async fn attend(self: Arc<Self>, mut caller: UnixStream) -> io::Result<()> {
         let (caller_uid, own) = (caller.peer_cred()?.uid(), geteuid().as_raw());
         let denied = Answer::Refused("only root and the program's user may do that".into());
@@ -186,7 +197,7 @@ impl Server {
                 gid,
                 guard_flags,
             },
-            &[reader.as_fd()],
+            &[reader.as_fd(), self.variables_file()?.as_fd()],
         )?;
         drop(reader);
         let finished = async {
@@ -216,11 +227,11 @@ impl Server {
 }
 
 /// The buffer of a new connection takes the whole answer.
-fn answer(caller: &UnixStream, answer: &Answer, pipe: &[BorrowedFd<'_>]) -> io::Result<()> {
+fn answer(caller: &UnixStream, answer: &Answer, files: &[BorrowedFd<'_>]) -> io::Result<()> {
     let line = serde_json::to_string(answer)? + "\n";
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut attached = SendAncillaryBuffer::new(&mut space);
-    attached.push(SendAncillaryMessage::ScmRights(pipe));
+    attached.push(SendAncillaryMessage::ScmRights(files));
     sendmsg(
         caller,
         &[IoSlice::new(line.as_bytes())],

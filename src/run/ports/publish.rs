@@ -33,6 +33,11 @@ impl Publish {
         ))
     }
 
+    /// Whether the host needs an IPv4 address other than loopback to connect to the program.
+    pub(crate) fn needs_ipv4(&self) -> bool {
+        self.from == Some(Source::Host) && self.local.is_ipv4() && self.local.ip().is_loopback()
+    }
+
     /// Whether a connection to the program's port would arrive at the public port of `other`.
     pub(crate) fn leads_to(&self, other: &Self) -> bool {
         super::is_at(self.local, other.public)

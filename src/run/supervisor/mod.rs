@@ -129,8 +129,12 @@ fn check_program(run: &Run, mount: &Path) -> Result<(), ClientError> {
         .workdir
         .clone()
         .filter(|_| name.components().count() > 1);
-    Program::check(&base.unwrap_or_default().join(name), mount)
-        .map_err(|e| ClientError::local("start", &run.command[0], e))
+    Program::check(
+        &base.unwrap_or_default().join(name),
+        run.variables.path(),
+        mount,
+    )
+    .map_err(|e| ClientError::local("start", &run.command[0], e))
 }
 
 impl Supervisor<'_> {

@@ -169,6 +169,7 @@ impl Supervisor<'_> {
     /// Mounts the volume, and starts the program.
     fn start(&mut self, volume: Volume, held: &Held) -> Result<(Serving, Program), ClientError> {
         let (run, host) = (self.run, self.host);
+        run.variables.reload();
         let kill = run
             .kill
             .as_ref()

@@ -2,18 +2,22 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use super::{Line, service::Service};
+use super::{
+    Line, Release,
+    service::{self, Service},
+};
 use crate::{
     ca::Keyring,
     client::{restore::mounts, volume::format::RUN_DIR},
     console::Failure,
     env::net,
     quote::quoted,
+    run::{APP, Publish},
     ssh::{
         checks::Problems,
         helper::{RESOLVE_WITHIN, Step},
         machine::Machine,
-        program::Installed,
+        program::{self, INSTALLED, Installed, PREVIOUS},
         unit::{self, Unit, UnitState},
     },
 };
@@ -39,6 +43,14 @@ pub(super) struct Host {
     pub(super) has_files: bool,
     /// What it needs before its unit can start.
     pub(super) steps: Vec<Step>,
+    /// Whether those replace this program.
+    pub(super) replaces_program: bool,
+    /// These write its certificate and its variables. A `run` would pick them up, so they wait until its unit is changed.
+    pub(super) connect: Vec<Step>,
+    /// These put the two back as they were.
+    pub(super) reconnect: Vec<Step>,
+    /// The paths of the application and of its variables, as far as this deploy adds them.
+    pub(super) added: Vec<String>,
 }
 
 impl Host {
@@ -72,6 +84,10 @@ impl Host {
             unit,
             has_files: false,
             steps: Vec::new(),
+            replaces_program: false,
+            connect: Vec::new(),
+            reconnect: Vec::new(),
+            added: Vec::new(),
         };
         host.look(service).await?;
         if host.state.is_masked {
@@ -84,6 +100,45 @@ impl Host {
             );
         }
         Ok(host)
+    }
+
+    /// Plans a new certificate and the variables, and how to put back what works of the present ones.
+    pub(super) async fn plan_connection(
+        &mut self,
+        service: &Service,
+        keyring: &Keyring,
+        user: &str,
+        endpoints: &[String],
+    ) -> Result<(), Failure> {
+        let machine = &self.machine;
+        let pem = keyring.writer(&service.worker, &machine.name)?;
+        self.connect = service
+            .connect(
+                (machine.address(0).trim_end_matches(":0"), user),
+                endpoints,
+                &pem,
+            )
+            .into();
+        let is_valid = |pem: &String| keyring.own(pem).is_some_and(|it| keyring.is_valid(&it));
+        if let Some(pem) = machine.read(&service.identity).await?.filter(is_valid) {
+            self.reconnect
+                .push(Step::write(&service.identity, &pem, Some(user)));
+        }
+        if let Some(text) = machine.read(&service.variables).await? {
+            self.reconnect
+                .push(Step::write(&service.variables, &text, None));
+        }
+        Ok(())
+    }
+
+    /// Whether it has the application and the variables of a unit.
+    pub(super) async fn can_run(&self, unit: &str) -> Result<bool, Failure> {
+        for path in service::needs(unit) {
+            if !self.machine.has(&path).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Finds out which `run` it has now.
@@ -127,8 +182,14 @@ impl Host {
                     problems.add(&machine.name, it.outdated_package().unwrap_or_else(upgrade));
                 }
             }
-            _ => self.steps.push(Step::InstallProgram),
+            found => {
+                self.replaces_program = found.is_some();
+                let keep = Step::run(&["ln", "-f", INSTALLED, PREVIOUS]);
+                self.steps.extend(self.replaces_program.then_some(keep));
+                self.steps.push(Step::InstallProgram);
+            }
         }
+        self.steps.extend(program::plan_needrestart(machine).await?);
         if !machine.has("/dev/fuse").await? {
             problems.add(
                 &machine.name,
@@ -224,17 +285,22 @@ impl Host {
 
     pub(super) async fn check_application(
         &self,
-        line: &Line,
-        user: &str,
+        release: &Release,
+        service: &Service,
         problems: &mut Problems,
     ) -> Result<(), Failure> {
+        let Release { line, user, .. } = release;
         let (machine, name) = (&self.machine, Path::new(&line.command[0]));
         let path = if name.components().count() > 1 {
             &line.workdir.join(name)
         } else {
             name
         };
-        let Some(text) = path.to_str().filter(|_| !path.starts_with(&line.dir)) else {
+        // The program is not there yet, or a PATH of its own decides.
+        let is_unknown = path.starts_with(&line.dir)
+            || path.starts_with(&service.applications) && release.application.is_some()
+            || path.is_relative() && release.sets_path();
+        let Some(text) = path.to_str().filter(|_| !is_unknown) else {
             return Ok(());
         };
         // A user that is still to be made may do what everybody may.
@@ -248,7 +314,57 @@ impl Host {
             .succeeds(&["runuser", "-u", tester, "--", "sh", "-c", script, text])
             .await?
         {
-            problems.add(&machine.name, format!("{text} is missing, or the user {user} may not run it; `deploy` does not copy the application"));
+            problems.add(&machine.name, format!("{text} is missing, or the user {user} may not run it; --copy DIR puts an application on the hosts, and {APP} names it there"));
+        }
+        Ok(())
+    }
+
+    /// Compares the line with the units of the host's other workers. A standby has neither its mount nor the program's ports yet.
+    pub(super) async fn check_neighbours(
+        &self,
+        service: &Service,
+        line: &Line,
+        problems: &mut Problems,
+    ) -> Result<(), Failure> {
+        let machine = &self.machine;
+        let listed = machine
+            .output(&[
+                "find",
+                "/etc/systemd/system",
+                "-maxdepth",
+                "1",
+                "-name",
+                "dos-run-*.service",
+            ])
+            .await?;
+        let listed = listed.map_err(|why| machine.failure(why))?;
+        for path in listed.lines().filter(|it| *it != service.unit.path()) {
+            let text = machine.read(path).await?.unwrap_or_default();
+            let values = |flag| unit::values(&text, flag);
+            let other = [values("--job"), values("--worker")].concat().join("/");
+            let published = values("--publish")
+                .into_iter()
+                .flat_map(|it| it.parse::<Publish>());
+            let mut taken: Vec<_> = published.flat_map(|it| [it.public, it.local]).collect();
+            taken.extend(
+                values("--http-listen")
+                    .iter()
+                    .flat_map(|it| it.parse::<SocketAddr>()),
+            );
+            for own in line.published.iter().chain(&line.other_ports) {
+                if taken.iter().any(|it| overlap(*it, *own)) {
+                    problems.add(&machine.name, format!("port {} belongs to worker {other}, also while that stands by; choose another", own.port()));
+                }
+            }
+            for dir in values("--dir") {
+                if Path::new(&dir).starts_with(&line.dir) || Path::new(&line.dir).starts_with(&dir)
+                {
+                    problems.add(
+                        &machine.name,
+                        format!("{dir} belongs to worker {other}; choose a --dir beside it"),
+                    );
+                }
+            }
         }
         Ok(())
     }
@@ -280,8 +396,8 @@ impl Host {
                     .published
                     .iter()
                     .any(|it| it.port() == port && it.is_ipv6());
-                if !takes_ipv6 && is_only_ipv6(&own).await {
-                    problems.add(&self.machine.name, format!("it is reached by IPv6, but port {port} is published only for IPv4; write --publish '[::]:{port}=LOCAL'. On a host without IPv4, from=host needs a program that listens at [::1]"));
+                if !takes_ipv6 && self.is_only_ipv6().await {
+                    problems.add(&self.machine.name, format!("it is reached by IPv6, but port {port} is published only for IPv4; leave the address out of --publish, or write '[::]:{port}=LOCAL'"));
                 } else {
                     open.push(own);
                 }
@@ -289,9 +405,15 @@ impl Host {
         }
         Ok(open)
     }
+
+    pub(super) async fn is_only_ipv6(&self) -> bool {
+        let found = net::resolve(&self.machine.address(0), RESOLVE_WITHIN).await;
+        found.is_ok_and(|all| all.iter().all(SocketAddr::is_ipv6))
+    }
 }
 
-async fn is_only_ipv6(address: &str) -> bool {
-    let found = net::resolve(address, RESOLVE_WITHIN).await;
-    found.is_ok_and(|all| all.iter().all(SocketAddr::is_ipv6))
+/// Whether two listeners may keep each other from their addresses.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    one.port() == other.port()
+        && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
 }

@@ -1,63 +1,107 @@
-//! `dos-cluster deploy`.
+//! Puts a program under `run` on several hosts.
+//!
+//! ```text
+//! line      the flags of `run`                     service   the unit, and the files beside it
+//! host      what a machine has, and lacks          user      the program's user and its home
+//! rollout   changes the hosts, or puts them back   serving   decides whether the program serves
+//! ```
+//!
+//! The application and its variables have a path for each version, so an earlier unit still finds its own.
 
 mod host;
 mod line;
+mod remove;
 mod rollout;
 mod service;
 mod serving;
 pub(crate) mod user;
 
-use std::time::Duration;
+use std::{os::unix::fs::MetadataExt, time::Duration};
 
+use futures::future::join_all;
 use serde::Serialize;
 
 use super::{
-    Plan, Targets,
+    Application, Plan, Targets,
     checks::{self, Problems},
-    machine,
+    helper::{self, Step},
+    hex, machine,
+    program::PREVIOUS,
     site::{self, Site},
 };
 use crate::{
+    ca::authority::BACKDATED,
     client::{Client, Effect, history::sortable_time},
-    console::{Context, Exit, Failure, fields, or_dash},
+    console::{Context, Exit, Failure},
     domain::WorkerRef,
-    health::{program::ProgramState, words::listed},
-    pb::{self, report_copy::Report},
+    env::{fs, time},
+    health::{
+        program::{ProgramState, host_of},
+        words::span,
+    },
+    pb,
     quote::argument,
-    run::Condition,
+    run::env_file::EnvFile,
 };
 use host::Host;
 pub(crate) use line::{HOST, Line};
+pub(crate) use remove::remove;
 use rollout::Rollout;
-use service::Service;
+pub(super) use service::Service;
+pub(crate) use service::parse_stamp;
+use service::{Setting, stamp_of};
 
 const WAIT: Duration = Duration::from_secs(60);
+const VERSIONS_KEPT: usize = 3;
+const HOST_DOWN: &str = "if a host is down, leave it out of --ssh. It then does not take over until a deploy has named it again";
 
-/// The flags of `deploy` that are not those of `run`.
-pub(crate) struct Options<'a> {
-    pub(crate) targets: &'a Targets,
-    pub(crate) worker: WorkerRef,
+/// What the hosts are to run.
+pub(crate) struct Release {
+    pub(crate) line: Line,
+    pub(crate) user: String,
+    pub(crate) application: Option<Application>,
+    pub(crate) variables: Option<EnvFile>,
+    /// How long the program may take to serve.
     pub(crate) wait: Option<Duration>,
     pub(crate) no_bookmark: bool,
 }
 
+impl Release {
+    fn sets_path(&self) -> bool {
+        self.variables
+            .iter()
+            .flat_map(|it| &it.values)
+            .any(|(name, _)| name == "PATH")
+    }
+}
+
 #[derive(Debug, Serialize)]
-struct Deployed {
-    worker: String,
-    state: &'static str,
-    holder: Option<String>,
-    standbys: Vec<String>,
+pub(crate) struct Deployed {
+    pub(crate) worker: String,
+    pub(crate) state: &'static str,
+    pub(crate) holder: Option<String>,
+    pub(crate) standbys: Vec<String>,
     unit: String,
-    bookmark: Option<String>,
+    pub(crate) bookmark: Option<String>,
+    /// The path of the application's copy.
+    app: Option<String>,
+    /// The published ports that this machine reaches, and the others.
+    pub(crate) addresses: Vec<String>,
+    pub(crate) unreachable: Vec<String>,
+    #[serde(skip)]
+    pub(crate) is_stopped: bool,
 }
 
 /// What the steps of a deploy share.
 struct Deployment<'a> {
-    options: &'a Options<'a>,
     context: &'a Context,
     site: Site,
     client: Client,
     service: Service,
+    release: Release,
+    /// Where the hosts get the application, and the file with its variables.
+    app: Option<String>,
+    secrets: Option<String>,
 }
 
 /// The cluster before a deploy.
@@ -68,68 +112,120 @@ struct Before {
     serves: bool,
 }
 
-impl Options<'_> {
-    /// Without a line and its user, removes the worker from the hosts.
-    pub(crate) async fn run(
-        &self,
-        context: &Context,
-        line: Option<(&Line, &str)>,
-    ) -> Result<Exit, Failure> {
-        let site = Site::find(context, self.targets)?;
-        let (client, service) = (
-            site.cluster(context)?.client()?,
-            Service::of(self.worker.clone()),
-        );
-        if line.is_some() {
-            checks::require_reachable(&client.addresses()).await?;
-        }
-        let (mut hosts, mut problems) = (Vec::new(), Problems::default());
-        for machine in machine::connect_all(context, &self.targets.ssh, &mut problems).await? {
-            hosts.push(Host::survey(machine, &service, &site.keyring, &mut problems).await?);
-        }
-        let deployment = Deployment {
-            options: self,
-            context,
-            site,
-            client,
-            service,
-        };
-        let Some((line, user)) = line else {
-            problems.refuse()?;
-            return deployment.remove(hosts).await;
-        };
-        let before = deployment
-            .check(&mut hosts, (line, user), &mut problems)
-            .await?;
-        problems.refuse()?;
-        for warning in &line.warnings {
-            context.output.warn(&format!("warning: {warning}"));
-        }
-        match self.targets.dry_run {
-            true => deployment
-                .plan(&hosts, user, &before)
-                .show(context)
-                .map(|()| Exit::Done),
-            false => deployment.deploy(hosts, (line, user), &before).await,
-        }
+impl Before {
+    fn current(&self) -> Option<pb::Deploy> {
+        self.stat.lease.as_ref()?.deploys.as_ref()?.current
     }
 }
 
+/// Returns `None` after a dry run, which has printed its steps.
+pub(crate) async fn deploy(
+    context: &Context,
+    targets: &Targets,
+    worker: WorkerRef,
+    mut release: Release,
+) -> Result<Option<Deployed>, Failure> {
+    let site = Site::find(context, targets.ca_dir.as_deref())?;
+    let client = site.cluster(context)?.client()?;
+    let service = Service::of(worker);
+    checks::require_reachable(&client.addresses()).await?;
+    let (mut hosts, mut problems) = survey(context, targets, &site, &service).await?;
+    let is_one_down = (1..targets.ssh.len()).contains(&hosts.len());
+    let app = release
+        .application
+        .as_ref()
+        .map(|it| format!("{}/{}", service.applications, it.version()));
+    app.iter().for_each(|it| release.line.set_app(it));
+    let is_ipv6 = join_all(hosts.iter().map(Host::is_only_ipv6))
+        .await
+        .contains(&true);
+    if is_ipv6 {
+        release.line.publish_for_ipv6();
+    }
+    let checksum = release.variables.as_ref().map(|it| {
+        site.keyring
+            .checksum(serde_json::json!(it.values).to_string().as_bytes())
+    });
+    let secrets = checksum
+        .transpose()?
+        .map(|it| format!("{}/{}", service.secrets, hex(&it.as_ref()[..8])));
+    let deployment = Deployment {
+        context,
+        site,
+        client,
+        service,
+        release,
+        app,
+        secrets,
+    };
+    let home = deployment.check_hosts(&mut hosts, &mut problems).await?;
+    let before = deployment.check_cluster(&mut hosts, &mut problems).await?;
+    problems.refuse().map_err(|it| {
+        if is_one_down {
+            it.try_next(HOST_DOWN)
+        } else {
+            it
+        }
+    })?;
+    let Release { line, user, .. } = &deployment.release;
+    for warning in &line.warnings {
+        context.output.warn(&format!("warning: {warning}"));
+    }
+    if targets.dry_run {
+        return deployment
+            .plan(&hosts, &before)
+            .show(context)
+            .map(|()| None);
+    }
+    let setting = Setting {
+        user,
+        home: &home,
+        app: deployment.app.as_deref(),
+        secrets: deployment.secrets.as_deref(),
+        adds_ipv4: is_ipv6 && line.needs_ipv4,
+    };
+    Box::pin(deployment.deploy(hosts, &setting, &before))
+        .await
+        .map(Some)
+}
+
+async fn survey(
+    context: &Context,
+    targets: &Targets,
+    site: &Site,
+    service: &Service,
+) -> Result<(Vec<Host>, Problems), Failure> {
+    let mut hosts = Vec::new();
+    let mut problems = Problems::default();
+    for machine in machine::connect_all(context, &targets.ssh, &mut problems).await? {
+        hosts.push(Host::survey(machine, service, &site.keyring, &mut problems).await?);
+    }
+    Ok((hosts, problems))
+}
+
 impl Deployment<'_> {
-    /// Plans each host's steps, and puts the hosts into the order in which they are changed.
-    async fn check(
+    /// Plans each host's steps. Returns the user's home.
+    async fn check_hosts(
         &self,
         hosts: &mut [Host],
-        (line, user): (&Line, &str),
         problems: &mut Problems,
-    ) -> Result<Before, Failure> {
-        let (uid, mut addresses) = (user::plan(hosts, user, problems).await?, Vec::new());
+    ) -> Result<String, Failure> {
+        let Release { line, user, .. } = &self.release;
+        self.check_program(problems);
+        let account = user::plan(hosts, user, problems).await?;
+        let mut addresses = Vec::new();
         for host in &mut *hosts {
             host.plan_tools(user, problems).await?;
-            host.plan_directory(&self.service, line, (user, uid), problems)
+            host.plan_directory(&self.service, line, (user, account.uid), problems)
                 .await?;
-            host.check_application(line, user, problems).await?;
-            addresses.extend(host.check_ports(line, problems).await?);
+            host.check_application(&self.release, &self.service, problems)
+                .await?;
+            let others = problems.count();
+            host.check_neighbours(&self.service, line, problems).await?;
+            if problems.count() == others {
+                addresses.extend(host.check_ports(line, problems).await?);
+            }
+            self.plan_files(host).await?;
         }
         self.client.find_leader().await;
         addresses.extend(
@@ -138,15 +234,66 @@ impl Deployment<'_> {
         problems
             .check_links(hosts.iter().map(|it| &it.machine), &addresses)
             .await?;
+        Ok(account.home)
+    }
 
+    /// Checks a program that comes with the application. A link may lead to one that only the hosts have.
+    fn check_program(&self, problems: &mut Problems) {
+        let Release {
+            line, application, ..
+        } = &self.release;
+        let name = std::path::Path::new(&line.command[0]);
+        if let Some((application, app)) = application.as_ref().zip(self.app.as_ref())
+            && name.components().count() > 1
+            && let Ok(within) = line.workdir.join(name).strip_prefix(app)
+        {
+            let path = application.dir.join(within);
+            let runs = |it: fs::Metadata| it.is_symlink() || it.is_file() && it.mode() & 0o100 != 0;
+            if !fs::symlink_metadata(&path).is_ok_and(runs) {
+                problems.add(Plan::HERE, format!("{} is missing, or is not executable; `chmod +x` it, or name its interpreter first", path.display()));
+            }
+        }
+    }
+
+    /// Plans the folder for the application, which only the user's group may enter, and the file with the variables.
+    async fn plan_files(&self, host: &mut Host) -> Result<(), Failure> {
+        let Release {
+            user, variables, ..
+        } = &self.release;
+        let script = r#"install -d -m 750 -g "$(id -g "$0")" "$1""#;
+        host.steps.extend(
+            self.app
+                .is_some()
+                .then(|| Step::run(&["sh", "-c", script, user, &self.service.applications])),
+        );
+        let secrets = self.secrets.as_ref().zip(variables.as_ref());
+        host.steps
+            .extend(secrets.map(|(path, file)| Step::write(path, &file.text, Some(user))));
+        for path in self.app.iter().chain(&self.secrets) {
+            if !host.machine.has(path).await? {
+                host.added.push(path.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the hosts into the order in which they are changed.
+    async fn check_cluster(
+        &self,
+        hosts: &mut [Host],
+        problems: &mut Problems,
+    ) -> Result<Before, Failure> {
+        let line = &self.release.line;
         let worker = &self.service.worker;
         for host in &mut *hosts {
             host.look(&self.service).await?;
         }
-        let (status, stat) = (
-            self.client.status().await?,
-            self.client.stat_worker(worker).await?.unwrap_or_default(),
-        );
+        let status = self.client.status().await?;
+        let stat = self.client.stat_worker(worker).await?.unwrap_or_default();
+        let ahead = Duration::from_millis(time::unix_millis().saturating_sub(status.now_unix_ms));
+        if status.now_unix_ms > 0 && ahead >= BACKDATED {
+            problems.add(Plan::HERE, format!("its clock is {} ahead of the cluster's, so new certificates would not be valid yet; set the clock that is wrong", span(ahead.as_secs())));
+        }
         if stat.lease.is_none() && stat.journals > 0 {
             problems.add(
                 &worker.to_string(),
@@ -175,7 +322,7 @@ impl Deployment<'_> {
             );
         }
         for other in lease.standbys.iter().filter(|it| !is_named(it)) {
-            self.context.output.warn(&format!("warning: {} stands by too, and keeps its line; name it in --ssh, or take it away with --remove", other.host));
+            self.context.output.warn(&format!("warning: {} stands by too, and does not take over once it is outdated; name it in --ssh, or take it away with --remove", other.host));
         }
         let holds = |host: &Host| holder.is_some_and(|it| host.is(&it.host));
         hosts.sort_by_key(|it| (holds(it), !it.has_files, it.unit.is_none()));
@@ -189,7 +336,7 @@ impl Deployment<'_> {
     }
 
     fn bookmark_name(&self, before: &Before) -> Option<String> {
-        let is_due = before.stat.bytes > 0 && !self.options.no_bookmark;
+        let is_due = before.stat.bytes > 0 && !self.release.no_bookmark;
         is_due.then(|| {
             format!(
                 "deploy-{}",
@@ -198,72 +345,185 @@ impl Deployment<'_> {
         })
     }
 
-    fn plan(&self, hosts: &[Host], user: &str, before: &Before) -> Plan {
+    fn plan(&self, hosts: &[Host], before: &Before) -> Plan {
         let mut plan = Plan::default();
+        for Host { machine, steps, .. } in hosts {
+            plan.add(&machine.name, steps);
+            plan.add(
+                &machine.name,
+                self.app
+                    .iter()
+                    .map(|it| format!("copy the application to {it}")),
+            );
+        }
         plan.add(
             Plan::HERE,
             self.bookmark_name(before)
                 .map(|it| format!("make the bookmark {it}")),
         );
-        for Host { machine, steps, .. } in hosts {
-            plan.add(&machine.name, steps);
-            plan.add(&machine.name, self.service.connect(("", user), &[], ""));
-        }
-        for (place, host) in hosts.iter().enumerate() {
+        for (place, Host { machine, .. }) in hosts.iter().enumerate() {
             let switches = before.serves && place > 0 && place + 1 == hosts.len();
             plan.add(
                 Plan::HERE,
                 switches.then(|| format!("switch over to {}", hosts[0].machine.name)),
             );
-            plan.add(&host.machine.name, self.service.start(""));
+            plan.add(
+                &machine.name,
+                self.service.connect(("", &self.release.user), &[], ""),
+            );
+            plan.add(&machine.name, self.service.start(""));
+        }
+        for host in hosts {
+            plan.add(&host.machine.name, self.tidy(host));
         }
         plan
     }
 
-    async fn deploy(
+    /// The steps after a deploy that has succeeded.
+    fn tidy(&self, host: &Host) -> Vec<Step> {
+        let prune = |dir: &String, current: &Option<String>, keep| Step::Prune {
+            dir: dir.clone(),
+            current: current.clone(),
+            keep,
+        };
+        let mut steps = vec![
+            prune(&self.service.applications, &self.app, VERSIONS_KEPT),
+            prune(&self.service.secrets, &self.secrets, 0),
+        ];
+        steps.extend(
+            host.replaces_program
+                .then(|| Step::run(&["rm", "-f", PREVIOUS])),
+        );
+        steps
+    }
+
+    /// Gives the hosts all that the running version does not notice. Returns the bookmark.
+    async fn prepare(
         &self,
-        hosts: Vec<Host>,
-        (line, user): (&Line, &str),
+        hosts: &mut [Host],
         before: &Before,
-    ) -> Result<Exit, Failure> {
-        let (service, bookmark) = (&self.service, self.bookmark_name(before));
+    ) -> Result<Option<String>, Failure> {
+        let endpoints = site::endpoints(&before.status);
+        for host in &mut *hosts {
+            host.machine.apply(host.steps.clone()).await?;
+            if let Some((application, path)) =
+                self.release.application.as_ref().zip(self.app.as_ref())
+            {
+                application.send(&host.machine, path).await?;
+            }
+            host.plan_connection(
+                &self.service,
+                &self.site.keyring,
+                &self.release.user,
+                &endpoints,
+            )
+            .await?;
+        }
+        self.site.remember(&before.status)?;
+        self.remember(hosts)?;
+        let bookmark = self.bookmark_name(before);
         if let Some(name) = &bookmark {
-            let made = self.client.add_bookmark(&service.worker, name, true).await;
+            let made = self
+                .client
+                .add_bookmark(&self.service.worker, name, true)
+                .await;
             made.map_err(|it| Failure::from(it).try_next("--no-bookmark"))?;
             self.context
                 .output
                 .talk(&format!("made the bookmark {name}"));
         }
-        // After an interrupted deploy, only a unit that serves or has served is known to be good.
-        let mut old = hosts
-            .last()
-            .filter(|_| before.serves)
-            .and_then(|it| it.unit.clone());
-        for Host { machine, steps, .. } in &hosts {
-            old = old.or(machine.read(&service.served).await?);
-            let (pem, address) = (
-                self.site.keyring.writer(&service.worker, &machine.name)?,
-                machine.address(0),
+        Ok(bookmark)
+    }
+
+    /// Notes how `exec` and `logs` reach the hosts.
+    fn remember(&self, hosts: &[Host]) -> Result<(), Failure> {
+        let name = |host: &Host| {
+            host.runner
+                .as_deref()
+                .map_or(host.machine.name.as_str(), host_of)
+                .to_owned()
+        };
+        self.site.update_hosts(|known| {
+            known.destinations.extend(
+                hosts
+                    .iter()
+                    .map(|it| (name(it), it.machine.destination.clone())),
             );
-            let connect = service.connect(
-                (address.trim_end_matches(":0"), user),
-                &site::endpoints(&before.status),
-                &pem,
+            known.workers.insert(
+                self.service.worker.to_string(),
+                hosts.iter().map(name).collect(),
             );
-            machine.apply([steps, &connect[..]].concat()).await?;
+        })
+    }
+
+    /// The unit to go back to. After an interrupted deploy, only one that serves or has served is known to be good. What has served on an
+    /// outdated host is older than the files.
+    async fn last_good(&self, hosts: &[Host], before: &Before) -> Result<Option<String>, Failure> {
+        if before.serves {
+            return Ok(hosts.last().and_then(|it| it.unit.clone()));
         }
-        self.site.remember(&before.status)?;
-        let (text, wait) = (
-            service.text(user, line),
-            self.options.wait.or(line.starts_within).unwrap_or(WAIT),
-        );
-        let mut rollout = Rollout::new(&self.client, service, hosts, wait);
+        let deploys = pb::Deploys {
+            current: before.current(),
+            runners: Vec::new(),
+        };
+        let mut served = Vec::new();
+        for host in hosts {
+            if !deploys.outdates(stamp_of(host.unit.as_deref().unwrap_or_default())) {
+                served.extend(host.machine.read(&self.service.served).await?);
+            }
+        }
+        Ok(served.into_iter().max_by_key(|it| stamp_of(it).serial))
+    }
+
+    async fn deploy(
+        &self,
+        mut hosts: Vec<Host>,
+        setting: &Setting<'_>,
+        before: &Before,
+    ) -> Result<Deployed, Failure> {
+        let old = self.last_good(&hosts, before).await?;
+        let bookmark = self
+            .prepare(&mut hosts, before)
+            .await
+            .map_err(|it| it.after("the program goes on as it was"))?;
+        let line = &self.release.line;
+        let known = hosts
+            .iter()
+            .flat_map(|it| &it.unit)
+            .map(|it| stamp_of(it))
+            .chain(before.current());
+        // The time also orders it after the deploys that a restored cluster has forgotten.
+        let serial = known
+            .map(|it| it.serial.saturating_add(1))
+            .fold(before.status.now_unix_ms, u64::max);
+        let (text, deploy) = self.service.text(line, setting, serial, before.current());
+        let wait = self.release.wait.or(line.starts_within).unwrap_or(WAIT);
+        let mut rollout = Rollout::new(&self.client, &self.service, hosts, wait);
         if let Err(failure) = rollout.begin(&text, before.serves).await {
-            return Err(self.undo(rollout, failure, old.as_deref(), bookmark).await);
+            // The higher serial makes the version that has failed the outdated one.
+            let back = old.as_deref().map(stamp_of).or(before.current());
+            let back = back.map(|it| pb::Deploy {
+                serial: serial.saturating_add(1),
+                ..it
+            });
+            let failure = self.undo(rollout, failure, old.as_deref(), back).await;
+            return Err(self.or_rewind(failure, bookmark));
         }
-        if let Err(failure) = rollout.finish(&text).await {
+        let finished = async {
+            if let Some(why) = self.make_current(Some(deploy)).await? {
+                self.context.output.warn(&format!(
+                    "warning: a host that has missed this deploy can still take over: {why}"
+                ));
+            }
+            rollout.finish(&text).await?;
+            for host in &rollout.hosts {
+                host.machine.apply(self.tidy(host)).await?;
+            }
+            self.remember(&rollout.hosts)
+        };
+        if let Err(failure) = finished.await {
             let message = format!(
-                "the new line has served, but not all hosts are ready: {}{}",
+                "the new version has served, but not all hosts are ready: {}{}",
                 failure.message,
                 rollout.last_output().await
             );
@@ -272,7 +532,19 @@ impl Deployment<'_> {
                 bookmark,
             ));
         }
-        self.show(&rollout, bookmark).await
+        self.summary(&rollout, bookmark).await
+    }
+
+    /// Returns why the cluster has refused, as one with servers of an earlier release does.
+    async fn make_current(&self, deploy: Option<pb::Deploy>) -> Result<Option<String>, Failure> {
+        match self
+            .client
+            .note_deploy(&self.service.worker, None, deploy)
+            .await
+        {
+            Err(error) if error.kind().is_outage() => Err(error.into()),
+            noted => Ok(noted.err().map(|it| it.to_string())),
+        }
     }
 
     async fn undo(
@@ -280,17 +552,26 @@ impl Deployment<'_> {
         mut rollout: Rollout<'_>,
         failure: Failure,
         old: Option<&str>,
-        bookmark: Option<String>,
+        back: Option<pb::Deploy>,
     ) -> Failure {
         let output = rollout.last_output().await;
         self.context
             .output
-            .talk("the new line does not serve; undoing the deploy");
-        let outcome = match (rollout.undo(old).await, old) {
-            (Ok(()), Some(_)) => "the old line is back on all hosts".into(),
-            (Ok(()), None) => "the units were taken away again".into(),
-            (Err(failure), _) => format!(
-                "putting the old line back has failed too: {}",
+            .talk("the new version does not serve; undoing the deploy");
+        let is_new = rollout.hosts.iter().all(|it| it.unit.is_none());
+        let noted = self.make_current(back).await;
+        let undone = async {
+            rollout.undo(old).await?;
+            if noted.is_err() {
+                self.make_current(back).await?;
+            }
+            rollout.await_old().await
+        };
+        let outcome = match undone.await {
+            Ok(()) if is_new => "the units were taken away again".into(),
+            Ok(()) => "all hosts have what they had before".into(),
+            Err(failure) => format!(
+                "putting the old version back has failed too: {}",
                 failure.message
             ),
         };
@@ -298,21 +579,18 @@ impl Deployment<'_> {
             "cannot deploy worker {}: {}{output}\n{outcome}",
             self.service.worker, failure.message
         );
-        self.or_rewind(
-            Failure {
-                exit: Exit::Error,
-                message,
-                ..failure
-            },
-            bookmark,
-        )
+        Failure {
+            exit: Exit::Error,
+            message,
+            ..failure
+        }
     }
 
     fn or_rewind(&self, mut failure: Failure, bookmark: Option<String>) -> Failure {
         failure.effect = Some(Effect::Unknown);
         if let Some(name) = bookmark {
             let worker = argument(&self.service.worker.to_string());
-            failure.message += "\nif the new line has damaged the files, a rewind undoes all changes since the bookmark";
+            failure.message += "\nif the new version has damaged the files, a rewind undoes all changes since the bookmark";
             failure.tries.push(format!(
                 "{} && dos-cluster worker rewind --at {name} {worker}",
                 self.site.source()
@@ -321,78 +599,62 @@ impl Deployment<'_> {
         failure
     }
 
-    async fn show(&self, rollout: &Rollout<'_>, bookmark: Option<String>) -> Result<Exit, Failure> {
-        let (lease, output) = (rollout.lease().await?, &self.context.output);
+    async fn summary(
+        &self,
+        rollout: &Rollout<'_>,
+        bookmark: Option<String>,
+    ) -> Result<Deployed, Failure> {
+        let lease = rollout.lease().await?;
         let holds = |host: &&Host| lease.holder.as_ref().is_some_and(|it| host.is(&it.host));
-        let deployed = Deployed {
+        let name = |host: &Host| host.machine.name.clone();
+        let is_stopped = lease.stop().is_some();
+        let mut addresses = std::collections::BTreeSet::new();
+        for public in self
+            .release
+            .line
+            .published
+            .iter()
+            .filter(|it| !is_stopped && !it.ip().is_loopback())
+        {
+            match public.ip().is_unspecified() {
+                true => addresses.extend(
+                    rollout
+                        .hosts
+                        .iter()
+                        .map(|it| it.machine.address(public.port())),
+                ),
+                false => addresses.extend([public.to_string()]),
+            }
+        }
+        let tried = join_all(
+            addresses
+                .into_iter()
+                .map(async |it| (helper::connect(&it, true).await.is_ok(), it)),
+        )
+        .await;
+        let those = |answers| {
+            tried
+                .iter()
+                .filter(|it| it.0 == answers)
+                .map(|it| it.1.clone())
+                .collect()
+        };
+        Ok(Deployed {
             worker: self.service.worker.to_string(),
             state: ProgramState::of(&lease, self.client.status().await?.now_unix_ms).as_str(),
-            holder: rollout
-                .hosts
-                .iter()
-                .find(holds)
-                .map(|it| it.machine.name.clone()),
+            holder: rollout.hosts.iter().find(holds).map(name),
             standbys: rollout
                 .hosts
                 .iter()
                 .filter(|it| !holds(it))
-                .map(|it| it.machine.name.clone())
+                .map(name)
                 .collect(),
             unit: self.service.unit.0.clone(),
             bookmark,
-        };
-        output.show(&deployed, |it| {
-            fields(&[
-                ("deployed", it.worker.clone()),
-                ("state", it.state.into()),
-                ("holder", or_dash(it.holder.as_ref())),
-                ("standbys", or_dash(listed(&it.standbys))),
-                ("its output", format!("journalctl -u {}", it.unit)),
-                ("bookmark", or_dash(it.bookmark.as_ref())),
-            ])
-        })?;
-        if lease.stop().is_some() {
-            output.talk("note: the worker stays stopped, so the line was not tried; `dos-cluster worker start` starts it");
-        } else if deployed.standbys.is_empty() {
-            output.talk("note: with one host, the files survive its loss, but nothing starts the program elsewhere");
-        }
-        Ok(Exit::Done)
-    }
-
-    /// The holder goes last, so that no standby starts the program on the way. This needs no cluster.
-    async fn remove(&self, mut hosts: Vec<Host>) -> Result<Exit, Failure> {
-        let (service, output, mut plan) = (&self.service, &self.context.output, Plan::default());
-        hosts.sort_by_key(|it| it.state.status == Condition::Running.as_str());
-        for Host { machine, state, .. } in &hosts {
-            match self.options.targets.dry_run {
-                true => plan.add(&machine.name, service.remove(state.exists)),
-                false => machine.apply(service.remove(state.exists)).await?,
-            }
-        }
-        if self.options.targets.dry_run {
-            return plan.show(self.context).map(|()| Exit::Done);
-        }
-        let removed: Vec<_> = hosts
-            .iter()
-            .filter(|it| it.state.exists)
-            .map(|it| &it.machine.name)
-            .collect();
-        // A standby that remains reports the opposite again.
-        if !removed.is_empty()
-            && let Err(error) = self
-                .client
-                .report_copy(&service.worker, "", Report::ExpectsStandby(false))
-                .await
-        {
-            output.warn(&format!(
-                "note: `status` may report a lost standby: {error}"
-            ));
-        }
-        let worker = service.worker.to_string();
-        output.show(&serde_json::json!({ "worker": worker, "removed_from": removed }), |_| match listed(&removed) {
-            Some(hosts) => format!("removed {} from {hosts}; the files stay in the cluster and in the hosts' directories", service.unit.0),
-            None => format!("none of these hosts has worker {worker}"),
-        })?;
-        Ok(Exit::Done)
+            app: self.app.clone(),
+            addresses: those(true),
+            unreachable: those(false),
+            is_stopped,
+        })
     }
 }

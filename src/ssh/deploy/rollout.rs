@@ -12,7 +12,10 @@ use crate::{
     operations::Switchover,
     pb,
     run::Condition,
-    ssh::helper::Step,
+    ssh::{
+        helper::Step,
+        program::{INSTALLED, PREVIOUS},
+    },
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -62,7 +65,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Changes hosts until the new line serves. If the old one `serves` on the last host, that stays as it is, unless it is the only one.
+    /// Changes hosts until the new version serves. If the old one `serves` on the last host, that stays as it is, unless it is the only one.
     pub(super) async fn begin(&mut self, text: &str, serves: bool) -> Result<(), Failure> {
         let last = self.hosts.len() - 1;
         if serves && last > 0 {
@@ -86,7 +89,7 @@ impl<'a> Rollout<'a> {
                 switchover.begin(Some(lease), to.as_deref()).await?;
             }
         } else {
-            // No old line may start in between, and the host with the files must be the first to start.
+            // No old version may start in between, and the host with the files must be the first to start.
             for host in self.hosts.iter().filter(|it| it.state.exists && last > 0) {
                 host.machine
                     .apply(vec![self.service.unit.step("stop")])
@@ -112,7 +115,8 @@ impl<'a> Rollout<'a> {
         self.await_standbys().await
     }
 
-    /// Gives all hosts the `old` unit, or none. A host that fails does not keep it from the others.
+    /// Gives each host what it had, but the `old` unit in place of its own if it can run that. A host that fails does not keep it from
+    /// the others.
     pub(super) async fn undo(&mut self, old: Option<&str>) -> Result<(), Failure> {
         let (service, mut first_failure) = (self.service, None);
         let holder = self
@@ -122,25 +126,46 @@ impl<'a> Rollout<'a> {
             .ok()
             .flatten()
             .and_then(|it| it.lease?.holder);
+        let mut back = Vec::new();
         let mut order: Vec<_> = self.hosts.iter_mut().enumerate().collect();
         order.sort_by_key(|(_, host)| holder.as_ref().is_some_and(|it| host.is(&it.host)));
         for (place, host) in order {
             let undone = async {
                 host.look(service).await?;
-                let steps = match old {
-                    Some(_) if place >= self.changed && host.unit.as_deref() == old => {
-                        vec![service.unit.step("start")]
-                    }
-                    Some(text) => service.start(text),
-                    None => service.remove(host.state.exists),
+                let unit = match (old, &host.unit) {
+                    (Some(old), Some(_)) if host.can_run(old).await? => Some(old),
+                    (_, own) => own.as_deref(),
                 };
+                let mut steps = Vec::from_iter(
+                    host.replaces_program
+                        .then(|| Step::run(&["mv", PREVIOUS, INSTALLED])),
+                );
+                match unit {
+                    None => steps.extend(service.remove(host.state.exists)),
+                    Some(_) if place >= self.changed && host.unit.as_deref() == unit => {
+                        steps.push(service.unit.step("start"))
+                    }
+                    Some(text) => {
+                        steps.extend([&host.reconnect[..], &service.start(text)].concat())
+                    }
+                }
+                steps.extend(host.added.iter().map(|it| Step::run(&["rm", "-rf", it])));
+                back.push((place, unit.is_some() && unit == old));
                 host.machine.apply(steps).await?;
                 host.look(service).await
             };
             first_failure = first_failure.or(undone.await.err());
         }
         first_failure.map_or(Ok(()), Err)?;
-        if old.is_some() {
+        let mut places = 0..;
+        self.hosts
+            .retain(|_| places.next().is_some_and(|it| back.contains(&(it, true))));
+        Ok(())
+    }
+
+    /// Waits until the hosts that have got the old unit back serve or stand by.
+    pub(super) async fn await_old(&mut self) -> Result<(), Failure> {
+        if !self.hosts.is_empty() {
             self.changed = self.hosts.len();
             self.await_serving().await?;
             self.await_standbys().await?;
@@ -160,7 +185,9 @@ impl<'a> Rollout<'a> {
         (self.suspect, self.changed) = (self.changed, self.changed + 1);
         host.machine
             .say(&format!("starting {}", self.service.unit.0));
-        host.machine.apply(self.service.start(text)).await?;
+        host.machine
+            .apply([&host.connect[..], &self.service.start(text)].concat())
+            .await?;
         host.look(self.service).await
     }
 

@@ -1,10 +1,14 @@
 //! The unit and the files that a worker has on each host. The unit is the same on all of them, so any host's can be put back on any other.
 
-use std::os::unix::ffi::OsStrExt;
+use std::{ffi::OsString, os::unix::ffi::OsStrExt};
+
+use ring::digest::{SHA256, digest};
 
 use super::line::{HOST, Line, PER_HOST};
 use crate::{
     domain::WorkerRef,
+    pb,
+    run::APP_VARIABLE,
     ssh::{
         helper::Step,
         unit::{self, Unit},
@@ -13,19 +17,67 @@ use crate::{
 
 /// What `run` gets beyond `--stop-timeout`, to make the last changes durable and to sync its copy.
 const CLOSES_WITHIN_S: u64 = 120;
+/// Gives a host that has only loopback for IPv4 the dummy address of RFC 7600, which leads nowhere else.
+const ADD_IPV4: &str = "ExecStartPre=-+/bin/sh -c \"ip -4 -oneline address | grep -qvF ' 127.' || ip address add 192.0.0.8/32 dev lo scope host\"\n";
 
-pub(super) struct Service {
+pub(in crate::ssh) struct Service {
     pub(super) worker: WorkerRef,
-    pub(super) unit: Unit,
+    pub(in crate::ssh) unit: Unit,
     pub(super) identity: String,
     /// The variables that differ between hosts, or over time.
     pub(super) variables: String,
     /// The last unit whose program has served.
     pub(super) served: String,
+    /// The directories with the versions of the application, and of the file of `--env-file`.
+    pub(super) applications: String,
+    pub(super) secrets: String,
+}
+
+/// What a unit has beside its command line.
+pub(super) struct Setting<'a> {
+    pub(super) user: &'a str,
+    pub(super) home: &'a str,
+    /// The paths of the application's copy, and of the file with its variables.
+    pub(super) app: Option<&'a str>,
+    pub(super) secrets: Option<&'a str>,
+    /// Whether a host may lack the IPv4 address that `from=host` needs.
+    pub(super) adds_ipv4: bool,
+}
+
+/// The value of `run --deploy`.
+pub(crate) fn parse_stamp(text: &str) -> Result<pb::Deploy, String> {
+    let parsed = text.split_once('-').and_then(|(serial, digest)| {
+        Some(pb::Deploy {
+            serial: serial.parse().ok()?,
+            digest: u64::from_str_radix(digest, 16).ok()?,
+        })
+    });
+    parsed.ok_or_else(|| "expected SERIAL-DIGEST".into())
+}
+
+/// The deploy that has written a unit. That of 0.3.0 has zeros.
+pub(super) fn stamp_of(text: &str) -> pb::Deploy {
+    let given = unit::values(text, "--deploy").pop();
+    given
+        .and_then(|it| parse_stamp(&it).ok())
+        .unwrap_or_default()
+}
+
+/// The files that a unit needs, and that `deploy` has put on its host.
+pub(super) fn needs(text: &str) -> Vec<String> {
+    let app = text.lines().find_map(|it| {
+        it.strip_prefix("Environment=")?
+            .strip_prefix(APP_VARIABLE)?
+            .strip_prefix('=')
+    });
+    app.map(String::from)
+        .into_iter()
+        .chain(unit::values(text, "--env-file"))
+        .collect()
 }
 
 impl Service {
-    pub(super) fn of(worker: WorkerRef) -> Self {
+    pub(in crate::ssh) fn of(worker: WorkerRef) -> Self {
         let plain = |name: &str| -> String {
             name.chars()
                 .take(64)
@@ -46,19 +98,44 @@ impl Service {
         if name.replace('.', "/") != worker.to_string() {
             name += &format!(".{:08x}", crc32c::crc32c(worker.to_string().as_bytes()));
         }
-        let [identity, variables, served] =
-            ["pem", "env", "served"].map(|kind| format!("/etc/dos-cluster/workers/{name}.{kind}"));
+        let [identity, variables, served, secrets] = ["pem", "env", "served", "secrets"]
+            .map(|kind| format!("/etc/dos-cluster/workers/{name}.{kind}"));
         Self {
             worker,
             unit: Unit(format!("dos-run-{name}.service")),
             identity,
             variables,
             served,
+            secrets,
+            applications: format!("/opt/dos-cluster/{name}"),
         }
     }
 
-    pub(super) fn text(&self, user: &str, line: &Line) -> String {
-        let flags = line.flags.iter().map(|flag| {
+    /// The unit, and its deploy. That has this `serial`, unless it gives the hosts the same as the `current` one.
+    pub(super) fn text(
+        &self,
+        line: &Line,
+        setting: &Setting<'_>,
+        serial: u64,
+        current: Option<pb::Deploy>,
+    ) -> (String, pb::Deploy) {
+        let hash = digest(&SHA256, self.text_with(line, setting, None).as_bytes());
+        let digest = hash
+            .as_ref()
+            .first_chunk()
+            .copied()
+            .map_or(0, u64::from_be_bytes);
+        let deploy = current
+            .filter(|it| it.digest == digest)
+            .unwrap_or(pb::Deploy { serial, digest });
+        (self.text_with(line, setting, Some(deploy)), deploy)
+    }
+
+    fn text_with(&self, line: &Line, setting: &Setting<'_>, deploy: Option<pb::Deploy>) -> String {
+        let secrets = setting.secrets.map(|it| format!("--env-file={it}"));
+        let stamp = deploy.map(|it| format!("--deploy={}-{:016x}", it.serial, it.digest));
+        let own = secrets.into_iter().chain(stamp).map(OsString::from);
+        let flags = line.flags.iter().cloned().chain(own).map(|flag| {
             let word = unit::argument(flag.as_bytes());
             match PER_HOST
                 .iter()
@@ -91,8 +168,9 @@ StartLimitIntervalSec=0
 [Service]
 Type=notify
 User={user}
-EnvironmentFile={variables}
-ExecStart=dos-cluster run {words}
+Environment={home}
+{app}EnvironmentFile={variables}
+{before_start}ExecStart=dos-cluster run {words}
 {after_kill}AmbientCapabilities={capability}
 KillMode=mixed
 OOMPolicy=continue
@@ -107,6 +185,12 @@ WantedBy=multi-user.target
 ",
             dir = unit::path_word(&line.dir.replace(char::is_control, "_")),
             variables = self.variables,
+            user = setting.user,
+            home = unit::path_word(&format!("HOME={}", setting.home)),
+            app = setting.app.map_or_else(String::new, |it| format!(
+                "Environment={APP_VARIABLE}={it}\n"
+            )),
+            before_start = if setting.adds_ipv4 { ADD_IPV4 } else { "" },
             capability = if line.has_low_port {
                 "CAP_NET_BIND_SERVICE"
             } else {
@@ -124,7 +208,7 @@ WantedBy=multi-user.target
         pem: &str,
     ) -> [Step; 2] {
         let variables = format!(
-            "# Each `dos-cluster deploy` replaces this file. Set the program's own variables with `systemctl edit`.\n\
+            "# Each `dos-cluster deploy` replaces this file. Give the program its own variables with --env-file.\n\
              DOS_HOST={host}\nDOS_CLUSTER_ENDPOINTS={}\nDOS_CLUSTER_IDENTITY={}\n",
             endpoints.join(","),
             self.identity
@@ -149,11 +233,13 @@ WantedBy=multi-user.target
         let stop = exists.then(|| Step::run(&["systemctl", "disable", "--now", &self.unit.0]));
         let files = Step::run(&[
             "rm",
-            "-f",
+            "-rf",
             &self.unit.path(),
             &self.identity,
             &self.variables,
             &self.served,
+            &self.secrets,
+            &self.applications,
         ]);
         stop.into_iter()
             .chain([files, Step::run(&["systemctl", "daemon-reload"])])

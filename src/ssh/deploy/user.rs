@@ -6,6 +6,7 @@ use super::host::Host;
 use crate::{
     console::Failure,
     health::words::listed,
+    quote::quoted,
     ssh::{checks::Problems, helper::Step, machine::Machine},
 };
 
@@ -21,6 +22,12 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     is_name
         .then(|| text.into())
         .ok_or_else(|| "expected the name of a user, such as shop".into())
+}
+
+/// The program's user on all hosts.
+pub(super) struct Account {
+    pub(super) uid: u32,
+    pub(super) home: String,
 }
 
 /// The name and the number of a user or a group.
@@ -40,12 +47,12 @@ async fn find(
         .zip(fields.nth(1).and_then(|it| it.parse().ok())))
 }
 
-/// Plans the user for the hosts that lack it, and returns its uid.
+/// Plans the user and its home for the hosts that lack them.
 pub(super) async fn plan(
     hosts: &mut [Host],
     user: &str,
     problems: &mut Problems,
-) -> Result<u32, Failure> {
+) -> Result<Account, Failure> {
     let mut known = Vec::new();
     for Host { machine, .. } in &*hosts {
         known.extend(
@@ -60,6 +67,7 @@ pub(super) async fn plan(
     };
     let number = &uid.to_string();
     let like = listed(known.iter().filter(|it| it.1 == uid).map(|it| &it.0)).unwrap_or_default();
+    let home = choose_home(hosts, user, uid).await?;
     for Host { machine, steps, .. } in hosts {
         if let Some((_, own)) = known.iter().find(|it| it.0 == machine.name) {
             if *own != uid {
@@ -78,14 +86,56 @@ pub(super) async fn plan(
                 "--gid",
                 user,
                 "--home-dir",
-                "/nonexistent",
+                &home,
                 "--shell",
                 "/usr/sbin/nologin",
                 user,
             ]));
         }
+        match owner(machine, &home).await? {
+            Some(other) if other != uid => problems.add(
+                &machine.name,
+                format!(
+                    "{home} belongs to another user; move it away, or run there: chown -R {uid} {}",
+                    quoted(&home)
+                ),
+            ),
+            Some(_) => {}
+            None => steps.extend([
+                Step::run(&["mkdir", "-p", "-m", "700", &home]),
+                Step::run(&["chown", &format!("{user}:"), &home]),
+            ]),
+        }
     }
-    Ok(uid)
+    Ok(Account { uid, home })
+}
+
+/// `None`: the path is missing.
+async fn owner(machine: &Machine, path: &str) -> Result<Option<u32>, Failure> {
+    let found = machine
+        .output(&["stat", "-L", "--format=%u", "--", path])
+        .await?;
+    Ok(found.ok().and_then(|it| it.parse().ok()))
+}
+
+/// The home that the user owns on some host, or else one in `/home`. The unit sets `HOME`, so a user whose entry names none gets one too.
+async fn choose_home(hosts: &[Host], user: &str, uid: u32) -> Result<String, Failure> {
+    let mut homes = Vec::new();
+    for Host { machine, .. } in hosts {
+        let entry = machine
+            .output(&["getent", "passwd", user])
+            .await?
+            .unwrap_or_default();
+        if let Some(home) = entry.split(':').nth(5)
+            && owner(machine, home).await? == Some(uid)
+        {
+            homes.push(home.to_owned());
+        }
+    }
+    Ok(homes
+        .into_iter()
+        .min()
+        .unwrap_or_else(|| format!("/home/{user}")))
 }
 
 /// The search begins at a number that follows from the name, so that it has the same result after the loss of all hosts.

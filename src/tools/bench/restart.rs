@@ -113,7 +113,7 @@ async fn replace(
             time::sleep(ASK_EVERY).await;
         }
     };
-    within(number, "waiting to join", waits).await?;
+    Box::pin(within(number, "waiting to join", waits)).await?;
     let mut steps = std::pin::pin!(client.join(&address).await?);
     while let Some(step) = steps.next().await {
         step?;

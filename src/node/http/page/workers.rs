@@ -218,10 +218,13 @@ fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -
         .map(|ms| badge("warning", format!("silent for {}", span(ms / 1000))));
     let holder = lease
         .holder
+        .as_ref()
         .map(|it| html!("<bdi>{}</bdi>{}", it.host, all(silent)));
     let standby = |standby: &pb::Runner| {
         let state = if standby.caught_up {
             badge("well", "caught up")
+        } else if lease.is_outdated(standby) {
+            badge("warning", "outdated")
         } else {
             badge("", "catching up")
         };

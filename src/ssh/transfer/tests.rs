@@ -1,0 +1,87 @@
+use std::process::Command;
+
+use super::*;
+
+fn sh(dir: &Path, script: &str) {
+    let status = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(dir)
+        .status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
+/// Returns the paths that were sent, three bytes at a time.
+fn copy(application: &Application, host: &Path) -> anyhow::Result<Vec<String>> {
+    let mut incoming = Incoming::begin(
+        host.join(application.version()),
+        application.entries.clone(),
+    )?;
+    let lacking = incoming
+        .lacking()
+        .iter()
+        .map(|it| application.entries[*it].path.clone());
+    let lacking: Vec<_> = lacking.collect();
+    let content = lacking
+        .iter()
+        .flat_map(|it| fs::read(application.dir.join(it)).unwrap());
+    for part in Vec::from_iter(content).chunks(3) {
+        incoming.write(part)?;
+    }
+    incoming.end().map(|()| lacking)
+}
+
+#[test]
+fn a_version_costs_what_differs_and_has_its_name_only_when_it_is_right() {
+    let top = tempfile::tempdir().unwrap();
+    let [app, host] = ["app", "host"].map(|it| top.path().join(it));
+    sh(
+        top.path(),
+        "mkdir -p host app/.git app/lib/empty; cd app; echo 1 >serve; chmod 700 serve; echo library >lib/a; : >lib/b; ln -s gone link; echo S=1 >.env",
+    );
+    let read = || Application::read(&app, Some(&app.join(".env"))).unwrap();
+    let first = read();
+    assert_eq!(copy(&first, &host).unwrap(), ["serve", "lib/a"]);
+    sh(
+        &host,
+        "cd *; diff -r --no-dereference -x .git -x .env . ../../app; test -x serve -a ! -e .git -a ! -e .env",
+    );
+
+    sh(&app, "touch -d 2001-01-01 serve");
+    assert_eq!(read().version(), first.version());
+    assert!(copy(&read(), &host).unwrap().is_empty());
+    sh(&host, "echo damaged >$(echo */lib/a)");
+    assert_eq!(copy(&first, &host).unwrap(), ["lib/a"]);
+
+    sh(&app, "echo 2 >serve");
+    let second = read();
+    sh(&app, "echo 3 >serve");
+    assert!(
+        copy(&second, &host)
+            .unwrap_err()
+            .to_string()
+            .contains("serve has changed")
+    );
+    assert_eq!(fs::list_dir(&host).unwrap(), [&*first.version()]);
+    assert_eq!(copy(&read(), &host).unwrap(), ["serve"]);
+
+    prune(&host, Some(&host.join(first.version())), 1).unwrap();
+    assert_eq!(fs::list_dir(&host).unwrap(), [&*first.version()]);
+}
+
+#[test]
+fn what_cannot_be_copied_or_must_not_be_is_named() {
+    for (script, word) in [
+        ("mkfifo pipe", "pipe"),
+        ("touch $(printf '\\377')", "UTF-8"),
+        ("mkdir -p c/issued; touch c/ca.key", "CA"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        sh(dir.path(), script);
+        assert!(
+            Application::read(dir.path(), None)
+                .unwrap_err()
+                .message
+                .contains(word)
+        );
+    }
+}
