@@ -14,7 +14,7 @@ use fuser::{
 };
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    fs::{AtFlags, CWD, StatxFlags},
+    fs::{AtFlags, CWD, Mode, OFlags, StatxFlags},
     io::Errno,
     mount::UnmountFlags,
 };
@@ -53,15 +53,21 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if self.is_in_place()
-            && let Err(error) = detach(&self.path)
-        {
-            tracing::warn!(%error, directory = %self.path.display(), "cannot unmount");
+        // Whoever lets go of a mount last waits while the kernel drops its cache, file by file. That must not be in a program's pause.
+        let mut last = None;
+        if self.is_in_place() {
+            last = rustix::fs::open(&self.path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok();
+            if let Err(error) = detach(&self.path) {
+                tracing::warn!(%error, directory = %self.path.display(), "cannot unmount");
+            }
         }
         // Dropping a live session would unmount whatever is at the path by then.
         let session = self.session.take();
         std::thread::Builder::new()
-            .spawn(move || session.map(BackgroundSession::join))
+            .spawn(move || {
+                drop(last);
+                session.map(BackgroundSession::join)
+            })
             .ok();
     }
 }

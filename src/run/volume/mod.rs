@@ -14,7 +14,7 @@ mod tests;
 mod undo;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     io,
     ops::Range,
     path::Path,
@@ -30,7 +30,7 @@ use rustix::{
 use crate::{
     client::{
         ClientError,
-        volume::format::{FORMAT, FORMAT_FILE, Inode, Name, ROOT, Slot, Tree, data_path},
+        volume::format::{FORMAT, FORMAT_FILE, Inode, Name, Slot, Tree, data_path},
     },
     env::fs::File,
 };
@@ -47,11 +47,9 @@ pub(super) fn now() -> Timespec {
     clock_gettime(ClockId::Realtime)
 }
 
-/// What refers to an inode.
+/// How the kernel refers to an inode.
 #[derive(Debug, Clone, Copy, Default)]
 struct References {
-    names: u32,
-    subdirectories: u32,
     /// The kernel's count. The number is not reused before it is 0.
     lookups: u64,
     handles: u32,
@@ -59,8 +57,6 @@ struct References {
     mappable: u32,
     /// From the first to the last offset that the kernel has read since it knows the inode.
     read: (u64, u64),
-    /// The slot of the name that was used last.
-    slot: u32,
 }
 
 /// The answer to `stat`.
@@ -79,10 +75,8 @@ pub(super) struct Volume<J> {
     files: Files<J>,
     tree: Tree,
     pub(super) commits: commits::Commits,
-    /// By inode.
-    references: Vec<References>,
-    free_inodes: Vec<usize>,
-    free_names: Vec<usize>,
+    /// Of the inodes that the kernel knows.
+    references: HashMap<usize, References>,
     /// Slots of names that a rename has replaced.
     replaced: Vec<usize>,
     /// Inodes that nothing refers to.
@@ -101,38 +95,17 @@ impl<J: Journal> Volume<J> {
         known: Tree,
     ) -> Result<Self, ClientError> {
         let mut tree = known.refresh(directory)?;
-        tree.inodes.resize(tree.inodes.len().max(ROOT + 1), None);
-        let mut volume = Self {
+        Ok(Self {
             files: Files::open(directory, journal)
                 .map_err(|e| ClientError::local("open", directory, e))?,
-            references: vec![References::default(); tree.inodes.len()],
-            replaced: tree.uncounted(),
+            references: HashMap::new(),
+            replaced: std::mem::take(&mut tree.replaced).into_iter().collect(),
+            orphans: tree.nameless().rev().collect(),
             tree,
             commits: commits::Commits::default(),
-
-            free_inodes: Vec::new(),
-            free_names: Vec::new(),
-
-            orphans: Vec::new(),
             touched: BTreeSet::new(),
             has_removed: false,
-        };
-        volume.references[ROOT].names = 1;
-        for slot in (0..volume.tree.names.len()).rev() {
-            match &volume.tree.names[slot] {
-                None => volume.free_names.push(slot),
-                Some(_) if volume.replaced.binary_search(&slot).is_ok() => {}
-                Some(_) => volume.count(slot),
-            }
-        }
-        for number in (ROOT + 1..volume.tree.inodes.len()).rev() {
-            match volume.tree.inodes[number] {
-                None => volume.free_inodes.push(number),
-                Some(_) if volume.references[number].names == 0 => volume.orphans.push(number),
-                Some(_) => {}
-            }
-        }
-        Ok(volume)
+        })
     }
 
     /// Returns the journal, and the tables for the next [`Volume::load`].
@@ -181,19 +154,17 @@ impl<J: Journal> Volume<J> {
 
     pub(super) fn set_inode(&mut self, number: usize, inode: Inode) -> io::Result<()> {
         self.files.write_slot(number, Some(&inode))?;
-        self.tree.inodes[number] = Some(inode);
+        self.tree.set_inode(number, Some(inode));
         self.touched.remove(&number);
         Ok(())
     }
 
     pub(super) fn stat(&self, number: usize) -> io::Result<Stat> {
-        let (inode, references) = (self.inode(number)?, self.references[number]);
+        let inode = self.inode(number)?;
+        let links = self.tree.links(number);
         let (links, (bytes, blocks)) = match inode.is_dir() {
-            true => (
-                references.names * (2 + references.subdirectories),
-                (4096, 0),
-            ),
-            false => (references.names, self.files.size(&data_path(number))?),
+            true => (links.names * (2 + links.subdirectories), (4096, 0)),
+            false => (links.names, self.files.size(&data_path(number))?),
         };
         Ok(Stat {
             number,
@@ -201,39 +172,55 @@ impl<J: Journal> Volume<J> {
             links,
             bytes,
             // `tar --sparse` takes a file without blocks for one hole.
-            blocks: blocks.max(u64::from(references.mappable > 0 && bytes > 0)),
+            blocks: blocks.max(u64::from(self.references(number).mappable > 0 && bytes > 0)),
         })
     }
 
     /// Like [`Volume::stat`], and keeps the inode until [`Volume::forget`].
     pub(super) fn hold(&mut self, number: usize) -> io::Result<Stat> {
         let stat = self.stat(number)?;
-        self.references[number].lookups += 1;
+        self.references.entry(number).or_default().lookups += 1;
         Ok(stat)
     }
 
     pub(super) fn forget(&mut self, number: usize, lookups: u64) {
-        if let Some(references) = self.references.get_mut(number).filter(|it| it.lookups > 0) {
+        if let Some(references) = self.references.get_mut(&number).filter(|it| it.lookups > 0) {
             references.lookups = references.lookups.saturating_sub(lookups);
             if references.lookups == 0 {
                 references.read = (0, 0);
             }
+            self.drop_if_unknown(number);
             self.collect(number);
         }
     }
 
     pub(super) fn open(&mut self, number: usize, is_mappable: bool) {
-        if let Some(references) = self.references.get_mut(number) {
-            references.handles += 1;
-            references.mappable += u32::from(is_mappable);
-        }
+        let references = self.references.entry(number).or_default();
+        references.handles += 1;
+        references.mappable += u32::from(is_mappable);
     }
 
     pub(super) fn close(&mut self, number: usize, is_mappable: bool) {
-        if let Some(references) = self.references.get_mut(number) {
+        if let Some(references) = self.references.get_mut(&number) {
             references.handles = references.handles.saturating_sub(1);
             references.mappable = references.mappable.saturating_sub(is_mappable.into());
+            self.drop_if_unknown(number);
             self.discount_if_removed(number);
+        }
+    }
+
+    fn references(&self, number: usize) -> References {
+        self.references.get(&number).copied().unwrap_or_default()
+    }
+
+    fn drop_if_unknown(&mut self, number: usize) {
+        if let References {
+            lookups: 0,
+            handles: 0,
+            ..
+        } = self.references(number)
+        {
+            self.references.remove(&number);
         }
     }
 
@@ -241,7 +228,7 @@ impl<J: Journal> Volume<J> {
     pub(super) fn read(&mut self, number: usize, range: Range<u64>) -> io::Result<Arc<File>> {
         if let Some(References {
             read: (from, to), ..
-        }) = self.references.get_mut(number)
+        }) = self.references.get_mut(&number)
         {
             *from = if *to == 0 {
                 range.start
@@ -263,7 +250,7 @@ impl<J: Journal> Volume<J> {
             mappable,
             read: (from, to),
             ..
-        } = self.references[number];
+        } = self.references(number);
         let mapped = if mappable > 0 {
             from.max(at)..to.min(bytes)
         } else {
@@ -369,18 +356,14 @@ impl<J: Journal> Volume<J> {
     }
 
     fn add_inode(&mut self, inode: Inode) -> io::Result<usize> {
-        let number = free_slot(&mut self.tree.inodes, &mut self.free_inodes)?;
-        self.references
-            .resize(self.tree.inodes.len(), References::default());
+        let number = free_slot(&mut self.tree.inodes, &mut self.tree.free_inodes)?;
         self.set_inode(number, inode)?;
-        self.free_inodes.pop();
         Ok(number)
     }
 
     /// Gives the program the space of a file that is removed and closed. The kernel may forget that file only after later requests.
     fn discount_if_removed(&mut self, number: usize) {
-        let references = &self.references[number];
-        if references.names == 0 && references.handles == 0 {
+        if self.tree.links(number).names == 0 && self.references(number).handles == 0 {
             self.files.discount(&data_path(number));
         }
     }
@@ -388,12 +371,7 @@ impl<J: Journal> Volume<J> {
     /// Removes an inode if nothing refers to it any more.
     fn collect(&mut self, number: usize) {
         self.discount_if_removed(number);
-        if let References {
-            names: 0,
-            lookups: 0,
-            ..
-        } = self.references[number]
-        {
+        if self.tree.links(number).names == 0 && self.references(number).lookups == 0 {
             self.orphans.push(number);
             self.remove_orphans().ok();
         }
@@ -405,22 +383,22 @@ impl<J: Journal> Volume<J> {
             // IMPORTANT: the content goes first, or the next file with this number would have it.
             self.files.remove(&data_path(number))?;
             self.files.write_slot::<Inode>(number, None)?;
-            self.tree.inodes[number] = None;
+            self.tree.set_inode(number, None);
             self.commits.forget(number);
             self.touched.remove(&number);
-            self.free_inodes.extend(self.orphans.pop());
+            self.orphans.pop();
         }
         Ok(())
     }
 }
 
-/// The last of the `free` slots; adds one to the table if there is none.
-fn free_slot<S: Slot>(table: &mut Vec<Option<S>>, free: &mut Vec<usize>) -> io::Result<usize> {
+/// The first of the `free` slots; adds one to the table if there is none.
+fn free_slot<S: Slot>(table: &mut Vec<Option<S>>, free: &mut BTreeSet<usize>) -> io::Result<usize> {
     if free.is_empty() && table.len() < S::COUNT_MAX {
-        free.push(table.len());
+        free.insert(table.len());
         table.push(None);
     }
-    Ok(*free.last().ok_or(Errno::NOSPC)?)
+    Ok(*free.first().ok_or(Errno::NOSPC)?)
 }
 
 /// Whether a disk that refuses to reserve space in this way may still take a write, or a part of it.

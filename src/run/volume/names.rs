@@ -5,7 +5,7 @@ use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::PathBuf};
 use rustix::io::Errno;
 
 use super::{Journal, Volume, free_slot};
-use crate::client::volume::format::{Inode, Name, ROOT, data_path, short};
+use crate::client::volume::format::{Inode, Name, ROOT, data_path};
 
 /// Most names of one file, as in ext4.
 const LINKS_MAX: u32 = 65_000;
@@ -13,9 +13,8 @@ const LINKS_MAX: u32 = 65_000;
 impl<J: Journal> Volume<J> {
     pub(in crate::run) fn lookup(&mut self, parent: usize, name: &OsStr) -> io::Result<usize> {
         let slot = self.find(parent, name)?.ok_or(Errno::NOENT)?;
-        let number = self.tree.name(slot).inode;
-        self.references[number].slot = short(slot);
-        Ok(number)
+        self.tree.note_use(slot);
+        Ok(self.tree.name(slot).inode)
     }
 
     /// The entries of a directory with their slots, from the slot `from` on.
@@ -29,10 +28,7 @@ impl<J: Journal> Volume<J> {
 
     /// The name by which an inode was last reached, if it still has it.
     pub(in crate::run) fn name_of(&self, number: usize) -> Option<&Name> {
-        let name = self
-            .tree
-            .names
-            .get(self.references.get(number)?.slot as usize)?;
+        let name = self.tree.names.get(self.tree.links(number).slot as usize)?;
         name.as_ref().filter(|name| name.inode == number)
     }
 
@@ -69,7 +65,7 @@ impl<J: Journal> Volume<J> {
         parent: usize,
         name: &OsStr,
     ) -> io::Result<()> {
-        if self.references[number].names >= LINKS_MAX {
+        if self.tree.links(number).names >= LINKS_MAX {
             return Err(Errno::MLINK.into());
         }
         self.files.check_space(1)?;
@@ -85,7 +81,7 @@ impl<J: Journal> Volume<J> {
         self.write_name(slot, None)?;
         let number = self.leave(slot);
         self.has_removed = true;
-        self.free_names.push(slot);
+        self.tree.free_names.insert(slot);
         self.collect(number);
         Ok(())
     }
@@ -134,7 +130,7 @@ impl<J: Journal> Volume<J> {
     /// Tells the cluster now what a file without names will free. A full one would else wait for the removal of its content, which comes
     /// only after the program has got its answer.
     pub(in crate::run) fn announce_removal(&self, number: usize) {
-        if self.references[number].names == 0 {
+        if self.tree.links(number).names == 0 {
             self.files.announce_removal(&data_path(number));
         }
     }
@@ -143,7 +139,7 @@ impl<J: Journal> Volume<J> {
         while let Some(&slot) = self.replaced.last() {
             self.files.write_slot::<Name>(slot, None)?;
             self.tree.names[slot] = None;
-            self.free_names.extend(self.replaced.pop());
+            self.tree.free_names.extend(self.replaced.pop());
         }
         Ok(())
     }
@@ -167,7 +163,7 @@ impl<J: Journal> Volume<J> {
             return Err(Errno::EXIST.into());
         }
         self.free_replaced()?;
-        let slot = free_slot(&mut self.tree.names, &mut self.free_names)?;
+        let slot = free_slot(&mut self.tree.names, &mut self.tree.free_names)?;
         let name = Name {
             parent,
             inode,
@@ -175,7 +171,7 @@ impl<J: Journal> Volume<J> {
             name: name.as_bytes().into(),
         };
         self.files.write_slot(slot, Some(&name))?;
-        self.free_names.pop();
+        self.tree.free_names.remove(&slot);
         self.enter(slot, name);
         Ok(())
     }
@@ -190,17 +186,6 @@ impl<J: Journal> Volume<J> {
         self.touch(name.parent, true);
         self.tree.names[slot] = Some(name);
         self.tree.add_entry(slot);
-        self.count(slot);
-    }
-
-    /// Adds an entry to what is derived from the entries.
-    pub(super) fn count(&mut self, slot: usize) {
-        let Name { parent, inode, .. } = *self.tree.name(slot);
-
-        self.references[inode].names += 1;
-        self.references[inode].slot = short(slot);
-        self.references[parent].subdirectories +=
-            u32::from(self.tree.inode(inode).is_some_and(Inode::is_dir));
     }
 
     /// Undoes [`Volume::enter`]; returns the entry's inode.
@@ -208,10 +193,6 @@ impl<J: Journal> Volume<J> {
         let Name { parent, inode, .. } = *self.tree.name(slot);
         self.tree.remove_entry(slot);
         self.tree.names[slot] = None;
-
-        self.references[inode].names -= 1;
-        self.references[parent].subdirectories -=
-            u32::from(self.tree.inode(inode).is_some_and(Inode::is_dir));
         self.touch(parent, true);
         self.touch(inode, false);
         inode

@@ -123,6 +123,13 @@ fn refreshed(tree: Tree, directory: &Path) -> Tree {
     let whole = Tree::load(directory).unwrap();
     assert_eq!((&tree.inodes, &tree.names), (&whole.inodes, &whole.names));
     assert!(tree.entries().eq(whole.entries()));
+    let derived = |it: &Tree| {
+        let links = (0..it.inodes.len()).map(|number| it.links(number));
+        let links: Vec<_> = links.map(|it| (it.names, it.subdirectories)).collect();
+        let sets = [&it.replaced, &it.free_inodes, &it.free_names].map(Clone::clone);
+        (links, sets, Vec::from_iter(it.nameless()))
+    };
+    assert_eq!(derived(&tree), derived(&whole));
     tree
 }
 

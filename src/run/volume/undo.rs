@@ -100,9 +100,9 @@ impl<J: Journal> Volume<J> {
             sequence: covering.sequence.checked_sub(1).ok_or(Errno::INVAL)?,
             ..covering
         };
-        let spare = free_slot(&mut self.tree.names, &mut self.free_names)?;
+        let spare = free_slot(&mut self.tree.names, &mut self.tree.free_names)?;
         self.files.write_slot(spare, Some(&covered))?;
-        self.replaced.extend(self.free_names.pop());
+        self.replaced.extend(self.tree.free_names.take(&spare));
         self.files.write_slot(slot, Some(&moved))?;
         self.replaced.pop();
         self.leave(slot);

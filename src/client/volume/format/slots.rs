@@ -152,20 +152,29 @@ pub(super) fn touched<S: Slot>(table: &[Option<S>], bytes: &Range<u64>) -> Range
     within(bytes.start / S::BYTES as u64)..within(bytes.end.div_ceil(S::BYTES as u64))
 }
 
-/// Reads the `stale` slots of a table, and those that its file has gained. A missing file is an empty table.
+/// Reads the `stale` slots of a table, and those that its file has gained. A missing file is an empty table. Keeps the set of `free`
+/// slots up to date.
 pub(super) fn refresh<S: Slot>(
     volume: &Path,
     table: &mut Vec<Option<S>>,
     stale: &BTreeSet<usize>,
+    free: &mut BTreeSet<usize>,
 ) -> io::Result<()> {
     let wanted = stale
         .iter()
         .map(|it| *it..it + 1)
         .chain(std::iter::once(table.len()..S::COUNT_MAX));
-    let count = read(volume, wanted, |slot, content| match table.get_mut(slot) {
-        Some(known) => *known = content,
-        None => table.push(content),
+    let count = read(volume, wanted, |slot, content| {
+        match content {
+            Some(_) => free.remove(&slot),
+            None => free.insert(slot),
+        };
+        match table.get_mut(slot) {
+            Some(known) => *known = content,
+            None => table.push(content),
+        }
     })?;
+    free.split_off(&count);
     match table.drain(count..).any(|it| it.is_some()) {
         true => Err(damaged::<S>(count)),
         false => Ok(()),

@@ -24,9 +24,26 @@ pub(crate) struct Tree {
     hasher: RandomState,
     /// Directory and slot of each entry. A listing continues at a slot, whatever was added or removed meanwhile.
     listing: BTreeSet<[u32; 2]>,
+    /// By inode.
+    links: Vec<Links>,
+    /// The slots of the names that are no entries.
+    pub(crate) replaced: BTreeSet<usize>,
+    /// The inodes that no entry leads to, but for the top directory.
+    nameless: BTreeSet<usize>,
+    pub(crate) free_inodes: BTreeSet<usize>,
+    pub(crate) free_names: BTreeSet<usize>,
     /// The slots that were [forgotten](Self::forget).
     stale_inodes: BTreeSet<usize>,
     stale_names: BTreeSet<usize>,
+}
+
+/// What the entries say about an inode.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Links {
+    pub(crate) names: u32,
+    pub(crate) subdirectories: u32,
+    /// The slot of the name that was used last.
+    pub(crate) slot: u32,
 }
 
 impl Tree {
@@ -35,7 +52,7 @@ impl Tree {
         Self::default().refresh(volume)
     }
 
-    /// The same, but reads only the slots that were forgotten or are new.
+    /// The same, but reads and checks only the slots that were forgotten or are new.
     pub(crate) fn refresh(mut self, volume: &Path) -> Result<Self, ClientError> {
         self.origin = origin_of(volume)?;
         self.read(volume)
@@ -53,7 +70,6 @@ impl Tree {
     }
 
     pub(crate) fn forget_inode(&mut self, number: usize) {
-        self.inodes[number] = None;
         self.stale_inodes.insert(number);
     }
 
@@ -62,6 +78,7 @@ impl Tree {
             self.remove_entry(slot);
         }
         self.names[slot] = None;
+        self.replaced.remove(&slot);
         self.stale_names.insert(slot);
     }
 
@@ -85,52 +102,119 @@ impl Tree {
     }
 
     fn read(&mut self, volume: &Path) -> io::Result<()> {
-        slots::refresh(
-            volume,
-            &mut self.inodes,
-            &std::mem::take(&mut self.stale_inodes),
-        )?;
-        slots::refresh(
-            volume,
-            &mut self.names,
-            &std::mem::take(&mut self.stale_names),
-        )?;
-        for slot in self.uncounted() {
-            let name = self.name(slot);
+        let stale_inodes = std::mem::take(&mut self.stale_inodes);
+        let known_inodes = self.inodes.len();
+        if !self.read_inodes(volume, &stale_inodes)? {
+            *self = Self {
+                origin: self.origin.take(),
+                ..Self::default()
+            };
+            return self.read(volume);
+        }
+        let stale = std::mem::take(&mut self.stale_names);
+        let known = self.names.len();
+        slots::refresh(volume, &mut self.names, &stale, &mut self.free_names)?;
+        let count = self.names.len();
+        let replaced = std::mem::take(&mut self.replaced);
+        let unsettled = replaced
+            .iter()
+            .chain(stale.range(..count))
+            .copied()
+            .chain(known..count);
+        for slot in unsettled.clone() {
+            let Some(name) = &self.names[slot] else {
+                continue;
+            };
             match self.find(name.parent, &name.name) {
-                Some(other) if self.name(other).sequence >= name.sequence => continue,
-                Some(other) => self.remove_entry(other),
+                Some(other) if self.name(other).sequence >= name.sequence => {
+                    self.replaced.insert(slot);
+                    continue;
+                }
+                Some(other) => {
+                    self.remove_entry(other);
+                    self.replaced.insert(other);
+                }
                 None => {}
             }
             self.add_entry(slot);
         }
-        self.check()
+        for number in stale_inodes
+            .into_iter()
+            .chain(known_inodes..self.inodes.len())
+        {
+            self.note_if_nameless(number);
+        }
+        self.check(unsettled)
     }
 
-    /// The slots of the names that are no entries.
-    pub(crate) fn uncounted(&self) -> Vec<usize> {
-        let mut is_left: Vec<_> = self.names.iter().map(Option::is_some).collect();
-        self.entries().for_each(|slot| is_left[slot] = false);
-        (0..is_left.len()).filter(|slot| is_left[*slot]).collect()
+    /// Returns false if an inode that entries depend on is gone, or has become another kind. Then all entries must be checked anew.
+    fn read_inodes(&mut self, volume: &Path, stale: &BTreeSet<usize>) -> io::Result<bool> {
+        let was_dir = |number: &usize| self.inodes[*number].take().map(|it| it.is_dir());
+        let kinds: Vec<_> = stale.iter().map(was_dir).collect();
+        slots::refresh(volume, &mut self.inodes, stale, &mut self.free_inodes)?;
+        for (&number, was_dir) in stale.iter().zip(kinds) {
+            let is_used = self.links(number).names > 0 || self.list(number, 0).next().is_some();
+            if is_used && was_dir != self.inode(number).map(Inode::is_dir) {
+                return Ok(false);
+            }
+        }
+        self.inodes.resize(self.inodes.len().max(ROOT + 1), None);
+        self.free_inodes = self.free_inodes.split_off(&(ROOT + 1));
+        self.links.resize(self.inodes.len(), Links::default());
+        self.nameless.split_off(&self.inodes.len());
+        Ok(true)
     }
 
-    /// Checks that every name leads from a directory to an inode, and that no directory has two.
-    fn check(&self) -> io::Result<()> {
+    /// Checks that each entry among these slots leads from a directory to an inode, and that no directory has two.
+    fn check(&self, slots: impl Iterator<Item = usize>) -> io::Result<()> {
         let is_dir = |inode| self.inode(inode).map(Inode::is_dir);
         if self.origin.is_some() && is_dir(ROOT) != Some(true) {
             return Err(slots::damaged::<Inode>(ROOT));
         }
-        let mut is_named = vec![false; self.inodes.len()];
-        for slot in self.entries() {
+        for slot in slots.filter(|it| self.names[*it].is_some() && !self.replaced.contains(it)) {
             let name = self.name(slot);
-            let is_valid = is_dir(name.inode).is_some_and(|is_dir| {
-                !is_dir || !std::mem::replace(&mut is_named[name.inode], true)
-            });
+            let is_valid = is_dir(name.inode)
+                .is_some_and(|is_dir| !is_dir || self.links(name.inode).names == 1);
             if !is_valid || name.inode <= ROOT || is_dir(name.parent) != Some(true) {
                 return Err(slots::damaged::<Name>(slot));
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn links(&self, number: usize) -> Links {
+        let mut links = self.links.get(number).copied().unwrap_or_default();
+        links.names += u32::from(number == ROOT);
+        links
+    }
+
+    /// Notes that an inode was reached by the entry in a slot.
+    pub(crate) fn note_use(&mut self, slot: usize) {
+        let number = self.name(slot).inode;
+        self.links[number].slot = short(slot);
+    }
+
+    pub(crate) fn nameless(&self) -> impl DoubleEndedIterator<Item = usize> {
+        self.nameless.iter().copied()
+    }
+
+    fn note_if_nameless(&mut self, number: usize) {
+        match self.inode(number).is_some() && self.links(number).names == 0 {
+            true => self.nameless.insert(number),
+            false => self.nameless.remove(&number),
+        };
+    }
+
+    /// Fills or frees the slot of an inode.
+    pub(crate) fn set_inode(&mut self, number: usize, inode: Option<Inode>) {
+        let was_free = std::mem::replace(&mut self.inodes[number], inode).is_none();
+        match inode {
+            Some(_) if !was_free => return,
+            Some(_) => self.free_inodes.remove(&number),
+            None => self.free_inodes.insert(number),
+        };
+        self.links.resize(self.inodes.len(), Links::default());
+        self.note_if_nameless(number);
     }
 
     pub(crate) fn inode(&self, number: usize) -> Option<&Inode> {
@@ -159,14 +243,34 @@ impl Tree {
         let key @ [parent, _, slot] = self.key(name.parent, &name.name, slot);
         self.entries.insert(key);
         self.listing.insert([parent, slot]);
+        self.count(slot as usize, 1);
     }
 
-    /// Undoes that, while the slot still has its name.
+    /// Adds an entry to the links, or takes it away. In damaged tables it may name inodes that do not exist.
+    fn count(&mut self, slot: usize, change: i32) {
+        let Name { parent, inode, .. } = *self.name(slot);
+        if self.inode(inode).is_some_and(Inode::is_dir)
+            && let Some(links) = self.links.get_mut(parent)
+        {
+            links.subdirectories = links.subdirectories.saturating_add_signed(change);
+        }
+        if let Some(links) = self.links.get_mut(inode) {
+            links.names = links.names.saturating_add_signed(change);
+            if change > 0 {
+                links.slot = short(slot);
+            }
+        }
+        self.note_if_nameless(inode);
+    }
+
+    /// Undoes that, while the slot still has its name. A name that does not count stays as it is.
     pub(crate) fn remove_entry(&mut self, slot: usize) {
         let name = self.name(slot);
         let key @ [parent, _, slot] = self.key(name.parent, &name.name, slot);
         self.entries.remove(&key);
-        self.listing.remove(&[parent, slot]);
+        if self.listing.remove(&[parent, slot]) {
+            self.count(slot as usize, -1);
+        }
     }
 
     fn key(&self, parent: usize, name: &[u8], slot: usize) -> [u32; 3] {

@@ -11,7 +11,10 @@ use std::{
     },
 };
 
-use super::{Affiliation, ranges::Ranges};
+use super::{
+    Affiliation,
+    repair::{Draft, Meanwhile},
+};
 use crate::{
     client::{
         Client, ClientError, MirrorHandle,
@@ -24,7 +27,7 @@ use crate::{
         volume::format::journal_name,
     },
     codec::ops::{Op, OpRecord},
-    domain::{Offset, WorkerRef},
+    domain::{Offset, OffsetRange, WorkerRef},
     env::{fs, sync::Mutex},
 };
 
@@ -107,7 +110,7 @@ pub(crate) struct VolumeJournal {
     marks: Mutex<Marks>,
     /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
     freed: Mutex<(u64, Offset)>,
-    tracked: Mutex<Weak<Mutex<Ranges>>>,
+    tracked: Mutex<Weak<Mutex<Meanwhile>>>,
 }
 
 impl VolumeJournal {
@@ -201,6 +204,9 @@ impl VolumeJournal {
                 op,
             },
         );
+        let tracked = self.tracked.lock().upgrade();
+        let undo =
+            tracked.and_then(|it| it.lock().undo_of(self.dir.path(), &local.made, &record.op));
         let applied = local
             .journal
             .append(&record)
@@ -225,8 +231,12 @@ impl VolumeJournal {
         local.made.note(&record.op);
         self.end.store(local.journal.length().0, Ordering::Release);
         // IMPORTANT: after the end is stored, so that `track` misses no change.
-        if let Some(changed) = self.tracked.lock().upgrade() {
-            changed.lock().add_change(&record.op);
+        if let Some(meanwhile) = self.tracked.lock().upgrade() {
+            let place = OffsetRange {
+                from: at,
+                to: self.end(),
+            };
+            meanwhile.lock().add(&record.op, place, undo);
         }
         self.marks.lock().note(at);
         if self.end().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
@@ -289,10 +299,20 @@ impl VolumeJournal {
         Err(io::Error::other(error))
     }
 
-    /// Notes in `changed` all changes after the offset that it returns, as long as that is kept.
-    pub(super) fn track(&self, changed: &Arc<Mutex<Ranges>>) -> Offset {
-        *self.tracked.lock() = Arc::downgrade(changed);
+    /// Notes in `meanwhile` all changes after the offset that it returns, as long as that is kept.
+    pub(super) fn track(&self, meanwhile: &Arc<Mutex<Meanwhile>>) -> Offset {
+        *self.tracked.lock() = Arc::downgrade(meanwhile);
         self.send()
+    }
+
+    /// Writes the list of the files as it is then into a nameless file. That blocks, so it is left to the caller.
+    pub(super) fn drafter(&self) -> impl FnOnce() -> io::Result<Draft> + use<> {
+        let (local, directory) = (Arc::downgrade(&self.dir.local), self.directory().to_owned());
+        move || {
+            let local = local.upgrade().ok_or(io::ErrorKind::Interrupted)?;
+            let encoded = local.lock().made.encode(&journal_name(), Offset::ZERO);
+            Draft::write(&directory, &encoded.map_err(io::Error::other)?)
+        }
     }
 
     pub(super) fn directory(&self) -> &Path {

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use rustix::fs::{Advice, Mode, OFlags};
 
+use super::Draft;
 use crate::{
     client::{
         files::next_data,
@@ -32,10 +33,12 @@ pub(in crate::client::volume) struct Files {
     directory: PathBuf,
     /// The files that the copy is known to have.
     pub(super) made: MadeFiles,
-    /// Where they differ from the hashes so far.
+    /// Where they are known to differ from the servers' files.
     pub(super) differing: Ranges,
     /// What the host has of their tables in memory.
     pub(super) tree: Option<Tree>,
+    /// An earlier list of them, and the operations that make `made` of it.
+    pub(super) draft: Option<(Draft, Vec<Op>)>,
     /// Whether the copy is compared with hashes.
     is_doubted: bool,
     /// The file that was used last.
@@ -51,6 +54,7 @@ impl Files {
             made: made.unwrap_or_default(),
             differing: Ranges::default(),
             tree: None,
+            draft: None,
             open: None,
         }
     }
@@ -82,12 +86,12 @@ impl Files {
                 if file.metadata()?.len() != length {
                     fs::set_len_unsynced(file, length)?;
                 }
-                self.made.note(&Op::SetLength { path, length });
+                self.note(Op::SetLength { path, length });
             }
             Some(Content::IsMissing(_)) => {
                 self.open = None;
                 fs::unless_missing(fs::remove_unsynced(&self.path(&path)?))?;
-                self.made.note(&Op::Remove { path });
+                self.note(Op::Remove { path });
             }
             Some(Content::Data(_))
                 if planted::has(Bug::RepairSkipsRange)
@@ -107,6 +111,17 @@ impl Files {
             }
         }
         Ok(())
+    }
+
+    fn note(&mut self, mut op: Op) {
+        self.made.note(&op);
+        if let Some((_, resized)) = &mut self.draft {
+            // A copy, because the path in a part keeps all of its message.
+            let (Op::SetLength { path, .. } | Op::WriteV { path, .. } | Op::Remove { path }) =
+                &mut op;
+            *path = Bytes::copy_from_slice(path);
+            resized.push(op);
+        }
     }
 
     /// Removes the files that no part has named.

@@ -1,15 +1,17 @@
 //! Repairs a stale copy in place, so that it costs what differs.
 //!
 //! ```text
-//! rewound   the holder has fetched the difference beforehand, and asks only for what the program has changed since
+//! rewound   the holder has fetched the difference beforehand, and takes back or asks for what the program has changed since
 //! sound      its journal shows where it has left the cluster's history; the servers send what differs between there and now
 //! doubted   the servers send hashes of all files; the host compares, and asks for the ranges that differ
 //! ```
 //!
 //! The copy loses its trust before the first change, and gets it back after the last. So an interrupted repair leaves a doubted copy.
 
+mod draft;
 mod files;
 mod fork;
+mod meanwhile;
 mod prefetch;
 
 #[cfg(test)]
@@ -38,8 +40,10 @@ use crate::{
     env::{fs, task},
     pb::{self, file_part::Content},
 };
+pub(super) use draft::Draft;
 pub(in crate::client::volume) use files::Files;
 use fork::Fork;
+pub(super) use meanwhile::Meanwhile;
 pub(crate) use prefetch::{LastTurn, Prefetched};
 
 /// Exists while the files are a mix of two states.
@@ -161,10 +165,10 @@ impl Repair<'_> {
             return Ok(None);
         };
         tracing::info!(worker = %self.journal.owner, bytes = %ByteSize(prefetched.bytes), "applying what was fetched while the program ran");
-        let changed = std::mem::take(&mut *prefetched.changed.lock());
         let mut files = Files::new(&self.directory, Some(made));
         files.tree = Some(turn.tree);
         files = self.change(files, |it| prefetched.apply_to(it)).await?;
+        let changed = std::mem::take(&mut files.differing);
         self.fetch(files, None, changed).await.map(Some)
     }
 
@@ -306,8 +310,12 @@ impl Repair<'_> {
             made: files.made,
         };
         let renewed = remove_notes(directory).and_then(|()| begin.create(directory, name));
-        renewed.map_err(|error| ClientError::local("repair", directory, error))?;
-        begin.write(directory, name)?;
+        let failed = |error| ClientError::local("repair", directory, error);
+        renewed.map_err(failed)?;
+        match files.draft {
+            Some((draft, resized)) => draft.install(directory, at, resized).map_err(failed)?,
+            None => begin.write(directory, name)?,
+        }
         let (_, local, scan) = open_local_from(directory, name, Some(begin)).await?;
         let identity = self.copy.identity.clone();
         let local = settle(directory, local, scan, at, &identity)?;

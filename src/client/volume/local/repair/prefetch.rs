@@ -4,7 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use prost::Message;
 
-use super::Files;
+use super::{Draft, Files, Meanwhile};
 use crate::{
     client::{
         Client, ClientError,
@@ -13,10 +13,10 @@ use crate::{
         read_files::{Answer, FilesReader},
         volume::{
             format::{Tree, journal_name},
-            local::{VolumeJournal, ranges::Ranges},
+            local::VolumeJournal,
         },
     },
-    domain::{Offset, WorkerRef},
+    domain::{Offset, OffsetRange, WorkerRef},
     env::{
         fs::{self, File},
         sync::Mutex,
@@ -42,7 +42,10 @@ impl LastTurn {
     pub(crate) fn new(journal: VolumeJournal, tree: Tree, prefetched: Option<Prefetched>) -> Self {
         let end = journal.leave();
         Self {
-            prefetched: prefetched.filter(|_| end.is_some()),
+            prefetched: prefetched.zip(end.as_ref()).map(|(mut it, end)| {
+                it.later.to = end.at;
+                it
+            }),
             end,
             tree,
         }
@@ -61,9 +64,11 @@ pub(crate) struct Prefetched {
     cluster: Option<String>,
     /// Those of the journal before the rewind.
     end_cuts: u64,
-
-    /// What the program has changed since that moment.
-    pub(super) changed: Arc<Mutex<Ranges>>,
+    /// The part of the journal from that moment on. Its end is set when the turn ends.
+    later: OffsetRange,
+    meanwhile: Arc<Mutex<Meanwhile>>,
+    /// Of that moment, or a later one.
+    draft: Option<Draft>,
     file: File,
     /// The length and the CRC-32C of each answer in the file.
     answers: Vec<(usize, u32)>,
@@ -80,8 +85,8 @@ impl Prefetched {
         on_left: impl Fn(u64),
     ) -> Result<Self, ClientError> {
         let cluster = client.cluster_id();
-        let changed = Arc::default();
-        let since = journal.track(&changed);
+        let meanwhile = Arc::default();
+        let since = journal.track(&meanwhile);
         journal.mirror().wait_durable(since).await?;
         let stat = mirror::stat(client, &worker.journal(journal_name()))
             .await?
@@ -104,12 +109,14 @@ impl Prefetched {
         let create = move || {
             fs::open_or_create(&path).and_then(|file| fs::remove_unsynced(&path).map(|()| file))
         };
+        let draft = task::blocking(journal.drafter()).await;
         let mut fetched = Self {
             rewind,
             cluster,
             end_cuts: stat.end_cuts(),
-
-            changed,
+            later: OffsetRange { from: since, to: since },
+            meanwhile,
+            draft: draft.inspect_err(|error| tracing::debug!(%error, "the list of the files is written in the pause")).ok(),
             file: task::blocking(create).await.map_err(failed)?,
             answers: Vec::new(),
             bytes: 0,
@@ -153,7 +160,14 @@ impl Prefetched {
             && rewound.is_some_and(|it| it.id == self.rewind && it.epoch == worker.epoch)
     }
 
+    /// Leaves in [`Files::differing`] what must still be fetched.
     pub(super) fn apply_to(self, files: &mut Files) -> io::Result<()> {
+        files.draft = self.draft.map(|it| (it, Vec::new()));
+        let mut meanwhile = std::mem::take(&mut *self.meanwhile.lock());
+        match meanwhile.take_undo(self.later) {
+            Some(parts) => parts.into_iter().try_for_each(|it| files.apply(it))?,
+            None => files.differing = meanwhile.changed,
+        }
         let mut at = Offset::ZERO;
         for (bytes, checksum) in self.answers {
             let encoded = read_block(&self.file, at, bytes)?;

@@ -15,6 +15,7 @@ use crate::{
             tests::{any_bounds, any_op, encoded, extracted, replayed},
         },
     },
+    domain::OffsetRange,
 };
 
 type Contents = BTreeMap<Bytes, Vec<u8>>;
@@ -119,6 +120,36 @@ proptest! {
         apply(&mut files, &journal, &pb::ReadFilesRequest { ranges, ..Default::default() }, bounds);
         prop_assert_eq!(contents_of(copy.path()), contents_after(&journal));
         prop_assert_eq!(&files.made, &made_by(&journal));
+    }
+
+    #[test]
+    fn taking_back_what_the_program_did_meanwhile_gives_the_earlier_files_and_their_list(
+        before in any_ops(20),
+        later in any_ops(8),
+        drafted in any::<Index>(),
+    ) {
+        let mut ops = before.clone();
+        let mut meanwhile = Meanwhile::default();
+        let place = |from: usize, to: usize| OffsetRange { from: Offset(from as u64), to: Offset(to as u64) };
+        for op in &later {
+            let undo = meanwhile.undo_of(copy_with(&ops).path(), &made_by(&ops), op);
+            meanwhile.add(op, place(ops.len(), ops.len() + 1), undo);
+            ops.push(op.clone());
+        }
+        let copy = copy_with(&ops);
+        let listed = made_by(&ops[..before.len() + drafted.index(later.len() + 1)]);
+        let draft = Draft::write(copy.path(), &listed.encode(&journal_name(), Offset::ZERO).unwrap());
+        let mut files = Files::new(copy.path(), Some(made_by(&ops)));
+        files.draft = Some((draft.unwrap(), Vec::new()));
+        for part in meanwhile.take_undo(place(before.len(), ops.len())).unwrap() {
+            files.apply(part).unwrap();
+        }
+        prop_assert_eq!(contents_of(copy.path()), contents_after(&before));
+        let (draft, resized) = files.draft.unwrap();
+        draft.install(copy.path(), Offset(7), resized).unwrap();
+        let begin = Beginning { at: Offset(7), made: made_by(&before) };
+        prop_assert_eq!(Beginning::read(copy.path(), &journal_name()).unwrap(), begin);
+        prop_assert!(meanwhile.take_undo(place(0, 1)).is_none(), "that change was not kept");
     }
 
     #[test]
