@@ -22,7 +22,7 @@ def hosts_file(own: str) -> str:
 
 
 def prepare() -> None:
-    """Makes the switch, and gives ssh a key and a configuration of this story's own."""
+    """Makes the switch, and gives ssh a key and a configuration of this story's own. Compression would only cost time here."""
     Path("hosts").write_text(hosts_file(""))
     Path("ssh_config").write_text(
         f"BatchMode yes\nIdentityAgent none\nIdentityFile {Path.cwd()}/key\nUserKnownHostsFile {Path.cwd()}/known_hosts\n"
@@ -31,7 +31,7 @@ def prepare() -> None:
         ip link set lo up; ip link add switch up address 02:00:00:00:00:fe type bridge; ip addr add {SUBNET}.254/24 dev switch
         ssh-keygen -q -t ed25519 -N '' -f key; echo "* $(cat $DOS_TEST_IMAGE/etc/ssh/ssh_host_ed25519_key.pub)" >known_hosts
         mkdir -m 755 bin share; for it in ssh scp; do
-            printf '#!/bin/sh\\nexec %s -F %s "$@"\\n' $(command -v $it) $PWD/ssh_config | install /dev/stdin bin/$it
+            printf '#!/bin/sh\\nexec %s -F %s -oCompression=${{COMPRESSES:-no}} "$@"\\n' $(command -v $it) $PWD/ssh_config | install /dev/stdin bin/$it
         done""")
     os.environ["PATH"] = f"{Path.cwd()}/bin:{os.environ['PATH']}"
     for it in NAMES:

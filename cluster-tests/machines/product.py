@@ -94,7 +94,8 @@ def request(host: str, method: str, path: str) -> str | None:
 class Customers:
     """They order through every machine, all the time."""
 
-    def __init__(self) -> None:
+    def __init__(self, pause: float = 0.03) -> None:
+        self.pause = pause
         self.acknowledged: list[str] = []
         self.gone = threading.Event()
         for host in ["n1", "n2", "n4"]:
@@ -102,7 +103,7 @@ class Customers:
 
     def order(self, host: str) -> None:
         for number in itertools.count():
-            if self.gone.wait(0.03):
+            if self.gone.wait(self.pause):
                 return
             if request(host, "POST", f"/{host}-{number}"):
                 self.acknowledged.append(f"{host}-{number}")

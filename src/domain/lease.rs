@@ -75,11 +75,23 @@ impl Lease {
 
 #[cfg(feature = "server")]
 impl Lease {
-    /// How a live standby differs from the current deploy, if one does. An outdated one comes first.
-    pub(crate) fn differing_standby(&self, now_unix_ms: u64) -> Option<String> {
+    /// How a live host differs from the current deploy, if one does. An outdated one comes first.
+    pub(crate) fn differing_host(&self, now_unix_ms: u64) -> Option<String> {
         let deploys = self.deploys.as_ref()?;
         let current = deploys.current?;
         let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        let has_noted = |it: &&Runner| deploys.of(it.id).serial > 0;
+        if let Some(holder) = self
+            .holder
+            .as_ref()
+            .filter(has_noted)
+            .filter(|it| self.is_outdated(it))
+        {
+            return Some(format!(
+                "{} runs the program, but has another deploy than the current one",
+                holder.host
+            ));
+        }
         let differs =
             |it: &&Runner| it.seen_unix_ms >= since && deploys.of(it.id).digest != current.digest;
         let standby = self

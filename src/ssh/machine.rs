@@ -61,7 +61,7 @@ pub(super) async fn connect_all(
         context.output.talk(&format!("checking {destination}"));
         let connected = async {
             let (name, mut ssh) = configure(destination, CONNECT_WITHIN).await?;
-            ssh.args(["-T", "-C", "--", destination, "sh"]);
+            ssh.args(["-T", "-oCompression=yes", "--", destination, "sh"]);
             if machines.iter().any(|it| it.name == name) {
                 bail!("{name} is named twice");
             }

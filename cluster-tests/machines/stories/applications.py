@@ -18,7 +18,9 @@ def play() -> None:
     n2.sh("""useradd -m -s /bin/tcsh admin; cp -r .ssh ~admin; chown -R admin ~admin
         echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
         mkdir /etc/needrestart; useradd --system --uid 60800 --home-dir /nonexistent shop""")
-    sh(INIT)
+    sh(f"COMPRESSES=yes {INIT}")
+    uploaded = int(sh("ip -json -stats link show n3 | grep -oP '\"tx\":{\"bytes\":\\K[0-9]+'"))
+    assert uploaded < int(sh("wc -c <$(command -v dos-cluster)")) / 3, uploaded
     n2.sh("grep -q override_rc /etc/needrestart/conf.d/dos-cluster.conf")
     make_shop()
     refusals()
@@ -32,6 +34,16 @@ def play() -> None:
     assert [deployed_files(it) for it in (n2, n4)] == good
     assert [it["caught_up"] for it in ask("worker show shop/web")["standbys"] if it["host"][:2] != "n3"] == [True]
     expect("ssh root@n3 ls /etc/systemd/system/dos-run*", 2)
+
+    say("the current version fails on a host that has missed it, which then has its own again")
+    sh("echo 4 >shop/version")
+    if holder() is not n2:
+        ask("worker switchover shop/web")
+    only_on_n2 = f"{COPY} -- sh -c '[ $DOS_HOST = n2 ] && exec {{app}}/app'"
+    sh(deploy(only_on_n2, "admin@n2"))
+    outdated = deployed_files(n4)
+    expect(deploy(only_on_n2, HOSTS), 1, "what they had before")
+    assert deployed_files(n4) == outdated and holder() is n2
 
     say("the output of the hosts that answer")
     n4.switch_off()

@@ -13,8 +13,8 @@ from shell import blocks, follow, say, sh, wait_until
 def play() -> None:
     n1, n2, n3 = boot("n1", "n2", "n3")
     django_site.make(n3)
-    assert follow("On three machines", "../../README.md").split()[-4:] == ["answers", "at", "n1:80,", "n2:80"]
-    customers = Customers()
+    assert follow("On three machines", "../../README.md").split()[-4:] == ["ANSWERS", "AT", "n1:80,", "n2:80"]
+    customers = Customers(pause=0.5)
     customers.check("n1", "n2")
     assert n1.sh("id shop") == n2.sh("id shop")
     expect("dos-cluster --endpoints n1:7420 worker list", 4, "certificate")

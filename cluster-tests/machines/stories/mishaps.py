@@ -46,8 +46,9 @@ def play() -> None:
 
 def killed_with_its_guard() -> None:
     say("the kill command runs although systemd kills the guard together with run")
-    sh(deploy("--kill-command 'echo $EXIT_CODE >>/tmp/kills' -- /opt/shop/app"))
-    holder().sh(f"systemctl kill --signal KILL {UNIT}; until grep -s killed /tmp/kills; do sleep 0.1; done")
+    sh("echo NAME=mine >kill.env")
+    sh(deploy("--env-file kill.env --kill-command 'echo $EXIT_CODE-$NAME >>/tmp/kills' -- /opt/shop/app"))
+    holder().sh(f"systemctl kill --signal KILL {UNIT}; until grep -s killed-mine /tmp/kills; do sleep 0.1; done")
     sh(deploy())
 
 

@@ -5,7 +5,15 @@ mod exec;
 pub(super) mod line;
 mod max_size;
 
-use std::{ffi::OsString, io, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    ffi::OsString,
+    io,
+    os::unix::{fs::MetadataExt, process::CommandExt},
+    path::PathBuf,
+    process::Command,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -335,11 +343,14 @@ impl Run {
 #[command(hide = true)]
 pub(super) struct RunGuard {
     /// The descriptor of the pipe from `run`
-    #[arg(long, required_unless_present_any = ["parent", "unseal"])]
+    #[arg(long, required_unless_present_any = ["parent", "unseal", "env_file"])]
     pipe: Option<u32>,
     /// Become the program, as a child of this guard
     #[arg(long)]
     parent: Option<i32>,
+    /// Become the command, with the variables of this file
+    #[arg(long)]
+    env_file: Option<PathBuf>,
     /// Lift the seal of the directory that is stdout, when stdin closes
     #[arg(long)]
     unseal: bool,
@@ -400,7 +411,16 @@ impl RunGuard {
             )
             .context("cannot guard the program")?);
         }
-        let error = guard::exec(self.parent.unwrap_or_default(), &self.command);
+        let error = match &self.env_file {
+            Some(path) => {
+                let file = run::env_file::EnvFile::read(path).map_err(Failure::usage)?;
+                Command::new(&self.command[0])
+                    .args(&self.command[1..])
+                    .envs(file.values)
+                    .exec()
+            }
+            None => guard::exec(self.parent.unwrap_or_default(), &self.command),
+        };
         context
             .output
             .failure(&cannot("start", self.command[0].as_ref(), &error));

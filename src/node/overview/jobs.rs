@@ -48,7 +48,7 @@ pub(in crate::node) struct WorkerSummary<'a> {
     pub(in crate::node) has_lost_standby: bool,
     /// How often and why its program has failed, if it does so again and again.
     failing: Option<String>,
-    /// Which standby has another deploy than the current one.
+    /// Which host has another deploy than the current one.
     differing: Option<String>,
 }
 
@@ -97,7 +97,7 @@ impl<'a> WorkerSummary<'a> {
                     it.count, it.host, it.why
                 )
             }),
-            differing: lease.and_then(|it| it.differing_standby(now)),
+            differing: lease.and_then(|it| it.differing_host(now)),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))

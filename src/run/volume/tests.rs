@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
+    client::volume::format::ROOT,
     client::{
         replay::{PathMap, Replayer},
         volume::format::{Content, export},

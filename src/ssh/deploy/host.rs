@@ -131,10 +131,17 @@ impl Host {
         Ok(())
     }
 
-    /// Whether it has the application and the variables of a unit.
+    /// Whether it had the application and the variables of a unit before this deploy, and a program that knows its flags.
     pub(super) async fn can_run(&self, unit: &str) -> Result<bool, Failure> {
+        let is_stamped = |unit| service::stamp_of(unit).serial > 0;
+        if self.replaces_program
+            && is_stamped(unit)
+            && !self.unit.as_deref().is_some_and(is_stamped)
+        {
+            return Ok(false);
+        }
         for path in service::needs(unit) {
-            if !self.machine.has(&path).await? {
+            if self.added.contains(&path) || !self.machine.has(&path).await? {
                 return Ok(false);
             }
         }

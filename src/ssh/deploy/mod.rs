@@ -468,8 +468,11 @@ impl Deployment<'_> {
         };
         let mut served = Vec::new();
         for host in hosts {
-            if !deploys.outdates(stamp_of(host.unit.as_deref().unwrap_or_default())) {
-                served.extend(host.machine.read(&self.service.served).await?);
+            if !deploys.outdates(stamp_of(host.unit.as_deref().unwrap_or_default()))
+                && let Some(unit) = host.machine.read(&self.service.served).await?
+                && host.can_run(&unit).await?
+            {
+                served.push(unit);
             }
         }
         Ok(served.into_iter().max_by_key(|it| stamp_of(it).serial))
@@ -506,11 +509,20 @@ impl Deployment<'_> {
                 serial: serial.saturating_add(1),
                 ..it
             });
-            let failure = self.undo(rollout, failure, old.as_deref(), back).await;
+            let mut failure = self.undo(rollout, failure, old.as_deref(), back).await;
+            if let Err(other) = self.keep_if_held(deploy, serial.saturating_add(2)).await {
+                failure.message += &format!(
+                    "\nthe cluster cannot tell which version runs: {}",
+                    other.message
+                );
+            }
             return Err(self.or_rewind(failure, bookmark));
         }
         let finished = async {
-            if let Some(why) = self.make_current(Some(deploy)).await? {
+            if let Some(why) = self
+                .make_current(Some(pb::Deploy { serial, ..deploy }))
+                .await?
+            {
                 self.context.output.warn(&format!(
                     "warning: a host that has missed this deploy can still take over: {why}"
                 ));
@@ -545,6 +557,22 @@ impl Deployment<'_> {
             Err(error) if error.kind().is_outage() => Err(error.into()),
             noted => Ok(noted.err().map(|it| it.to_string())),
         }
+    }
+
+    /// Makes a deploy the current one again if the undo has not reached its holder. Otherwise the old version would take over its files.
+    async fn keep_if_held(&self, deploy: pb::Deploy, serial: u64) -> Result<(), Failure> {
+        let stat = self.client.stat_worker(&self.service.worker).await?;
+        if let Some(pb::Lease {
+            holder: Some(holder),
+            deploys: Some(deploys),
+            ..
+        }) = stat.and_then(|it| it.lease)
+            && deploys.of(holder.id) == deploy
+        {
+            self.make_current(Some(pb::Deploy { serial, ..deploy }))
+                .await?;
+        }
+        Ok(())
     }
 
     async fn undo(

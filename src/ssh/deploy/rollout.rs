@@ -102,12 +102,13 @@ impl<'a> Rollout<'a> {
 
     /// Changes the other hosts.
     pub(super) async fn finish(&mut self, text: &str) -> Result<(), Failure> {
-        if self.lease().await?.serves() {
-            for host in &self.hosts {
-                host.machine
-                    .apply(vec![Step::write(&self.service.served, text, None)])
-                    .await?;
-            }
+        // The version of a stopped worker is not known to be good, but no earlier one may follow it.
+        let note = match self.lease().await?.serves() {
+            true => Step::write(&self.service.served, text, None),
+            false => Step::run(&["rm", "-f", &self.service.served]),
+        };
+        for host in &self.hosts {
+            host.machine.apply(vec![note.clone()]).await?;
         }
         while self.changed < self.hosts.len() {
             self.change_next(text).await?;
@@ -252,6 +253,7 @@ impl<'a> Rollout<'a> {
         let mut blocked = None;
         loop {
             let lease = self.poll(&mut blocked).await?;
+            check_offer(&lease)?;
             let seen = self.see(&lease, leaving.as_ref());
             if let Seen::Preparing(place) | Seen::Started(place) | Seen::Serving(place) = seen {
                 self.suspect = place;
@@ -294,5 +296,21 @@ impl<'a> Rollout<'a> {
             }
             Some(place) => Seen::Preparing(place),
         }
+    }
+}
+
+/// After the cluster was restored, all hosts wait for the one with the newest files. An outdated one never goes on with them.
+fn check_offer(lease: &pb::Lease) -> Result<(), Failure> {
+    let offered = lease.copies.as_ref().filter(|it| it.offer.is_some());
+    let blocks = |it: &&pb::Runner| {
+        offered.is_some_and(|copies| copies.offered_by == it.host) && lease.is_outdated(it)
+    };
+    match lease.standbys.iter().find(blocks) {
+        Some(other) => Err(Failure::error(format!(
+            "{} has newer files than the cluster, but has missed a deploy",
+            other.host
+        ))
+        .try_next("name that host in --ssh too")),
+        None => Ok(()),
     }
 }

@@ -155,7 +155,13 @@ impl Service {
         let after_kill = line.kill_command.as_ref().map_or_else(String::new, |it| {
             let script = format!("[ \"$EXIT_CODE\" != exited ] || exit 0; {it}");
             let script = unit::argument(script.as_bytes());
-            format!("ExecStopPost=-/bin/sh -c {script}\n")
+            let with_variables = setting
+                .secrets
+                .map(|it| format!("dos-cluster run-guard --env-file={it} -- "));
+            format!(
+                "ExecStopPost=-{}/bin/sh -c {script}\n",
+                with_variables.unwrap_or_default()
+            )
         });
         unit::stamped(&format!(
             "[Unit]

@@ -380,18 +380,27 @@ async fn what_1d9bdee_has_stored_opens_whole_and_stays_so() {
 
 #[tokio::test]
 async fn format_1_of_the_continuous_archive_is_restored() {
+    restore_archive("archive-1.tar.xz", "undo-4").await;
+}
+
+#[tokio::test]
+async fn format_2_of_the_continuous_archive_is_restored() {
+    restore_archive("archive-2.tar.xz", "second").await;
+}
+
+/// `second` is the bookmark of the state that the rewind has left.
+async fn restore_archive(name: &str, second: &str) {
     use dos_cluster_tests::cli;
     let (dir, mut shell) = (tempfile::tempdir().unwrap(), cli::command_of("sh".as_ref()));
-    let script = "tar -xf \"$1\"; for archive in plain 'sealed --key-file key'; do for at in first undo-4 latest; do
-        \"$0\" backup restore $archive shop/db --at $at --to out >&2; cat out/f; echo; rm -r out; done; done";
+    let script = "tar -xf \"$1\"; for archive in plain 'sealed --key-file key'; do for at in first $2 latest; do
+        \"$0\" backup restore $archive shop/db --at $at --to out >&2; cat out/f; echo
+        [ ! -e out/sums ] || (cd out; md5sum -c sums >&2); rm -r out; done; done";
     shell
         .current_dir(dir.path())
         .args(["-ec", script])
         .arg(cli::binary());
-    shell.arg(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/data/archive-1.tar.xz"
-    ));
+    shell.arg(format!("{}/data/{name}", env!("CARGO_MANIFEST_DIR")));
+    shell.arg(second);
     assert_eq!(
         cli::run(shell, &[]).await.done().stdout,
         "first\nsecond\nfirst and last\n".repeat(2)

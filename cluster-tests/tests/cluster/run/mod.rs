@@ -7,6 +7,7 @@ mod clients;
 mod command;
 mod control;
 mod copies;
+mod deploys;
 mod durable;
 mod exec;
 mod file_system;

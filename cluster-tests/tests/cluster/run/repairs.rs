@@ -234,6 +234,14 @@ async fn the_tables_of_many_files_follow_a_switchover_and_a_rewind_in_memory() {
         $BIN worker rewind shop/db --at good --yes").await;
     second.says_again("holding", 2).await;
     assert_eq!(b.sh(PICTURE).await, good);
+    // As a standby, it compares its files with the list that the rewind has left.
+    shows(&cluster, "a standby", |it| {
+        it["standbys"][0]["caught_up"] == true
+    })
+    .await;
+    b.sh("$BIN worker switchover shop/db").await;
+    second.says_again("has caught up", 2).await;
+    assert!(!second.said().contains("damaged"), "{}", second.said());
     drop((first, second));
     cluster.finish().await;
 }
