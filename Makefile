@@ -129,7 +129,7 @@ doc: packages
 
 lint-shell:
 	@.ci/packages shellcheck=shellcheck
-	shellcheck --severity=warning $$(grep -rlE '^#!/bin/(ba)?sh' .ci cluster-tests deploy src --exclude='*.rs' --exclude-dir=target)
+	shellcheck --severity=warning $$(grep -rlE '^#!/bin/(ba)?sh' .ci cluster-tests deploy src --exclude='*.rs' --exclude='*.md' --exclude-dir=target)
 
 lint-c: packages
 	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src jepsen-style -name '*.c')

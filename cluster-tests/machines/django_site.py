@@ -10,9 +10,7 @@ from machines import Machine
 from shell import sh
 
 SECRET = "s3cr3t %40 $HOME \"a\" 'b' \\n\nsecond line"
-ENV_FILE = (
-    '\ufeff# Saved on Windows\r\nexport SECRET_KEY="s3cr3t %40 \\$HOME \\"a\\" \'b\' \\\\n\r\nsecond line"\r\n'
-)
+ENV_FILE = '\ufeff# Saved on Windows\r\nexport SECRET_KEY="s3cr3t %40 \\$HOME \\"a\\" \'b\' \\\\n\r\nsecond line"\r\n'
 SERVE = """#!/bin/sh -e
 "$DOS_APP/manage.py" migrate
 exec gunicorn --pythonpath "$DOS_APP" --bind 127.0.0.1:3000 --access-logfile - config.wsgi

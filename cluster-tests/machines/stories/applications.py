@@ -19,7 +19,7 @@ def play() -> None:
         echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
         mkdir /etc/needrestart; useradd --system --uid 60800 --home-dir /nonexistent shop""")
     sh(f"COMPRESSES=yes {INIT}")
-    uploaded = int(sh("ip -json -stats link show n3 | grep -oP '\"tx\":{\"bytes\":\\K[0-9]+'"))
+    uploaded = int(sh('ip -json -stats link show n3 | grep -oP \'"tx":{"bytes":\\K[0-9]+\''))
     assert uploaded < int(sh("wc -c <$(command -v dos-cluster)")) / 3, uploaded
     n2.sh("grep -q override_rc /etc/needrestart/conf.d/dos-cluster.conf")
     make_shop()
@@ -110,7 +110,9 @@ def commands() -> None:
         ask("worker switchover shop/web")
 
     entries = [json.loads(it) for it in sh("dos-cluster logs shop/web --since 1h -o json").splitlines()]
-    assert {it["host"] for it in entries} == {"n2", "n4"} and len(sh("dos-cluster logs shop/web -n 3").splitlines()) == 3
+    assert {it["host"] for it in entries} == {"n2", "n4"} and len(
+        sh("dos-cluster logs shop/web -n 3").splitlines()
+    ) == 3
     assert entries == sorted(entries, key=lambda it: int(it["unix_us"]))
     expect("dos-cluster logs shop/none", 4, "no program shop/none")
     ask("worker stop shop/web")

@@ -58,8 +58,10 @@ def commands_and_secrets(n1: Machine, n2: Machine) -> None:
     expect("ssh root@n2 dos-cluster exec --dir /srv/shop -- true", 4, "the holder is n1")
     public = "cat /proc/*/cmdline /proc/*/environ; grep -rh . /etc/dos-cluster /etc/systemd /opt; systemctl show 'dos*'"
     for it in n1, n2:
-        assert "--env-file" in it.sh(f"runuser -u nobody -- sh -c \"{public}\" 2>/dev/null | grep -a -e s3cr3t -e env-file")
-        it.sh(f"! {{ runuser -u nobody -- sh -c \"{public}\"; journalctl --all -o verbose; }} 2>&1 | grep -a s3cr3[t]")
+        assert "--env-file" in it.sh(
+            f'runuser -u nobody -- sh -c "{public}" 2>/dev/null | grep -a -e s3cr3t -e env-file'
+        )
+        it.sh(f'! {{ runuser -u nobody -- sh -c "{public}"; journalctl --all -o verbose; }} 2>&1 | grep -a s3cr3[t]')
 
 
 def second_version(n1: Machine, n2: Machine) -> None:
@@ -96,7 +98,9 @@ def missed_deploy(n1: Machine, n2: Machine) -> None:
     sh(DEPLOY.replace("root@n1,", ""))
     n1.boot()
     wait_until("n1 is back", lambda: [it["outdated"] for it in ask("worker show shop/web")["standbys"]] == [True])
-    wait_until("it is a member again", lambda: "member_" not in expect(f"{VARIABLES}; dos-cluster status -o json || :", 0))
+    wait_until(
+        "it is a member again", lambda: "member_" not in expect(f"{VARIABLES}; dos-cluster status -o json || :", 0)
+    )
     expect(f"{VARIABLES}; dos-cluster status", 0, "has missed a deploy", "worker start --outdated shop/web")
     assert wait_until("n1 forwards", lambda: request("n1", "GET", "/VERSION")) == "3"
     n2.switch_off()
