@@ -128,7 +128,7 @@ fn create(entry: &Entry, staging: &Path, versions: &[PathBuf]) -> io::Result<boo
             fs::create_dir(&path)?;
             fs::set_mode(&path, 0o755)?;
         }
-        Kind::Link(target) => fs::symlink(target.as_ref(), &path)?,
+        Kind::Link(target) => std::os::unix::fs::symlink(target, &path)?,
         Kind::File {
             bytes,
             is_executable,
