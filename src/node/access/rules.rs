@@ -84,7 +84,7 @@ rules! {
     "Workers/Remove" => Admin audited, |r: RemoveWorker| worker(r.worker.as_ref()?);
     "Workers/Stat" | "WorkerWatches/Watch" => View, |r: WorkerRef| worker(r);
     "Workers/Bookmark" => Write audited, |r: ChangeTimeline| bookmark(r)?;
-    "Workers/NoteDeploy" => Write, |r: NoteDeploy| worker(r.worker.as_ref()?);
+    "Workers/NoteDeploy" => Write audited, |r: NoteDeploy| worker(r.worker.as_ref()?).and(if r.runner.is_some() { " of a host" } else { " is current" });
     "Workers/ReportRepair" => Write, |r: ReportRepair| worker(r.worker.as_ref()?);
     "Workers/ReportSpace" => Write, |r: ChangeTimeline| worker(r.worker.as_ref()?);
     "Workers/LocateTimes" => View, |r: LocateTimesRequest| worker(r.worker.as_ref()?);
