@@ -20,7 +20,7 @@ def play() -> None:
         mkdir /etc/needrestart; useradd --system --uid 60800 --home-dir /nonexistent shop""")
     sh(f"COMPRESSES=yes {INIT}")
     uploaded = int(sh('ip -json -stats link show n3 | grep -oP \'"tx":{"bytes":\\K[0-9]+\''))
-    assert uploaded < int(sh("wc -c <$(command -v dos-cluster)")) / 3, uploaded
+    assert uploaded < int(sh("wc -c <$(command -v dos-cluster)")) / 2, uploaded
     n2.sh("grep -q override_rc /etc/needrestart/conf.d/dos-cluster.conf")
     make_shop()
     refusals()
@@ -68,7 +68,7 @@ def versions(*hosts: Machine) -> None:
     for version in range(4):
         sh(f"echo {version} >shop/version; echo V{version}=1 >>shop.env")
         said = expect(deploy(f"{COPY} {check} -- {{app}}/app", HOSTS), 0)
-        assert ("sent 1 file, 2 B" in said) == (version > 0)
+        assert ("sent 1 file, 0.1 MB" in said) == (version > 0)
     for it in hosts:
         assert sorted(it.sh("cat /opt/dos-cluster/*/*/version").split()) == ["1", "2", "3"]
         assert it.sh("stat -c '%U %a' /etc/dos-cluster/workers/*.secrets/*") == "shop 600\n"

@@ -48,7 +48,7 @@ pub async fn run(load: Load, name: &'static str) -> Result<()> {
         if timeout(dice.millis(2_000, 10_000), healed).await.is_ok() {
             return lives.join_all().await.into_iter().collect();
         }
-        epoch = worker.race(current, &mut dice).await;
+        epoch = Box::pin(worker.race(current, &mut dice)).await;
     }
 }
 

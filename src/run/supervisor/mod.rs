@@ -146,7 +146,13 @@ impl Supervisor<'_> {
         let mut not_before = Duration::ZERO;
         loop {
             let mut copy = self.copy();
-            copy.last_turn = self.last_turn.take().filter(|_| seized.is_some());
+            match self.last_turn.take() {
+                // Freeing the tables takes long with many files, and clients wait until this host forwards them.
+                Some(turn) if seized.is_none() => {
+                    drop(std::thread::Builder::new().spawn(|| drop(turn)))
+                }
+                turn => copy.last_turn = turn,
+            }
             let mut held = match seized.take() {
                 Some(held) => held,
                 None => match self.wait(&mut copy, not_before).await {

@@ -501,7 +501,13 @@ impl Deployment<'_> {
             .fold(before.status.now_unix_ms, u64::max);
         let (text, deploy) = self.service.text(line, setting, serial, before.current());
         let wait = self.release.wait.or(line.starts_within).unwrap_or(WAIT);
-        let mut rollout = Rollout::new(&self.client, &self.service, hosts, wait);
+        let mut rollout = Rollout::new(
+            &self.client,
+            &self.service,
+            hosts,
+            wait,
+            pb::Deploy { serial, ..deploy },
+        );
         if let Err(failure) = rollout.begin(&text, before.serves).await {
             // The higher serial makes the version that has failed the outdated one.
             let back = old.as_deref().map(stamp_of).or(before.current());
@@ -509,8 +515,8 @@ impl Deployment<'_> {
                 serial: serial.saturating_add(1),
                 ..it
             });
-            let mut failure = self.undo(rollout, failure, old.as_deref(), back).await;
-            if let Err(other) = self.keep_if_held(deploy, serial.saturating_add(2)).await {
+            let mut failure = self.undo(&mut rollout, failure, old.as_deref(), back).await;
+            if let Err(other) = rollout.keep_if_held(deploy, serial.saturating_add(2)).await {
                 failure.message += &format!(
                     "\nthe cluster cannot tell which version runs: {}",
                     other.message
@@ -519,7 +525,7 @@ impl Deployment<'_> {
             return Err(self.or_rewind(failure, bookmark));
         }
         let finished = async {
-            if let Some(why) = self
+            if let Some(why) = rollout
                 .make_current(Some(pb::Deploy { serial, ..deploy }))
                 .await?
             {
@@ -547,37 +553,9 @@ impl Deployment<'_> {
         self.summary(&rollout, bookmark).await
     }
 
-    /// Returns why the cluster has refused, as one with servers of an earlier release does.
-    async fn make_current(&self, deploy: Option<pb::Deploy>) -> Result<Option<String>, Failure> {
-        match self
-            .client
-            .note_deploy(&self.service.worker, None, deploy)
-            .await
-        {
-            Err(error) if error.kind().is_outage() => Err(error.into()),
-            noted => Ok(noted.err().map(|it| it.to_string())),
-        }
-    }
-
-    /// Makes a deploy the current one again if the undo has not reached its holder. Otherwise the old version would take over its files.
-    async fn keep_if_held(&self, deploy: pb::Deploy, serial: u64) -> Result<(), Failure> {
-        let stat = self.client.stat_worker(&self.service.worker).await?;
-        if let Some(pb::Lease {
-            holder: Some(holder),
-            deploys: Some(deploys),
-            ..
-        }) = stat.and_then(|it| it.lease)
-            && deploys.of(holder.id) == deploy
-        {
-            self.make_current(Some(pb::Deploy { serial, ..deploy }))
-                .await?;
-        }
-        Ok(())
-    }
-
     async fn undo(
         &self,
-        mut rollout: Rollout<'_>,
+        rollout: &mut Rollout<'_>,
         failure: Failure,
         old: Option<&str>,
         back: Option<pb::Deploy>,
@@ -587,11 +565,11 @@ impl Deployment<'_> {
             .output
             .talk("the new version does not serve; undoing the deploy");
         let is_new = rollout.hosts.iter().all(|it| it.unit.is_none());
-        let noted = self.make_current(back).await;
+        let noted = rollout.make_current(back).await;
         let undone = async {
             rollout.undo(old).await?;
             if noted.is_err() {
-                self.make_current(back).await?;
+                rollout.make_current(back).await?;
             }
             rollout.await_old().await
         };

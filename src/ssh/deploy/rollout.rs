@@ -2,7 +2,7 @@
 
 use super::{
     host::Host,
-    service::Service,
+    service::{Service, stamp_of},
     serving::{Seen, Verdict, Watch},
 };
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
     },
 };
 
+const RENEWALS_OF_THE_LIVING: usize = 3;
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// The previous program may still have a port for a moment.
 const BLOCKED_FOR: Duration = Duration::from_secs(5);
@@ -33,6 +34,8 @@ pub(super) struct Rollout<'a> {
     wait: Duration,
     /// The host whose output explains a failure best.
     suspect: usize,
+    /// The deploy whose program is awaited.
+    deploy: pb::Deploy,
 }
 
 impl<'a> Rollout<'a> {
@@ -41,6 +44,7 @@ impl<'a> Rollout<'a> {
         service: &'a Service,
         hosts: Vec<Host>,
         wait: Duration,
+        deploy: pb::Deploy,
     ) -> Self {
         Self {
             client,
@@ -49,6 +53,7 @@ impl<'a> Rollout<'a> {
             changed: 0,
             wait,
             suspect: 0,
+            deploy,
         }
     }
 
@@ -63,6 +68,41 @@ impl<'a> Rollout<'a> {
                 stat => return Ok(stat?.and_then(|it| it.lease).unwrap_or_default()),
             }
         }
+    }
+
+    /// Tells the cluster which deploy is current. Returns why the cluster has refused, as one with servers of an earlier release does.
+    pub(super) async fn make_current(
+        &self,
+        deploy: Option<pb::Deploy>,
+    ) -> Result<Option<String>, Failure> {
+        match self
+            .client
+            .note_deploy(&self.service.worker, None, deploy)
+            .await
+        {
+            Err(error) if error.kind().is_outage() => Err(error.into()),
+            noted => Ok(noted.err().map(|it| it.to_string())),
+        }
+    }
+
+    /// Makes a deploy the current one again if the undo has not reached its holder. Otherwise the old version would take over its files.
+    pub(super) async fn keep_if_held(
+        &self,
+        deploy: pb::Deploy,
+        serial: u64,
+    ) -> Result<(), Failure> {
+        let stat = self.client.stat_worker(&self.service.worker).await?;
+        if let Some(pb::Lease {
+            holder: Some(holder),
+            deploys: Some(deploys),
+            ..
+        }) = stat.and_then(|it| it.lease)
+            && deploys.of(holder.id) == deploy
+        {
+            self.make_current(Some(pb::Deploy { serial, ..deploy }))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Changes hosts until the new version serves. If the old one `serves` on the last host, that stays as it is, unless it is the only one.
@@ -90,6 +130,7 @@ impl<'a> Rollout<'a> {
             }
         } else {
             // No old version may start in between, and the host with the files must be the first to start.
+            self.make_current(Some(self.deploy)).await?;
             for host in self.hosts.iter().filter(|it| it.state.exists && last > 0) {
                 host.machine
                     .apply(vec![self.service.unit.step("stop")])
@@ -119,6 +160,7 @@ impl<'a> Rollout<'a> {
     /// Gives each host what it had, but the `old` unit in place of its own if it can run that. A host that fails does not keep it from
     /// the others.
     pub(super) async fn undo(&mut self, old: Option<&str>) -> Result<(), Failure> {
+        self.deploy = old.map(stamp_of).unwrap_or_default();
         let (service, mut first_failure) = (self.service, None);
         let holder = self
             .client
@@ -247,14 +289,23 @@ impl<'a> Rollout<'a> {
     /// Waits until the program serves on a changed host, unless the worker is stopped. Only the program's own start has a time limit.
     async fn await_serving(&mut self) -> Result<(), Failure> {
         let _progress = Progress::spinner("waiting until the program serves");
-        let leaving = self.lease().await?.holder;
+        let first = self.lease().await?;
+        let mut renewals = std::collections::BTreeSet::new();
         let began = Instant::now();
         let mut watch = Watch::new(self.wait);
         let mut blocked = None;
         loop {
             let lease = self.poll(&mut blocked).await?;
             check_offer(&lease)?;
-            let seen = self.see(&lease, leaving.as_ref());
+            // A holder that was lost keeps its lease for a while. One that is not named and renews it has no reason to leave.
+            if renewals.len() <= RENEWALS_OF_THE_LIVING {
+                renewals.insert(lease.revision);
+            }
+            let leaving = first.holder.as_ref().filter(|it| {
+                renewals.len() <= RENEWALS_OF_THE_LIVING
+                    || self.hosts.iter().any(|host| host.is(&it.host))
+            });
+            let seen = self.see(&lease, leaving);
             if let Seen::Preparing(place) | Seen::Started(place) | Seen::Serving(place) = seen {
                 self.suspect = place;
             }
@@ -289,6 +340,13 @@ impl<'a> Rollout<'a> {
         let changed = &self.hosts[..self.changed];
         match changed.iter().position(|it| it.is(&holder.host)) {
             None if leaving.is_some_and(|it| it.id == holder.id) => Seen::HandingOver,
+            None if lease
+                .deploys
+                .as_ref()
+                .is_some_and(|it| it.of(holder.id).digest == self.deploy.digest) =>
+            {
+                Seen::EqualHolder
+            }
             None => Seen::OtherHolder,
             Some(place) if lease.serves() => Seen::Serving(place),
             Some(place) if changed[place].state.status == Condition::Running.as_str() => {

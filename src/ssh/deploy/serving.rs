@@ -14,6 +14,8 @@ pub(super) enum Seen {
     HandingOver,
     /// A host with the old unit has newly got the lease.
     OtherHolder,
+    /// The same, but that unit is as good as the new one.
+    EqualHolder,
     /// The program has not been started yet, as during a restore.
     Preparing(usize),
     Started(usize),
@@ -69,7 +71,7 @@ impl Watch {
         let has_lasted =
             |since: Option<Since>, long| since.is_some_and(|it| now.saturating_sub(it.at) >= long);
         match seen {
-            Seen::Stopped => Verdict::Done,
+            Seen::Stopped | Seen::EqualHolder => Verdict::Done,
             Seen::OtherHolder => Verdict::TakenByOther,
             Seen::Serving(_) if has_lasted(self.serving, SERVES_FOR) => Verdict::Done,
             Seen::Started(_) if has_lasted(self.started, self.wait) => Verdict::TooSlow,
@@ -86,6 +88,7 @@ mod tests {
     fn a_program_must_serve_in_time_and_without_a_break() {
         let cases: &[(&[(u64, Seen)], Verdict)] = &[
             (&[(0, Stopped)], Done),
+            (&[(0, HandingOver), (9, EqualHolder)], Done),
             (&[(0, HandingOver), (900, OtherHolder)], TakenByOther),
             (&[(0, Serving(0)), (2, Serving(0)), (3, Serving(0))], Done),
             (
