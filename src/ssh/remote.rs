@@ -120,7 +120,9 @@ impl Route {
             "--".into(),
         ];
         let words = [&own.map(OsString::from)[..], command].concat();
-        let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+        // A terminal there would join stderr to stdout.
+        let has_terminal =
+            io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
         Ok(
             ssh(&destination, &words, has_terminal, machine::CONNECT_WITHIN)
                 .await?

@@ -63,7 +63,7 @@ def refusals() -> None:
 
 def versions(*hosts: Machine) -> None:
     say("the last few versions stay, and each costs what differs")
-    sh("head -c 9000000 /dev/urandom >shop/large")
+    sh("head -c 9000000 /dev/urandom >shop/large; ln -s /srv/shop/uploads shop/uploads")
     check = """--check 'test "$PASSWORD" = pa\\$word -a -x {app}/app -a -x "$DOS_APP/app" -a -w "$HOME"'"""
     for version in range(4):
         sh(f"echo {version} >shop/version; echo V{version}=1 >>shop.env")
@@ -78,8 +78,8 @@ def versions(*hosts: Machine) -> None:
     holder().sh("for it in /opt/dos-cluster/*/*/version; do echo edited >$it; done")
     expect(deploy(f"{COPY} {check} -- {{app}}/app", f"root@{holder().name}"), 0, "sent 1 file")
     assert "hosts_differ" not in str(ask("status")["findings"])
+    assert holder() is standby
     sh(deploy(f"{COPY} {check} -- {{app}}/app", HOSTS))
-    assert standby.pid(UNIT)
 
 
 def neighbours(*hosts: Machine) -> None:

@@ -318,7 +318,7 @@ impl Deployment<'_> {
         if let Some(other) = holder.filter(|it| !is_named(it)) {
             problems.add(
                 &other.host,
-                format!("it holds {worker}; name that host in --ssh too, or stop its `run`"),
+                format!("it holds {worker}; name that host in --ssh too, or stop its `run`. If it was lost a moment ago, repeat this once its lease has run out"),
             );
         }
         for other in lease.standbys.iter().filter(|it| !is_named(it)) {
