@@ -57,7 +57,7 @@ class Machine:
         script = f"""for it in $DOS_TEST_CGROUPS; do mkdir -p $it/$$; echo $$ >$it/$$/cgroup.procs; done
             ip link set {self.name} master switch; mkdir -p /run/systemd; mount -t tmpfs none /run/systemd
             exec systemd-nspawn --quiet --settings=no --directory={self.root} --machine={self.name} --boot --register=no --keep-unit \
-                --network-namespace-path=/run/netns/{self.name} --resolv-conf=off --timezone=off --link-journal=no \
+                --network-namespace-path=/run/netns/{self.name} --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --link-journal=no \
                 --bind={self.disk}/srv:/srv --bind=$PWD/share:/mnt >{self.disk}/console 2>&1"""
         self.process = subprocess.Popen(["unshare", "--mount", "sh", "-ec", script], stdin=subprocess.DEVNULL)
         RUNNING[self.name] = self
