@@ -107,10 +107,10 @@ test: story-programs
 
 # The cheap checks come first.
 test-long: python
-	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test jepsen-short
+	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test
 
 test-release: python
-	@$(RUNNER) parts features sim-soak heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
+	@$(RUNNER) parts features sim-soak jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
