@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from machines import Machine, boot
-from product import INIT, UNIT, VARIABLES, ask, deploy, deployed_files, expect, holder, make_shop, other_build
+from product import INIT, VARIABLES, ask, deploy, deployed_files, expect, holder, make_shop, other_build
 from shell import attempt, say, sh, wait_until
 
 HOSTS = "admin@n2,root@n4"

@@ -12,7 +12,10 @@ const NO_JSON: [(&str, &str); 24] = [
     ("run", "its output is the program's"),
     ("deploy", "needs machines: see cluster-tests/machines"),
     ("exec", "its output is its command's: see run/exec.rs"),
-    ("logs", "an object a line, from machines: see cluster-tests/machines"),
+    (
+        "logs",
+        "an object a line, from machines: see cluster-tests/machines",
+    ),
     ("export", "needs FUSE: see run/file_system.rs"),
     ("serve", "a node: it prints nothing"),
     ("gateway", "it runs until a signal: see gateway.rs"),
