@@ -99,8 +99,7 @@ impl SharedDir {
             let temporary = dir.join(format!(".{:016x}.tmp", rng::u64()));
             let file = fs::open_or_create(&temporary)?;
             let written = fs::write_all_at(&file, &data, 0)
-                .and_then(|()| file.sync_all())
-                .and_then(|()| fs::rename(&temporary, path));
+                .and_then(|()| fs::put_in_place(&file, &temporary, path));
             written.inspect_err(|_| drop(fs::remove_unsynced(&temporary)))?;
             fs::sync_dir(&dir)
         })

@@ -42,9 +42,7 @@ pub(super) fn replace(path: &Path, new: &Path, content: &[u8]) -> Result<(), Cli
     }
     file.set_len(0).map_err(write)?;
     fs::write_all_at(&file, content, 0).map_err(write)?;
-    // IMPORTANT: the bytes must be durable before the name is.
-    file.sync_all().map_err(write)?;
-    fs::rename(new, path).map_err(write)?;
+    fs::put_in_place(&file, new, path).map_err(write)?;
     sync_dir(path.parent().unwrap_or(path)).map_err(write)
 }
 

@@ -279,6 +279,13 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     disk::rename(from, to)
 }
 
+/// Renames the open file at `temporary`, so that a crash leaves either the old file at `path` or all of this one. Durable after [`sync_dir`].
+pub(crate) fn put_in_place(file: &File, temporary: &Path, path: &Path) -> io::Result<()> {
+    // IMPORTANT: the content must be durable before the name is, or a crash leaves an empty file under it.
+    file.sync_all()?;
+    rename(temporary, path)
+}
+
 /// Makes removals durable before a name is used again. Otherwise the simulated disk would make the new directory durable without
 /// the removal of the old one, which would then remove the new one.
 #[cfg(sim)]

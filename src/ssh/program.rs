@@ -100,8 +100,7 @@ pub(super) fn install() -> io::Result<()> {
     let copy = || {
         std::fs::copy(RUNNING, &beside)?;
         fs::set_mode(&beside, 0o755)?;
-        fs::open(&beside)?.sync_all()?;
-        fs::rename(&beside, target)
+        fs::put_in_place(&fs::open(&beside)?, &beside, target)
     };
     copy().or_else(|error| fs::unless_missing(fs::remove_file(&beside)).and(Err(error)))?;
     fs::sync_dir(&folder)

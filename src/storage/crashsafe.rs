@@ -13,11 +13,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     file.set_len(0)
         .map_err(StorageError::io("empty", &temporary))?;
     fs::write_all_at(&file, bytes, 0).map_err(StorageError::io("write", &temporary))?;
-    // IMPORTANT: the content must be durable before the name is, or a crash leaves an empty file under it.
-    file.sync_all()
-        .map_err(StorageError::io("sync", &temporary))?;
-    drop(file);
-    fs::rename(&temporary, path).map_err(StorageError::io("rename", &temporary))?;
+    fs::put_in_place(&file, &temporary, path).map_err(StorageError::io("replace", path))?;
     sync_parent(path)
 }
 

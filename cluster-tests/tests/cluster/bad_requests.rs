@@ -26,15 +26,7 @@ async fn bad_requests_are_refused_in_a_sentence_and_change_nothing() {
         .await
         .exits_with(4, &["is not known"]);
     let to = cluster.dir().join("nothing");
-    let restore = [
-        "restore",
-        "--job",
-        "job",
-        "--worker",
-        "w",
-        "--to",
-        to.to_str().unwrap(),
-    ];
+    let restore = ["restore", "job/w", "--to", to.to_str().unwrap()];
     let _ = cluster.cli(&restore).await.exits_with(4, &["is not known"]);
     assert!(!to.exists());
     let appended = cli_with_stdin(&endpoints, &["journal", "append", "job/w/log"], b"hello ")

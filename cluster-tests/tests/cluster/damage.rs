@@ -123,15 +123,7 @@ async fn a_byte_that_flips_in_the_state_is_never_served_and_a_restore_takes_it_e
 
     phase("a restore takes the range from another member");
     let to = cluster.dir().join("restored");
-    let arguments = [
-        "restore",
-        "--job",
-        "job",
-        "--worker",
-        "w",
-        "--to",
-        to.to_str().unwrap(),
-    ];
+    let arguments = ["restore", "job/w", "--to", to.to_str().unwrap()];
     let report = cluster
         .cli(&[&arguments[..], &["-o", "json"]].concat())
         .await

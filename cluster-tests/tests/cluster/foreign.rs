@@ -10,7 +10,7 @@ use dos_cluster_tests::{
     Load, LoadOptions, TestCluster, cluster::SETTLE_WITHIN, eventually, phase, wait,
 };
 
-use crate::{stop_and_verify, verify_everywhere};
+use crate::{stop_and_verify, verify_and_finish, verify_everywhere};
 
 /// A request for a vote in a term that no cluster here reaches by itself.
 fn vote(header: pb::PeerHeader) -> pb::RaftVoteRequest {
@@ -239,13 +239,7 @@ async fn a_majority_that_moves_at_once_finds_together_through_the_one_that_staye
         cluster.nodes[place].addresses = dos_cluster_tests::node::Addresses::free();
     }
     cluster.start_all();
-    cluster.ready().await;
-    assert_eq!(
-        verify_everywhere(&cluster, &journal, seed, total).await,
-        total
-    );
-    cluster.converged().await;
-    cluster.finish().await;
+    verify_and_finish(cluster, &journal, seed, total).await;
 }
 
 /// It knows nobody who is there now, and nobody knows where it is.

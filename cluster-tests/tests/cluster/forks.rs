@@ -56,15 +56,7 @@ async fn comes_back(cluster: &mut TestCluster, place: usize) {
     phase("the others go on, and a restore has their history");
     append(cluster, LOG, b"!").await;
     let to = cluster.dir().join("restored");
-    let restore = [
-        "restore",
-        "--job",
-        "job",
-        "--worker",
-        "w",
-        "--to",
-        to.to_str().unwrap(),
-    ];
+    let restore = ["restore", "job/w", "--to", to.to_str().unwrap()];
     let _ = cluster.cli(&restore).await.done();
     assert_eq!(
         std::fs::read_to_string(to.join("log")).unwrap(),

@@ -16,7 +16,7 @@ use dos_cluster::{
     },
 };
 
-use crate::{stop_and_verify, verify_everywhere};
+use crate::{stop_and_verify, verify_and_finish, verify_everywhere};
 use dos_cluster_tests::{
     ClusterOptions, Load, LoadOptions, TestCluster, TestNode, cluster::SETTLE_WITHIN, eventually,
     phase, wait::check,
@@ -217,13 +217,7 @@ async fn two_nodes_on_copies_of_different_moments_follow_the_third() {
     put_back(&cluster, 0);
     put_back(&cluster, 1);
     cluster.start_all();
-    cluster.ready().await;
-    assert_eq!(
-        verify_everywhere(&cluster, &journal, seed, total).await,
-        total
-    );
-    cluster.converged().await;
-    cluster.finish().await;
+    verify_and_finish(cluster, &journal, seed, total).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -105,6 +105,17 @@ async fn verify_everywhere(
     lengths[0]
 }
 
+/// Ends a test once all nodes are back, agree, and hold exactly what was written.
+async fn verify_and_finish(cluster: TestCluster, journal: &JournalRef, seed: u64, total: u64) {
+    cluster.ready().await;
+    assert_eq!(
+        verify_everywhere(&cluster, journal, seed, total).await,
+        total
+    );
+    cluster.converged().await;
+    cluster.finish().await;
+}
+
 /// Appends bytes through the command line.
 async fn append(cluster: &TestCluster, journal: &str, bytes: &[u8]) {
     let words = ["journal", "append", journal];

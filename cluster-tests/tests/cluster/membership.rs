@@ -8,7 +8,7 @@ use dos_cluster_tests::{
     wait::check,
 };
 
-use crate::{stop_and_verify, verify_at, verify_everywhere};
+use crate::{stop_and_verify, verify_and_finish, verify_at};
 
 const MIB: u64 = 1 << 20;
 
@@ -134,13 +134,7 @@ async fn a_wiped_node_is_refused_with_the_cure_and_its_replacement_joins_under_l
     let total = load.stop().await;
     verify_at(&cluster, lost, &journal, seed, total).await;
     cluster.nodes[other].start();
-    cluster.ready().await;
-    assert_eq!(
-        verify_everywhere(&cluster, &journal, seed, total).await,
-        total
-    );
-    cluster.converged().await;
-    cluster.finish().await;
+    verify_and_finish(cluster, &journal, seed, total).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -84,7 +84,12 @@ impl ConfigFault {
     fn unknown(key: &str, source: Source) -> Self {
         let near = SETTINGS
             .iter()
-            .map(|setting| (distance(setting.key, &key.to_lowercase()), setting.key))
+            .map(|setting| {
+                (
+                    strsim::levenshtein(setting.key, &key.to_lowercase()),
+                    setting.key,
+                )
+            })
             .min()
             .filter(|(distance, _)| *distance <= 3);
         let hint = match near {
@@ -275,20 +280,4 @@ fn lookalike(line: &str) -> Option<String> {
 fn line_of(text: &str, at: usize) -> usize {
     let before = text.as_bytes().iter().take(at);
     1 + before.filter(|byte| **byte == b'\n').count()
-}
-
-/// Number of letters to add, remove or replace to get from one word to the other.
-fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().take(64).collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, a) in one.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in other.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[other.len()]
 }
