@@ -24,7 +24,7 @@ pub const ROLE_BYTES_MAX: usize = 64;
 pub const WORKERS_MAX: usize = 65_536;
 /// Most journals of one worker.
 pub const JOURNALS_PER_WORKER_MAX: usize = 1024;
-/// Fewest bytes of padding behind the new beginning of a folded journal: one record without content.
+/// Fewest bytes of padding behind the base of a folded journal: one record without content.
 pub const PADDING_BYTES_MIN: u64 = 24;
 /// Most checkpoints kept of one worker; beyond it the oldest is dropped, but never the recovery line.
 pub const CHECKPOINTS_PER_WORKER_MAX: usize = 1024;

@@ -387,7 +387,7 @@ impl Group {
         }
         if let Command::Append(batch) = &command
             && let Some(why) = self.peers.disks().takes_no_appends()
-            && !(self.peers.disks().takes_removals() && self.view.read().are_of_stores(batch))
+            && !(self.peers.disks().takes_removals() && self.view.read().are_for_volumes(batch))
         {
             return Err(ProposeError::DiskFull(why));
         }

@@ -151,7 +151,7 @@ pub(super) struct Folding {
     pub(super) local: Arc<Mutex<Local>>,
     pub(super) mirror: MirrorHandle,
     pub(super) checkpoints: Checkpoints,
-    /// How much of the journal the cluster has replaced: the end of the new beginning, and where the journal's own records go on.
+    /// How much of the journal the cluster has replaced: the end of the base, and where the journal's own records go on.
     pub(super) folded: (Offset, Offset),
     /// Where the local journal begins.
     pub(super) begin: Offset,

@@ -12,7 +12,7 @@ use crate::{
 
 /// Of the time between two answers, no more than this counts.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// What a guard gets to stop its program after the lease.
+/// Time for the guard to freeze the program after the lease has run out.
 const MARGIN: Duration = Duration::from_millis(500);
 
 /// Measures how long states, such as the revisions of leases, have stood still while the cluster answered. This is the rule by which

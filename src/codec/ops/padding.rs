@@ -1,4 +1,4 @@
-//! Fills the gap behind the new beginning of a folded journal with records that every reader passes over.
+//! Fills the gap behind the base of a folded journal with records that every reader passes over.
 //!
 //! A journal keeps its offsets when it is folded, for its writer, its checkpoints and its readers know them. So there is a gap where
 //! its history was. It is stored nowhere: whoever reads it gets records of an unknown op, with as many zeros as are missing.

@@ -25,7 +25,7 @@ pub struct FoldJournal {
     pub journal: JournalRef,
     /// The caller's epoch.
     pub epoch: Epoch,
-    /// The journal of the same worker that has the new beginning. It becomes a part of the other one, and loses its name.
+    /// The journal of the same worker that has the base. It becomes a part of the other one, and loses its name.
     pub base: JournalName,
     /// [`Fold::base_end`]: its length.
     pub base_end: Offset,

@@ -206,7 +206,7 @@ impl State {
 
     /// Whether all appends are those of workers of `run`.
     #[cfg(feature = "server")]
-    pub(crate) fn are_of_stores(&self, batch: &super::AppendBatch) -> bool {
+    pub(crate) fn are_for_volumes(&self, batch: &super::AppendBatch) -> bool {
         let mut journals = batch
             .appends
             .iter()

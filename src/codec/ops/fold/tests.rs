@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// Folds a journal that reads as `whole`, in reads of `read_bytes`. Returns the new beginning, and how far it reaches.
+/// Folds a journal that reads as `whole`, in reads of `read_bytes`. Returns the base, and how far it reaches.
 pub(crate) fn fold_whole(
     journal: &Journal,
     whole: &Bytes,

@@ -37,7 +37,7 @@ enum Step {
     DropStates,
     BeginFold,
     BeginRewind(Index),
-    /// The next half of the new beginning, or its end.
+    /// The next half of the base, or its end.
     Work,
     /// The same by a member that has made other bytes.
     WorkWrongly,
@@ -78,7 +78,7 @@ struct Model {
     now: u64,
     /// The files after each change, with its time.
     files: Vec<(u64, u64)>,
-    /// The new beginning that is being made: its files, how many of its halves are stored, and whether it is a rewind.
+    /// The base that is being made: its files, how many of its halves are stored, and whether it is a rewind.
     pending: Option<(u64, usize, bool)>,
     /// Whether history was dropped for another cause than its age.
     is_shortened: bool,

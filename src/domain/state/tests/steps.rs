@@ -125,7 +125,7 @@ pub(super) enum Step {
     /// Which runner, with the length and the end of its lease. An acquisition counts back from the lease's revision.
     Lease(usize, Option<Held>, (u64, u64, u64), Action),
     Expire(Vec<u64>),
-    /// Where its own bytes begin, seen from the new beginning's end, and how much more is needed.
+    /// Where its own bytes begin, seen from the base's end, and how much more is needed.
     Fold(usize, Held, At, u64),
     Allocate,
     Raise(Vec<u64>),
