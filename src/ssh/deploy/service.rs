@@ -163,10 +163,15 @@ impl Service {
                 with_variables.unwrap_or_default()
             )
         });
+        // A shutdown stops units in the reverse order, and the lease is kept until the engine has ended the container.
+        let engines = match line.kill_command {
+            Some(_) => " docker.service containerd.service podman.service",
+            None => "",
+        };
         unit::stamped(&format!(
             "[Unit]
 Description=A program on files that dos-cluster keeps
-After=network-online.target dos-cluster.service
+After=network-online.target dos-cluster.service{engines}
 Wants=network-online.target
 RequiresMountsFor={dir}
 StartLimitIntervalSec=0
