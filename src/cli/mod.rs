@@ -47,6 +47,7 @@ mod worker_name;
 
 use crate::{
     client::IDENTITY_VARIABLE,
+    client::volume::format::LOSSES,
     console::{
         Context, DEFAULT_ENDPOINT, Exit, Failure, Output, arguments, log, output::Format, signals,
     },
@@ -220,6 +221,9 @@ fn run(context: Context, command: Command) -> Result<Exit, Failure> {
         Command::Completions(command) => return command.run(&context, Cli::command()),
         Command::ManPages(command) => return command.run(&context),
         Command::Help(command) => return command.run(&context),
+        Command::Restore(_) | Command::Export(_) | Command::Backup(_) => {
+            log::show_warnings(LOSSES, context.output.clone())?
+        }
         _ => {}
     }
     let is_node = matches!(command, Command::Serve(_));

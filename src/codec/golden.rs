@@ -454,6 +454,16 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "report-usage",
+            Command::ReportUsage(crate::domain::ReportUsage {
+                worker: worker(),
+                usage: pb::FileUsage {
+                    epoch: 2,
+                    is_used: true,
+                },
+            }),
+        ),
+        (
             "note-deploy",
             Command::NoteDeploy(crate::domain::NoteDeploy {
                 worker: worker(),

@@ -15,7 +15,7 @@ const STANDBY_SILENCE_MS_MAX: u64 = 15_000;
 /// One `dos-cluster run` process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Runner {
-    /// A random number.
+    /// A random number, with [a mark](Runner::marked_id).
     pub(crate) id: u64,
     /// Its host and process, for people.
     pub(crate) host: String,
@@ -43,6 +43,8 @@ pub(crate) struct Lease {
     pub(crate) control: Option<pb::Control>,
     pub(crate) repairs: Vec<pb::RepairStat>,
     pub(crate) deploys: Option<pb::Deploys>,
+    pub(crate) old_hosts: Vec<Runner>,
+    pub(crate) usage: Option<pb::FileUsage>,
 }
 
 impl Lease {
@@ -54,6 +56,7 @@ impl Lease {
     pub(crate) fn drop_silent(&mut self, now_unix_ms: u64) {
         let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
         self.standbys.retain(|it| it.seen_unix_ms >= since);
+        self.forget_old_hosts(now_unix_ms);
         self.repairs.retain(|it| it.at_unix_ms >= since);
         if let Some(copies) = self.copies.as_mut().filter(|it| it.offered_unix_ms < since) {
             copies.offer = None;
@@ -75,6 +78,12 @@ impl Lease {
 
 #[cfg(feature = "server")]
 impl Lease {
+    /// Whether the program of this epoch serves without having used a file.
+    pub(crate) fn has_unused_files(&self, epoch: Epoch) -> bool {
+        self.usage
+            .is_some_and(|it| it.epoch == epoch.0 && !it.is_used)
+    }
+
     /// How a live host differs from the current deploy, if one does. An outdated one comes first.
     pub(crate) fn differing_host(&self, now_unix_ms: u64) -> Option<String> {
         let deploys = self.deploys.as_ref()?;
@@ -236,7 +245,7 @@ impl State {
 }
 
 message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
-message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, old_hosts, usage } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

@@ -36,8 +36,10 @@ impl ClusterVersion {
     pub const PIECES: Self = Self(12);
     /// Hosts whose [deploy](super::NoteDeploy) is outdated do not take over.
     pub const DEPLOYS: Self = Self(13);
+    /// Volumes can have extended attributes, and holders [report](super::ReportUsage) a program that uses no file.
+    pub const XATTRS: Self = Self(14);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::DEPLOYS;
+    pub const NEWEST: Self = Self::XATTRS;
 }
 
 impl Default for ClusterVersion {

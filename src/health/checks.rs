@@ -30,6 +30,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
     ("program_failing", Warning, "A program under run keeps failing", program_failing),
+    ("files_unused", Warning, "A program under run uses none of its files", files_unused),
     ("hosts_differ", Warning, "The hosts of a program differ", hosts_differ),
     ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
@@ -414,6 +415,13 @@ fn program_failing(report: &Report, found: &mut Finding) {
     found.advise(
         "read the program's output on that host; if it has a --check, run that there by hand",
     );
+}
+
+fn files_unused(report: &Report, found: &mut Finding) {
+    found.advise("move its data into its --dir, and bind named volumes there; if it has no data, give `run` or `deploy` the flag --stateless");
+    for stat in &report.unused_files {
+        found.fact(format!("{}: the program on {} uses none of its files, and what it keeps elsewhere is lost with that host", concerned(stat).1, stat.why));
+    }
 }
 
 fn hosts_differ(report: &Report, found: &mut Finding) {

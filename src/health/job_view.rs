@@ -79,6 +79,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         short_histories: problems(all.short_histories),
         bookmarks: problems(all.bookmarks),
         lost_standbys: problems(all.lost_standbys),
+        unused_files: problems(all.unused_files),
         differing_hosts: problems(all.differing_hosts),
         failing_programs: problems(all.failing_programs),
         recent_appends: Vec::new(),

@@ -56,9 +56,3 @@ pub(crate) fn ports(lease: &pb::Lease) -> Vec<u16> {
     ports.dedup();
     ports
 }
-
-/// The host in the name of a runner, which also has its process.
-#[cfg(feature = "cli")]
-pub(crate) fn host_of(runner: &str) -> &str {
-    runner.split(" (").next().unwrap_or(runner)
-}

@@ -68,6 +68,8 @@ pub(crate) struct Report {
     #[serde(skip)]
     pub(crate) failing_programs: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
+    pub(crate) unused_files: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
     pub(crate) differing_hosts: Vec<pb::WorkerProblemStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
@@ -214,6 +216,7 @@ impl Report {
             short_histories: best.map_or_else(Vec::new, |it| it.short_histories.clone()),
             bookmarks: best.map_or_else(Vec::new, |it| it.bookmarks.clone()),
             lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
+            unused_files: best.map_or_else(Vec::new, |it| it.unused_files.clone()),
             differing_hosts: best.map_or_else(Vec::new, |it| it.differing_hosts.clone()),
             failing_programs: best.map_or_else(Vec::new, |it| it.failing_programs.clone()),
             history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),

@@ -5,12 +5,11 @@
 use crate::{
     client::{Client, Effect},
     console::{Exit, Failure, Progress, output::whoami},
-    domain::WorkerRef,
+    domain::{WorkerRef, old_hosts::host_of},
     env::{
         rng,
         time::{self, Duration, Instant},
     },
-    health::program::host_of,
     pb::{self, SwitchoverStage, report_copy::Report},
     quote::quoted,
 };

@@ -348,10 +348,11 @@ impl<'a> Candidate<'a> {
         let mut claim = self.claim.clone();
         claim.runner.lease_ms = claim.runner.lease_ms.max(seized_ms.unwrap_or(0));
         let sent = uptime();
-        let holds = claim.send(action, None).await?.holds;
+        let answer = claim.send(action, None).await?;
         let free_from = seized_ms.map_or(Duration::ZERO, |ms| uptime() + wait_for(ms));
-        Ok(holds.then(|| {
+        Ok(answer.holds.then(|| {
             let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
+            held.allowed_xattrs = answer.allows_xattrs;
             held.was_released = lease.holder.is_none();
             held.reports_success = lease.control.is_some()
                 || lease.copies.as_ref().is_some_and(|it| it.failure.is_some());

@@ -11,7 +11,7 @@ use std::{
 
 use prometheus_client::metrics::histogram::Histogram;
 
-use super::intake::Intake;
+use super::{intake::Intake, usage::Usage};
 use crate::{
     client::{
         ClientError, MirrorHandle,
@@ -31,6 +31,7 @@ pub(super) struct Gate {
     mirror: MirrorHandle,
     affiliation: Arc<Affiliation>,
     intake: Arc<Intake>,
+    pub(super) usage: Arc<Usage>,
     /// `None`: the program needs no lease, because it has no standby.
     tenure: Option<Tenure>,
     sync_timeout: Option<Duration>,
@@ -50,6 +51,7 @@ impl Gate {
             mirror: journal.mirror().clone(),
             affiliation: journal.affiliation().clone(),
             intake,
+            usage: Arc::default(),
             tenure,
             sync_timeout,
             waits,

@@ -123,13 +123,13 @@ impl Health<'_> {
 
     /// Warns of an engine's client that the command line does not show, because a script starts it.
     async fn find_engine(&self) {
-        if self.run.kill.is_none() && kill::engine_client_in(&self.run.command).is_none() {
+        if self.run.engine_client().is_none() {
             time::sleep(SAY_AFTER).await;
             let mut names = processes::descendants(&[])
                 .into_iter()
                 .filter_map(processes::name);
             if let Some(client) = names.find(|name| kill::is_engine_client(name)) {
-                kill::warn_of_engine(&client);
+                kill::warn_of_engine(self.run, &client);
             }
         }
     }

@@ -19,8 +19,8 @@ use tokio::runtime::Handle;
 
 use super::{
     Host, Run,
-    access::Dropped,
     directory::Directory,
+    lease::NO_XATTRS,
     live::{BACKLOG_BYTES_MAX, Volume},
     seal::Seal,
     volume::now,
@@ -28,7 +28,7 @@ use super::{
 use crate::{
     client::{
         ClientError,
-        volume::format::{Inode, ROOT, RUN_DIR, origin_of, read_data},
+        volume::format::{Dropped, Inode, ROOT, RUN_DIR, origin_of, read_data},
     },
     domain::Offset,
     env::{fs, rng, task, time},
@@ -194,6 +194,7 @@ impl Creation<'_> {
         &self,
         seal: &mut Seal,
         mut volume: Volume,
+        allows_xattrs: bool,
     ) -> Result<Volume, ClientError> {
         let (mut names, id) = (self.directory.plain_files()?, self.id());
         // They have appeared while this host stood by, which must not keep it from taking over.
@@ -227,6 +228,11 @@ impl Creation<'_> {
         let import = Import {
             volume,
             linked: HashMap::new(),
+            refusal: match allows_xattrs {
+                _ if !self.run.import => Some("only --import takes attributes in"),
+                true => None,
+                false => Some(NO_XATTRS),
+            },
             dropped: Dropped::default(),
             runtime: Handle::current(),
         };
@@ -292,6 +298,8 @@ struct Import {
     volume: Volume,
     /// The new inodes of files with several names, by their old ones.
     linked: HashMap<(u64, u64), usize>,
+    /// Why extended attributes are left out, if they are.
+    refusal: Option<&'static str>,
     dropped: Dropped,
     runtime: Handle,
 }
@@ -304,25 +312,26 @@ impl Import {
         origin: &str,
     ) -> Result<(Volume, Dropped), ClientError> {
         let failed = |e| ClientError::local("import", top, e);
-        let root = fs::metadata(top)
-            .and_then(|found| self.kept_inode(top, &found))
-            .map_err(failed)?;
+        let root = fs::metadata(top).map_err(failed)?;
         self.volume
-            .set_inode(ROOT, root)
+            .set_inode(ROOT, inode_of(&root))
             .and_then(|()| self.clear(ROOT))
+            .and_then(|()| self.copy_attributes(top, &root, ROOT))
             .map_err(failed)?;
         self.copy_all(top, names, ROOT)?;
         self.volume.finish_creation(origin).map_err(failed)?;
         Ok((self.volume, self.dropped))
     }
 
-    /// The attributes that a file gets in the volume.
-    fn kept_inode(&mut self, path: &Path, found: &fs::Metadata) -> io::Result<Inode> {
-        let mode = self.dropped.mode_without_attributes(path, found.mode())?;
-        Ok(Inode {
-            mode,
-            ..inode_of(found)
-        })
+    fn copy_attributes(
+        &mut self,
+        path: &Path,
+        found: &fs::Metadata,
+        number: usize,
+    ) -> io::Result<()> {
+        let mut inode = inode_of(found);
+        let xattrs = self.dropped.read(path, &mut inode.mode, self.refusal)?;
+        self.volume.set_inode_with(number, inode, xattrs)
     }
 
     /// Removes what an interrupted import has copied.
@@ -353,8 +362,8 @@ impl Import {
             if found.is_dir() {
                 self.copy_all(&path, fs::list_dir(&path).map_err(failed)?, number)?;
             }
-            let inode = self.kept_inode(&path, &found).map_err(failed)?;
-            self.volume.set_inode(number, inode).map_err(failed)?;
+            self.copy_attributes(&path, &found, number)
+                .map_err(failed)?;
         }
         Ok(())
     }
@@ -419,5 +428,6 @@ fn inode_of(found: &fs::Metadata) -> Inode {
         accessed: time(found.atime(), found.atime_nsec()),
         modified: time(found.mtime(), found.mtime_nsec()),
         changed: time(found.ctime(), found.ctime_nsec()),
+        xattrs: 0,
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{ffi::OsString, io, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
-use super::{Variables, directory::Directory, shell};
+use super::{Run, Variables, directory::Directory, shell};
 use crate::{
     client::retry::Backoff,
     env::{
@@ -146,10 +146,19 @@ pub(super) fn engine_client_in(command: &[OsString]) -> Option<&str> {
         .then_some(client)
 }
 
-pub(super) fn warn_of_engine(client: &str) {
-    tracing::warn!(
-        "ending {client} may not end its container, which could then run on two hosts; add --kill-command '{client} rm -f NAME'"
-    );
+/// Names the flags that are missing for an engine.
+pub(super) fn warn_of_engine(run: &Run, client: &str) {
+    if run.kill.is_none() {
+        tracing::warn!(
+            "ending {client} may not end its container, which could then run on two hosts; add --kill-command '{client} rm -f NAME'"
+        );
+    }
+    if run.is_private() {
+        tracing::warn!(
+            "only this user may enter {}, so the engine of {client} cannot; add --allow-other, and a line `user_allow_other` to /etc/fuse.conf",
+            run.dir.display()
+        );
+    }
 }
 
 #[cfg(test)]

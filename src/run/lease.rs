@@ -30,6 +30,9 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(2);
 /// Servers of release 0.1.0 refuse reports until all are upgraded.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
+/// Why the cluster does not allow extended attributes.
+pub(super) const NO_XATTRS: &str = "a server or a host of this worker has a release before 0.4.0; `dos-cluster status` and `dos-cluster worker show` name them";
+
 impl Claim {
     pub(super) fn of(run: &Run, host: &Host) -> Self {
         let grace = run.kill.as_ref().map_or(Duration::ZERO, |it| it.timeout);
@@ -128,7 +131,26 @@ pub(super) struct Held {
     pub(super) was_released: bool,
     /// Whether the cluster knew of a failed program when this was acquired, or an operator may wait for the new start.
     pub(super) reports_success: bool,
+    /// What the answer to the acquisition has said.
+    pub(super) allowed_xattrs: bool,
     renewing: JoinSet<()>,
+}
+
+/// Follows whether the cluster allows extended attributes.
+#[derive(Debug)]
+pub(super) struct XattrPermit {
+    tenure: Tenure,
+    before_renewal: bool,
+}
+
+impl XattrPermit {
+    pub(super) fn is_given(&self) -> bool {
+        let renewal = self.tenure.answer();
+        match renewal.holds {
+            true => renewal.allows_xattrs,
+            false => self.before_renewal,
+        }
+    }
 }
 
 impl Held {
@@ -180,6 +202,7 @@ impl Held {
             free_from,
             was_released: false,
             reports_success: false,
+            allowed_xattrs: false,
             renewing,
         }
     }
@@ -192,6 +215,17 @@ impl Held {
     /// From now on a takeover of the worker ends the tenure, too.
     pub(super) fn bind_to(&self, epoch: Epoch) {
         self.conditions.epoch.get_or_init(|| epoch);
+    }
+
+    pub(super) fn xattr_permit(&self) -> XattrPermit {
+        XattrPermit {
+            tenure: self.tenure.clone(),
+            before_renewal: self.allowed_xattrs,
+        }
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.conditions.epoch.get().copied().unwrap_or_default()
     }
 
     /// Says whether `--kill-command` has yet to end the program.
@@ -233,9 +267,8 @@ impl Held {
 
     /// Tells the cluster why the program has failed.
     pub(super) async fn report_failure(&self, why: String) {
-        let epoch = self.conditions.epoch.get().copied().unwrap_or_default().0;
         let report = Report::Failed(pb::ProgramFailure {
-            epoch,
+            epoch: self.epoch().0,
             why,
             ..Default::default()
         });
@@ -316,8 +349,9 @@ impl Held {
         let (mut claim, sent) = (self.claim, uptime());
         drop(self.renewing);
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
-        let holds = claim.send(Action::Renew(true), None).await;
-        holds.is_ok_and(|it| it.holds).then(|| Self {
+        let answer = claim.send(Action::Renew(true), None).await.ok()?;
+        answer.holds.then(|| Self {
+            allowed_xattrs: answer.allows_xattrs,
             reports_success: true,
             ..Self::keep(
                 host,

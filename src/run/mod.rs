@@ -4,7 +4,7 @@
 //! supervisor   gets the lease, and hands it over       host     this process's connection to the cluster
 //! directory    what is in DIR below the mount          seal     keeps other files out of it
 //! disk         proves that this host's disk works      import   takes existing files in
-//! standby      keeps a copy while it waits             access   what an import keeps of permissions
+//! standby      keeps a copy while it waits             usage    notices a program that uses no file
 //! candidate    waits for the lease                     chance   decides when it may be taken
 //! lease        keeps it                                signals  those that are passed on
 //! program      starts and ends the guard               guard    the program's parent, which freezes it without a lease
@@ -23,7 +23,6 @@
 //! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
 //! [renewals and the count of silence](crate::client::lease).
 
-mod access;
 mod candidate;
 mod chance;
 mod check;
@@ -57,6 +56,7 @@ mod standby;
 mod status;
 mod strays;
 mod supervisor;
+mod usage;
 mod variables;
 mod volume;
 
@@ -93,6 +93,8 @@ pub(crate) struct Run {
     pub(crate) deploy: Option<crate::pb::Deploy>,
     pub(crate) addresses: Option<Addresses>,
     pub(crate) import: bool,
+    pub(crate) allows_other: bool,
+    pub(crate) is_stateless: bool,
     pub(crate) take_over: bool,
     pub(crate) standby: bool,
     /// `None`: as long as the cluster's speed asks for.
@@ -108,7 +110,7 @@ pub(crate) struct Run {
     pub(crate) disk_timeout: Duration,
     pub(crate) verify_every: Duration,
     pub(crate) check: Option<Check>,
-    /// `None`: SIGTERM, and one that `run` passes on has no time limit.
+    /// Without it the signal is SIGTERM, and a forwarded SIGTERM has no timeout.
     pub(crate) stop_signal: Option<i32>,
     pub(crate) stop_timeout: Duration,
     pub(crate) kill: Option<KillCommand>,
@@ -116,6 +118,21 @@ pub(crate) struct Run {
     pub(crate) guard_flags: Vec<String>,
     /// For tests: when to ask for a fold, beside those that the servers decide on.
     pub(crate) fold: Option<FoldOptions>,
+}
+
+impl Run {
+    /// The client of an engine such as Docker, if the program or `--kill-command` names one.
+    fn engine_client(&self) -> Option<&str> {
+        kill::engine_client_in(&self.command).or_else(|| {
+            let mut words = self.kill.as_ref()?.command.split([' ', '/']);
+            words.find(|it| kill::is_engine_client(it))
+        })
+    }
+
+    /// Whether only this user may enter the mount. Root's is open, because its program may become another user.
+    fn is_private(&self) -> bool {
+        !self.allows_other && !rustix::process::geteuid().is_root()
+    }
 }
 
 /// Whether the same step may succeed when it is repeated: after an outage, a cut of the journal, or a lost answer.

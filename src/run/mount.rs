@@ -130,6 +130,7 @@ pub(super) fn mount(
     requests: impl Filesystem,
     worker: &WorkerRef,
     path: &Path,
+    is_private: bool,
 ) -> Result<(Mounted, Kernel), ClientError> {
     let failed = |why| ClientError::unusable(path, why, CURES);
     fs::metadata(DEVICE).map_err(|error| failed(format!("{DEVICE}: {error}")))?;
@@ -139,8 +140,7 @@ pub(super) fn mount(
         MountOption::DefaultPermissions,
         MountOption::NoAtime,
     ];
-    // Root's program may become another user. Other users may allow that only if /etc/fuse.conf says so.
-    if rustix::process::geteuid().is_root() {
+    if !is_private {
         config.acl = SessionACL::All;
     }
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -153,10 +153,16 @@ pub(super) fn mount(
         Ok((session.spawn()?, kernel))
     });
     let (session, kernel) = started.map_err(|error| {
-        failed(format!(
-            "it cannot be mounted: {}",
-            error.to_string().trim()
-        ))
+        let why = format!("it cannot be mounted: {}", error.to_string().trim());
+        // fusermount3 has one exit code for all errors.
+        match why.contains("user_allow_other") {
+            true => ClientError::unusable(
+                path,
+                why,
+                "--allow-other needs a line `user_allow_other` in /etc/fuse.conf; add it as root",
+            ),
+            false => failed(why),
+        }
     })?;
     let mounted = Mounted {
         session: Some(session),
@@ -167,10 +173,14 @@ pub(super) fn mount(
 }
 
 /// Mounts nothing, and unmounts it: a standby must not find out at its promotion that it cannot.
-pub(super) fn try_out(worker: &WorkerRef, path: &Path) -> Result<(), ClientError> {
+pub(super) fn try_out(
+    worker: &WorkerRef,
+    path: &Path,
+    is_private: bool,
+) -> Result<(), ClientError> {
     struct Nothing;
     impl Filesystem for Nothing {}
-    mount(Nothing, worker, path).map(drop)
+    mount(Nothing, worker, path, is_private).map(drop)
 }
 
 /// Detaches dead mounts of `run` at a path without links; returns the source of one that is alive.

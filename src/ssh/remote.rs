@@ -14,9 +14,8 @@ use tokio::process::Command;
 use super::{checks, deploy::Service, destination, helper, machine, site::Site, unit};
 use crate::{
     console::{Context, Failure, cannot},
-    domain::WorkerRef,
+    domain::{WorkerRef, old_hosts::host_of},
     env::time::{self, Duration, Instant},
-    health::program::host_of,
     pb,
     quote::argument,
 };

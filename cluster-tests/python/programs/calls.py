@@ -35,6 +35,7 @@ def make() -> None:
     os.symlink("dir/e/f", "soft")
     os.chmod("hard", 0o640)
     os.chown("hard", 12, 34)
+    os.setxattr("hard", "user.a", b"\0")
     os.utime("hard", ns=(1, -1_500_000_001))
     NOT_UTF8.write_text("bytes")
     os.mkfifo("fifo")
@@ -60,13 +61,14 @@ def make() -> None:
 
 
 def refused() -> None:
-    here, no_replace, exchange, punch_hole = os.open(".", 0), 1, 2, 3
+    here, no_replace, whiteout, punch_hole = os.open(".", 0), 1, 4, 3
     fails(errno.EEXIST, LIBC.renameat2, here, b"soft", here, b"hard", no_replace)
     fails(0, LIBC.renameat2, here, b"socket", here, b"renamed", no_replace)
-    fails(errno.EINVAL, LIBC.renameat2, here, b"soft", here, b"hard", exchange)
+    fails(errno.EINVAL, LIBC.renameat2, here, b"soft", here, b"hard", whiteout)
     one = ctypes.c_int64(1)
     fails(errno.EOPNOTSUPP, LIBC.fallocate, create("hard"), punch_hole, one, one)
-    fails(errno.EOPNOTSUPP, os.setxattr, "hard", "user.a", b"")
+    fails(errno.EOPNOTSUPP, os.setxattr, "hard", "system.a", b"")
+    fails(errno.ENOSPC, os.setxattr, "hard", "user.b", bytes(64 << 10))
     fails(errno.EOPNOTSUPP, os.open, ".", os.O_TMPFILE | os.O_RDWR)
 
 
@@ -76,6 +78,7 @@ def check() -> None:
     assert (stat.st_nlink, stat.st_mtime_ns) == (2, -1_500_000_001), stat
     assert os.path.samefile("hard", "soft") and Path("soft").is_symlink()
     assert (Path("hard").read_text(), NOT_UTF8.read_text()) == ("moved", "bytes")
+    assert os.getxattr("dir/e/f", "user.a") == b"\0"
     assert Path("fifo").is_fifo() and not {"gone", "d", ".dos"} & set(os.listdir())
     assert os.lseek(create("sparse"), 0, os.SEEK_DATA) == HOLE
     assert os.pread(create("sparse"), 9, HOLE - 1) == b"\0end"

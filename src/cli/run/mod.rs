@@ -70,6 +70,12 @@ pub(super) struct Run {
     /// Take in the files that are in the directory, if the worker is new
     #[arg(long)]
     import: bool,
+    /// Open the mount to other users, such as Docker, as far as the files' modes allow; needs `user_allow_other` in /etc/fuse.conf [default: only if `run` is root]
+    #[arg(long)]
+    allow_other: bool,
+    /// The program has no files by design, so do not warn if it serves without using any
+    #[arg(long)]
+    stateless: bool,
     /// Take the worker from a live holder, whose program is ended
     #[arg(long)]
     take_over: bool,
@@ -315,6 +321,8 @@ impl Run {
                 command: self.command,
                 addresses: addresses.map(arguments::addresses).transpose()?,
                 import: self.import,
+                allows_other: self.allow_other,
+                is_stateless: self.stateless,
                 take_over: self.take_over,
                 standby: self.standby,
                 lease: self.lease,

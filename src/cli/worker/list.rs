@@ -11,9 +11,9 @@ use crate::{
         output::aligned,
         table,
     },
-    domain::JobName,
+    domain::{JobName, old_hosts::host_of},
     health::{
-        program::{ProgramState, host_of, ports},
+        program::{ProgramState, ports},
         words::{listed, span},
     },
     pb,

@@ -158,11 +158,8 @@ impl<F: Fn(u64)> Listing<'_, F> {
         records.push(data);
         let mut offset = records.offset();
         while let Some(record) = records.next_record().map_err(malformed)? {
-            if let Some(change) = self
-                .span
-                .apply(offset, &record)
-                .filter(|it| it.concerns(self.path))
-            {
+            let changes = self.span.apply(offset, &record).into_iter();
+            for change in changes.filter(|it| it.concerns(self.path)) {
                 self.count += 1;
                 self.changes.push_back(change);
                 self.changes
@@ -175,14 +172,14 @@ impl<F: Fn(u64)> Listing<'_, F> {
 }
 
 impl Span {
-    fn apply(&mut self, offset: u64, record: &Record) -> Option<NameChange> {
+    fn apply(&mut self, offset: u64, record: &Record) -> Vec<NameChange> {
         if self.last >= Some(offset) {
-            return None;
+            return Vec::new();
         }
         self.last = Some(offset);
         self.group.note(record);
         let Record::Op { record, .. } = record else {
-            return None;
+            return Vec::new();
         };
         // A base and a full upload only repeat the table.
         let is_news = offset >= self.own_from.0 && self.group.0.is_none();
@@ -205,62 +202,89 @@ impl NameChange {
 #[derive(Debug, Default)]
 struct Names {
     slots: HashMap<u64, Vec<u8>>,
-    /// The slot that has last named an inode. A directory has only one.
-    of_inode: HashMap<usize, u64>,
-    /// The sequence number that counts for each entry. A slot with a lower one was replaced by a rename.
-    entries: HashMap<(usize, Box<[u8]>), u64>,
+    /// The slots that name each inode. Of a directory's, only one counts.
+    of_inode: HashMap<usize, Vec<u64>>,
+    /// The slots that have each name of a directory. The one with the highest sequence number counts.
+    entries: HashMap<(usize, Box<[u8]>), Vec<u64>>,
 }
 
+/// An entry before and after a change.
+type Step = (Option<Name>, Option<Name>);
+
 impl Names {
-    fn apply(&mut self, before: u64, op: &Op, is_news: bool) -> Option<NameChange> {
+    fn apply(&mut self, before: u64, op: &Op, is_news: bool) -> Vec<NameChange> {
+        let mut changes = Vec::new();
         let (mut at, mut data) = match op {
-            _ if op.path() != Name::FILE => return None,
-            Op::WriteV { offset, data, .. } => (*offset, &data[..]),
-            Op::SetLength { length: 1.., .. } => return None,
+            _ if op.path() != Name::FILE => return changes,
+            Op::WriteV { offset, data, .. } => {
+                (usize::try_from(*offset).unwrap_or(usize::MAX), &data[..])
+            }
+            Op::SetLength { length: 1.., .. } => return changes,
             Op::SetLength { .. } | Op::Remove { .. } => {
                 *self = Self::default();
-                return None;
+                return changes;
             }
         };
-        let mut change = None;
-        while !data.is_empty() && at < (Name::COUNT_MAX * Name::BYTES) as u64 {
-            let (slot, within) = (
-                at / Name::BYTES as u64,
-                usize::try_from(at).ok()? % Name::BYTES,
-            );
+        while !data.is_empty() && at / Name::BYTES < Name::COUNT_MAX {
+            let within = at % Name::BYTES;
             let (part, rest) = data.split_at(data.len().min(Name::BYTES - within));
-            let (old, new) = self.write(slot, within, part);
-            if is_news && old != new {
-                change = Some(NameChange {
-                    before,
-                    from: old.map(|it| self.path(it)),
-                    to: new.map(|it| self.path(it)),
-                });
+            for (old, new) in self.write((at / Name::BYTES) as u64, within, part) {
+                if is_news && old.as_ref().map(key) != new.as_ref().map(key) {
+                    changes.push(NameChange {
+                        before,
+                        from: old.map(|it| self.path(it)),
+                        to: new.map(|it| self.path(it)),
+                    });
+                }
             }
-            (at, data) = (at + part.len() as u64, rest);
+            at += part.len();
+            data = rest;
         }
-        change
+        changes
     }
 
-    /// Returns the entry that a slot had before a write, and the one that it has now.
-    fn write(&mut self, slot: u64, within: usize, part: &[u8]) -> (Option<Name>, Option<Name>) {
-        let key = |name: &Name| (name.parent, name.name.clone());
-        let old = self
-            .name(slot)
-            .filter(|it| self.entries.get(&key(it)) == Some(&it.sequence));
+    /// Returns what a write does to the entry in its slot, and to another file that thereby gets the old name, as in an exchange.
+    fn write(&mut self, slot: u64, within: usize, part: &[u8]) -> [Step; 2] {
+        let old = self.entry(slot);
+        if let Some(name) = self.name(slot) {
+            let mut slots = self.entries.remove(&key(&name)).unwrap_or_default();
+            slots.retain(|it| *it != slot);
+            self.entries
+                .extend((!slots.is_empty()).then(|| (key(&name), slots)));
+            self.of_inode
+                .entry(name.inode)
+                .or_default()
+                .retain(|it| *it != slot);
+        }
         let bytes = self.slots.entry(slot).or_default();
         bytes.resize(bytes.len().max(within + part.len()), 0);
         bytes[within..][..part.len()].copy_from_slice(part);
-        if let Some(old) = &old {
-            self.entries.remove(&key(old));
+        let mut replaced = None;
+        if let Some(name) = self.name(slot) {
+            replaced = self.counting(&name).and_then(|it| self.name(it));
+            self.entries.entry(key(&name)).or_default().push(slot);
+            self.of_inode.entry(name.inode).or_default().push(slot);
         }
-        let new = self.name(slot);
-        if let Some(new) = &new {
-            self.of_inode.insert(new.inode, slot);
-            let sequence = self.entries.entry(key(new)).or_default();
-            *sequence = new.sequence.max(*sequence);
-        }
-        (old, new)
+        let successor = old
+            .as_ref()
+            .and_then(|it| self.counting(it))
+            .filter(|it| *it != slot)
+            .and_then(|it| self.name(it));
+        [
+            (old, self.entry(slot)),
+            (replaced.filter(|_| successor.is_some()), successor),
+        ]
+    }
+
+    /// The slot that counts for a name.
+    fn counting(&self, name: &Name) -> Option<u64> {
+        let slots = self.entries.get(&key(name))?.iter().copied();
+        slots.max_by_key(|it| self.name(*it).map(|name| name.sequence))
+    }
+
+    /// The name in a slot, if it counts.
+    fn entry(&self, slot: u64) -> Option<Name> {
+        self.name(slot).filter(|it| self.counting(it) == Some(slot))
     }
 
     fn name(&self, slot: u64) -> Option<Name> {
@@ -269,12 +293,11 @@ impl Names {
 
     fn path(&self, name: Name) -> PathBuf {
         let parent = |it: &Name| {
-            self.name(
-                *self
-                    .of_inode
-                    .get(&it.parent)
-                    .filter(|_| it.parent != ROOT)?,
-            )
+            let slots = self
+                .of_inode
+                .get(&it.parent)
+                .filter(|_| it.parent != ROOT)?;
+            slots.iter().find_map(|slot| self.entry(*slot))
         };
         let names: Vec<_> = std::iter::successors(Some(name), parent)
             .take(DEPTH_MAX)
@@ -285,4 +308,8 @@ impl Names {
             .map(|it| OsStr::from_bytes(&it.name))
             .collect()
     }
+}
+
+fn key(name: &Name) -> (usize, Box<[u8]>) {
+    (name.parent, name.name.clone())
 }

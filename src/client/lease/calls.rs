@@ -114,6 +114,20 @@ impl Client {
     }
 
     #[cfg(feature = "cli")]
+    pub(crate) async fn report_usage(
+        &self,
+        worker: &WorkerRef,
+        usage: pb::FileUsage,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan("report whether the program uses its files", true);
+        let request = pb::ReportUsage {
+            worker: Some(worker_to_pb(worker)),
+            usage: Some(usage),
+        };
+        unary!(self, plan, WorkersClient.report_usage(request)).map(drop)
+    }
+
+    #[cfg(feature = "cli")]
     pub(crate) async fn report_repair(
         &self,
         worker: &WorkerRef,

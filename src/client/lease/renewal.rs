@@ -175,7 +175,7 @@ impl Claim {
         grace: Duration,
     ) -> Self {
         let runner = Runner {
-            id: rng::u64(),
+            id: Runner::marked_id(rng::u64()),
             lease_ms: time::millis(Pace::default().lease(lease) + grace),
             ..Runner::default()
         };

@@ -31,13 +31,18 @@ impl Owner {
     }
 
     /// Gives a directory with all its content to this owner, without following links. Only root can do that; files of other users
-    /// stay as they are.
-    pub(super) fn give_tree(self, root: &Path) -> Result<(), ClientError> {
+    /// stay as they are. With `keeps_groups`, so do other groups than root's.
+    pub(super) fn give_tree(self, root: &Path, keeps_groups: bool) -> Result<(), ClientError> {
         let mut left = vec![root.to_owned()];
         while let Some(path) = left.pop() {
-            self.give(&path)?;
-            let found = fs::symlink_metadata(&path);
-            if found.is_ok_and(|found| found.is_dir()) {
+            let found =
+                fs::symlink_metadata(&path).map_err(|e| ClientError::local("look at", &path, e))?;
+            let group = match found.gid() {
+                own @ 1.. if keeps_groups => own,
+                _ => self.group,
+            };
+            Self { group, ..self }.give(&path)?;
+            if found.is_dir() {
                 let names = fs::list_dir(&path);
                 let names = names.map_err(|e| ClientError::local("list", &path, e))?;
                 left.extend(names.iter().map(|name| path.join(name)));

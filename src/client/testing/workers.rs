@@ -76,6 +76,13 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn report_usage(
+        &self,
+        _: Request<pb::ReportUsage>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn report_repair(
         &self,
         _: Request<pb::ReportRepair>,

@@ -15,16 +15,19 @@ use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     net::unix::pipe,
 };
-use tracing::{Level, Metadata, level_filters::STATIC_MAX_LEVEL};
+use tracing::{Level, Metadata, Subscriber, field::Field, level_filters::STATIC_MAX_LEVEL};
 use tracing_subscriber::{
-    EnvFilter,
+    EnvFilter, Layer,
+    filter::Targets,
     fmt::{
         MakeWriter, format,
         time::{FormatTime, SystemTime},
     },
+    layer::{self, SubscriberExt},
+    util::SubscriberInitExt,
 };
 
-use super::exit::Failure;
+use super::{Output, exit::Failure};
 use crate::env::task;
 pub(crate) use queue::flush;
 
@@ -127,6 +130,24 @@ pub(crate) fn start(directives: &str) -> Result<(), Failure> {
     } else {
         log.try_init()
     };
+    set.map_err(|error| Failure::error(format!("cannot log: {error}")))
+}
+
+/// For a command without a log: shows the warnings of one `target` like its own.
+pub(crate) fn show_warnings(target: &str, output: Output) -> Result<(), Failure> {
+    struct Warnings(Output);
+    impl<S: Subscriber> Layer<S> for Warnings {
+        fn on_event(&self, event: &tracing::Event<'_>, _: layer::Context<'_, S>) {
+            event.record(&mut |_: &Field, text: &dyn std::fmt::Debug| {
+                self.0.warn(&format!("warning: {text:?}"))
+            });
+        }
+    }
+    let only = Targets::new().with_target(target, Level::WARN);
+    let set = tracing_subscriber::registry()
+        .with(only)
+        .with(Warnings(output))
+        .try_init();
     set.map_err(|error| Failure::error(format!("cannot log: {error}")))
 }
 

@@ -3,7 +3,7 @@
 use super::{OpenWorker, Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, Epoch, Rejected, State, Worker, WorkerRef,
+        Change, ClusterVersion, Epoch, Rejected, State, Worker, WorkerRef,
         lease::{Lease, Runner},
         limits::STANDBYS_MAX,
         wire::{CodecError, Field, required},
@@ -50,7 +50,7 @@ impl State {
         worker.fence(change.epoch.unwrap_or(epoch))?;
         let mut holds = false;
         if let Some(mut lease) = self.lease_or_new(worker, is_first) {
-            holds = change.apply_to(&mut lease, log_index);
+            holds = change.apply_to(&mut lease, log_index, self.version());
             self.put_lease(id, lease);
             changes.push(Change::Worker(id));
         }
@@ -93,7 +93,7 @@ impl ChangeLease {
     }
 
     /// Returns whether the runner holds the lease afterwards.
-    fn apply_to(&self, lease: &mut Lease, log_index: u64) -> bool {
+    fn apply_to(&self, lease: &mut Lease, log_index: u64, version: ClusterVersion) -> bool {
         let is_outdated = lease.is_outdated(&self.runner);
         let runner = Runner {
             host: bounded(&self.runner.host),
@@ -115,6 +115,9 @@ impl ChangeLease {
             _ => false,
         };
         lease.drop_silent(runner.seen_unix_ms);
+        if version >= ClusterVersion::XATTRS {
+            lease.note_release_of(&runner);
+        }
         lease.standbys.retain(|standby| standby.id != runner.id);
         lease.holder = match self.action {
             _ if takes && !holds => {

@@ -27,6 +27,7 @@ mod record_backup;
 mod remove_worker;
 mod report_copy;
 mod report_repair;
+mod report_usage;
 mod reset_retention;
 mod reused_outcomes;
 mod revoke_certificate;
@@ -61,6 +62,7 @@ pub use record_backup::RecordBackup;
 pub use remove_worker::RemoveWorker;
 pub use report_copy::ReportCopy;
 pub use report_repair::ReportRepair;
+pub use report_usage::ReportUsage;
 pub use revoke_certificate::RevokeCertificate;
 pub use set_endpoint::SetEndpoint;
 pub use set_keep_bytes::SetKeepBytes;
@@ -196,6 +198,8 @@ commands! { |state, log_index, it, changes|
     ReportRepair(ReportRepair) since PIECES => state.report_repair(it, changes);
     /// Notes the deploy of a host of `run`, or which one is current.
     NoteDeploy(NoteDeploy) since DEPLOYS => state.note_deploy(it, changes);
+    /// Whether a program under `run` uses its files.
+    ReportUsage(ReportUsage) since XATTRS => state.report_usage(it, changes);
 }
 
 #[cfg(feature = "server")]

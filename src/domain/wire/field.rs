@@ -60,6 +60,7 @@ fields! { |it|
     pb::Rewind = pb::Rewind: it.clone(), Ok(it);
     pb::RepairStat = pb::RepairStat: it.clone(), Ok(it);
     pb::Deploys = pb::Deploys: it.clone(), Ok(it);
+    pb::FileUsage = pb::FileUsage: *it, Ok(it);
     pb::Control = pb::Control: it.clone(), Ok(it);
     pb::Copies = pb::Copies: it.clone(), Ok(it);
     Epoch = u64: it.0, Ok(Self(it));

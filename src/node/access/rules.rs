@@ -86,6 +86,7 @@ rules! {
     "Workers/Bookmark" => Write audited, |r: ChangeTimeline| bookmark(r)?;
     "Workers/NoteDeploy" => Write audited, |r: NoteDeploy| worker(r.worker.as_ref()?).and(if r.runner.is_some() { " of a host" } else { " is current" });
     "Workers/ReportRepair" => Write, |r: ReportRepair| worker(r.worker.as_ref()?);
+    "Workers/ReportUsage" => Write, |r: ReportUsage| worker(r.worker.as_ref()?);
     "Workers/ReportSpace" => Write, |r: ChangeTimeline| worker(r.worker.as_ref()?);
     "Workers/LocateTimes" => View, |r: LocateTimesRequest| worker(r.worker.as_ref()?);
     "Workers/Locate" => View, |r: LocateRequest| worker(r.worker.as_ref()?);

@@ -50,6 +50,8 @@ pub(in crate::node) struct WorkerSummary<'a> {
     failing: Option<String>,
     /// Which host has another deploy than the current one.
     differing: Option<String>,
+    /// The holder, if its program uses none of the files.
+    unused: Option<String>,
 }
 
 impl<'a> WorkerSummary<'a> {
@@ -98,6 +100,9 @@ impl<'a> WorkerSummary<'a> {
                 )
             }),
             differing: lease.and_then(|it| it.differing_host(now)),
+            unused: holder
+                .filter(|_| lease.is_some_and(|it| it.has_unused_files(worker.epoch)))
+                .map(|it| it.host.clone()),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))
@@ -143,6 +148,7 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) lost_standby: Option<pb::WorkerProblemStat>,
     pub(in crate::node) failing: Option<pb::WorkerProblemStat>,
     pub(super) differing: Option<pb::WorkerProblemStat>,
+    pub(super) unused: Option<pb::WorkerProblemStat>,
     pub(super) short: Option<pb::WorkerProblemStat>,
     /// The largest workers with bookmarks, and their bytes.
     pub(super) bookmarks: Vec<(u64, pb::WorkerProblemStat)>,
@@ -162,6 +168,7 @@ impl JobSummary {
             lost_standby: None,
             failing: None,
             differing: None,
+            unused: None,
             short: None,
             bookmarks: Vec::new(),
         }
@@ -209,6 +216,7 @@ impl JobSummary {
             ),
             (&mut self.failing, summary.failing.clone()),
             (&mut self.differing, summary.differing.clone()),
+            (&mut self.unused, summary.unused.clone()),
             (
                 &mut self.lost_standby,
                 summary.has_lost_standby.then(String::new),

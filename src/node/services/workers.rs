@@ -177,6 +177,8 @@ impl pb::workers_server::Workers for Workers {
                 .and_then(|it| state.volume_of(it))
                 .filter(|_| state.has_pieces());
             told.rewind = volume.and_then(|(_, it)| Some(it.pending.as_ref()?.rewind.as_ref()?.id));
+            told.allows_xattrs = state.version() >= ClusterVersion::XATTRS
+                && !lease.is_some_and(|it| it.has_old_host());
             told.switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
             if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
                 (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);
@@ -187,6 +189,20 @@ impl pb::workers_server::Workers for Workers {
             time::sleep(REFUSE_BARRED_AFTER).await;
         }
         Ok(answer)
+    }
+
+    async fn report_usage(
+        &self,
+        request: Request<pb::ReportUsage>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        decide(
+            &self.context,
+            request,
+            Command::ReportUsage,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
     async fn report_repair(

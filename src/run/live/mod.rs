@@ -46,7 +46,9 @@ const TIDY_EVERY: Duration = Duration::from_millis(500);
 
 const CAUSES_MAX: usize = 64;
 /// Answers that any file system gives in its normal work.
-const ORDINARY: [Errno; 8] = [
+const ORDINARY: [Errno; 10] = [
+    Errno::NODATA,
+    Errno::OPNOTSUPP,
     Errno::NOENT,
     Errno::EXIST,
     Errno::NOTEMPTY,

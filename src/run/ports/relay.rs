@@ -90,6 +90,7 @@ impl Relay {
                 reset_on_close(to.as_ref(), false);
                 return to.shutdown().await.map_err(|_| Broken::Other);
             }
+            gate.inspect(|it| it.usage.note_answer());
             to.write_all(&buffer).await.map_err(|_| Broken::Other)?;
         }
     }

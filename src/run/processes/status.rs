@@ -2,7 +2,10 @@
 //!
 //! Reading `stat` can wait for a process that is inside `execve`, which in turn can wait for the mount. Reading `status` never waits.
 
-use rustix::process::{Pid, Signal};
+use rustix::{
+    process::{Pid, Signal},
+    thread::CapabilitySet,
+};
 
 use crate::env::fs;
 
@@ -49,7 +52,7 @@ impl Status {
         lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t"))
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(in crate::run) fn name(&self) -> &str {
         self.field("Name").unwrap_or_default()
     }
 
@@ -61,11 +64,36 @@ impl Status {
         Pid::from_raw(self.field("PPid")?.parse().ok()?)
     }
 
+    /// Whether it descends from this process.
+    pub(in crate::run) fn is_descendant(&self) -> bool {
+        std::iter::successors(self.parent(), |it| Self::of(*it)?.parent())
+            .any(|it| it == rustix::process::getpid())
+    }
+
+    /// Whether it is in a PID namespace below that of `/proc`.
+    pub(in crate::run) fn is_in_container(&self) -> bool {
+        self.field("NSpid").is_some_and(|it| it.contains('\t'))
+    }
+
     /// Whether a mask, such as `SigPnd`, has a signal.
     pub(in crate::run) fn has(&self, mask: &str, signal: Signal) -> bool {
-        self.field(mask)
-            .and_then(|mask| u64::from_str_radix(mask, 16).ok())
-            .is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
+        self.mask(mask) >> (signal.as_raw() - 1) & 1 == 1
+    }
+
+    pub(in crate::run) fn is_capable(&self, capability: CapabilitySet) -> bool {
+        self.mask("CapEff") & capability.bits() != 0
+    }
+
+    fn mask(&self, name: &str) -> u64 {
+        self.field(name)
+            .and_then(|it| u64::from_str_radix(it, 16).ok())
+            .unwrap_or(0)
+    }
+
+    /// Whether that is one of its supplementary groups.
+    pub(in crate::run) fn is_in_group(&self, group: u32) -> bool {
+        let mut groups = self.field("Groups").unwrap_or_default().split_whitespace();
+        groups.any(|it| it.parse() == Ok(group))
     }
 
     pub(super) fn activity(&self) -> Activity {

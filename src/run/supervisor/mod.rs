@@ -309,8 +309,8 @@ impl Supervisor<'_> {
     /// Checks the program and FUSE, and seals the directory.
     fn check(&mut self) -> Result<(), ClientError> {
         check_program(self.run, &self.directory.path)?;
-        if let (Some(client), None) = (kill::engine_client_in(&self.run.command), &self.run.kill) {
-            kill::warn_of_engine(client);
+        if let Some(client) = self.run.engine_client() {
+            kill::warn_of_engine(self.run, client);
         }
         // Files that are not to be imported may be in use: they are refused later, without being hidden first.
         let creation = Creation {
@@ -320,7 +320,11 @@ impl Supervisor<'_> {
         };
         let has_files = !self.directory.plain_files()?.is_empty() && !creation.is_settled();
         if self.run.import || !has_files {
-            mount::try_out(&self.host.worker, &self.directory.path)?;
+            mount::try_out(
+                &self.host.worker,
+                &self.directory.path,
+                self.run.is_private(),
+            )?;
         }
         if !has_files {
             creation.move_strays(&mut self.seal)?;

@@ -28,7 +28,7 @@ use crate::{
     run::{
         Condition, Event, PendingKill, Ports,
         exec::Turn,
-        fuse::Requests,
+        fuse::{Requests, XattrRequests},
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
@@ -110,10 +110,12 @@ impl Supervisor<'_> {
         host.status.tell(Event::Ready(Condition::Running));
         let mut stall = Stall::new(host, serving.live.mirror());
         let mut prefetched = None;
+        let ports = self.ports;
         let exit = tokio::select! {
             biased;
             exit = self.serve(&mut program, held, &serving, &mut stall) => exit,
             never = Box::pin(repairs::prepare_rewinds(host, held, journal, &mut prefetched)) => match never {},
+            never = Box::pin(serving.gate.usage.watch(run, host, ports, held.epoch())) => match never {},
         };
         let was_stable = self.stop_serving();
         host.status.set(Role::Promoting);
@@ -208,7 +210,10 @@ impl Supervisor<'_> {
                     .limit(bytes)
                     .map_err(|e| ClientError::local("measure the files of", &run.dir, e))?;
             }
-            let volume = creation.complete(&mut self.seal, volume).await?;
+            let allows_xattrs = held.xattr_permit().is_given();
+            let volume = creation
+                .complete(&mut self.seal, volume, allows_xattrs)
+                .await?;
             await_ports(self.ports, held, run.standby).await?;
             match held.await_start(host).await {
                 true if held.tenure.answer().stopped => Err(Ended::HandedOver(Handover::Stop)),
@@ -242,8 +247,17 @@ impl Supervisor<'_> {
             sync_writes: run.sync_writes.clone(),
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
+            xattrs: XattrRequests::new(held.xattr_permit()),
+            usage: gate.usage.clone(),
         };
-        let mount = || mount::mount(requests, &self.host.worker, &self.directory.path);
+        let mount = || {
+            mount::mount(
+                requests,
+                &self.host.worker,
+                &self.directory.path,
+                run.is_private(),
+            )
+        };
         let (mounted, kernel) = self.seal.for_mounting(mount)?;
         self.mounted = Some(mounted);
         live.intake.kernel.get_or_init(|| kernel);

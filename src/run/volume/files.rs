@@ -28,7 +28,7 @@ use crate::{
 
 /// Free space that new data may not take: removing files needs some for the journal.
 const RESERVE_BYTES: u64 = 8 << 20;
-/// What removing a file frees at least: its slots, in a new beginning.
+/// What removing a file frees at least: its slots, in a base.
 const SLOTS_BYTES: u64 = 1 << 10;
 /// Most files that are kept open; well below the usual limit of a process.
 const OPEN_MAX: usize = 256;
@@ -277,7 +277,7 @@ impl<J: Journal> Files<J> {
         Ok(written)
     }
 
-    /// Writes bytes within one page, which the disk takes whole or not at all.
+    /// Fails unless all is written. The disk takes bytes within one page whole or not at all.
     pub(super) fn write_whole(&mut self, path: &str, offset: u64, data: &[u8]) -> io::Result<()> {
         match self.write(path, offset, data)? == data.len() {
             true => self.account(path),

@@ -12,6 +12,7 @@ mod rewrite;
 #[cfg(test)]
 mod tests;
 mod undo;
+mod xattrs;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -30,7 +31,7 @@ use rustix::{
 use crate::{
     client::{
         ClientError,
-        volume::format::{FORMAT, FORMAT_FILE, Inode, Name, Slot, Tree, data_path},
+        volume::format::{FORMAT_FILE, Inode, Slot, TABLE_FILES, Tree, data_path, version_line},
     },
     env::fs::File,
 };
@@ -74,6 +75,7 @@ pub(super) struct Stat {
 pub(super) struct Volume<J> {
     files: Files<J>,
     tree: Tree,
+    xattr_cache: xattrs::Cache,
     pub(super) commits: commits::Commits,
     /// Of the inodes that the kernel knows.
     references: HashMap<usize, References>,
@@ -102,6 +104,7 @@ impl<J: Journal> Volume<J> {
             replaced: std::mem::take(&mut tree.replaced).into_iter().collect(),
             orphans: tree.nameless().rev().collect(),
             tree,
+            xattr_cache: xattrs::Cache::default(),
             commits: commits::Commits::default(),
             touched: BTreeSet::new(),
             has_removed: false,
@@ -123,7 +126,7 @@ impl<J: Journal> Volume<J> {
     pub(super) fn limit(&mut self, bytes_max: Arc<AtomicU64>) -> io::Result<()> {
         let inodes = self.tree.inodes.iter().enumerate();
         let data = inodes.filter_map(|(number, inode)| inode.map(|_| data_path(number)));
-        let tables = [FORMAT_FILE, Inode::FILE, Name::FILE].map(str::to_owned);
+        let tables = TABLE_FILES.map(str::to_owned);
         self.files.limit(bytes_max, data.chain(tables))
     }
 
@@ -142,10 +145,14 @@ impl<J: Journal> Volume<J> {
 
     pub(super) fn finish_creation(&mut self, origin: &str) -> io::Result<()> {
         self.tidy()?;
-        self.files
-            .write_whole(FORMAT_FILE, 0, format!("{FORMAT}{origin}").as_bytes())?;
+        self.write_format(self.has_xattrs(), origin)?;
         self.tree.origin = Some(origin.to_owned());
         Ok(())
+    }
+
+    fn write_format(&mut self, has_xattrs: bool, origin: &str) -> io::Result<()> {
+        let text = [version_line(has_xattrs), origin].concat();
+        self.files.write_whole(FORMAT_FILE, 0, text.as_bytes())
     }
 
     pub(super) fn inode(&self, number: usize) -> io::Result<Inode> {
@@ -154,8 +161,10 @@ impl<J: Journal> Volume<J> {
 
     pub(super) fn set_inode(&mut self, number: usize, inode: Inode) -> io::Result<()> {
         self.files.write_slot(number, Some(&inode))?;
+        let old_set = self.tree.inode(number).and_then(Inode::set);
         self.tree.set_inode(number, Some(inode));
         self.touched.remove(&number);
+        old_set.inspect(|it| self.collect(*it));
         Ok(())
     }
 
@@ -345,7 +354,8 @@ impl<J: Journal> Volume<J> {
         Ok(())
     }
 
-    fn touch(&mut self, number: usize, is_modified: bool) {
+    /// Updates the times of an inode, which are journaled later.
+    pub(super) fn touch(&mut self, number: usize, is_modified: bool) {
         if let Some(inode) = &mut self.tree.inodes[number] {
             inode.changed = now();
             if is_modified {
@@ -363,18 +373,26 @@ impl<J: Journal> Volume<J> {
 
     /// Gives the program the space of a file that is removed and closed. The kernel may forget that file only after later requests.
     fn discount_if_removed(&mut self, number: usize) {
-        if self.tree.links(number).names == 0 && self.references(number).handles == 0 {
+        if self.tree.is_nameless(number) && self.references(number).handles == 0 {
             self.files.discount(&data_path(number));
         }
     }
 
     /// Removes an inode if nothing refers to it any more.
     fn collect(&mut self, number: usize) {
-        self.discount_if_removed(number);
-        if self.tree.links(number).names == 0 && self.references(number).lookups == 0 {
-            self.orphans.push(number);
+        if self.note_if_orphan(number) {
             self.remove_orphans().ok();
         }
+    }
+
+    fn note_if_orphan(&mut self, number: usize) -> bool {
+        self.discount_if_removed(number);
+        let is_orphan = self.tree.is_nameless(number) && self.references(number).lookups == 0;
+        if is_orphan {
+            self.xattr_cache.forget(number);
+            self.orphans.push(number);
+        }
+        is_orphan
     }
 
     fn remove_orphans(&mut self) -> io::Result<()> {
@@ -383,10 +401,14 @@ impl<J: Journal> Volume<J> {
             // IMPORTANT: the content goes first, or the next file with this number would have it.
             self.files.remove(&data_path(number))?;
             self.files.write_slot::<Inode>(number, None)?;
+            let set = self.tree.inode(number).and_then(Inode::set);
             self.tree.set_inode(number, None);
             self.commits.forget(number);
             self.touched.remove(&number);
             self.orphans.pop();
+            if let Some(set) = set {
+                self.note_if_orphan(set);
+            }
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt, path::PathBuf};
 use rustix::io::Errno;
 
 use super::{Journal, Volume, free_slot};
-use crate::client::volume::format::{Inode, Name, ROOT, data_path};
+use crate::client::volume::format::{Inode, Name, ROOT, Xattrs, data_path};
 
 /// Most names of one file, as in ext4.
 const LINKS_MAX: u32 = 65_000;
@@ -48,13 +48,30 @@ impl<J: Journal> Volume<J> {
         inode: Inode,
         target: &[u8],
     ) -> io::Result<usize> {
+        self.create_with(parent, name, inode, target, Xattrs::default())
+    }
+
+    /// The same for a file that must never be seen without these attributes.
+    pub(in crate::run) fn create_with(
+        &mut self,
+        parent: usize,
+        name: &OsStr,
+        inode: Inode,
+        target: &[u8],
+        xattrs: Xattrs,
+    ) -> io::Result<usize> {
         self.files.check_space(1)?;
         let number = self.add_inode(inode)?;
-        let filled = match target {
-            [] => Ok(()),
-            _ => self.files.write_whole(&data_path(number), 0, target),
+        let link = || {
+            if !target.is_empty() {
+                self.files.write_whole(&data_path(number), 0, target)?;
+            }
+            if !xattrs.is_empty() {
+                self.set_inode_with(number, inode, xattrs)?;
+            }
+            self.add_name(number, parent, name)
         };
-        let linked = filled.and_then(|()| self.add_name(number, parent, name));
+        let linked = link();
         self.collect(number);
         linked.map(|()| number)
     }
@@ -118,6 +135,61 @@ impl<J: Journal> Volume<J> {
         Ok(())
     }
 
+    /// Swaps the files that two names lead to.
+    pub(in crate::run) fn exchange(
+        &mut self,
+        one: (usize, &OsStr),
+        other: (usize, &OsStr),
+    ) -> io::Result<()> {
+        let successor = self.lookup(other.0, other.1)?;
+        match self.lookup(one.0, one.1)? == successor {
+            true => Ok(()),
+            false => self.move_aside(one, other, successor),
+        }
+    }
+
+    /// Moves a file, and gives its old name to a `successor`. That is the only file that may be at `to`.
+    ///
+    /// The successor first gets the name with a lower sequence number, which does not count yet. The move then commits both changes.
+    pub(super) fn move_aside(
+        &mut self,
+        from: (usize, &OsStr),
+        to: (usize, &OsStr),
+        successor: usize,
+    ) -> io::Result<()> {
+        self.free_replaced()?;
+        let slot = self.find(from.0, from.1)?.ok_or(Errno::NOENT)?;
+        let old = self.find(to.0, to.1)?;
+        let mut covering = self.tree.name(slot).clone();
+        if covering.sequence == 0 {
+            covering.sequence = 1;
+            self.files.write_slot(slot, Some(&covering))?;
+            self.tree.names[slot] = Some(covering.clone());
+        }
+        let moved = Name {
+            parent: to.0,
+            inode: covering.inode,
+            sequence: old.map_or(0, |old| self.tree.name(old).sequence + 1),
+            name: to.1.as_bytes().into(),
+        };
+        let covered = Name {
+            inode: successor,
+            sequence: covering.sequence - 1,
+            ..covering
+        };
+        let spare = free_slot(&mut self.tree.names, &mut self.tree.free_names)?;
+        self.files.write_slot(spare, Some(&covered))?;
+        self.replaced.extend(self.tree.free_names.take(&spare));
+        self.files.write_slot(slot, Some(&moved))?;
+        self.replaced = Vec::from_iter(old);
+        for left in old.into_iter().chain([slot]) {
+            self.leave(left);
+        }
+        self.enter(slot, moved);
+        self.enter(spare, covered);
+        Ok(())
+    }
+
     /// Whether a thread [commits](super::commits) something by changing the names of an inode. Moving a directory changes those of all
     /// files in it.
     pub(in crate::run) fn is_commit(&self, number: usize, thread: u32, is_moved: bool) -> bool {
@@ -144,7 +216,7 @@ impl<J: Journal> Volume<J> {
         Ok(())
     }
 
-    pub(super) fn find(&self, parent: usize, name: &OsStr) -> io::Result<Option<usize>> {
+    fn find(&self, parent: usize, name: &OsStr) -> io::Result<Option<usize>> {
         if name.len() > Name::BYTES_MAX {
             return Err(Errno::NAMETOOLONG.into());
         }
@@ -182,14 +254,14 @@ impl<J: Journal> Volume<J> {
         self.files.write_slot(slot, name)
     }
 
-    pub(super) fn enter(&mut self, slot: usize, name: Name) {
+    fn enter(&mut self, slot: usize, name: Name) {
         self.touch(name.parent, true);
         self.tree.names[slot] = Some(name);
         self.tree.add_entry(slot);
     }
 
     /// Undoes [`Volume::enter`]; returns the entry's inode.
-    pub(super) fn leave(&mut self, slot: usize) -> usize {
+    fn leave(&mut self, slot: usize) -> usize {
         let Name { parent, inode, .. } = *self.tree.name(slot);
         self.tree.remove_entry(slot);
         self.tree.names[slot] = None;

@@ -6,13 +6,14 @@ use std::{collections::BTreeMap, ffi::OsStr, fs, os::unix::fs::MetadataExt, path
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use rustix::fs::{CWD, RenameFlags, XattrFlags, renameat_with, setxattr};
 
 use super::*;
 use crate::{
     client::volume::format::ROOT,
     client::{
         replay::{PathMap, Replayer},
-        volume::format::{Content, export},
+        volume::format::{Content, Xattrs, export},
     },
     codec::ops::{Op, OpRecord},
     env::sync::Mutex,
@@ -34,8 +35,10 @@ impl Journal for Recorded {
     }
 }
 
-/// Each path; of a file, with its number of links and its content.
-type Picture = BTreeMap<PathBuf, Option<(u64, Vec<u8>)>>;
+/// Each path; of a file, with its number of links, its content and its attribute.
+type Picture = BTreeMap<PathBuf, Option<(u64, Vec<u8>, [u8; 3])>>;
+
+const ATTRIBUTE: &str = "user.a";
 
 fn picture(top: &Path) -> Picture {
     let (mut found, mut left) = (Picture::new(), vec![top.to_owned()]);
@@ -46,9 +49,11 @@ fn picture(top: &Path) -> Picture {
                 .flatten()
                 .map(|entry| entry.unwrap().path()),
         );
+        let mut value = [0; 3];
+        rustix::fs::getxattr(&path, ATTRIBUTE, &mut value).ok();
         let file = fs::read(&path)
             .ok()
-            .map(|content| (path.metadata().unwrap().nlink(), content));
+            .map(|content| (path.metadata().unwrap().nlink(), content, value));
         found.insert(path.strip_prefix(top).unwrap().to_owned(), file);
     }
     found
@@ -62,6 +67,14 @@ fn exported(volume: &Path) -> Picture {
 
 fn inode(mode: u32) -> Inode {
     Inode::new(mode, now())
+}
+
+fn xattrs(value: &str) -> Xattrs {
+    let mut xattrs = Xattrs::default();
+    xattrs
+        .set(ATTRIBUTE.as_bytes(), value.as_bytes(), &mut 0)
+        .unwrap();
+    xattrs
 }
 
 fn entry<'a>(volume: &mut Volume<Recorded>, path: &'a str) -> io::Result<(usize, &'a OsStr)> {
@@ -79,7 +92,7 @@ fn change(
     one: usize,
     other: usize,
 ) -> io::Result<()> {
-    let paths: &[_] = if kind < 3 {
+    let paths: &[_] = if matches!(kind, 0..3 | 10) {
         &["d", "e"]
     } else {
         &["a", "b", "d/a", "e/a"]
@@ -87,7 +100,7 @@ fn change(
     let (one, other) = (paths[one % paths.len()], paths[other % paths.len()]);
     let ((parent, name), path) = (entry(volume, one)?, model.join(one));
     let done = match (kind, volume.lookup(parent, name)) {
-        (0..3, Err(_)) => volume
+        (0..3 | 10, Err(_)) => volume
             .create(parent, name, inode(0o40_755), &[])
             .map(|_| fs::create_dir(path)),
         (_, Err(_)) => volume
@@ -108,6 +121,21 @@ fn change(
                 .map(|()| fs::hard_link(path, model.join(other)))
         }
         (7, Ok(number)) => volume.set_len(number, 0).map(|()| fs::write(path, "")),
+        (10..13, _) => {
+            let to = entry(volume, other)?;
+            volume.exchange((parent, name), to)?;
+            Ok(
+                renameat_with(CWD, path, CWD, model.join(other), RenameFlags::EXCHANGE)
+                    .map_err(Into::into),
+            )
+        }
+        (13.., Ok(number)) => {
+            volume.set_inode_with(number, volume.inode(number)?, xattrs(other))?;
+            Ok(
+                setxattr(path, ATTRIBUTE, other.as_bytes(), XattrFlags::empty())
+                    .map_err(Into::into),
+            )
+        }
         (_, Ok(number)) => {
             let old = fs::read_to_string(&path).unwrap();
             volume
@@ -153,6 +181,58 @@ fn a_tree_in_memory_shows_that_the_disk_has_lost_a_slot() {
     tree.checker(live.path().into())().unwrap();
     fs::write(live.path().join(Inode::FILE), [0; 2 * Inode::BYTES]).unwrap();
     assert!(tree.checker(live.path().into())().is_err());
+}
+
+#[test]
+fn files_share_a_set_of_attributes_which_goes_with_the_last_of_them() {
+    let live = tempfile::tempdir().unwrap();
+    let (mut volume, _) = created(live.path(), 99);
+    let format = || fs::read_to_string(live.path().join(FORMAT_FILE)).unwrap();
+    let sets = || fs::read_dir(live.path().join("data")).unwrap().count();
+    assert_eq!(format(), "dos-cluster store 1\n");
+    for name in ["a", "b"] {
+        volume
+            .create_with(ROOT, name.as_ref(), inode(0o100_644), &[], xattrs("x"))
+            .unwrap();
+    }
+    assert_eq!(format(), "dos-cluster store 2\n");
+    for name in ["a", "b"] {
+        assert_eq!(sets(), 1);
+        volume.unlink(ROOT, name.as_ref()).unwrap();
+    }
+    assert_eq!(sets(), 0);
+    assert_eq!(
+        Tree::load(live.path())
+            .unwrap()
+            .inodes
+            .iter()
+            .flatten()
+            .count(),
+        1
+    );
+
+    let forged = Inode {
+        xattrs: 1,
+        ..inode(0o100_644)
+    };
+    volume.create(ROOT, "c".as_ref(), forged, &[]).unwrap();
+    assert!(Tree::load(live.path()).is_err(), "a directory is no set");
+}
+
+#[test]
+fn at_the_limit_attributes_shrink_only_if_that_frees_their_old_set() {
+    let live = tempfile::tempdir().unwrap();
+    let (mut volume, _) = created(live.path(), 99);
+    let file = inode(0o100_644);
+    let [a, _] = ["a", "b"].map(|it| {
+        volume
+            .create_with(ROOT, it.as_ref(), file, &[], xattrs("long"))
+            .unwrap()
+    });
+    volume.limit(Arc::new(AtomicU64::new(4096))).unwrap();
+    assert!(volume.set_inode_with(a, file, xattrs("x")).is_err());
+    volume.unlink(ROOT, "b".as_ref()).unwrap();
+    volume.set_inode_with(a, file, xattrs("x")).unwrap();
 }
 
 #[test]
@@ -232,6 +312,7 @@ fn a_change_of_names_is_taken_back_by_one_write_whatever_came_in_between() {
     let undos = [
         rename("b", Some(3)),
         rename("c", None),
+        rename("exchanged", Some(4)),
         Undo::Unlink {
             inode: inode_of_a,
             entry,
@@ -244,13 +325,16 @@ fn a_change_of_names_is_taken_back_by_one_write_whatever_came_in_between() {
     for (undo, is_tidied) in undos.iter().flat_map(|it| [(it, false), (it, true)]) {
         let [live, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (mut volume, journal) = created(live.path(), 99);
-        for name in ["a", "b"] {
+        for name in ["a", "b", "exchanged"] {
             let number = volume.create(ROOT, name.as_ref(), inode(0o100_644), &[]);
             let number = volume.hold(number.unwrap()).unwrap().number;
             volume.write(number, 0, name.as_bytes()).unwrap();
         }
         let before = exported(live.path());
         match undo {
+            Undo::Rename { from, to, .. } if to.1 == "exchanged" => {
+                volume.exchange((ROOT, &from.1), (ROOT, &to.1))
+            }
             Undo::Rename { from, to, .. } => volume.rename((ROOT, &from.1), (ROOT, &to.1), true),
             Undo::Unlink { entry, .. } => volume.unlink(ROOT, &entry.1),
             Undo::Link { inode, entry } => volume
@@ -324,7 +408,7 @@ proptest! {
 
     #[test]
     fn every_prefix_of_the_journal_is_a_state_that_the_directory_had(
-        steps in prop::collection::vec((0..10_u8, 0..4_usize, 0..4_usize, 0..8_usize, prop::bool::weighted(0.1)), 80),
+        steps in prop::collection::vec((0..16_u8, 0..4_usize, 0..4_usize, 0..8_usize, prop::bool::weighted(0.1)), 120),
     ) {
         let [live, copy, model] = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let (mut volume, journal) = created(live.path(), 0);

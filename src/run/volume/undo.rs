@@ -3,12 +3,10 @@
 //! After an error the kernel takes the change for not made, and goes on with the names and the length that it has cached. It has kept
 //! everybody else away from them during the wait, and has kept the inodes alive. So the volume can return to what the kernel believes.
 
-use std::{ffi::OsString, io, os::unix::ffi::OsStrExt};
+use std::{ffi::OsString, io};
 
-use rustix::io::Errno;
-
-use super::{Journal, Volume, free_slot};
-use crate::client::volume::format::{Name, data_path};
+use super::{Journal, Volume};
+use crate::client::volume::format::data_path;
 
 /// A directory's inode, and a name in it.
 pub(in crate::run) type Entry = (usize, OsString);
@@ -25,6 +23,7 @@ pub(in crate::run) enum Undo {
         inode: usize,
         entry: Entry,
     },
+    /// After an exchange, the `replaced` file is at `from`.
     Rename {
         inode: usize,
         from: Entry,
@@ -73,7 +72,10 @@ impl<J: Journal> Volume<J> {
             Undo::Rename {
                 from, to, replaced, ..
             } => match replaced {
-                Some(replaced) => self.uncover(*replaced, to, from),
+                Some(replaced) => {
+                    self.move_aside((to.0, &to.1), (from.0, &from.1), *replaced)?;
+                    self.files.account(&data_path(*replaced))
+                }
                 None => self.rename((to.0, &to.1), (from.0, &from.1), false),
             },
             Undo::Write { inode, length } if self.length(*inode)? > *length => {
@@ -81,33 +83,5 @@ impl<J: Journal> Volume<J> {
             }
             Undo::Write { .. } => Ok(()),
         }
-    }
-
-    /// Moves the file at `entry` `back`, and gives that entry to the file that it had `replaced`.
-    fn uncover(&mut self, replaced: usize, entry: &Entry, back: &Entry) -> io::Result<()> {
-        self.free_replaced()?;
-        let slot = self.find(entry.0, &entry.1)?.ok_or(Errno::NOENT)?;
-        let covering = self.tree.name(slot).clone();
-        let moved = Name {
-            parent: back.0,
-            inode: covering.inode,
-            sequence: 0,
-            name: back.1.as_bytes().into(),
-        };
-        // With its lower sequence, this name counts only once the other has moved.
-        let covered = Name {
-            inode: replaced,
-            sequence: covering.sequence.checked_sub(1).ok_or(Errno::INVAL)?,
-            ..covering
-        };
-        let spare = free_slot(&mut self.tree.names, &mut self.tree.free_names)?;
-        self.files.write_slot(spare, Some(&covered))?;
-        self.replaced.extend(self.tree.free_names.take(&spare));
-        self.files.write_slot(slot, Some(&moved))?;
-        self.replaced.pop();
-        self.leave(slot);
-        self.enter(slot, moved);
-        self.enter(spare, covered);
-        self.files.account(&data_path(replaced))
     }
 }

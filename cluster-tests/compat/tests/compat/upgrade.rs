@@ -303,6 +303,58 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
+async fn extended_attributes_wait_for_all_servers_and_all_hosts_of_run() {
+    if !release_knows(ClusterVersion::CONTROL) || !mounts::are_allowed() || !needs::has_fuse() {
+        return;
+    }
+    let options = ClusterOptions {
+        program: Some(released()),
+        ..ClusterOptions::new(1)
+    };
+    let mut cluster = TestCluster::start_with(options).await;
+    phase("with an old server, an import lists what it drops and widens no access");
+    let said = sh(&cluster, "mkdir -p a/d; install -m 600 /dev/null a/f; setfacl -m u:1000:rw a/f; setfattr -n user.origin a/d
+        $NEW run $DB --dir a --import -- sh -ec 'test $(stat -c %a a/f) = 600; ! setfattr -n user.a a/f' 2>&1").await;
+    for words in [
+        "not kept: the ACL",
+        "user.origin of",
+        "not supported",
+        "are refused",
+    ] {
+        assert!(said.contains(words), "{said}");
+    }
+
+    replace(&mut cluster, 0, &cli::binary().to_owned()).await;
+    eventually(RAISED, SETTLE_WITHIN, async || {
+        check(is_raised(&cluster), String::new)
+    })
+    .await;
+    phase("an old host that is down is not locked out, and reads an exchange");
+    let attributes = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../python/programs/attributes.py"
+    );
+    sh(&cluster, &format!("$OLD run $DB --dir b --standby --host-name b -- true
+        $NEW run $DB --dir a -- sh -ec 'python3 {attributes} exchange a/d a/f; ! setfacl -m u:1000:r a/f'
+        $NEW worker show shop/db | grep 'before 0.4.0 .* b (pid'
+        $OLD run $DB --dir b --standby --host-name b -- test -d b/f -a -f b/d")).await;
+
+    phase("its upgrade allows them in the same mount, and then the release refuses the files");
+    let said = sh(
+        &cluster,
+        "$NEW run $DB --dir a -- sh -ec 'if setfattr -n user.a a/f; then exit 1; fi
+            $NEW run $DB --dir b --standby --host-name b -- true &
+            until setfattr -n user.a -v tea a/f; do sleep 0.1; done'
+        for dir in b c; do $OLD run $DB --dir $dir -- echo started 2>&1 | grep -q 'store 2'; done
+        $NEW run $DB --dir b -- getfattr --only-values -n user.a b/f",
+    )
+    .await;
+    assert_eq!(said, "tea");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
 async fn a_volume_is_upgraded_under_load_and_its_base_is_shared_without_a_copy() {
     if !release_knows(ClusterVersion::BOOKMARKS) || !mounts::are_allowed() || !needs::has_fuse() {
         return;

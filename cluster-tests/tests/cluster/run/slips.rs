@@ -127,32 +127,6 @@ async fn root_in_a_container_cannot_write_into_the_bare_directory() {
 }
 
 #[tokio::test]
-async fn an_import_widens_no_access_and_lists_what_it_drops() {
-    let Some((cluster, a, _)) = two_hosts().await else {
-        return;
-    };
-    // As `setfacl -m u:1000:rw` leaves it.
-    let acl = "bytes([2, 0, 0, 0]) + b\"\".join(struct.pack(\"<HHi\", *it) for it in [(1, 6, -1), (2, 6, 1000), (4, 0, -1), (16, 6, -1), (32, 0, -1)])";
-    a.sh(&format!(
-        "mkdir /srv/shop; cd /srv/shop; touch secret noted; chmod 600 secret
-        python3 -c 'import os, struct; os.setxattr(\"secret\", \"system.posix_acl_access\", {acl}); os.setxattr(\"noted\", \"user.origin\", b\"x\")'
-        test $(stat -c %a secret) = 660"
-    )).await;
-    let import = "$RUN --import -- sh -c 'test $(stat -c %a /srv/shop/secret) = 600'";
-    a.fails(
-        import,
-        0,
-        &[
-            "not kept: the ACL",
-            "/srv/shop/secret",
-            "user.origin of /srv/shop/noted",
-        ],
-    )
-    .await;
-    cluster.finish().await;
-}
-
-#[tokio::test]
 async fn a_backup_with_a_setgid_directory_restores_where_that_bit_is_forbidden() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;

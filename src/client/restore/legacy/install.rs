@@ -188,8 +188,8 @@ impl SharedDir {
         let existing = self.existing(&BTreeSet::new())?;
         let like = existing.first().map(|name| self.directory.join(name));
         let owner = Owner::of(like.as_ref().unwrap_or(&self.directory))?;
-        owner.give_tree(&files)?;
-        owner.give_tree(&journals)?;
+        owner.give_tree(&files, false)?;
+        owner.give_tree(&journals, false)?;
         for name in &existing {
             let new = [&files, &journals].map(|directory| directory.join(name));
             for new in new.iter().filter(|new| fs::exists(new).unwrap_or_default()) {

@@ -23,6 +23,7 @@ use crate::{
         ClientError, IDENTITY_FILE, WorkerIdentity,
         files::sync_dir,
         identity::{LOCK_FILE, is_identity_name, is_lock_name, is_marked, mark},
+        volume::format::copy_xattrs,
     },
     env::fs,
 };
@@ -161,6 +162,8 @@ fn move_in(directory: &Path, files: &Path) -> Result<(), ClientError> {
     if exists(&identity)? {
         rename(&identity, &mark)?;
     } else {
+        copy_xattrs(files, directory)
+            .map_err(|e| ClientError::local("set the attributes of", directory, e))?;
         remove(&mark)?;
         remove(&directory.join(LOCK_FILE))?;
     }

@@ -156,7 +156,7 @@ impl Native {
         } else {
             self.add_journals(options, staging, taken, provenance, None)?;
         }
-        self.target.give(&files)
+        self.target.give(&files, false)
     }
 
     /// Makes the files a directory that a worker can open. With `in_use`, they need no sync.

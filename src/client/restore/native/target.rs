@@ -164,12 +164,17 @@ impl TargetDir {
     }
 
     /// Gives the new content to the owner of the directory, or of the one around it.
-    pub(in crate::client::restore) fn give(&self, files: &Path) -> Result<(), ClientError> {
+    pub(in crate::client::restore) fn give(
+        &self,
+        files: &Path,
+        keeps_groups: bool,
+    ) -> Result<(), ClientError> {
         if !self.is_there()? {
-            return Owner::of(&self.parent)?.give_tree(files);
+            return Owner::of(&self.parent)?.give_tree(files, keeps_groups);
         }
         let owner = Owner::of(&self.directory)?;
-        owner.give_tree(files)?;
+        owner.give(files)?;
+        owner.give_tree(files, keeps_groups)?;
         owner.give_mode(files)
     }
 

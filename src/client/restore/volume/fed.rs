@@ -90,7 +90,7 @@ impl VolumeReplay {
     pub(crate) async fn finish(self, only: Vec<PathBuf>) -> Result<u64, ClientError> {
         task::blocking(move || {
             let (count, files) = (super::export(&self.staging, &only)?, self.staging.files());
-            self.target.give(&files)?;
+            self.target.give(&files, true)?;
             self.staging.sync()?;
             self.target.put_in_place(&files, Epoch(0))?;
             self.created.keep();

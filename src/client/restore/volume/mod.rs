@@ -136,7 +136,7 @@ impl Volume {
 
     pub(super) fn complete(&self, staging: &Staging) -> Result<(), ClientError> {
         export(staging, &self.only)?;
-        self.native.target.give(&staging.files())
+        self.native.target.give(&staging.files(), true)
     }
 }
 

@@ -4,18 +4,20 @@ use std::{
     collections::HashMap,
     ffi::OsStr,
     io,
-    os::unix::ffi::OsStrExt,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
 };
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timestamps};
 
-use super::{Inode, ROOT, Tree, data_path};
+use super::{Dropped, Inode, ROOT, Tree, Xattrs, data_path, plain_xattrs::remove_inherited_acls};
 use crate::{
     client::{ClientError, files::next_data},
     env::fs::{self, File},
 };
 
+/// The target of the warnings about what plain files have not got. Commands without a log show them too.
+pub(crate) const LOSSES: &str = module_path!();
 /// Longest target of a symbolic link.
 const TARGET_BYTES_MAX: usize = 4096;
 
@@ -28,7 +30,7 @@ pub(crate) enum Content {
 }
 
 /// Creates the volume's files in the empty directory `to`, and returns their number; syncs nothing. Leaves out sockets, and what the
-/// mount gave no effect: devices, and the set-id bits of files.
+/// mount gave no effect: devices, the set-id bits of files, and privileged attributes.
 pub(crate) fn export(
     volume: &Path,
     to: &Path,
@@ -64,14 +66,45 @@ pub(crate) fn export(
             created.map_err(|e| ClientError::local("create", &path, e))?;
         }
     }
+    let mut dropped = Dropped::default();
     // Directories come last: they may be read-only, and new entries change their times.
     for (number, path) in made.into_iter().chain(directories.into_iter().rev()) {
-        if let Some(inode) = tree.inode(number) {
-            set_attributes(inode, &path)
-                .map_err(|e| ClientError::local("set the attributes of", &path, e))?;
+        let Some(mut inode) = tree.inode(number).copied() else {
+            continue;
+        };
+        let failed = |e| ClientError::local("set the attributes of", &path, e);
+        set_owner(&inode, &path).map_err(failed)?;
+        remove_inherited_acls(&inode, &path).map_err(failed)?;
+        if let Some(set) = inode.set() {
+            let shown = Path::new(".").join(path.strip_prefix(to).unwrap_or(&path));
+            match fs::open(&volume.join(data_path(set))).and_then(|it| Xattrs::read(&it)) {
+                Ok(xattrs) => dropped
+                    .write(&path, &shown, &xattrs, &mut inode.mode)
+                    .map_err(failed)?,
+                // A host's copy may be all that is left, even after a power cut.
+                Err(error) if content == Content::Copy => {
+                    dropped.note_unreadable(&shown, &mut inode.mode, &error)
+                }
+                Err(error) => return Err(failed(error)),
+            }
         }
+        set_mode_and_times(&inode, &path).map_err(failed)?;
     }
+    dropped.notes().for_each(|note| tracing::warn!("{note}"));
     Ok(tree.files())
+}
+
+/// Gives a directory the extended attributes of an exported one whose content it takes. It keeps its mode.
+pub(crate) fn copy_xattrs(from: &Path, to: &Path) -> io::Result<()> {
+    let xattrs = Dropped::default().read(from, &mut 0, None)?;
+    let mode = fs::metadata(to)?.mode();
+    let mut dropped = Dropped::default();
+    dropped.write(to, to, &xattrs, &mut { mode })?;
+    dropped.notes().for_each(|note| tracing::warn!("{note}"));
+    match fs::metadata(to)?.mode() == mode {
+        true => Ok(()),
+        false => fs::set_mode(to, mode),
+    }
 }
 
 fn create(inode: &Inode, data: &Path, path: &Path, content: Content) -> io::Result<()> {
@@ -113,22 +146,30 @@ pub(crate) fn read_data(
     Ok(())
 }
 
-fn set_attributes(inode: &Inode, path: &Path) -> io::Result<()> {
+fn set_owner(inode: &Inode, path: &Path) -> io::Result<()> {
     // Only root may give files away, and in a container not to every user.
     match fs::give_to(path, inode.user, inode.group) {
         Err(e)
             if matches!(
                 e.kind(),
                 io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
-            ) => {}
-        given => given?,
+            ) =>
+        {
+            Ok(())
+        }
+        given => given,
     }
+}
+
+fn set_mode_and_times(inode: &Inode, path: &Path) -> io::Result<()> {
     match inode.kind() {
         FileType::Symlink => {}
         FileType::Directory => match fs::set_mode(path, inode.mode & 0o7777) {
             // systemd's `RestrictSUIDSGID`, which `DynamicUser` implies, forbids these bits.
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied && inode.mode & 0o6000 != 0 => {
-                tracing::warn!(directory = ?path, "this process may not set the setgid or setuid bit, so it is left out");
+                tracing::warn!(
+                    "not kept: the setgid or setuid bit of {path:?}, because this process may not set it"
+                );
                 fs::set_mode(path, inode.mode & 0o1777)?;
             }
             set => set?,

@@ -1,28 +1,33 @@
 //! The format of a *volume*: the file system of `dos-cluster run`, kept in the files of a [`JournaledDir`](crate::client::JournaledDir).
 //!
 //! ```text
-//! format    the version; written last when a volume is created
-//! inodes    slot N: type, mode, owner and times of inode N
+//! format    the version; written last when a volume is created. It becomes 2 before the first extended attribute
+//! inodes    slot N: type, mode, owner and times of inode N, and the inode that has its extended attributes
 //! names     slots: directory, name, inode, sequence number
-//! data/N    the content of inode N, or the target of a symbolic link; missing if it is empty
+//! data/N    the content of inode N, the target of a symbolic link, or a set of attributes; missing if it is empty
 //! ```
 //!
 //! Data never changes its path, so folds and restores need not know of renames. One write of a slot commits each change of the tree,
-//! so every prefix of the journal is a valid tree: of two equal names the higher sequence number counts, and an inode without a name
-//! does not exist.
+//! so every prefix of the journal is a valid tree: of two equal names the higher sequence number counts, and an inode that nothing
+//! refers to does not exist.
 
+pub(crate) mod acl;
 mod export;
+mod plain_xattrs;
 mod slots;
 mod tree;
+mod xattrs;
 
 use std::path::{Path, PathBuf};
 
 pub(crate) use export::read_data;
-pub(crate) use export::{Content, export};
+pub(crate) use export::{Content, LOSSES, copy_xattrs, export};
+pub(crate) use plain_xattrs::Dropped;
 pub(crate) use slots::Slot;
 pub(crate) use slots::body as slot_body;
 pub(crate) use slots::{Inode, Name};
 pub(crate) use tree::Tree;
+pub(crate) use xattrs::Xattrs;
 
 use crate::{
     client::{ClientError, small_file},
@@ -40,8 +45,6 @@ pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = crate::domain::history::FORMAT_FILE;
 /// All files of a volume but those in [`DATA_DIR`].
 pub(crate) const TABLE_FILES: [&str; 3] = [FORMAT_FILE, Inode::FILE, Name::FILE];
-/// The first line of the format's file.
-pub(crate) const FORMAT: &str = "dos-cluster store 1\n";
 /// The inode of the top directory.
 pub(crate) const ROOT: usize = 1;
 
@@ -53,24 +56,36 @@ pub(crate) fn is_volume(journal: &JournalName) -> bool {
     journal.as_str() == JOURNAL
 }
 
+/// The first line of the format's file.
+pub(crate) fn version_line(has_xattrs: bool) -> &'static str {
+    match has_xattrs {
+        false => "dos-cluster store 1\n",
+        true => "dos-cluster store 2\n",
+    }
+}
+
 /// What has made a volume; `None` until it is complete.
 pub(crate) fn origin_of(volume: &Path) -> Result<Option<String>, ClientError> {
+    Ok(read_format(volume)?.0)
+}
+
+/// The origin, and whether the volume may have extended attributes.
+fn read_format(volume: &Path) -> Result<(Option<String>, bool), ClientError> {
     let next = "use the version of dos-cluster that wrote it";
-    let format = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?;
-    let origin = format.filter(|text| !text.is_empty()).map(|text| {
-        let origin = text.strip_prefix(FORMAT).map(str::to_owned);
-        origin.ok_or_else(|| {
-            ClientError::unusable(
-                volume,
-                format!(
-                    "its format is {:?}",
-                    text.lines().next().unwrap_or_default()
-                ),
-                next,
-            )
-        })
-    });
-    origin.transpose()
+    let text = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?.unwrap_or_default();
+    for has_xattrs in [false, true] {
+        if let Some(origin) = text.strip_prefix(version_line(has_xattrs)) {
+            return Ok((Some(origin.into()), has_xattrs));
+        }
+    }
+    match text.lines().next() {
+        None => Ok((None, false)),
+        Some(line) => Err(ClientError::unusable(
+            volume,
+            format!("its format is {line:?}"),
+            next,
+        )),
+    }
 }
 
 /// The volume in a directory that `run` was given, if it has one.

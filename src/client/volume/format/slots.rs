@@ -3,6 +3,7 @@
 //! ```text
 //! slot    crc32c u32 of the body | length u16 | body            a free slot has the length 0
 //! inode   mode u32 | user u32 | group u32 | device u32 | accessed, modified, changed: seconds i64, nanoseconds u32
+//!         | the inode of its extended attributes u32, if it has any
 //! name    directory u64 | inode u64 | sequence u64 | the name
 //! ```
 //!
@@ -52,9 +53,14 @@ pub(crate) struct Inode {
     pub(crate) accessed: Timespec,
     pub(crate) modified: Timespec,
     pub(crate) changed: Timespec,
+    /// The inode whose content is the set of its [extended attributes](super::Xattrs); 0 if it has none.
+    pub(crate) xattrs: u32,
 }
 
 impl Inode {
+    /// The mode of such a set.
+    pub(crate) const SET_MODE: u32 = 0;
+
     /// One of root's, made at this time.
     pub(crate) fn new(mode: u32, at: Timespec) -> Self {
         Self {
@@ -65,11 +71,20 @@ impl Inode {
             accessed: at,
             modified: at,
             changed: at,
+            xattrs: 0,
         }
     }
 
     pub(crate) fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
+    }
+
+    pub(crate) fn set(&self) -> Option<usize> {
+        (self.xattrs != 0).then_some(self.xattrs as usize)
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.mode == Self::SET_MODE && self.xattrs == 0
     }
 
     pub(crate) fn is_dir(&self) -> bool {
@@ -94,6 +109,7 @@ impl Slot for Inode {
             accessed: time(&mut body)?,
             modified: time(&mut body)?,
             changed: time(&mut body)?,
+            xattrs: body.try_get_u32().unwrap_or(0),
         })
     }
 
@@ -104,6 +120,9 @@ impl Slot for Inode {
         for time in [self.accessed, self.modified, self.changed] {
             body.put_i64(time.tv_sec);
             body.put_u32(time.tv_nsec.try_into().unwrap_or(0));
+        }
+        if self.xattrs != 0 {
+            body.put_u32(self.xattrs);
         }
         body
     }
@@ -267,6 +286,7 @@ mod tests {
             accessed: time(-1),
             modified: time(5),
             changed: time(6),
+            xattrs: 0,
         };
         assert_eq!(
             hex(Inode::encode(Some(&inode))),
@@ -278,6 +298,9 @@ mod tests {
         );
         assert_eq!(Name::encode(None), [0; 6]);
         assert_eq!(Inode::decode(&inode.body()), Some(inode));
+        let with_set = Inode { xattrs: 7, ..inode };
+        assert_eq!(hex(with_set.body()), hex(inode.body()) + "00000007");
+        assert_eq!(Inode::decode(&with_set.body()), Some(with_set));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! The tables of a volume in memory. They can follow the files at the cost of what changes there.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     hash::{BuildHasher, RandomState},
     io,
     ops::Range,
     path::{Path, PathBuf},
 };
 
-use super::{Inode, Name, ROOT, Slot, origin_of, short, slots};
+use super::{Inode, Name, ROOT, Slot, read_format, short, slots};
 use crate::client::ClientError;
 
 /// The default has read nothing yet.
@@ -16,6 +16,8 @@ use crate::client::ClientError;
 pub(crate) struct Tree {
     /// What follows the version in `format`; `None` if the creation of the volume was not finished.
     pub(crate) origin: Option<String>,
+    /// Whether that version allows extended attributes.
+    pub(crate) has_xattrs: bool,
     pub(crate) inodes: Vec<Option<Inode>>,
     /// By slot; also those that a rename has replaced.
     pub(crate) names: Vec<Option<Name>>,
@@ -26,9 +28,11 @@ pub(crate) struct Tree {
     listing: BTreeSet<[u32; 2]>,
     /// By inode.
     links: Vec<Links>,
+    /// For each set of extended attributes that is in use, how many inodes point to it.
+    shares: HashMap<u32, u32>,
     /// The slots of the names that are no entries.
     pub(crate) replaced: BTreeSet<usize>,
-    /// The inodes that no entry leads to, but for the top directory.
+    /// The inodes that neither an entry nor another inode leads to, but for the top directory.
     nameless: BTreeSet<usize>,
     pub(crate) free_inodes: BTreeSet<usize>,
     pub(crate) free_names: BTreeSet<usize>,
@@ -54,7 +58,7 @@ impl Tree {
 
     /// The same, but reads and checks only the slots that were forgotten or are new.
     pub(crate) fn refresh(mut self, volume: &Path) -> Result<Self, ClientError> {
-        self.origin = origin_of(volume)?;
+        (self.origin, self.has_xattrs) = read_format(volume)?;
         self.read(volume)
             .map_err(|e| ClientError::local("load the volume", volume, e))?;
         Ok(self)
@@ -107,6 +111,7 @@ impl Tree {
         if !self.read_inodes(volume, &stale_inodes)? {
             *self = Self {
                 origin: self.origin.take(),
+                has_xattrs: self.has_xattrs,
                 ..Self::default()
             };
             return self.read(volume);
@@ -142,19 +147,22 @@ impl Tree {
             .into_iter()
             .chain(known_inodes..self.inodes.len())
         {
+            self.share(number, 1);
             self.note_if_nameless(number);
+            self.check_set(number)?;
         }
         self.check(unsettled)
     }
 
     /// Returns false if an inode that entries depend on is gone, or has become another kind. Then all entries must be checked anew.
     fn read_inodes(&mut self, volume: &Path, stale: &BTreeSet<usize>) -> io::Result<bool> {
-        let was_dir = |number: &usize| self.inodes[*number].take().map(|it| it.is_dir());
-        let kinds: Vec<_> = stale.iter().map(was_dir).collect();
+        stale.iter().for_each(|it| self.share(*it, -1));
+        let take_kind = |number: &usize| self.inodes[*number].take().map(|it| it.kind());
+        let kinds: Vec<_> = stale.iter().map(take_kind).collect();
         slots::refresh(volume, &mut self.inodes, stale, &mut self.free_inodes)?;
-        for (&number, was_dir) in stale.iter().zip(kinds) {
+        for (&number, kind) in stale.iter().zip(kinds) {
             let is_used = self.links(number).names > 0 || self.list(number, 0).next().is_some();
-            if is_used && was_dir != self.inode(number).map(Inode::is_dir) {
+            if is_used && kind != self.inode(number).map(Inode::kind) {
                 return Ok(false);
             }
         }
@@ -167,7 +175,11 @@ impl Tree {
 
     /// Checks that each entry among these slots leads from a directory to an inode, and that no directory has two.
     fn check(&self, slots: impl Iterator<Item = usize>) -> io::Result<()> {
-        let is_dir = |inode| self.inode(inode).map(Inode::is_dir);
+        let is_dir = |inode| {
+            self.inode(inode)
+                .filter(|it| !it.is_set())
+                .map(Inode::is_dir)
+        };
         if self.origin.is_some() && is_dir(ROOT) != Some(true) {
             return Err(slots::damaged::<Inode>(ROOT));
         }
@@ -180,6 +192,39 @@ impl Tree {
             }
         }
         Ok(())
+    }
+
+    /// Checks that an inode points to nothing but a set of attributes, and that it is one if others point to it.
+    fn check_set(&self, number: usize) -> io::Result<()> {
+        let own = self.inode(number).and_then(Inode::set);
+        let shared = (self.shares(number) > 0).then_some(number);
+        let mut sets = own.into_iter().chain(shared);
+        match sets.find(|it| !self.inode(*it).is_some_and(Inode::is_set)) {
+            Some(set) => Err(slots::damaged::<Inode>(set)),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds an inode to those that share its set of attributes, or takes it away.
+    fn share(&mut self, number: usize, change: i32) {
+        let Some(set) = self.inode(number).and_then(Inode::set) else {
+            return;
+        };
+        let shares = self.shares.remove(&short(set)).unwrap_or(0);
+        if let shares @ 1.. = shares.saturating_add_signed(change) {
+            self.shares.insert(short(set), shares);
+        }
+        self.note_if_nameless(set);
+    }
+
+    /// How many inodes point to a set of attributes.
+    pub(crate) fn shares(&self, set: usize) -> u32 {
+        self.shares.get(&short(set)).copied().unwrap_or(0)
+    }
+
+    /// Whether neither an entry nor another inode leads to an inode.
+    pub(crate) fn is_nameless(&self, number: usize) -> bool {
+        self.links(number).names == 0 && self.shares(number) == 0
     }
 
     pub(crate) fn links(&self, number: usize) -> Links {
@@ -199,7 +244,7 @@ impl Tree {
     }
 
     fn note_if_nameless(&mut self, number: usize) {
-        match self.inode(number).is_some() && self.links(number).names == 0 {
+        match self.inode(number).is_some() && self.is_nameless(number) {
             true => self.nameless.insert(number),
             false => self.nameless.remove(&number),
         };
@@ -207,7 +252,9 @@ impl Tree {
 
     /// Fills or frees the slot of an inode.
     pub(crate) fn set_inode(&mut self, number: usize, inode: Option<Inode>) {
+        self.share(number, -1);
         let was_free = std::mem::replace(&mut self.inodes[number], inode).is_none();
+        self.share(number, 1);
         match inode {
             Some(_) if !was_free => return,
             Some(_) => self.free_inodes.remove(&number),
@@ -332,9 +379,14 @@ impl Tree {
         self.named_files().count() as u64
     }
 
-    /// The inodes that these names lead to.
+    /// The inodes whose content an export reads: those of these names, and the sets of attributes.
     pub(crate) fn file_inodes(&self) -> BTreeSet<usize> {
-        self.named_files().collect()
+        let inodes = self
+            .entries()
+            .map(|slot| self.name(slot).inode)
+            .chain([ROOT]);
+        let sets = inodes.filter_map(|it| self.inode(it)?.set());
+        self.named_files().chain(sets).collect()
     }
 
     fn named_files(&self) -> impl Iterator<Item = usize> {

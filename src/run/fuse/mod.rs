@@ -3,6 +3,10 @@
 //! The kernel's cache is write-through, so changes arrive in the program's order. Nobody else changes the files, so nothing in that
 //! cache expires. Locks stay in the kernel. It also turns `O_SYNC` into an `fsync`, and the default answer ENOSYS into the usual errno.
 
+mod convert;
+mod modes;
+mod xattrs;
+
 use std::{
     ffi::OsStr,
     io,
@@ -12,38 +16,41 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs,
-    ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
+    ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use glob::{MatchOptions, Pattern};
-use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, Timespec};
+use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, XattrFlags};
 
 use super::{
     live::{LiveVolume, Volume, Wait, Waited},
     rhythm::Rhythm,
+    usage::Usage,
     volume::{Stat, Undo, now},
 };
 use crate::{
-    client::volume::format::{Inode, ROOT},
+    client::volume::format::{Inode, ROOT, Xattrs},
     domain::Offset,
     env::{fs, sync::Mutex},
     planted::{self, Bug},
 };
+use convert::{attributes, entry, file_type, number, timespec, typed};
+use modes::NewFile;
+pub(super) use xattrs::XattrRequests;
 
 const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
-/// Less than what is compared of two journals, which so includes the head of a record.
+/// Below `COMPARED_BYTES`, so every comparison of two journals includes a record's header.
 const WRITE_BYTES_MAX: u32 = 512 << 10;
 /// A bit of a handle: its writes wait like an `fsync`.
 const SYNCED: u64 = 1;
 /// Another one: it is open for reading and writing, so the file may be mapped and changed in memory.
 const MAPPABLE: u64 = 2;
-const SET_GROUP_ID: u32 = 0o2000;
 const SEEK_DATA: i32 = 3;
 
 #[derive(Debug)]
@@ -54,6 +61,8 @@ pub(super) struct Requests {
     pub(super) syncs_at_gate: bool,
     pub(super) is_unmounted: Arc<AtomicBool>,
     pub(super) rhythm: Mutex<Rhythm>,
+    pub(super) xattrs: XattrRequests,
+    pub(super) usage: Arc<Usage>,
 }
 
 /// Answers with the error, or with `$ok`.
@@ -71,6 +80,15 @@ macro_rules! answer {
 macro_rules! change {
     ($self:ident, $request:ident, $locked:ident, $reply:ident, $work:expr, $value:pat => $ok:expr) => {
         answer!($reply, $self.live.change($work), ($value, room) => $self.live.when_durable(wait($request, $locked, room), move |_| $ok))
+    };
+}
+
+/// Refuses a bad name of an attribute. That is the caller's mistake, and so is not logged.
+macro_rules! check_name {
+    ($reply:ident, $name:ident) => {
+        if let Err(error) = Xattrs::check_name($name.as_bytes()) {
+            return $reply.error(Errno::from(error));
+        }
     };
 }
 
@@ -148,6 +166,12 @@ fn kept(waited: Waited) -> io::Result<()> {
 
 impl Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // A default ACL replaces the umask. Without the last flag the kernel asks for `security.capability` before every write.
+        let wanted = InitFlags::FUSE_POSIX_ACL
+            | InitFlags::FUSE_DONT_MASK
+            | InitFlags::FUSE_HANDLE_KILLPRIV_V2;
+        let added = config.add_capabilities(wanted & config.capabilities());
+        added.map_err(|_| io::ErrorKind::Unsupported)?;
         config
             .set_max_write(WRITE_BYTES_MAX)
             .map(drop)
@@ -201,11 +225,17 @@ impl Filesystem for Requests {
         _: Option<SystemTime>,
         _: Option<SystemTime>,
         _: Option<BsdFileFlags>,
-        _: bool,
+        drops_set_ids: bool,
         reply: ReplyAttr,
     ) {
         let number = number(inode);
+        // Before a write or an `fallocate`, the kernel has the set-id bits dropped by a request that names no change.
+        let is_empty =
+            mode.or(user).or(group).is_none() && size.is_none() && accessed.or(modified).is_none();
         let set = |volume: &mut Volume| {
+            if drops_set_ids || is_empty && !modes::keeps_set_ids(request) {
+                modes::drop_set_ids(volume, request, number)?;
+            }
             if let Some(size) = size {
                 volume.set_len(number, size)?;
             }
@@ -222,9 +252,10 @@ impl Filesystem for Requests {
                 modified: modified.map_or(old.modified, time),
                 ..old
             };
-            // A plain truncation is done, and must not fail any more.
-            if size.is_none() || new != old {
-                volume.set_inode(number, Inode { changed, ..new })?;
+            // A plain truncation is done, and must not fail any more. `tar` and SQLite give each new file the owner that it has.
+            match new == old {
+                true => volume.touch(number, false),
+                false => volume.set_inode(number, Inode { changed, ..new })?,
             }
             volume.stat(number)
         };
@@ -250,12 +281,16 @@ impl Filesystem for Requests {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         device: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let make = |volume: &mut Volume| create(volume, parent, name, (mode, device), owner, &[]);
+        let new = NewFile {
+            device,
+            ..NewFile::new(mode, umask, owner)
+        };
+        let make = |volume: &mut Volume| new.create(volume, number(parent), name);
         change!(self, request, parent, reply, make, stat => entry(reply, &stat));
     }
 
@@ -282,8 +317,11 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (mode, target) = (typed(Kind::Symlink, 0o777), target.as_os_str().as_bytes());
-        let make = |volume: &mut Volume| create(volume, parent, name, (mode, 0), owner, target);
+        let new = NewFile {
+            target: target.as_os_str().as_bytes(),
+            ..NewFile::new(typed(Kind::Symlink, 0o777), 0, owner)
+        };
+        let make = |volume: &mut Volume| new.create(volume, number(parent), name);
         change!(self, request, parent, reply, make, stat => entry(reply, &stat));
     }
 
@@ -293,14 +331,15 @@ impl Filesystem for Requests {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         flags: i32,
         _: bool,
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        self.usage.note_open(request.pid(), true);
         let make = |volume: &mut Volume| {
-            let stat = create(volume, parent, name, (mode, 0), owner, &[])?;
+            let stat = NewFile::new(mode, umask, owner).create(volume, number(parent), name)?;
             Ok((attributes(&stat), self.handle(volume, stat.number, flags)))
         };
         let flags = FopenFlags::FOPEN_KEEP_CACHE;
@@ -359,7 +398,8 @@ impl Filesystem for Requests {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
+        let is_exchange = flags == RenameFlags::RENAME_EXCHANGE;
+        if !is_exchange && !RenameFlags::RENAME_NOREPLACE.contains(flags) {
             return reply.error(Errno::EINVAL);
         }
         let (from, to) = ((number(parent), name), (number(new_parent), new_name));
@@ -370,7 +410,10 @@ impl Filesystem for Requests {
                 .into_iter()
                 .chain(replaced)
                 .any(|it| volume.is_commit(it, request.pid(), true));
-            volume.rename(from, to, flags.is_empty())?;
+            match is_exchange {
+                true => volume.exchange(from, to)?,
+                false => volume.rename(from, to, flags.is_empty())?,
+            }
             let commit = is_commit.then(|| {
                 replaced.inspect(|it| volume.announce_removal(*it));
                 let undo = Undo::Rename {
@@ -387,7 +430,9 @@ impl Filesystem for Requests {
         self.change_names(request, parent, rename, answer);
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let writes = flags.0.cast_unsigned() & OFlags::RWMODE.bits() != 0;
+        self.usage.note_open(request.pid(), writes);
         let opened = self
             .live
             .with(|volume| Ok(self.handle(volume, number(inode), flags.0)));
@@ -464,6 +509,12 @@ impl Filesystem for Requests {
             .intake
             .take_write((!is_mapped).then_some(number(inode)));
         let written = self.live.change(|volume| {
+            if flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
+                && modes::drop_set_ids(volume, request, number(inode))?
+                && let Some(kernel) = self.live.intake.kernel.get()
+            {
+                kernel.forget_attributes(number(inode));
+            }
             let length = volume.length(number(inode))?;
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
@@ -574,6 +625,53 @@ impl Filesystem for Requests {
         });
     }
 
+    fn getxattr(&self, _: &Request, inode: INodeNo, name: &OsStr, room: u32, reply: ReplyXattr) {
+        check_name!(reply, name);
+        let found = self
+            .live
+            .with(|volume| self.xattrs.get(volume, number(inode), name.as_bytes()));
+        answer!(reply, found, value => xattrs::answer(reply, room, &value));
+    }
+
+    fn listxattr(&self, request: &Request, inode: INodeNo, room: u32, reply: ReplyXattr) {
+        let found = self
+            .live
+            .with(|volume| self.xattrs.list(volume, request, number(inode)));
+        answer!(reply, found, names => xattrs::answer(reply, room, &names));
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _: u32,
+        reply: ReplyEmpty,
+    ) {
+        check_name!(reply, name);
+        let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
+        let set = |volume: &mut Volume| {
+            self.xattrs.set(
+                volume,
+                request,
+                number(inode),
+                name.as_bytes(),
+                value,
+                flags,
+            )
+        };
+        change!(self, request, inode, reply, set, () => reply.ok());
+    }
+
+    fn removexattr(&self, request: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        check_name!(reply, name);
+        let remove =
+            |volume: &mut Volume| self.xattrs.remove(volume, number(inode), name.as_bytes());
+        change!(self, request, inode, reply, remove, () => reply.ok());
+    }
+
     fn fallocate(
         &self,
         request: &Request,
@@ -617,93 +715,5 @@ fn note_times(volume: &mut Volume, inode: INodeNo, only_data: bool) {
     if !only_data {
         // On a full disk the times come later: the data matters more.
         volume.write_times(number(inode)).ok();
-    }
-}
-
-fn create(
-    volume: &mut Volume,
-    parent: INodeNo,
-    name: &OsStr,
-    (mode, device): (u32, u32),
-    owner: Owner,
-    target: &[u8],
-) -> io::Result<Stat> {
-    let directory = volume.inode(number(parent))?;
-    let mut inode = Inode {
-        user: owner.uid,
-        group: owner.gid,
-        device,
-        ..Inode::new(mode, now())
-    };
-    if directory.mode & SET_GROUP_ID != 0 {
-        inode.group = directory.group;
-        if inode.is_dir() {
-            inode.mode |= SET_GROUP_ID;
-        }
-    }
-    let created = volume.create(number(parent), name, inode, target)?;
-    volume.hold(created)
-}
-
-fn number(inode: INodeNo) -> usize {
-    usize::try_from(inode.0).unwrap_or(0)
-}
-
-fn typed(kind: Kind, permissions: u32) -> u32 {
-    kind.as_raw_mode() | permissions & 0o7777
-}
-
-/// No generation is needed, because a number is reused only after the kernel has forgotten it.
-fn entry(reply: ReplyEntry, stat: &Stat) {
-    reply.entry(&CACHED_FOR, &attributes(stat), Generation(0));
-}
-
-fn attributes(stat: &Stat) -> FileAttr {
-    let inode = &stat.inode;
-    FileAttr {
-        ino: INodeNo(stat.number as u64),
-        size: stat.bytes,
-        blocks: stat.blocks,
-        atime: system_time(inode.accessed),
-        mtime: system_time(inode.modified),
-        ctime: system_time(inode.changed),
-        crtime: UNIX_EPOCH,
-        kind: file_type(inode),
-        perm: (inode.mode & 0o7777) as u16,
-        nlink: stat.links,
-        uid: inode.user,
-        gid: inode.group,
-        rdev: inode.device,
-        blksize: 4096,
-        flags: 0,
-    }
-}
-
-fn file_type(inode: &Inode) -> FileType {
-    match inode.kind() {
-        Kind::RegularFile | Kind::Unknown => FileType::RegularFile,
-        Kind::Directory => FileType::Directory,
-        Kind::Symlink => FileType::Symlink,
-        Kind::Fifo => FileType::NamedPipe,
-        Kind::Socket => FileType::Socket,
-        Kind::CharacterDevice => FileType::CharDevice,
-        Kind::BlockDevice => FileType::BlockDevice,
-    }
-}
-
-fn system_time(time: Timespec) -> SystemTime {
-    let seconds = Duration::from_secs(time.tv_sec.unsigned_abs());
-    let whole = if time.tv_sec < 0 {
-        UNIX_EPOCH - seconds
-    } else {
-        UNIX_EPOCH + seconds
-    };
-    whole + Duration::from_nanos(time.tv_nsec.unsigned_abs())
-}
-
-fn timespec(time: SystemTime) -> Timespec {
-    match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => after.try_into().unwrap_or_default(),
-        Err(before) => -Timespec::try_from(before.duration()).unwrap_or_default(),
     }
 }

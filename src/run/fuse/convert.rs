@@ -1,0 +1,72 @@
+//! Converts between the types of a volume and those of FUSE.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fuser::{FileAttr, FileType, Generation, INodeNo, ReplyEntry};
+use rustix::fs::{FileType as Kind, Timespec};
+
+use super::CACHED_FOR;
+use crate::{client::volume::format::Inode, run::volume::Stat};
+
+pub(super) fn number(inode: INodeNo) -> usize {
+    usize::try_from(inode.0).unwrap_or(0)
+}
+
+pub(super) fn typed(kind: Kind, permissions: u32) -> u32 {
+    kind.as_raw_mode() | permissions & 0o7777
+}
+
+/// No generation is needed, because a number is reused only after the kernel has forgotten it.
+pub(super) fn entry(reply: ReplyEntry, stat: &Stat) {
+    reply.entry(&CACHED_FOR, &attributes(stat), Generation(0));
+}
+
+pub(super) fn attributes(stat: &Stat) -> FileAttr {
+    let inode = &stat.inode;
+    FileAttr {
+        ino: INodeNo(stat.number as u64),
+        size: stat.bytes,
+        blocks: stat.blocks,
+        atime: system_time(inode.accessed),
+        mtime: system_time(inode.modified),
+        ctime: system_time(inode.changed),
+        crtime: UNIX_EPOCH,
+        kind: file_type(inode),
+        perm: (inode.mode & 0o7777) as u16,
+        nlink: stat.links,
+        uid: inode.user,
+        gid: inode.group,
+        rdev: inode.device,
+        blksize: 4096,
+        flags: 0,
+    }
+}
+
+pub(super) fn file_type(inode: &Inode) -> FileType {
+    match inode.kind() {
+        Kind::RegularFile | Kind::Unknown => FileType::RegularFile,
+        Kind::Directory => FileType::Directory,
+        Kind::Symlink => FileType::Symlink,
+        Kind::Fifo => FileType::NamedPipe,
+        Kind::Socket => FileType::Socket,
+        Kind::CharacterDevice => FileType::CharDevice,
+        Kind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+fn system_time(time: Timespec) -> SystemTime {
+    let seconds = Duration::from_secs(time.tv_sec.unsigned_abs());
+    let whole = if time.tv_sec < 0 {
+        UNIX_EPOCH - seconds
+    } else {
+        UNIX_EPOCH + seconds
+    };
+    whole + Duration::from_nanos(time.tv_nsec.unsigned_abs())
+}
+
+pub(super) fn timespec(time: SystemTime) -> Timespec {
+    match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.try_into().unwrap_or_default(),
+        Err(before) => -Timespec::try_from(before.duration()).unwrap_or_default(),
+    }
+}
