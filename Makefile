@@ -236,7 +236,7 @@ csi-program: packages
 machines-test: build
 	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster first_weeks
 
-MACHINES_STORIES = obstacles upgrades deploys applications archive disaster mishaps
+MACHINES_STORIES = obstacles upgrades deploys applications archive disaster mishaps recipe_compose recipe_https recipe_address
 machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
 machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB) $(DOS_TEST_SERVERS)
@@ -378,7 +378,7 @@ rocksdb: packages
 # What the stories run. An ordinary user is not asked for the programs of the stories that need root.
 story-programs:
 	@.ci/packages python3=python3 sqlite3=sqlite3 jq=jq fusermount3=fuse3
-	@[ $$(id -u) != 0 ] || .ci/packages ip=iproute2 pgrep=procps mkfs.ext4=e2fsprogs curl=curl
+	@[ $$(id -u) != 0 ] || .ci/packages ip=iproute2 pgrep=procps mkfs.ext4=e2fsprogs curl=curl setfacl=acl setfattr=attr
 
 # What the other tests on real processes run.
 programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS) $(NGINX) $(ETCD)

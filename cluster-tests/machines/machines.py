@@ -54,11 +54,13 @@ class Machine:
         self.boot()
 
     def boot(self) -> None:
+        """Docker needs the further system calls, and changes the settings of the machine's own network."""
         script = f"""for it in $DOS_TEST_CGROUPS; do mkdir -p $it/$$; echo $$ >$it/$$/cgroup.procs; done
             ip link set {self.name} master switch; mkdir -p /run/systemd; mount -t tmpfs none /run/systemd
+            export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network
             exec systemd-nspawn --quiet --settings=no --directory={self.root} --machine={self.name} --boot --register=no --keep-unit \
                 --network-namespace-path=/run/netns/{self.name} --capability=CAP_NET_ADMIN --resolv-conf=off --timezone=off --link-journal=no \
-                --bind={self.disk}/srv:/srv --bind=$PWD/share:/mnt >{self.disk}/console 2>&1"""
+                --system-call-filter='@keyring bpf' --bind={self.disk}/srv:/srv --bind=$PWD/share:/mnt >{self.disk}/console 2>&1"""
         self.process = subprocess.Popen(["unshare", "--mount", "sh", "-ec", script], stdin=subprocess.DEVNULL)
         RUNNING[self.name] = self
 
@@ -73,6 +75,12 @@ class Machine:
         sh(f"ip link set {self.name} nomaster")
         os.kill(int(sh(f"pgrep -P {self.process.pid}")), signal.SIGKILL)
         self.process.wait()
+        del RUNNING[self.name]
+
+    def shut_down(self) -> None:
+        """At SIGTERM, systemd-nspawn has the machine stop its units in order."""
+        self.process.terminate()
+        self.process.wait(60)
         del RUNNING[self.name]
 
     def firewall(self, rule: str) -> None:

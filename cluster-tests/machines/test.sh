@@ -12,27 +12,41 @@ unshare --net --mount --pid --fork true 2>/dev/null || skip 'root: each machine 
 [ -c /dev/fuse ] || skip 'fuse: there is no /dev/fuse'
 NO_RECOMMENDS=1 ../../.ci/packages systemd-nspawn=systemd-container ssh=openssh-client ip=iproute2 nft=nftables pgrep=procps python3=python3 curl=curl faketime=faketime
 
+# derive BASE IMAGE SCRIPT [CONDA_PACKAGE...]: makes an image once. Each package of conda-forge is one static program of its name.
+derive() {
+	local base=$1 image=$2 script=$3 package
+	shift 3
+	[ ! -d "$image" ] || return 0
+	rm -rf "$image.new"
+	cp -a "$base" "$image.new"
+	cp /etc/resolv.conf /etc/hosts "$image.new/etc"
+	printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$image.new/usr/sbin/policy-rc.d"
+	DEBIAN_FRONTEND=noninteractive unshare --pid --fork --root "$image.new" --mount-proc sh -ec "apt-get update; $script" >"$image.log" 2>&1 ||
+		{ tail "$image.log" >&2; exit 1; }
+	[ $# = 0 ] || micromamba create --quiet --yes --prefix "$image.new/conda" --channel conda-forge "$@"
+	for package in "$@"; do install "$image.new/conda/bin/${package%=*}" "$image.new/usr/local/bin"; done
+	rm -rf "$image.new"/{conda,usr/sbin/policy-rc.d,etc/resolv.conf}
+	mv "$image.new" "$image"
+}
+
 # The machines lack fuse3, but can install it without a network.
 umask 022
 clean=$(../clean-debian)
-image=$clean-hosts
-if [ ! -d "$image" ]; then
-	rm -rf "$image.new"
-	cp -a "$clean" "$image.new"
-	cp /etc/resolv.conf /etc/hosts "$image.new/etc"
-	printf '#!/bin/sh\nexit 101\n' | install /dev/stdin "$image.new/usr/sbin/policy-rc.d"
-	DEBIAN_FRONTEND=noninteractive unshare --pid --fork --root "$image.new" --mount-proc sh -ec 'apt-get update
-		apt-get install --yes --no-install-recommends gunicorn iproute2 openssh-server python3 python3-django sudo tcsh
-		apt-get install --yes --download-only fuse3' >"$image.log" 2>&1 || { tail "$image.log" >&2; exit 1; }
-	rm "$image.new"/{usr/sbin/policy-rc.d,etc/resolv.conf}
-	mv "$image.new" "$image"
-fi
+derive "$clean" "$clean-hosts" 'apt-get install --yes --no-install-recommends gunicorn iproute2 openssh-server python3 python3-django sudo tcsh
+	apt-get install --yes --download-only fuse3'
 
-# Each systemd manages the cgroups that it is started in, so the test gets its own, below the caller's.
+# Debian 12 has only version 1 of Compose, and a Caddy without the PROXY protocol. From Debian 13 on, Docker's client is a package of its own.
+derive_for_recipes() {
+	derive "$clean-hosts" "$clean-recipes" 'apt-get install --yes --no-install-recommends \
+			curl docker.io $(apt-cache pkgnames docker-cli) fuse3 keepalived openssl pebble postgresql
+		systemctl disable containerd docker docker.socket keepalived postgresql' caddy=2.11 docker-compose=5.5
+}
+
+# Each systemd manages the cgroups that it is started in, so the test gets its own, below the caller's. Docker needs that of devices.
 cgroups=()
 while IFS=: read -r _ controllers path; do
 	case $controllers in
-	name=systemd) top=/sys/fs/cgroup/systemd ;;
+	name=systemd | devices) top=/sys/fs/cgroup/${controllers#name=} ;;
 	'') top=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET) || continue ;;
 	*) continue ;;
 	esac
@@ -48,6 +62,12 @@ trap 'exit 130' INT TERM
 strip -o "$work/dos-cluster" "$program"
 
 for story in "$@"; do
+	image=$clean-hosts
+	if [[ $story = recipe_* ]]; then
+		command -v micromamba >/dev/null || { echo "skipped: $story: needs micromamba: it installs Caddy and Compose" >&2 && continue; }
+		derive_for_recipes
+		image=$clean-recipes
+	fi
 	mkdir "$work/story" && cd "$work/story"
 	env -i PATH="$work:$PATH:/usr/sbin" HOME="$PWD" DOS_TEST_IMAGE="$image" DOS_TEST_CGROUPS="${cgroups[*]}" \
 		DOS_TEST_RELEASED="${DOS_TEST_RELEASED:-}" DOS_TEST_PACKAGE="${DOS_TEST_PACKAGE:-}" DOS_TEST_SERVERS="${DOS_TEST_SERVERS:-}" \
