@@ -17,6 +17,8 @@ use crate::{
 
 /// What `run` gets beyond `--stop-timeout`, to make the last changes durable and to sync its copy.
 const CLOSES_WITHIN_S: u64 = 120;
+/// A shutdown must stop these after `run`, which keeps its lease until `--kill-command` has succeeded.
+const ENGINES: &str = " docker.service containerd.service podman.service";
 /// Gives a host that has only loopback for IPv4 the dummy address of RFC 7600, which leads nowhere else.
 const ADD_IPV4: &str = "ExecStartPre=-+/bin/sh -c \"ip -4 -oneline address | grep -qvF ' 127.' || ip address add 192.0.0.8/32 dev lo scope host\"\n";
 
@@ -163,11 +165,6 @@ impl Service {
                 with_variables.unwrap_or_default()
             )
         });
-        // A shutdown stops units in the reverse order, and the lease is kept until the engine has ended the container.
-        let engines = match line.kill_command {
-            Some(_) => " docker.service containerd.service podman.service",
-            None => "",
-        };
         unit::stamped(&format!(
             "[Unit]
 Description=A program on files that dos-cluster keeps
@@ -195,6 +192,7 @@ RestartSec=2
 WantedBy=multi-user.target
 ",
             dir = unit::path_word(&line.dir.replace(char::is_control, "_")),
+            engines = line.kill_command.as_ref().map_or("", |_| ENGINES),
             variables = self.variables,
             user = setting.user,
             home = unit::path_word(&format!("HOME={}", setting.home)),

@@ -336,7 +336,7 @@ async fn extended_attributes_wait_for_all_servers_and_all_hosts_of_run() {
     );
     sh(&cluster, &format!("$OLD run $DB --dir b --standby --host-name b -- true
         $NEW run $DB --dir a -- sh -ec 'python3 {attributes} exchange a/d a/f; ! setfacl -m u:1000:r a/f'
-        $NEW worker show shop/db | grep 'before 0.4.0 .* b (pid'
+        $NEW worker show shop/db | grep 'BEFORE 0.4.0 .* b (pid'
         $OLD run $DB --dir b --standby --host-name b -- test -d b/f -a -f b/d")).await;
 
     phase("its upgrade allows them in the same mount, and then the release refuses the files");
