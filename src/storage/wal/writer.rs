@@ -32,7 +32,8 @@ const SYNCS_PER_MARKER: u32 = 8;
 /// longer takes the file system several times as long as one that overwrites, and small appends would make it longer each time.
 /// Large ones pay for it anyhow. A database's commit of a few pages counts as small.
 const SMALL_WRITE_BYTES: usize = 48 << 10;
-const AHEAD_BYTES_MAX: usize = 1 << 20;
+/// A commit waits for these zeros. With 1 MiB it took eight times as long as the others, often enough to set the p99.
+const AHEAD_BYTES_MAX: usize = 128 << 10;
 
 /// A call that waits for the disk.
 pub(super) enum Request {
