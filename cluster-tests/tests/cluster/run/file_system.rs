@@ -129,7 +129,7 @@ async fn a_full_local_disk_is_enospc_until_there_is_room() {
         cat /dev/urandom 2>&1 > large | grep -q "No space"
         rm large
         until head -c 5M /dev/urandom > again; do sleep 0.1; done
-        until cat /dev/zero > ../other || true; seq 500 | xargs -I N chmod 600 kept 2>&1 | grep -q "No space"; do :; done
+        until cat /dev/zero > ../other || true; seq 500 | xargs -I N chown N kept 2>&1 | grep -q "No space"; do :; done
         sync kept; rm ../other
         for _ in $(seq 20); do until head -c 2M /dev/urandom > rewritten; do sleep 0.1; done; done
         echo second >> kept; sha256sum *'"#;

@@ -227,8 +227,8 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
     }
     let host = Host::new(&cluster, 1);
     host.sh("$BIN job set --defaults --keep-for 1s").await;
-    let cold =
-        "head -c 3M /dev/urandom | split -b 2K -a 3; (seq 300000; echo needle; seq 300000) > cold";
+    // The needle is a part of a large write: a small append of its own would not be stored in a blob file.
+    let cold = "head -c 3M /dev/urandom | split -b 2K -a 3; (seq 300000; echo needle; seq 300000) | dd of=cold bs=1M iflag=fullblock status=none";
     let sum = change(
         &host,
         &format!("{}; {cold}; {}", noise("db", 4, 1), noise("db", 4, 4)),
