@@ -312,9 +312,8 @@ impl Strategy {
         taken: &TakenOver,
     ) -> Result<Vec<PathBuf>, ClientError> {
         match self {
-            Self::Native(native) | Self::Volume(Volume { native, .. }) => {
-                native.put_in_place(staging, taken)
-            }
+            Self::Native(native) => native.put_in_place(staging, taken, false),
+            Self::Volume(volume) => volume.native.put_in_place(staging, taken, true),
             Self::Legacy(legacy) => legacy.put_in_place(staging),
         }
     }

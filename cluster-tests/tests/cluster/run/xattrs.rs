@@ -88,6 +88,10 @@ async fn a_restore_gives_a_mount_point_its_acl_and_widens_no_access_where_there_
     );
     b.sh("$BIN restore shop/db --copy --force --to /srv/shop; cd /srv/shop; test $(stat -c %a:%g key) = 640:34; test -z \"$(getfacl -s key)\"").await;
 
+    phase("a copy of another kind of worker leaves the mount point's ACLs as they are");
+    b.sh("echo x | $BIN journal append job/w/log; setfacl -m u:77:rx /srv/shop; getfacl /srv/shop >before
+        $BIN restore job/w --copy --force --to /srv/shop; getfacl /srv/shop | diff before -").await;
+
     phase("a file system without ACLs, and damaged attributes");
     let bare = "mkdir /srv/bare; mount -t ramfs none /srv/bare; $BIN export --dir /srv/shop --to /srv/bare; test $(stat -c %a /srv/bare/secret) = 600";
     a.fails(

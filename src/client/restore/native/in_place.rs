@@ -67,8 +67,10 @@ fn visible(directory: &Path, stays: bool) -> Result<Vec<OsString>, ClientError> 
 }
 
 /// Replaces the content of `directory` by that of `files`, which is durable. Puts the old content back if that fails.
-pub(super) fn replace(directory: &Path, files: &Path) -> Result<(), ClientError> {
-    let replaced = put_away(directory).and_then(|()| move_in(directory, files));
+///
+/// A volume's top directory has attributes of its own. Any other `files` has only inherited them, and must not pass them back.
+pub(super) fn replace(directory: &Path, files: &Path, is_volume: bool) -> Result<(), ClientError> {
+    let replaced = put_away(directory).and_then(|()| move_in(directory, files, is_volume));
     let Err(error) = replaced else {
         return Ok(());
     };
@@ -149,7 +151,7 @@ fn put_away(directory: &Path) -> Result<(), ClientError> {
     sync(directory)
 }
 
-fn move_in(directory: &Path, files: &Path) -> Result<(), ClientError> {
+fn move_in(directory: &Path, files: &Path, is_volume: bool) -> Result<(), ClientError> {
     // A worker's own `lost+found` replaces the volume's, if that is empty.
     for name in visible(files, false)? {
         if !is_identity_name(name.as_bytes()) {
@@ -162,8 +164,10 @@ fn move_in(directory: &Path, files: &Path) -> Result<(), ClientError> {
     if exists(&identity)? {
         rename(&identity, &mark)?;
     } else {
-        copy_xattrs(files, directory)
-            .map_err(|e| ClientError::local("set the attributes of", directory, e))?;
+        if is_volume {
+            copy_xattrs(files, directory)
+                .map_err(|e| ClientError::local("set the attributes of", directory, e))?;
+        }
         remove(&mark)?;
         remove(&directory.join(LOCK_FILE))?;
     }
@@ -298,7 +302,7 @@ mod tests {
         undo(&volume).unwrap();
         assert_eq!(tree(&volume), old);
         write(&files, &["b", "d/new", "both"], 2);
-        replace(&volume, &files).unwrap();
+        replace(&volume, &files, false).unwrap();
         assert_eq!(clean(&volume).unwrap(), Vec::<PathBuf>::new());
         assert_eq!(tree(&volume), new);
         undo(&volume).unwrap();
@@ -312,7 +316,7 @@ mod tests {
         write(&volume, &["a", "lost+found/found"], 1);
         let old = tree(&volume);
         write(&files, &["b", "lost+found/own"], 2);
-        let error = replace(&volume, &files).unwrap_err();
+        let error = replace(&volume, &files, false).unwrap_err();
         assert!(error.to_string().contains("cannot rename"), "{error}");
         assert_eq!(tree(&volume), old);
     }

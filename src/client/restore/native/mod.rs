@@ -195,7 +195,9 @@ impl Native {
         self,
         staging: &Staging,
         taken: &TakenOver,
+        is_volume: bool,
     ) -> Result<Vec<PathBuf>, ClientError> {
-        self.target.put_in_place(&staging.files(), taken.epoch)
+        self.target
+            .put_in_place(&staging.files(), taken.epoch, is_volume)
     }
 }

@@ -183,6 +183,7 @@ impl TargetDir {
         mut self,
         files: &Path,
         epoch: Epoch,
+        is_volume: bool,
     ) -> Result<Vec<PathBuf>, ClientError> {
         if self.is_there()? {
             // The directory may have changed since the check; nothing is ever replaced without `force`.
@@ -199,7 +200,7 @@ impl TargetDir {
                 let file = self.directory.join(LOCK_FILE);
                 Owner::of(&self.directory)?.give(&file)?;
             }
-            in_place::replace(&self.directory, files)?;
+            in_place::replace(&self.directory, files, is_volume)?;
             left.extend(in_place::clean(&self.directory)?);
         } else {
             // IMPORTANT: the new name must be durable before the old content is removed.

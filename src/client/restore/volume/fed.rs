@@ -92,7 +92,7 @@ impl VolumeReplay {
             let (count, files) = (super::export(&self.staging, &only)?, self.staging.files());
             self.target.give(&files, true)?;
             self.staging.sync()?;
-            self.target.put_in_place(&files, Epoch(0))?;
+            self.target.put_in_place(&files, Epoch(0), true)?;
             self.created.keep();
             Ok(count)
         })
