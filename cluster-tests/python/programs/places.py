@@ -1,0 +1,126 @@
+"""The places in which `compare.py` gives a workload its directory."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from distant_hosts import Host
+
+POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
+AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
+PORT, PUBLIC_PORT = 15432, 5432
+PUBLISH = f"--publish {PUBLIC_PORT}={PORT},from=loopback"
+
+Figures = Iterator[tuple[str, float]]
+
+
+def shell(line: str) -> str:
+    return subprocess.check_output(line, shell=True, text=True, cwd="/")
+
+
+def succeeds(line: str) -> bool:
+    done = subprocess.run(line, shell=True, capture_output=True, check=False)
+    return done.returncode == 0
+
+
+def await_success(line: str, seconds: float = 60) -> None:
+    deadline = time.monotonic() + seconds
+    while not succeeds(line):
+        if time.monotonic() > deadline:
+            raise TimeoutError(line)
+        time.sleep(0.05)
+
+
+@contextmanager
+def background(line: str, stop: int = signal.SIGTERM) -> Iterator[int]:
+    """Starts it in a session of its own, like a service: the scheduler may share the processors by session."""
+    null = subprocess.DEVNULL
+    with subprocess.Popen(
+        f"exec {line}",
+        shell=True,
+        cwd="/",
+        stdout=null,
+        stderr=null,
+        start_new_session=True,
+    ) as process:
+        try:
+            yield process.pid
+        finally:
+            process.send_signal(stop)
+
+
+@dataclass
+class Site:
+    """One turn of a workload in a place. The program and its clients are on the first host."""
+
+    stack: ExitStack
+    top: Path
+    place: str
+    program: str
+    hosts: list[Host]
+    servers: list[int] = field(default_factory=list)
+
+    @property
+    def files(self) -> Path:
+        return self.top / "files"
+
+    @property
+    def endpoints(self) -> list[str]:
+        return [f"{it.address}:{7400 + 10 * nth}" for nth, it in enumerate(self.hosts)]
+
+    @property
+    def dos(self) -> str:
+        return f"{self.hosts[0].enter} {self.program} --endpoints {','.join(self.endpoints)}"
+
+    def start(self, line: str, stop: int = signal.SIGTERM) -> int:
+        return self.stack.enter_context(background(line, stop))
+
+    def leader(self) -> int:
+        return int(json.loads(shell(f"{self.dos} status -o json"))["leader"][1:]) - 1
+
+    def start_servers(self) -> None:
+        for nth, host in enumerate(self.hosts):
+            flags = f"--listen {self.endpoints[nth]} --peer-listen {host.address}:{7401 + 10 * nth}"
+            flags += f" --http-listen 127.0.0.1:{7402 + 10 * nth} --legacy-listen off"
+            serve = f"{host.enter} {self.program} serve --data-dir {self.top}/n{nth} {flags}"
+            self.servers.append(self.start(serve, signal.SIGKILL))
+        await_success(f"{self.dos} init --nodes {','.join(self.endpoints)}")
+        await_success(f"{self.dos} status")
+
+    def start_run(self, flags: str = "", host: int = 0) -> None:
+        dos = self.dos.replace(self.hosts[0].enter, self.hosts[host].enter)
+        run = f"{dos} run --job j --worker w --dir {self.files} {flags}"
+        self.start(f"{run} -- sh -c ': >{self.top}/up; exec sleep 1h'")
+        await_success(f"test -e {self.top}/up")
+
+    def mount(self, flags: str = "") -> Path:
+        if self.place == "gluster":
+            mount_gluster(self.stack, self.top)
+        elif self.place in ("run", "at-gate"):
+            self.start_servers()
+            await_success(f"{self.dos} leader transfer n1")
+            self.start_run(
+                flags if self.place == "run" else f"{PUBLISH} --fsync at-gate"
+            )
+        os.sync()
+        return self.files
+
+
+def mount_gluster(stack: ExitStack, top: Path) -> None:
+    for private in ["/var/lib/glusterd", "/var/log/glusterfs", "/run"]:
+        shell(f"mkdir -p {private}; mount -t tmpfs none {private}")
+    stack.enter_context(background("glusterd --no-daemon"))
+    await_success("gluster volume list")
+    # GlusterFS refuses bricks at 127.0.0.1.
+    bricks = " ".join(f"192.0.2.1:{top}/brick{nth}" for nth in range(3))
+    shell(f"gluster --mode=script volume create v replica 3 {bricks} force")
+    shell("gluster volume start v")
+    stack.callback(shell, "gluster --mode=script volume stop v")
+    shell(f"mount -t glusterfs 192.0.2.1:/v {top}/files")
+    stack.callback(shell, f"umount {top}/files")
