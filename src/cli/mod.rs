@@ -206,9 +206,10 @@ pub fn main() -> ExitCode {
         Command::Run(command) => command.run(&context),
         Command::RunGuard(command) => command.run(&context),
         Command::Exec(command) => command.run(&context),
-        command => run(context, command).map(|exit| exit as u8),
+        command => run(context.clone(), command).map(|exit| exit as u8),
     };
     let exit = ended.unwrap_or_else(|failure| {
+        let failure = ssh::suggest_variables(&context, failure);
         output.failure(&failure);
         failure.exit as u8
     });

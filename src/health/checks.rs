@@ -237,7 +237,7 @@ fn disk_space(report: &Report, found: &mut Finding) {
     for stat in report.bookmarks.iter().filter(|_| is_short) {
         let (name, _) = concerned(stat);
         found.fact(format!(
-            "bookmarks keep copies of the files of {name}: {}",
+            "bookmarks keep earlier states of {name}: {}",
             stat.why
         ));
         found.command(

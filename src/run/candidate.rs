@@ -351,6 +351,13 @@ impl<'a> Candidate<'a> {
         let answer = claim.send(action, None).await?;
         let free_from = seized_ms.map_or(Duration::ZERO, |ms| uptime() + wait_for(ms));
         Ok(answer.holds.then(|| {
+            let other = lease.holder.as_ref().filter(|it| it.id != claim.runner.id);
+            if let Some(lost) = other.filter(|_| self.stands_by && !self.seizes) {
+                self.host.note(format!(
+                    "worker {} fails over to this host, because {} no longer renews the lease",
+                    self.host.worker, lost.host
+                ));
+            }
             let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
             held.allowed_xattrs = answer.allows_xattrs;
             held.was_released = lease.holder.is_none();

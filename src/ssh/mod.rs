@@ -40,6 +40,7 @@ pub(crate) use helper::SshHelper;
 pub(crate) use logs::{Entry, Selection, logs};
 pub(crate) use report::RestoredWorker;
 pub(crate) use restore::RestoreFlags;
+pub(crate) use site::suggest_variables;
 pub(crate) use transfer::Application;
 
 /// The machines that a command works on.

@@ -12,7 +12,7 @@ use super::helper;
 use crate::{
     ca::Keyring,
     client::IDENTITY_VARIABLE,
-    console::{Context, DEFAULT_ENDPOINT, Failure, cannot, replace::update},
+    console::{Context, DEFAULT_ENDPOINT, Exit, Failure, cannot, replace::update},
     pb,
     quote::quoted,
 };
@@ -35,6 +35,23 @@ pub(super) struct Hosts {
     pub(super) destinations: BTreeMap<String, String>,
     /// The names in the lease of those that each worker was last deployed to.
     pub(super) workers: BTreeMap<String, Vec<String>>,
+}
+
+/// Names the file of variables to a user who has formed a cluster through ssh, but has called the default endpoint in vain.
+pub(crate) fn suggest_variables(context: &Context, mut failure: Failure) -> Failure {
+    if failure.exit == Exit::CannotConnect
+        && failure.message.contains(DEFAULT_ENDPOINT)
+        && context.endpoints == [DEFAULT_ENDPOINT]
+        && let Ok(site) = Site::find(context, None)
+        && !site.endpoints.is_empty()
+    {
+        let step = format!(
+            "for the cluster of `init --ssh`, first run: {}",
+            site.source()
+        );
+        failure.tries.insert(0, step);
+    }
+    failure
 }
 
 impl Site {

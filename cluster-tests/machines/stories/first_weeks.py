@@ -17,6 +17,7 @@ def play() -> None:
     customers = Customers(pause=0.5)
     customers.check("n1", "n2")
     assert n1.sh("id shop") == n2.sh("id shop")
+    expect("dos-cluster status --timeout 1s", 3, "first run: . ", ".config/dos-cluster/env")
     expect("dos-cluster --endpoints n1:7420 worker list", 4, "certificate")
     expect(f"! grep -rqF -e $(sed -n 3p .config/dos-cluster/ca.key) {n1.root}/etc/dos-cluster", 0)
     expect("ssh root@n1 'set -a; . /etc/dos-cluster/workers/*.env; dos-cluster worker open shop/other'", 4, "writer")

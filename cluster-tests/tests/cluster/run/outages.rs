@@ -91,6 +91,7 @@ async fn no_thread_of_a_holder_that_is_cut_off_runs_beside_its_successor() {
         .await;
     a.plug(true);
     holder.says("taken over by host2").await;
+    standby.says("fails over to this host, because host1").await;
     assert_eq!(
         a.sh(&format!("test ! -e /proc/{child}; uniq ticks")).await,
         "host1\nhost2\n"
