@@ -316,7 +316,9 @@ impl Change {
             0 => Self::Remove,
             1 => Self::SetLength(dice.between(0, bytes_max)),
             _ => {
-                let bytes = format!("<e{epoch} #{number}>").repeat(dice.place(20) + 1);
+                // Writes grow with the files, because a history is folded only once it has outgrown them.
+                let repeats_max = usize::try_from(bytes_max / 100).unwrap_or(usize::MAX);
+                let bytes = format!("<e{epoch} #{number}>").repeat(dice.place(repeats_max) + 1);
                 Self::Write {
                     at: dice.between(0, bytes_max),
                     bytes: Text(bytes.into()),
