@@ -6,8 +6,8 @@ given=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 skip() { echo "skipped: the Debian package: needs $1" >&2 && exit; }
 command -v apt-get >/dev/null || skip 'apt: it makes a clean Debian'
-unshare --mount --pid --fork true 2>/dev/null || skip 'root: it boots a clean Debian'
-.ci/packages dpkg-shlibdeps=dpkg-dev lintian=lintian systemd-nspawn=systemd-container fusermount3=fuse3
+unshare --net --mount --pid --fork true 2>/dev/null || skip 'root: it boots a clean Debian'
+.ci/packages dpkg-shlibdeps=dpkg-dev lintian=lintian systemd-nspawn=systemd-container fusermount3=fuse3 ip=iproute2
 
 results=$(mktemp -d)
 trap 'rm -rf "$results"' EXIT
@@ -36,9 +36,12 @@ cp cluster-tests/s3-server "$results"
 set --
 [ ! -x "${DOS_TEST_SERVERS:-}/weed" ] || set -- --bind-ro="$DOS_TEST_SERVERS:/servers"
 [ ! -c /dev/fuse ] || cp "$(command -v fusermount3)" "$results"
+# The example unit has `from=host`, which needs an address other than loopback. The bridge leads nowhere.
+network='ip link set lo up; ip link add eth0 up type bridge; ip address add 192.0.2.1/32 dev eth0; exec "$@"'
 exit=0
-timeout --kill-after=30 300 systemd-nspawn "$@" --quiet --settings=no --directory="$clean" --ephemeral --boot --register=no --keep-unit \
-	--private-network --resolv-conf=off --timezone=off --bind="$results:/results" --bind-ro="$PWD/cluster-tests/install:/test" --bind-ro="$PWD/deploy:/deploy" \
+timeout --kill-after=30 300 unshare --net sh -ec "$network" sh \
+	systemd-nspawn "$@" --quiet --settings=no --directory="$clean" --ephemeral --boot --register=no --keep-unit \
+	--resolv-conf=off --timezone=off --bind="$results:/results" --bind-ro="$PWD/cluster-tests/install:/test" --bind-ro="$PWD/deploy:/deploy" \
 	--bind-ro="$package:/dos-cluster.deb" --bind-ro="$results/install-test.service:/etc/systemd/system/install-test.service" \
 	systemd.wants=install-test.service </dev/null >"$results/console" 2>&1 || exit=$?
 cat "$results/log" 2>/dev/null || tail -n 50 "$results/console"
