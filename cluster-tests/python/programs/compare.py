@@ -234,7 +234,7 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "stream": (stream, "plain run gluster"),
     "large": (large, "run"),
 }
-# `large` needs 55 GB of disk, so it runs only when it is named.
+# `large` needs 60 GB of disk, so it runs only when it is named.
 USUAL = [it for it in WORKLOADS if it != "large"]
 
 
@@ -280,12 +280,12 @@ def main() -> None:
             ]:
                 for what, figure in measure(workload, place, program):
                     label = f"{workload:14}{what:30}{name:20}"
-                    print(f"{label}{figure:8.0f}", flush=True)
+                    print(f"{label}{figure:10.0f}", flush=True)
                     found[label].append(figure)
     print("\nmedian, least, most")
     for label, figures in sorted(found.items()):
         spread = (statistics.median(figures), min(figures), max(figures))
-        print(label + "".join(f"{it:8.0f}" for it in spread))
+        print(label + "".join(f"{it:10.0f}" for it in spread))
 
 
 main()
