@@ -47,7 +47,7 @@ def large(site: Site) -> Figures:
         apart = f"{host.enter} unshare --ipc --pid --kill-child --mount-proc"
         files = site.files / host.address
         flags = f"--job j --worker w --dir {files} --host-name {host.address}"
-        return f"env PGDATA={files}/data {site.dos.replace(servers.enter, apart)} run {flags}"
+        return f"env PGDATA={files}/data {site.dos_after(apart)} run {flags}"
 
     def serve(host: Host) -> None:
         flags = f"--standby --stop-signal INT --check {POSTGRES}/pg_isready"

@@ -76,7 +76,10 @@ class Site:
 
     @property
     def dos(self) -> str:
-        return f"{self.hosts[0].enter} {self.program} --endpoints {','.join(self.endpoints)}"
+        return self.dos_after(self.hosts[0].enter)
+
+    def dos_after(self, enter: str) -> str:
+        return f"{enter} {self.program} --endpoints {','.join(self.endpoints)}"
 
     def start(self, line: str, stop: int = signal.SIGTERM) -> int:
         return self.stack.enter_context(background(line, stop))
@@ -94,7 +97,7 @@ class Site:
         await_success(f"{self.dos} status")
 
     def start_run(self, flags: str = "", host: int = 0) -> None:
-        dos = self.dos.replace(self.hosts[0].enter, self.hosts[host].enter)
+        dos = self.dos_after(self.hosts[host].enter)
         run = f"{dos} run --job j --worker w --dir {self.files} {flags}"
         self.start(f"{run} -- sh -c ': >{self.top}/up; exec sleep 1h'")
         await_success(f"test -e {self.top}/up")
