@@ -196,7 +196,7 @@ pub fn main() -> ExitCode {
         Err(error) => return usage::report(&words, error).into(),
     };
     let context = cli.global.context();
-    let output = context.output.clone();
+    let output = &context.output;
     if let Some(format) = cli.command.log_format() {
         log::set_format(format);
         output.report_panics();
@@ -206,7 +206,7 @@ pub fn main() -> ExitCode {
         Command::Run(command) => command.run(&context),
         Command::RunGuard(command) => command.run(&context),
         Command::Exec(command) => command.run(&context),
-        command => run(context.clone(), command).map(|exit| exit as u8),
+        command => run(&context, command).map(|exit| exit as u8),
     };
     let exit = ended.unwrap_or_else(|failure| {
         let failure = ssh::suggest_variables(&context, failure);
@@ -217,11 +217,11 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-fn run(context: Context, command: Command) -> Result<Exit, Failure> {
+fn run(context: &Context, command: Command) -> Result<Exit, Failure> {
     match command {
-        Command::Completions(command) => return command.run(&context, Cli::command()),
-        Command::ManPages(command) => return command.run(&context),
-        Command::Help(command) => return command.run(&context),
+        Command::Completions(command) => return command.run(context, Cli::command()),
+        Command::ManPages(command) => return command.run(context),
+        Command::Help(command) => return command.run(context),
         Command::Restore(_) | Command::Export(_) | Command::Backup(_) => {
             log::show_warnings(LOSSES, context.output.clone())?
         }
@@ -239,7 +239,7 @@ fn run(context: Context, command: Command) -> Result<Exit, Failure> {
         .context("cannot start the runtime")?;
     let ended = runtime.block_on(async {
         tokio::select! {
-            ended = Box::pin(run_online(&context, command)) => ended,
+            ended = Box::pin(run_online(context, command)) => ended,
             exit = signals::ends_first_process() => Ok(exit),
         }
     });
