@@ -283,8 +283,9 @@ impl<J: Journal> Volume<J> {
         self.files.file(&data_path(number))
     }
 
+    /// Every write asks for the length, so this avoids `stat`: once a file's times were read, Linux dirties its inode at the next write.
     pub(super) fn length(&mut self, number: usize) -> io::Result<u64> {
-        Ok(self.content(number)?.metadata()?.len())
+        Ok(rustix::fs::seek(self.content(number)?, SeekFrom::End(0))?)
     }
 
     /// Returns the bytes written, which on a full disk may be fewer.
