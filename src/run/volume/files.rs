@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use rustix::{
-    fs::{Advice, AtFlags, FallocateFlags, Mode, OFlags, StatVfs},
+    fs::{Advice, AtFlags, FallocateFlags, Mode, OFlags, SeekFrom, StatVfs},
     io::Errno,
 };
 
@@ -73,6 +73,11 @@ impl Journal for VolumeJournal {
     fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
         self.check_length(path, length)
     }
+}
+
+/// Every write asks for the length, so this avoids `stat`: once a file's times were read, Linux dirties its inode at the next write.
+pub(super) fn length_of(file: &File) -> io::Result<u64> {
+    Ok(rustix::fs::seek(file, SeekFrom::End(0))?)
 }
 
 #[derive(Debug)]
@@ -171,7 +176,7 @@ impl<J: Journal> Files<J> {
         let Some(quota) = &mut self.quota else {
             return Ok((0, 0));
         };
-        let growth = quota.growth(path, (&file, file.metadata()?.len()), range);
+        let growth = quota.growth(path, (&file, length_of(&file)?), range);
         Ok((growth, growth.saturating_sub(quota.free())))
     }
 

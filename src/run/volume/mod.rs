@@ -283,9 +283,8 @@ impl<J: Journal> Volume<J> {
         self.files.file(&data_path(number))
     }
 
-    /// Every write asks for the length, so this avoids `stat`: once a file's times were read, Linux dirties its inode at the next write.
     pub(super) fn length(&mut self, number: usize) -> io::Result<u64> {
-        Ok(rustix::fs::seek(self.content(number)?, SeekFrom::End(0))?)
+        files::length_of(&*self.content(number)?)
     }
 
     /// Returns the bytes written, which on a full disk may be fewer.
