@@ -180,7 +180,7 @@ fn config(options: &GroupOptions) -> Result<Config, StartError> {
         enable_leader_restore: Some(false),
         // A member that lost some of its log gets it again; see promises.rs for its vote.
         allow_log_reversion: Some(true),
-        backoff: "20ms 40ms 80ms 160ms 320ms ...500ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms 160ms 320ms ...500ms".to_owned()),
         ..Config::default()
     };
     config

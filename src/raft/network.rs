@@ -16,8 +16,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-        StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+        VoteRequest, VoteResponse,
     },
 };
 use tokio::sync::watch;
@@ -168,7 +168,7 @@ impl PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let leader = request.vote.leader_id;
         let (mut message, _) = append_to_pb(request);
         message.header = Some(self.peers.header(self.target));
@@ -185,7 +185,7 @@ impl PeerClient {
         self.peers.state_check().hear(self.target, samples);
         self.peers.disks().hear(self.target, answer.disk.take());
         let result = append_result(answer);
-        if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = result {
+        if let Ok(Ok(_) | Err(AppendError::Conflict { .. })) = result {
             self.contact
                 .confirmations
                 .accept(self.target.0, leader, sent);
@@ -200,7 +200,7 @@ impl PeerClient {
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
-    ) -> Rpc<Option<StreamAppendResult<TypeConfig>>> {
+    ) -> Rpc<Option<AppendResult<TypeConfig>>> {
         let end = self.pings.of(self.target).last;
         let may_have =
             |id: &_| Some(*id) <= end && Some(LogId::index(id)) <= end.map(|end| end.index);
@@ -219,7 +219,7 @@ impl PeerClient {
         };
         self.compared_at = Some(Instant::now());
         match self.heartbeat(only_the_last, option).await? {
-            Err(StreamAppendError::Conflict(_)) => Ok(None),
+            Err(AppendError::Conflict { .. }) => Ok(None),
             result => Ok(Some(result)),
         }
     }
@@ -240,7 +240,7 @@ impl PeerClient {
             header: Some(self.peers.header(self.target)),
             vote: Some(vote_to_pb(&request.vote)),
             last_log_id: request.last_log_id.as_ref().map(log_id_to_pb),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
             promises: self.promises.to_tell(),
         }
     }
@@ -261,7 +261,7 @@ fn note_log(
     promises: &Promises,
     member: NodeId,
     leader: LeaderId,
-    result: &Rpc<StreamAppendResult<TypeConfig>>,
+    result: &Rpc<AppendResult<TypeConfig>>,
 ) {
     if let Ok(Ok(Some(last))) = result {
         promises.note(member, Promise::of_log(leader, *last));
@@ -286,16 +286,15 @@ pub(super) fn append_to_pb(
     (message, payloads)
 }
 
-pub(super) fn append_result(
-    response: pb::RaftAppendResponse,
-) -> Rpc<StreamAppendResult<TypeConfig>> {
+pub(super) fn append_result(response: pb::RaftAppendResponse) -> Rpc<AppendResult<TypeConfig>> {
     use pb::raft_append_response::Result as Wire;
     match response.result {
         Some(Wire::Matching(matching)) => Ok(Ok(matching.log_id.map(log_id_from_pb))),
-        Some(Wire::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(log_id_from_pb(at)))),
-        Some(Wire::HigherVote(vote)) => {
-            Ok(Err(StreamAppendError::HigherVote(vote_of(Some(vote))?)))
-        }
+        Some(Wire::Conflict(at)) => Ok(Err(AppendError::Conflict {
+            log_id: log_id_from_pb(at),
+            hint: None,
+        })),
+        Some(Wire::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote_of(Some(vote))?))),
         None => Err(RPCError::Network(NetworkError::from_string(
             "an empty answer",
         ))),
@@ -309,11 +308,11 @@ fn vote_of(vote: Option<pb::RaftVote>) -> Rpc<Vote> {
 /// Ends the replication to a member that is so far behind that the log which it needs is purged: openraft purges nothing that it
 /// replicates, and sends an image once the replication has failed. `has` is what the member has before the first answer.
 fn until_purged(
-    answers: impl Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send,
+    answers: impl Stream<Item = Rpc<AppendResult<TypeConfig>>> + Send,
     mut has: u64,
     mut purged: watch::Receiver<u64>,
     target: NodeId,
-) -> impl Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send {
+) -> impl Stream<Item = Rpc<AppendResult<TypeConfig>>> + Send {
     async_stream::stream! {
         let mut answers = std::pin::pin!(answers);
         loop {
@@ -343,15 +342,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        Ok(self.heartbeat(request, &option).await?.into())
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        self.heartbeat(request, &option).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {

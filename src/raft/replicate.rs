@@ -15,7 +15,7 @@ use std::{
 use futures::{FutureExt, Stream, StreamExt, stream::FusedStream};
 use openraft::{
     EntryPayload,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
@@ -54,7 +54,7 @@ pub(super) fn replicate<S>(
     requests: S,
     target: NodeId,
     applied: watch::Receiver<u64>,
-) -> impl Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send
+) -> impl Stream<Item = Rpc<AppendResult<TypeConfig>>> + Send
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {

@@ -8,8 +8,8 @@ use openraft::{
     alias::SnapshotOf,
     async_runtime::WatchReceiver,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderRequest, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+        VoteResponse,
     },
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -27,7 +27,7 @@ use super::{
     receive_snapshot::SnapshotReceiver,
     snapshot::SnapshotHandle,
     types::{
-        LogId, SnapshotMeta, TypeConfig, Vote, entry_from_pb, log_id_from_pb, log_id_from_wal,
+        SnapshotMeta, TypeConfig, Vote, entry_from_pb, log_id_from_pb, log_id_from_wal,
         log_id_to_pb, stored_membership_from_pb, vote_from_pb, vote_from_wal, vote_to_pb,
     },
 };
@@ -123,7 +123,7 @@ impl RaftService {
         Ok(VoteRequest {
             vote: vote_from_pb(request.vote).map_err(|e| bad(&e))?,
             last_log_id: request.last_log_id.map(log_id_from_pb),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer_from: None,
         })
     }
 
@@ -207,14 +207,14 @@ fn append_request(
     })
 }
 
-fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::RaftAppendResponse {
+fn append_response(result: AppendResult<TypeConfig>) -> pb::RaftAppendResponse {
     use pb::raft_append_response::Result as Wire;
     let result = match result {
         Ok(matching) => Wire::Matching(pb::RaftMatching {
             log_id: matching.as_ref().map(log_id_to_pb),
         }),
-        Err(StreamAppendError::Conflict(at)) => Wire::Conflict(log_id_to_pb(&at)),
-        Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_pb(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Wire::Conflict(log_id_to_pb(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_pb(&vote)),
     };
     pb::RaftAppendResponse {
         result: Some(result),
@@ -224,25 +224,9 @@ fn append_response(result: StreamAppendResult<TypeConfig>) -> pb::RaftAppendResp
     }
 }
 
-fn heartbeat_result(
-    response: AppendEntriesResponse<TypeConfig>,
-    previous: Option<LogId>,
-) -> StreamAppendResult<TypeConfig> {
-    match (response, previous) {
-        (AppendEntriesResponse::Success, previous) => Ok(previous),
-        (AppendEntriesResponse::PartialSuccess(matching), _) => Ok(matching),
-        (AppendEntriesResponse::HigherVote(vote), _) => Err(StreamAppendError::HigherVote(vote)),
-        // A conflict is always about the entry before; without one there is nothing to conflict with.
-        (AppendEntriesResponse::Conflict, Some(previous)) => {
-            Err(StreamAppendError::Conflict(previous))
-        }
-        (AppendEntriesResponse::Conflict, None) => Ok(None),
-    }
-}
-
 /// Records contact with the leader, unless the message was refused for its vote: then it was not the leader's.
-fn note(leader_contact: &LeaderContact, result: &StreamAppendResult<TypeConfig>) {
-    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+fn note(leader_contact: &LeaderContact, result: &AppendResult<TypeConfig>) {
+    if !matches!(result, Err(AppendError::HigherVote(_))) {
         leader_contact.record();
     }
 }
@@ -259,9 +243,7 @@ impl pb::raft_server::Raft for RaftService {
         self.peers.state_check().told(request.differs_at);
         self.peers.disks().told(request.disk.take());
         let request = append_request(request, Bytes::new()).map_err(|e| bad(&e))?;
-        let previous = request.prev_log_id;
-        let response = self.raft.append_entries(request).await.map_err(stopped)?;
-        let result = heartbeat_result(response, previous);
+        let result = self.raft.append_entries(request).await.map_err(stopped)?;
         note(&self.leader_contact, &result);
         Ok(Response::new(pb::RaftAppendResponse {
             promises: self.promises.to_tell(),
@@ -275,19 +257,20 @@ impl pb::raft_server::Raft for RaftService {
         &self,
         request: Request<pb::RaftVoteRequest>,
     ) -> Result<Response<pb::RaftVoteResponse>, Status> {
+        let is_transfer = request.get_ref().leadership_transfer;
         let request = self.vote_request(request.into_inner())?;
         let candidate = request.vote.leader_id;
         self.promises
             .note(NodeId(candidate.node_id), Promise::of_vote(candidate));
         let response = match self.promises.refuse(&request) {
             Some(refusal) => refusal,
-            None if self.leader_contact.has_lease() && !request.leadership_transfer => {
-                self.refusal()
-            }
+            None if self.leader_contact.has_lease() && !is_transfer => self.refusal(),
             None => {
-                // The flag only makes openraft pass over its own lease, which is far too long: see timers.rs.
+                // openraft's own lease is far too long: see timers.rs. It ignores that lease for a
+                // transfer from the leader that this node follows.
+                let followed = self.raft.with_raft_state(|state| *state.vote_ref()).await;
                 let request = VoteRequest {
-                    leadership_transfer: true,
+                    leadership_transfer_from: Some(followed.map_err(stopped)?),
                     ..request
                 };
                 self.raft.vote(request).await.map_err(stopped)?
@@ -447,7 +430,7 @@ impl pb::raft_server::Raft for RaftService {
                 entries: Vec::new(),
                 leader_commit: meta.last_log_id,
             };
-            raft.append_entries(commit).await.map_err(stopped)?;
+            let _ = raft.append_entries(commit).await.map_err(stopped)?;
             let snapshot = SnapshotOf::<TypeConfig, SnapshotHandle> { meta, snapshot };
             let response = raft.install_full_snapshot(vote, snapshot).await;
             drop(lock);

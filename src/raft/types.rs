@@ -149,7 +149,7 @@ const BLANK: u8 = 1;
 const COMMAND: u8 = 2;
 const MEMBERSHIP: u8 = 3;
 
-fn payload_to_bytes(payload: EntryPayload<Proposal, u64, Peer>) -> (u8, CheckedBytes) {
+fn payload_to_bytes(payload: EntryPayload<Proposal, Membership<u64, Peer>>) -> (u8, CheckedBytes) {
     match payload {
         EntryPayload::Blank => (BLANK, Bytes::new().into()),
         EntryPayload::Normal(proposal) => (COMMAND, proposal.0),
@@ -163,7 +163,7 @@ fn payload_to_bytes(payload: EntryPayload<Proposal, u64, Peer>) -> (u8, CheckedB
 fn payload_from_bytes(
     kind: u8,
     payload: CheckedBytes,
-) -> Result<EntryPayload<Proposal, u64, Peer>, CodecError> {
+) -> Result<EntryPayload<Proposal, Membership<u64, Peer>>, CodecError> {
     match kind {
         BLANK => Ok(EntryPayload::Blank),
         COMMAND => Ok(EntryPayload::Normal(Proposal(payload))),

@@ -131,14 +131,14 @@ async fn what_was_set_aside_for_a_refill_that_never_came_is_recovered() {
     assert_eq!(recovered(dir.path()).await, 9);
 }
 
-fn entry(index: u64, payload: EntryPayload<Proposal, u64, Peer>) -> Entry {
+fn entry(index: u64, payload: EntryPayload<Proposal, Membership<u64, Peer>>) -> Entry {
     Entry {
         log_id: super::log_id(3, index),
         payload,
     }
 }
 
-fn open_worker(name: &str, at_unix_ms: u64) -> EntryPayload<Proposal, u64, Peer> {
+fn open_worker(name: &str, at_unix_ms: u64) -> EntryPayload<Proposal, Membership<u64, Peer>> {
     let open = Command::OpenWorker(OpenWorker {
         worker: name.parse().unwrap(),
         epoch: None,
