@@ -23,6 +23,8 @@ pub(crate) enum Bug {
     FoldDropsTruncation,
     /// Bytes are released that a base still has.
     ReleasesEarly,
+    /// A snapshot reuses a file of an interrupted transfer without syncing it.
+    ReusedFileNotSynced,
     /// `run` answers an `fsync` before the cluster has the data.
     #[cfg(feature = "cli")]
     FsyncReturnsEarly,
@@ -58,6 +60,7 @@ pub(crate) fn has(bug: Bug) -> bool {
             "fold-drops-record" => Bug::FoldDropsRecord,
             "fold-drops-truncation" => Bug::FoldDropsTruncation,
             "releases-early" => Bug::ReleasesEarly,
+            "reused-file-not-synced" => Bug::ReusedFileNotSynced,
             #[cfg(feature = "cli")]
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
             #[cfg(feature = "cli")]

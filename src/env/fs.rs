@@ -407,6 +407,17 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Syncs a downloaded file, and removes it if that fails. Linux reports a failed write-back only
+/// once and keeps the pages, so the next attempt would take the file for whole and durable.
+#[cfg(feature = "server")]
+pub(crate) fn sync_or_remove(file: &File, path: &Path) -> io::Result<()> {
+    file.sync_all().inspect_err(|_| {
+        if let Err(error) = remove_file(path) {
+            tracing::warn!(path = %path.display(), %error, "cannot remove a file whose sync failed");
+        }
+    })
+}
+
 /// Fills `buffer` from `offset` on, without moving a cursor. If the file ends before that, the error is `UnexpectedEof`.
 pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     FileExt::read_exact_at(file, buffer, offset)

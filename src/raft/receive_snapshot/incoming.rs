@@ -12,6 +12,7 @@ use super::io_failed;
 use crate::{
     env::fs,
     pb,
+    planted::{self, Bug},
     raft::snapshot::{OfferedImage, SnapshotDir, checksum, remove_dir_all},
 };
 
@@ -24,7 +25,7 @@ const UNCHANGING: [&str; 2] = ["sst", "blob"];
 pub(super) struct Incoming {
     pub(super) image: OfferedImage,
     dir: PathBuf,
-    /// Files that are complete, match their checksum and are durable.
+    /// Files that are complete and match their checksum. They need not be durable yet.
     checked: BTreeSet<String>,
     /// Whether the whole image was found to be one of a state.
     pub(super) is_verified: bool,
@@ -103,12 +104,10 @@ impl Incoming {
         let mut wanted = Vec::new();
         for file in files {
             let path = self.dir.join(&file.name);
-            let mut from = if fs::exists(&path)? {
-                length(&path)?
-            } else {
-                0
-            };
-            if from > file.bytes {
+            let exists = fs::exists(&path)?;
+            let mut from = if exists { length(&path)? } else { 0 };
+            // IMPORTANT: appending to a linked file would change this node's own state too.
+            if from > file.bytes || exists && from < file.bytes && fs::has_other_names(&path)? {
                 // It is not the file that is offered.
                 fs::remove_file(&path)?;
                 from = 0;
@@ -149,11 +148,15 @@ impl Incoming {
         }
         let mut changed = Vec::new();
         for file in files {
-            if self.checked.contains(&file.name) {
-                continue;
-            }
-            let matches = self.check_file(file).map_err(io_failed)?;
-            if matches {
+            let is_checked = self.checked.remove(&file.name);
+            if is_checked || self.check_file(file).map_err(io_failed)? {
+                // IMPORTANT: a reused file may come from a transfer that ended before its sync.
+                if !(is_checked && planted::has(Bug::ReusedFileNotSynced)) {
+                    let path = self.dir.join(&file.name);
+                    fs::open(&path)
+                        .and_then(|open| fs::sync_or_remove(&open, &path))
+                        .map_err(io_failed)?;
+                }
                 self.checked.insert(file.name.clone());
             } else {
                 changed.push(file.name.as_str());
@@ -168,15 +171,23 @@ impl Incoming {
         fs::sync_dir(&self.dir).map_err(io_failed)
     }
 
+    /// Compares a file with its checksum. Removes a file that differs or cannot be read.
     fn check_file(&self, file: &pb::SnapshotFile) -> io::Result<bool> {
         let path = self.dir.join(&file.name);
-        let open = fs::open_or_create(&path)?; // an empty file is not sent
-        if checksum(&path)? != (file.bytes, file.crc32c) {
-            fs::remove_file(&path)?;
-            return Ok(false);
+        if file.bytes == 0 {
+            fs::open_or_create(&path)?; // an empty file is not sent
         }
-        open.sync_all()?;
-        Ok(true)
+
+        match checksum(&path) {
+            Ok(found) if found == (file.bytes, file.crc32c) => return Ok(true),
+            Ok(_) => {}
+            Err(error) => {
+                let path = path.display();
+                tracing::warn!(%path, %error, "cannot read a received file; it is sent again");
+            }
+        }
+        fs::remove_file(&path)?;
+        Ok(false)
     }
 
     /// Reads all files again, whatever was found before.

@@ -374,7 +374,13 @@ impl SnapshotReceiver {
                 incoming.is_verified = true;
                 Ok(())
             }
-            Err(Unfit::Here(error)) => Err(io_failed(error.into())),
+            Err(Unfit::Here(error)) => {
+                incoming.check_files_again(&manifest.files)?;
+                // Not `io_failed`, because a failed read must not stop this node.
+                Err(Status::internal(format!(
+                    "cannot read the snapshot received: {error}"
+                )))
+            }
             Err(Unfit::Damaged(why)) => {
                 // IMPORTANT: only files that are still as they were sent say anything about the sender.
                 incoming.check_files_again(&manifest.files)?;

@@ -272,6 +272,25 @@ async fn a_file_that_is_there_under_another_image_is_not_sent_again() {
     assert!(!fs::exists(before.dir()).unwrap());
 }
 
+/// Two leaders give the same name to different tables.
+#[tokio::test]
+async fn a_file_that_an_own_image_shares_is_never_continued() {
+    let dir = TempDir::new().unwrap();
+    let receiver = receiver(dir.path());
+    let own = receiver
+        .snapshots
+        .path()
+        .join(format!("{:020}-{:020}-{:020}", 3, 1, 1));
+    fs::create_private_dir_all(&own).unwrap();
+    put(&own.join("1.sst"), b"own");
+
+    let same = manifest(1, vec![file("1.sst", b"own")]);
+    assert!(wanted(&receiver, same).await.is_empty());
+    let longer = manifest(2, vec![file("1.sst", b"another leader's")]);
+    assert_eq!(wanted(&receiver, longer).await, [("1.sst".to_owned(), 0)]);
+    assert_eq!(fs::read(own.join("1.sst")).unwrap(), b"own");
+}
+
 /// An offer used to remove every other received image, also one that Raft was about to install.
 #[tokio::test]
 async fn a_received_image_stays_until_nobody_uses_it() {
