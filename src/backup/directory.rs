@@ -116,7 +116,10 @@ pub(super) fn check_image(
 
 /// Refuses a directory that holds anything but an unfinished backup; makes it if it is missing. Locks it until the file is dropped.
 fn prepare(dir: &Path) -> Result<fs::File, Failure> {
-    fs::create_private_dir_all(dir).map_err(|error| cannot("create", dir, &error))?;
+    // An interrupted command may have written the manifest, and is then refused as complete.
+    fs::create_private_dir_all_synced(dir)
+        .and_then(|()| fs::sync_found_dir(dir))
+        .map_err(|error| cannot("create", dir, &error))?;
     let lock = fs::open(dir).map_err(|error| cannot("open", dir, &error))?;
     // Some shares cannot lock a directory. The check at the end still finds files that two commands have mixed.
     if !fs::lock_exclusive(&lock).unwrap_or(true) {
@@ -234,7 +237,7 @@ impl Fetch {
         while let Some(part) = parts.next().await? {
             let data = match (part, have) {
                 (BackupPart::Same, Some(have)) => {
-                    file.sync_all().map_err(|error| cannot_write(&error))?;
+                    fs::sync_or_remove(&file, path).map_err(|error| cannot_write(&error))?;
                     return Ok(have);
                 }
                 (BackupPart::Same, None) => continue,
@@ -255,7 +258,9 @@ impl Fetch {
                 ..Failure::new(Exit::Timeout, why)
             });
         }
-        let synced = file.set_len(bytes).and_then(|()| file.sync_all());
+        let synced = file
+            .set_len(bytes)
+            .and_then(|()| fs::sync_or_remove(&file, path));
         synced.map_err(|error| cannot_write(&error))?;
         Ok(crc)
     }

@@ -137,6 +137,9 @@ impl SharedDir {
                 .filter_map(|it| it.into_string().ok());
             let mut names: Vec<_> = names.filter(|it| it.starts_with(&start)).collect();
             names.sort();
+            // IMPORTANT: a listed object counts as archived, and `prune` deletes older ones for
+            // it. Its writer may have been killed between the rename and the sync.
+            fs::sync_found_dir(dir)?;
             Ok(names)
         })
         .await
@@ -198,7 +201,7 @@ impl SharedDir {
 /// A folder that root makes, as by `backup prune`, goes to the owner of the one around it: the servers must write there too.
 fn create_folder(dir: &Path) -> io::Result<()> {
     let Some(parent) = dir.parent().filter(|_| !dir.exists()) else {
-        return Ok(());
+        return fs::finish_creation(dir);
     };
     fs::create_dir_all_synced(dir)?;
     match (fs::metadata(dir)?.uid(), fs::metadata(parent)?) {

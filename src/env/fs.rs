@@ -127,26 +127,46 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
     disk::create_dir_all(path)
 }
 
-/// Creates a directory and its missing parents with the usual mode. All that were created are durable on return.
+/// Creates a directory and its missing parents with the usual mode. All are durable on return,
+/// also those that an interrupted call has created.
 pub fn create_dir_all_synced(path: &Path) -> io::Result<()> {
-    let mut missing = Vec::new();
-    for directory in path.ancestors().filter(|path| !path.as_os_str().is_empty()) {
-        if exists(directory)? {
-            break;
-        }
-        missing.push(directory);
+    create_dirs_with(path, create_dir_all)
+}
+
+/// Like [`create_dir_all_synced`], with the modes of [`create_private_dir_all`].
+#[cfg(feature = "server")]
+pub(crate) fn create_private_dir_all_synced(path: &Path) -> io::Result<()> {
+    create_dirs_with(path, create_private_dir_all)
+}
+
+/// Syncs each new directory's name before it creates the next one. `create` makes the last one.
+fn create_dirs_with(path: &Path, create: fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    let parent = parent_dir(path);
+    if exists(path)? || parent == path {
+        create(path)?;
+        return finish_creation(path);
     }
-    create_dir_all(path)?;
-    for directory in missing.into_iter().rev() {
-        let parent = directory.parent().unwrap_or(directory);
-        // IMPORTANT: without a sync of its parent, a new directory may be lost.
-        sync_dir(if parent.as_os_str().is_empty() {
-            Path::new(".")
-        } else {
-            parent
-        })?;
+
+    create_dir_all_synced(parent)?;
+    create(path)?;
+    sync_dir(parent)
+}
+
+/// Syncs the name of a directory whose creator may have been killed before it could. Such a
+/// directory is still empty, so a directory in use costs no sync.
+pub(crate) fn finish_creation(dir: &Path) -> io::Result<()> {
+    match disk::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
+        true => Ok(()),
+        false => sync_found_dir(parent_dir(dir)),
     }
-    Ok(())
+}
+
+/// The directory that holds the name `path`. The root is its own parent.
+pub(crate) fn parent_dir(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        parent => parent.unwrap_or(path),
+    }
 }
 
 /// Opens an existing file for reading.
@@ -405,6 +425,16 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     {
         disk::sync_dir(path)
     }
+}
+
+/// Syncs a directory in which a killed process may have left unsynced names. Skips a directory
+/// that is missing, read-only or closed to this user.
+pub(crate) fn sync_found_dir(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
+    sync_dir(path).or_else(|error| match error.kind() {
+        NotFound | PermissionDenied | ReadOnlyFilesystem => Ok(()),
+        _ => Err(error),
+    })
 }
 
 /// Syncs a downloaded file, and removes it if that fails. Linux reports a failed write-back only

@@ -58,7 +58,7 @@ impl Directory {
                 return Ok(Err(Busy(Some(source))));
             }
             let own = loop {
-                fs::create_private_dir_all(&path.join(RUN_DIR))?;
+                fs::create_private_dir_all_synced(&path.join(RUN_DIR))?;
                 let own = fs::open(&path.join(RUN_DIR))?;
                 if !fs::lock_exclusive(&own)? {
                     return Ok(Err(Busy(None)));

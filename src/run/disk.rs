@@ -19,7 +19,10 @@ use tokio::sync::watch;
 
 use super::{directory::Directory, volume::now};
 use crate::{
-    client::{ClientError, sync_each, volume::LocalVolume},
+    client::{
+        ClientError, sync_each,
+        volume::{LocalVolume, VolumeCopy},
+    },
     env::{
         fs::{self, File, FileSystem},
         sync::Mutex,
@@ -165,6 +168,13 @@ impl Disk {
 
     pub(super) fn changing(&self) -> Changing {
         Changing(self.clone())
+    }
+
+    /// Counts a repair or restore of the copy as a change, which the next proof must sync.
+    pub(super) fn note_rewrite(&self, copy: &mut VolumeCopy) {
+        if copy.take_rewritten() {
+            drop(self.changing());
+        }
     }
 
     /// Waits until the disk has made a write durable, and [the copy is proven](Disk::prove_copy).

@@ -273,11 +273,11 @@ fn find_changed(mut paths: Vec<PathBuf>, since: Timespec) -> io::Result<Option<P
 
 fn begin_import(directory: &Directory) -> Result<(), ClientError> {
     let path = directory.own().join(IMPORTING);
-    if path.exists() {
-        return Ok(());
-    }
     let noted = fs::open_or_create(&path).and_then(|file| {
-        fs::write_all_at(&file, format!("import {:x}\n", rng::u64()).as_bytes(), 0)?;
+        // A killed import may have left the note empty, or not synced.
+        if file.metadata()?.len() == 0 {
+            fs::write_all_at(&file, format!("import {:x}\n", rng::u64()).as_bytes(), 0)?;
+        }
         file.sync_all()?;
         fs::sync_dir(&directory.own())
     });

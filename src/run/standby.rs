@@ -93,6 +93,7 @@ impl Standby<'_> {
             let round = async {
                 copy.reconsider();
                 self.host.refresh(copy).await?;
+                self.disk.note_rewrite(copy);
                 copy.examine().await?;
                 let caught_up = standing.borrow().caught_up;
                 publish(&standing, copy, caught_up);

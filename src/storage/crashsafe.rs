@@ -34,11 +34,7 @@ pub fn remove_dir(path: &Path) -> Result<(), StorageError> {
 
 /// Makes the creation, renaming or removal of `path` durable.
 pub fn sync_parent(path: &Path) -> Result<(), StorageError> {
-    let parent = match path.parent() {
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-        None => path, // the root has no name to make durable
-    };
+    let parent = fs::parent_dir(path);
     fs::sync_dir(parent).map_err(StorageError::io("sync directory", parent))
 }
 

@@ -100,6 +100,8 @@ impl Drop for Created {
 pub(super) fn make_dir(path: &Path) -> Result<Created, ClientError> {
     let there = nearest(path);
     let owner = Owner::of(&there)?;
+    fs::finish_creation(&there).map_err(|e| ClientError::local("create", path, e))?;
+
     let missing = path.ancestors().take_while(|new| *new != there);
     let created = Created(missing.map(Path::to_owned).collect());
     // The nearest first: each must be durable before its content is.

@@ -339,7 +339,9 @@ impl Staging {
     /// Notes that its files are being put into the target one by one.
     pub(super) fn begin_install(&self) -> Result<(), ClientError> {
         let path = self.root.path.join(INSTALLING);
-        let noted = fs::open_or_create(&path).and_then(|_| sync_dir(&self.root.path));
+        let noted = fs::open_or_create(&path)
+            .and_then(|_| sync_dir(&self.root.path))
+            .and_then(|()| sync_dir(fs::parent_dir(&self.root.path)));
         noted.map_err(|e| ClientError::local("write", path, e))
     }
 }

@@ -54,6 +54,8 @@ pub(crate) struct VolumeCopy {
     repaired: Option<String>,
     /// Keeps the records after a restored copy in the cluster, until the copy follows them.
     hold: Option<Hold>,
+    /// Whether a repair or restore has written files since [`Self::take_rewritten`].
+    is_rewritten: bool,
     /// Spares the first examination and repair their work. Nothing may have changed the copy since that turn.
     pub(crate) last_turn: Option<LastTurn>,
 }
@@ -69,6 +71,7 @@ impl VolumeCopy {
             damage: None,
             repaired: None,
             hold: None,
+            is_rewritten: false,
             last_turn: None,
         }
     }
@@ -112,6 +115,11 @@ impl VolumeCopy {
             .take_if(|it| matches!(it.volume, LocalVolume::Ahead | LocalVolume::Overtaken));
     }
 
+    /// Whether the copy was repaired or restored since the last call. Neither syncs its writes.
+    pub(crate) fn take_rewritten(&mut self) -> bool {
+        std::mem::take(&mut self.is_rewritten)
+    }
+
     /// Has the copy restored at its next use.
     pub(crate) fn give_up(&mut self, damage: String) -> Result<(), ClientError> {
         self.known = None;
@@ -143,6 +151,7 @@ impl VolumeCopy {
             };
             // What is known holds only if the repair comes to an end.
             let mut known = self.known.take();
+            self.is_rewritten = true;
             let volume = &self.options.to;
             let repaired =
                 match Box::pin(repairable.repair(&self.client, volume, on_progress)).await {
@@ -342,6 +351,8 @@ impl VolumeCopy {
         on_progress: OnProgress<'_>,
     ) -> Result<(), ClientError> {
         self.known = None;
+        // A new worker has no journal, and so no files.
+        self.is_rewritten |= taken.as_ref().is_none_or(|it| !it.journals.is_empty());
         let (client, options) = (&self.client, &self.options);
         let hold = match restore_volume(client, options, taken.as_deref_mut(), on_progress).await {
             Err(error) if lacks_space(&error) && options.to.exists() => {

@@ -131,6 +131,9 @@ pub fn complete(
 /// `Incomplete`, `Damaged` or `Storage`.
 pub fn verify(backup: &Path, mut progress: impl FnMut(u64)) -> Result<Manifest, BackupError> {
     let manifest = read_manifest(backup)?;
+    // The backup's creator may have been killed before it synced the manifest's name.
+    fs::sync_found_dir(backup).map_err(StorageError::io("sync directory", backup))?;
+
     for file in &manifest.files {
         let path = image_dir(backup).join(&file.name);
         let found = match checksum(&path) {
@@ -324,7 +327,8 @@ impl Restoring {
             identity::write_new(&data_dir, identity)?;
             give_to_owner(&data_dir)?;
             let mark = data_dir.join(RESTORING);
-            fs::remove_file(&mark).map_err(StorageError::io("remove", &mark))
+            fs::remove_file(&mark).map_err(StorageError::io("remove", &mark))?;
+            crashsafe::sync_parent(&mark)
         })
         .await?;
         Ok((cluster, node))
@@ -333,10 +337,11 @@ impl Restoring {
 
 /// Checks that a data directory can be made, makes it empty, and locks it.
 fn prepare(data_dir: &Path, manifest: &Manifest) -> Result<fs::File, BackupError> {
-    if !fs::exists(data_dir).map_err(StorageError::io("look at", data_dir))? {
-        fs::create_private_dir_all(data_dir).map_err(StorageError::io("create", data_dir))?;
-        crashsafe::sync_parent(data_dir)?;
-    }
+    // An interrupted restore may have written the identity, and is then refused as complete.
+    fs::create_private_dir_all_synced(data_dir)
+        .and_then(|()| fs::sync_found_dir(data_dir))
+        .map_err(StorageError::io("create", data_dir))?;
+
     let (names, all) = (parts::content(data_dir)?, parts::of(data_dir));
     let was_begun = names.iter().any(|name| name == RESTORING);
     // What a server leaves that waited there, or a restore that was killed at once.

@@ -195,7 +195,7 @@ impl Supervisor<'_> {
     }
 
     /// Promotes the copy, and waits until the program may start.
-    async fn prepare(&mut self, copy: VolumeCopy, held: &Held) -> Result<Volume, Ended> {
+    async fn prepare(&mut self, mut copy: VolumeCopy, held: &Held) -> Result<Volume, Ended> {
         let (run, host) = (self.run, self.host);
         let creation = Creation {
             run,
@@ -204,7 +204,11 @@ impl Supervisor<'_> {
         };
         let prepare = async {
             self.disk.prove_copy().await?;
-            let mut volume = promote(creation, copy, held).await?;
+            let mut volume = promote(creation, &mut copy, held).await?;
+            self.disk.note_rewrite(&mut copy);
+            drop(copy);
+            self.disk.prove_copy().await?;
+
             if let Some(bytes) = run.max_size.clone() {
                 volume
                     .limit(bytes)
@@ -388,7 +392,7 @@ async fn promote(
         host,
         directory,
     }: Creation<'_>,
-    mut copy: VolumeCopy,
+    copy: &mut VolumeCopy,
     held: &Held,
 ) -> Result<Volume, ClientError> {
     let mut is_restored = false;

@@ -159,5 +159,6 @@ async fn acquire(
     {
         return Err(error);
     }
+    standby.disk.note_rewrite(copy);
     standby.wait_alone(candidate, copy).await
 }

@@ -174,10 +174,8 @@ impl DataDir {
 
     /// Opens a data directory like [`DataDir::open`], even if a recovery was interrupted there.
     pub fn open_to_recover(path: &Path) -> Result<Self, StorageError> {
-        if !fs::exists(path).map_err(StorageError::io("look at", path))? {
-            fs::create_private_dir_all(path).map_err(StorageError::io("create directory", path))?;
-            crashsafe::sync_parent(path)?;
-        }
+        fs::create_private_dir_all_synced(path)
+            .map_err(StorageError::io("create directory", path))?;
         let lock = lock(path)?;
         // A directory that existed before may be open to other users.
         match fs::make_private(path) {
@@ -187,6 +185,8 @@ impl DataDir {
             }
             set => set.map_err(StorageError::io("set the mode of", path))?,
         }
+        parts::sync_names(path)?;
+
         let this = Self::read(path, Some(lock))?;
         let unused = path.join(parts::SNAPSHOTS);
         // Snapshots from before `state/` got a disk of its own, once there is one in the new place.

@@ -9,6 +9,7 @@
 
 use std::{
     ffi::OsString,
+    io::ErrorKind::{NotADirectory, NotFound, PermissionDenied},
     path::{Path, PathBuf},
 };
 
@@ -63,12 +64,46 @@ pub(crate) fn content(dir: &Path) -> Result<Vec<OsString>, StorageError> {
     Ok(names)
 }
 
-/// Removes a directory; of a mount point or a symbolic link, the content.
+/// Makes every name in a data directory durable. A process that was killed after a rename leaves
+/// a name that a power cut can still undo. Its successor sees that name, and would delete the
+/// older snapshot or database, or vote under the new identity.
+pub(super) fn sync_names(data_dir: &Path) -> Result<(), StorageError> {
+    of(data_dir)
+        .iter()
+        .try_for_each(|part| sync_dirs_from(part))?;
+    sync_found(&data_dir.join(SET_ASIDE))?;
+    sync_found(data_dir)
+}
+
+/// Syncs the directories below `dir`, and then `dir`.
+fn sync_dirs_from(dir: &Path) -> Result<(), StorageError> {
+    let names = match fs::list_content(dir) {
+        // Opening the part creates it, or reports what is wrong with it.
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
+            return Ok(());
+        }
+        names => names.map_err(StorageError::io("list", dir))?,
+    };
+
+    for path in names.iter().map(|name| dir.join(name)) {
+        if fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir()) {
+            sync_dirs_from(&path)?;
+        }
+    }
+    sync_found(dir)
+}
+
+fn sync_found(dir: &Path) -> Result<(), StorageError> {
+    fs::sync_found_dir(dir).map_err(StorageError::io("sync directory", dir))
+}
+
+/// Removes a directory, durably; of a mount point or a symbolic link, the content.
 pub(crate) fn clear(dir: &Path) -> Result<(), StorageError> {
     if fs::is_attached(dir) || exists(&dir.join(SET_ASIDE))? {
         empty(dir)
     } else {
-        crashsafe::remove_dir(dir)
+        crashsafe::remove_dir(dir)?;
+        sync_found(fs::parent_dir(dir))
     }
 }
 

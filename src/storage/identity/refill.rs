@@ -90,7 +90,8 @@ impl DataDir {
 
     fn set_aside(&self) -> Result<(), StorageError> {
         let aside = self.set_aside_dir();
-        fs::create_private_dir_all(&aside).map_err(StorageError::io("create directory", &aside))?;
+        fs::create_private_dir_all_synced(&aside)
+            .map_err(StorageError::io("create directory", &aside))?;
         for dir in parts::of(&self.path) {
             parts::set_aside(&dir)?;
         }

@@ -26,7 +26,7 @@ use super::record::{
 };
 use super::segment::{FIRST_RECORD, Listing, Segment, decode_header, list, segment_path};
 use crate::env::fs;
-use crate::storage::{StorageError, crashsafe};
+use crate::storage::StorageError;
 
 /// The header and the first record of a segment are within this many bytes.
 const BEGINNING_BYTES: usize = 2 * FIRST_RECORD as usize;
@@ -74,10 +74,7 @@ pub(super) struct RecoveredLog {
 /// Reads the log in `dir`, which is created if it does not exist. Entries up to index `applied` are not needed.
 pub(super) fn recover(dir: &Path, applied: Option<u64>) -> Result<RecoveredLog, StorageError> {
     let listing = list(dir)?;
-    if !fs::exists(dir).map_err(StorageError::io("look at", dir))? {
-        fs::create_private_dir_all(dir).map_err(StorageError::io("create directory", dir))?;
-        crashsafe::sync_parent(dir)?;
-    }
+    fs::create_private_dir_all_synced(dir).map_err(StorageError::io("create directory", dir))?;
     let (marker, marked) = open_marker(dir, &listing)?;
     let spares = measure(&listing.spares)?;
     let Chain {

@@ -86,6 +86,9 @@ pub(super) fn replace(directory: &Path, files: &Path, is_volume: bool) -> Result
 
 /// Puts back the old content of a directory in which a restore did not end. In any other, removes what restores have left.
 pub(super) fn undo(directory: &Path) -> Result<(), ClientError> {
+    // IMPORTANT: the last step of a killed restore must be durable before anything is removed.
+    fs::sync_found_dir(directory).map_err(|e| ClientError::local("sync", directory, e))?;
+
     if !is_marked(directory)? {
         return clean(directory).map(drop);
     }

@@ -107,6 +107,10 @@ impl TargetDir {
     pub(in crate::client::restore) fn check(&mut self) -> Result<Created, ClientError> {
         self.check_outside_mount()?;
         let created = make_dir(&self.parent)?;
+        // A killed restore may have renamed its result into place without a sync.
+        fs::sync_found_dir(&self.parent)
+            .map_err(|e| ClientError::local("sync", &self.parent, e))?;
+
         if let Some(moved) = self.moved_away()? {
             self.lock = lock_if_used(&moved)?;
             let back = fs::rename(&moved, &self.directory).and_then(|()| sync_dir(&self.parent));
