@@ -107,10 +107,10 @@ test: story-programs
 
 # The cheap checks come first.
 test-long: python
-	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim timed cluster machines-test
+	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim power-cuts timed cluster machines-test
 
 test-release: python
-	@$(RUNNER) parts features sim-soak jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
+	@$(RUNNER) parts features sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -132,15 +132,16 @@ lint-shell:
 	shellcheck --severity=warning $$(grep -rlE '^#!/bin/(ba)?sh' .ci cluster-tests deploy src --exclude='*.rs' --exclude='*.md' --exclude-dir=target)
 
 lint-c: packages
-	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src jepsen-style -name '*.c')
+	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src cluster-tests/power-cuts jepsen-style -name '*.c')
 
-PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/python
+PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
 	$(PYTHON)/bin/ruff check --no-cache $(PYTHON_SOURCES)
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
 	$(MYPY) --strict cluster-tests/machines
+	$(MYPY) --strict cluster-tests/power-cuts
 	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
 	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
 		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \
@@ -231,6 +232,11 @@ csi: csi-program runner
 
 csi-program: packages
 	cargo build --locked --package dos-csi --bins --tests
+
+# Procedures are killed at a step and resumed, and then the power fails. As root.
+power-cuts: POWER_CUTS = --sample 3
+power-cuts power-cuts-all: build
+	cluster-tests/power-cuts/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster $(POWER_CUTS)
 
 # `init --ssh` and `deploy` on machines with a real systemd and sshd, as root.
 machines-test: build
