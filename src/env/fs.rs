@@ -458,6 +458,16 @@ pub fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize>
     FileExt::read_at(file, buffer, offset)
 }
 
+/// Drops a file's clean pages from the page cache. A simulated disk has no page cache.
+#[cfg(feature = "server")]
+pub(crate) fn drop_cached(path: &Path) -> io::Result<()> {
+    #[cfg(not(sim))]
+    rustix::fs::fadvise(open(path)?, 0, None, rustix::fs::Advice::DontNeed)?;
+    #[cfg(sim)]
+    let _ = path;
+    Ok(())
+}
+
 /// Gives the room of a part of a file back, which then reads as zeros. Does nothing where the file system cannot.
 pub fn release(file: &File, from: u64, bytes: u64) -> io::Result<()> {
     #[cfg(not(sim))]

@@ -16,7 +16,7 @@ pub mod state;
 pub mod wal;
 
 pub use error::StorageError;
-pub(crate) use error::disk_failed;
+pub(crate) use error::{disk_failed, is_corrupt_read};
 pub use gate::WriteGate;
 pub use identity::{DataDir, Identity};
 pub use state::{StateBatch, StateStore};

@@ -19,7 +19,7 @@ use crate::{
 
 /// Neighbouring chunks of one batch are stored as one up to this many bytes: a worker that appends line by line would
 /// otherwise make as many keys as lines.
-const JOINED_BYTES_MAX: usize = 64 * 1024;
+pub(super) const JOINED_BYTES_MAX: usize = 64 * 1024;
 
 /// A chunk from this size on may stay where the log has it. Below it, copying costs less than a key of its own.
 const LEFT_BYTES_MIN: usize = 4 * 1024;

@@ -90,7 +90,7 @@ impl StateStore for MemStore {
                 match open_entry(&self.image, key, raw) {
                     Ok(found) => kept.extend(shortened(at, &found)),
                     Err(error @ StorageError::JournalDamaged { .. }) => {
-                        self.quarantine.cut(&error);
+                        self.quarantine.add(journal, &error);
                         damaged.push(key.clone());
                     }
                     Err(error) => return Err(error),
@@ -160,7 +160,7 @@ impl StateStore for MemStore {
     }
 
     fn found_damaged(&self, journal: JournalId) {
-        self.quarantine.add(journal);
+        self.quarantine.add_incomplete(journal);
     }
 
     fn damaged(&self) -> Vec<JournalId> {

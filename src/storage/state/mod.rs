@@ -5,7 +5,7 @@
 //! | `mod.rs` | [`StateStore`] and its promises |
 //! | `batch.rs` | [`StateBatch`]: what applied commands changed, as puts, deletes and cuts |
 //! | `writer.rs` | [`StateWriter`]: who writes them, behind the applying |
-//! | `quarantine.rs` | journals of which bytes are damaged |
+//! | `quarantine.rs` | the corruption that was found |
 //! | `read.rs` | bytes of the store to chunks and records, checked |
 //! | `rocks/` | [`RocksStore`]: RocksDB without its write-ahead log; in the simulation, tables in memory instead |
 //! | `rocks_in_memory.rs` | the simulation's form of `rocks/`, for its unit tests |
@@ -41,6 +41,7 @@ use crate::domain::{GroupId, JournalId, Offset, OffsetRange, State};
 pub use batch::StateBatch;
 #[cfg(test)]
 pub(crate) use mem::MemStore;
+pub use quarantine::Corruption;
 pub(crate) use rocks::give_back_segments;
 pub use rocks::{RocksOptions, RocksStore};
 pub use writer::StateWriter;
@@ -89,8 +90,9 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// `JournalDamaged`, with the journal and the offset, when a byte of the range is missing or a chunk does not match its
-    /// checksum; then no chunk is returned. So it is for bytes that were cut or folded away meanwhile: who reads looks whether they were,
-    /// and otherwise reports [`found_damaged`](Self::found_damaged). `Io`.
+    /// checksum or cannot be read; then no chunk is returned. The store reports such a chunk itself.
+    /// Missing bytes may have been cut or folded away meanwhile. The reader checks that, and
+    /// otherwise calls [`found_damaged`](Self::found_damaged). `Io`.
     fn read(
         &self,
         journal: JournalId,
@@ -106,7 +108,7 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     fn damaged(&self) -> Vec<JournalId>;
 
     /// Replaces the damaged chunk that begins at `at`, or fills the hole there, by `data`: as much of it as there is room up to the
-    /// next chunk or the journal's tail. `at` is the offset that a [`read`](Self::read) has reported.
+    /// next readable chunk or the journal's tail. `at` is the offset that a [`read`](Self::read) has reported.
     ///
     /// # Errors
     /// `Io`, `StateDamaged`, and `JournalDamaged` when the next chunk cannot be found.
@@ -114,6 +116,46 @@ pub trait StateStore: Debug + Send + Sync + 'static {
 
     /// Takes note that all bytes of a journal were read again, or that it is gone.
     fn repaired(&self, journal: JournalId);
+
+    /// The corruption that was found since the store was opened.
+    fn corruption(&self) -> Corruption {
+        Corruption::default()
+    }
+
+    /// Takes note that a file of one of this store's images is corrupt. The store may share it.
+    fn found_corrupt_file(&self, _file: &Path, _why: &str) {}
+
+    /// Removes the corrupt chunks that lie within a range of bytes which nothing needs.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write).
+    fn discard_corrupt(
+        &self,
+        _journal: JournalId,
+        _range: OffsetRange,
+    ) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Reports files that are shorter than the metadata says, without reading the journals' bytes.
+    /// Examines some chunks from a position on, and returns the next position, if there is any.
+    ///
+    /// # Errors
+    /// `Io`, `StateDamaged`.
+    fn check_lengths(
+        &self,
+        _from: (JournalId, Offset),
+    ) -> Result<Option<(JournalId, Offset)>, StorageError> {
+        Ok(None)
+    }
+
+    /// Drops the cached data, so that the next reads reach the disk, and checks all records.
+    ///
+    /// # Errors
+    /// `Io`, `StateDamaged`.
+    fn begin_scrub(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
 
     /// Makes every batch durable that was written before this call: after a crash, [`applied`](Self::applied) returns at least
     /// the mark that it returns now.

@@ -1,32 +1,71 @@
-//! The journals of which a store has met damaged bytes: nothing of those is served, and the node refills them from other members.
+//! The corruption that a store has met. None of it is served, and the node repairs it from the
+//! other members.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt::Display, path::Path};
 
-use crate::{domain::JournalId, env::sync::Mutex, storage::StorageError};
+use crate::{domain::JournalId, env::sync::Mutex};
 
-/// Damaged journals, until they are repaired. Forgotten when the store is closed: whoever meets the damage next reports it again.
+/// A summary of the corruption that a store has met since it was opened.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Corruption {
+    /// How many reads have met any.
+    pub(crate) reads: u64,
+    /// The first corruption of RocksDB's tables. Only a new state from another member repairs that.
+    pub(crate) of_tables: Option<String>,
+}
+
+/// Logs and counts corruption, and lists the affected journals until they are repaired.
 #[derive(Debug, Default)]
-pub(super) struct Quarantine(Mutex<BTreeSet<JournalId>>);
+pub(super) struct Quarantine {
+    journals: Mutex<BTreeSet<JournalId>>,
+    summary: Mutex<Corruption>,
+}
 
 impl Quarantine {
-    pub(super) fn add(&self, journal: JournalId) {
-        self.0.lock().insert(journal);
+    pub(super) fn add(&self, journal: JournalId, error: &dyn Display) {
+        self.summary.lock().reads += 1;
+        if self.journals.lock().insert(journal) {
+            tracing::error!(%journal, %error, "this node's copy of a journal is damaged");
+        }
     }
 
-    /// Adds a journal whose last chunk before a cut is damaged. The cut goes on without that chunk, for other members have
-    /// decided it.
-    pub(super) fn cut(&self, error: &StorageError) {
-        tracing::error!(%error, "a journal is cut in a damaged part, which is to be refilled from another member");
-        if let StorageError::JournalDamaged { journal, .. } = error {
-            self.add(*journal);
+    /// Adds a journal whose reader has missed bytes, unless the store has noticed that itself.
+    pub(super) fn add_incomplete(&self, journal: JournalId) {
+        if !self.journals.lock().contains(&journal) {
+            self.add(journal, &"some of its bytes cannot be read");
+        }
+    }
+
+    pub(super) fn add_file(&self, file: &Path, why: &str) {
+        self.summary.lock().reads += 1;
+        tracing::error!(file = %file.display(), why, "a file of the state is damaged");
+    }
+
+    pub(super) fn add_tables(&self, why: &str) {
+        let mut summary = self.summary.lock();
+        if summary.of_tables.is_none() {
+            summary.reads += 1;
+            summary.of_tables = Some(why.to_owned());
+            tracing::error!(why, "the database of the state is damaged");
         }
     }
 
     pub(super) fn list(&self) -> Vec<JournalId> {
-        self.0.lock().iter().copied().collect()
+        self.journals.lock().iter().copied().collect()
+    }
+
+    pub(super) fn summary(&self) -> Corruption {
+        self.summary.lock().clone()
     }
 
     pub(super) fn remove(&self, journal: JournalId) {
-        self.0.lock().remove(&journal);
+        self.journals.lock().remove(&journal);
+    }
+
+    /// Takes note that the whole state was replaced.
+    pub(super) fn clear(&self) {
+        self.journals.lock().clear();
+        self.summary.lock().of_tables = None;
     }
 }

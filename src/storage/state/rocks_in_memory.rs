@@ -7,12 +7,18 @@
     reason = "a second instance of these modules, which only their tests use"
 )]
 
+#[path = "rocks/blob_files.rs"]
+mod blob_files;
 #[path = "rocks/cursor.rs"]
 mod cursor;
 #[path = "rocks/database.rs"]
 mod database;
+#[path = "rocks/drain.rs"]
+mod drain;
 #[path = "rocks/engine_memory.rs"]
 mod engine;
+#[path = "rocks/errors.rs"]
+mod errors;
 #[path = "rocks/garbage.rs"]
 mod garbage;
 #[path = "rocks/layout.rs"]
@@ -25,6 +31,8 @@ mod segments;
 mod store;
 #[path = "rocks/usage.rs"]
 mod usage;
+#[path = "rocks/walk.rs"]
+mod walk;
 #[path = "rocks/waste.rs"]
 mod waste;
 

@@ -138,8 +138,12 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(store: Box<dyn StateStore>) -> Self {
+        Self::over(store.into())
+    }
+
+    pub(super) fn over(store: Arc<dyn StateStore>) -> Self {
         Self {
-            store: store.into(),
+            store,
             log: Log::new(),
             model: Model::default(),
             log_index: 0,
@@ -274,7 +278,7 @@ impl Driver {
         usize::try_from(record.own_from().0).unwrap()
     }
 
-    fn bytes(&self, journal: JournalId) -> &[u8] {
+    pub(super) fn bytes(&self, journal: JournalId) -> &[u8] {
         &self.model.journals[&journal]
     }
 

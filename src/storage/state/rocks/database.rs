@@ -1,9 +1,9 @@
 //! One open RocksDB database: its settings, reads and writes.
 
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::{io, mem};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
@@ -12,15 +12,15 @@ use super::super::batch::chunk_key;
 use super::super::read::{
     CheckedChunk, ChunkCheck, Loader, applied_mark, chunk_of, open_chunk, shortened,
 };
-use super::RocksOptions;
 use super::cursor::{ChunkCursor, Stored};
 use super::engine::{
-    self, CHUNKS, ColumnFamily, DB, DBRawIterator, ErrorKind, PLACES, RECORDS, ReadOptions,
-    WriteBatch,
+    self, CHUNKS, Cache, ColumnFamily, DB, DBRawIterator, PLACES, RECORDS, ReadOptions, WriteBatch,
 };
+use super::errors::{is_corruption, is_failed_read, not_opened, rocks};
 use super::layout::database_path;
 use super::segments::{NotRead, Segments};
 use super::usage::{Counts, Usage};
+use super::{RocksOptions, blob_files};
 use crate::codec::CodecError;
 use crate::codec::key::{Key, KeyKind, MetaItem};
 use crate::codec::value::{self, Place};
@@ -34,12 +34,12 @@ const POINT_DELETES_MAX: usize = 1024;
 /// Most chunks in segments that a cut examines to update how much of each segment is used. If a cut removes more, its effect is
 /// not known exactly, and all chunks are counted again later.
 const COUNTED_MAX: usize = if cfg!(test) { 50 } else { 100_000 };
+/// Size of one of RocksDB's tables.
+pub(super) const TABLE_BYTES: u64 = 16 << 20;
 /// No append and no repair makes a longer chunk.
 const CHUNK_BYTES_MAX: u64 = 8 << 20;
-/// After the removal of so many bytes from tables and blob files, their range is compacted.
-const COMPACTED_BYTES_MIN: u64 = 1 << 20;
-/// Bytes of chunks that are checked at a time; the last chunk may exceed it.
-const PART_BYTES: u64 = 4 << 20;
+/// Bytes of chunks that are checked or moved at a time; the last chunk may exceed it.
+pub(super) const PART_BYTES: u64 = 4 << 20;
 
 /// One open database. Fields are dropped in this order: it is closed before its directory may be removed.
 pub(super) struct Database {
@@ -48,16 +48,17 @@ pub(super) struct Database {
     /// Its number among the databases of the store.
     pub(super) number: u64,
     pub(super) segments: Segments,
-    /// Ranges of keys that were deleted as a whole, whose room is not given back yet.
-    pub(super) emptied: Mutex<Vec<(Vec<u8>, Vec<u8>)>>,
-    /// Whether compactions rewrite blob files.
-    pub(super) collecting: AtomicBool,
-    /// About how many bytes were removed from tables and blob files since the last snapshot began.
+    pub(super) cache: Cache,
+    /// Counts the writes that have removed or replaced chunks.
+    pub(super) removals: AtomicU64,
+    /// About how many bytes of chunks were put into RocksDB since it was last drained.
+    pub(super) staged_bytes: AtomicU64,
+    /// About how many bytes of chunks were removed from RocksDB since the last snapshot began.
     pub(super) removed_bytes: AtomicU64,
-    /// The size of those files when that snapshot was made.
-    pub(super) snapshot_bytes: AtomicU64,
     /// How many bytes were written since then.
     pub(super) written_bytes: AtomicU64,
+    /// The blob files up to this number have been drained since the database was opened.
+    pub(super) drained_blob_file: AtomicU64,
     removal: Removal,
 }
 
@@ -70,27 +71,34 @@ impl Database {
         create: bool,
     ) -> Result<Self, StorageError> {
         let path = database_path(dir, number);
-        let db = engine::open(&path, options, create);
+        if !create {
+            // First, because these files may be what has filled the disk.
+            blob_files::remove_unfinished(&path)?;
+        }
+
+        let cache = engine::cache(options);
+        let db = engine::open(&path, options, &cache, create);
         let db = db.map_err(|error| match create {
             true => rocks("open", &path)(error),
             false => not_opened(&path, error),
         });
-        let this = Self::over(db?, path, number)?;
+        let this = Self::over(db?, cache, path, number)?;
         this.segments.remove_unknown()?;
         Ok(this)
     }
 
-    fn over(db: DB, path: PathBuf, number: u64) -> Result<Self, StorageError> {
+    fn over(db: DB, cache: Cache, path: PathBuf, number: u64) -> Result<Self, StorageError> {
         let segments = Segments::new(&path, counts(&db, &path)?)?;
         Ok(Self {
             db,
             path,
             number,
             segments,
-            emptied: Mutex::default(),
-            collecting: AtomicBool::new(false),
+            cache,
+            removals: AtomicU64::new(0),
+            staged_bytes: AtomicU64::new(0),
             removed_bytes: AtomicU64::new(0),
-            snapshot_bytes: AtomicU64::new(0),
+            drained_blob_file: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             removal: Removal::default(),
         })
@@ -102,9 +110,10 @@ impl Database {
         let memory = RocksOptions {
             memory_bytes: 1 << 20,
         };
-        let db = engine::open_read_only(dir, memory);
+        let cache = engine::cache(memory);
+        let db = engine::open_read_only(dir, memory, &cache);
         let db = db.map_err(|error| not_opened(dir, error))?;
-        Self::over(db, dir.to_owned(), 0)
+        Self::over(db, cache, dir.to_owned(), 0)
     }
 
     pub(super) fn chunks(&self) -> Result<&ColumnFamily, StorageError> {
@@ -196,15 +205,17 @@ impl Database {
         journal: JournalId,
         at: Offset,
     ) -> Result<(), StorageError> {
-        chunks.status().map_err(|error| match error.kind() {
-            ErrorKind::Corruption => StorageError::JournalDamaged {
-                path: self.path.clone(),
-                journal,
-                at,
-                why: error.into_string(),
-            },
-            _ => rocks("read", &self.path)(error),
-        })
+        chunks
+            .status()
+            .map_err(|error| match is_corruption(&error) {
+                true => StorageError::JournalDamaged {
+                    path: self.path.clone(),
+                    journal,
+                    at,
+                    why: error.into_string(),
+                },
+                false => rocks("read", &self.path)(error),
+            })
     }
 
     /// Checks chunks, and reads the bytes of those that are in the log. They must be in key order.
@@ -332,6 +343,14 @@ impl Database {
         let is_last = |stored: &StoredChunk| stored.1.0.saturating_add(stored.2.bytes()) >= at.0;
         let stored = match self.item(&before) {
             Ok(Some(stored)) if unread.is_ok() || is_last(&stored) => stored,
+            // IMPORTANT: the chunk stays, and may reach beyond the cut. If a later read of it
+            // succeeded, bytes that were cut off would be served.
+            Ok(_) if before.status().is_err_and(|it| is_failed_read(it.as_ref())) => {
+                return before
+                    .status()
+                    .map(|()| None)
+                    .map_err(rocks("read", &self.path));
+            }
             Ok(_) => return damage_of(unread),
             Err(error) => return damage_of(Err(error)),
         };
@@ -352,45 +371,41 @@ impl Database {
             None => out.delete_cf(self.chunks()?, &key),
         }
         if let Some((key, raw)) = kept {
-            out.put_cf(self.chunks()?, key, raw);
+            self.stage(out, key, raw)?;
         }
         Ok(damage)
     }
 
-    /// Adds the removal of the chunks that lie within a range to a batch.
+    /// Adds the removal of the chunks that lie within a range to a batch. Returns the damage if
+    /// some have to stay because the last one cannot be read.
     pub(super) fn release(
         &self,
         out: &mut WriteBatch,
         usage: &mut Usage,
         range: StoredRange,
-    ) -> Result<(), StorageError> {
+    ) -> Result<Option<StorageError>, StorageError> {
         let journal = range.holder;
         let from = chunk_key(journal, range.from);
         let mut chunks = self.chunks_between(&from, &chunk_key(journal, range.to))?;
         chunks.seek_to_last();
+
         // The last chunk stays unless it is known to end within the range.
         let last = self
             .check(&chunks, journal, range.from)
             .and_then(|()| self.item(&chunks));
-        let to = match last {
-            Ok(None) => return Ok(()),
-            Ok(Some((_, at, stored))) if at.0.saturating_add(stored.bytes()) > range.to.0 => at,
+        let to = match &last {
+            Ok(None) => return Ok(None),
+            Ok(Some((_, at, stored))) if at.0.saturating_add(stored.bytes()) > range.to.0 => *at,
             Ok(Some(_)) => range.to,
-            Err(StorageError::JournalDamaged { .. }) => {
-                Offset(range.to.0.saturating_sub(CHUNK_BYTES_MAX))
-            }
-            Err(error) => return Err(error),
+            Err(_) => Offset(range.to.0.saturating_sub(CHUNK_BYTES_MAX)),
         };
-        match range.from < to {
-            true => self.remove(
-                out,
-                usage,
-                journal,
-                range.from,
-                (from, chunk_key(journal, to)),
-            ),
-            false => Ok(()),
+        let damage = damage_of(last.map(drop))?;
+
+        if range.from < to {
+            let keys = (from, chunk_key(journal, to));
+            self.remove(out, usage, journal, range.from, keys)?;
         }
+        Ok(damage)
     }
 
     /// Adds the removal of all chunks in a range of keys to a batch. The range begins at offset `at` of the journal.
@@ -414,13 +429,10 @@ impl Database {
             chunks.with_bytes.next();
         }
         if gone.len() == POINT_DELETES_MAX {
-            bytes = bytes.max(engine::bytes(&self.db, self.chunks()?)); // the rest is not looked at
+            bytes = bytes.max(self.staged_bytes.load(Ordering::Relaxed)); // the rest is not looked at
         }
         self.removed_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if gone.len() == POINT_DELETES_MAX || bytes >= COMPACTED_BYTES_MIN {
-            let mut emptied = self.emptied.lock().expect("a push cannot panic");
-            emptied.push((from.clone(), to.clone()));
-        }
+        usage.removes_chunks = true;
         delete(out, self.chunks()?, gone, (&from, &to));
         let (mut gone, mut looked_at) = (Vec::new(), 0);
         while let Some((key, raw)) = chunks.in_log.item() {
@@ -462,8 +474,24 @@ impl Database {
             out.put_cf(self.places()?, key, value::seal(&[]));
         }
         self.write_unlogged(out)?;
+        self.removals
+            .fetch_add(usage.removes_chunks.into(), Ordering::SeqCst);
         self.segments
             .with_counts(|counts| counts.written(usage, after));
+        Ok(())
+    }
+
+    /// Adds a chunk to a batch with its bytes. It stays in RocksDB until that is [drained](super::drain).
+    pub(super) fn stage(
+        &self,
+        out: &mut WriteBatch,
+        key: Vec<u8>,
+        raw: Vec<u8>,
+    ) -> Result<(), StorageError> {
+        // The memtable has the key twice in the end, the second time as a tombstone.
+        let bytes = 2 * key.len() + raw.len();
+        self.staged_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        out.put_cf(self.chunks()?, key, raw);
         Ok(())
     }
 
@@ -506,7 +534,9 @@ impl Database {
 }
 
 /// Separates damage of a journal from errors that concern everything.
-fn damage_of(result: Result<(), StorageError>) -> Result<Option<StorageError>, StorageError> {
+pub(super) fn damage_of(
+    result: Result<(), StorageError>,
+) -> Result<Option<StorageError>, StorageError> {
     match result {
         Ok(()) => Ok(None),
         Err(damage @ StorageError::JournalDamaged { .. }) => Ok(Some(damage)),
@@ -582,52 +612,5 @@ impl Drop for Removal {
         {
             tracing::info!(path = %path.display(), %error, "a replaced state is removed at the next start");
         }
-    }
-}
-
-/// The error when a database that must exist cannot be opened.
-fn not_opened(path: &Path, error: engine::Error) -> StorageError {
-    match error.kind() {
-        ErrorKind::InvalidArgument | ErrorKind::IOError if lacks_a_file(&error) => {
-            StorageError::StateDamaged {
-                path: path.to_owned(),
-                what: error.into_string(),
-            }
-        }
-        _ => rocks("open", path)(error),
-    }
-}
-
-/// Whether RocksDB found no database, or not all of its files. Only the text of its error says so.
-fn lacks_a_file(error: &engine::Error) -> bool {
-    let text: &str = error.as_ref();
-    ["No such file", "does not exist"]
-        .iter()
-        .any(|part| text.contains(part))
-}
-
-/// Makes an argument for `map_err` that adds the operation and the path to an error of RocksDB.
-pub(super) fn rocks(
-    operation: &'static str,
-    path: &Path,
-) -> impl FnOnce(engine::Error) -> StorageError {
-    let path = path.to_owned();
-    move |error| match error.kind() {
-        ErrorKind::Corruption => StorageError::StateDamaged {
-            path,
-            what: error.into_string(),
-        },
-        _ => StorageError::io(operation, &path)(io::Error::new(kind_of(&error), error)),
-    }
-}
-
-/// In which way RocksDB found no room, or `Other`. Only the text of its error says so.
-pub(super) fn kind_of(error: &engine::Error) -> io::ErrorKind {
-    let text: &str = error.as_ref();
-    match text.to_lowercase() {
-        text if text.contains("no space left on device") => io::ErrorKind::StorageFull,
-        text if text.contains("quota exceeded") => io::ErrorKind::QuotaExceeded,
-        text if text.contains("file too large") => io::ErrorKind::FileTooLarge,
-        _ => io::ErrorKind::Other,
     }
 }

@@ -94,8 +94,17 @@ pub(super) struct DB {
 #[derive(Debug, Clone)]
 pub(super) struct Snapshot<'a>(Tables, PhantomData<&'a DB>);
 
+/// The tables need no cache.
+pub(super) struct Cache;
+
+pub(super) fn cache(_: RocksOptions) -> Cache {
+    Cache
+}
+
+pub(super) fn empty_cache(_: &Cache, _: RocksOptions) {}
+
 /// Opens the database in `dir`; with `create`, makes it, and fails if there is one.
-pub(super) fn open(dir: &Path, _: RocksOptions, create: bool) -> Result<DB, Error> {
+pub(super) fn open(dir: &Path, _: RocksOptions, _: &Cache, create: bool) -> Result<DB, Error> {
     let file = dir.join(FILE_NAME);
     let tables = match crashsafe::read(&file)? {
         Some(_) if create => {
@@ -127,8 +136,12 @@ pub(super) fn open(dir: &Path, _: RocksOptions, create: bool) -> Result<DB, Erro
 }
 
 /// Opens a database for reading.
-pub(super) fn open_read_only(dir: &Path, options: RocksOptions) -> Result<DB, Error> {
-    open(dir, options, false)
+pub(super) fn open_read_only(
+    dir: &Path,
+    options: RocksOptions,
+    cache: &Cache,
+) -> Result<DB, Error> {
+    open(dir, options, cache, false)
 }
 
 impl DB {
@@ -222,20 +235,20 @@ pub(super) fn bytes(db: &DB, family: &ColumnFamily) -> u64 {
     table.map(|(key, raw)| (key.len() + raw.len()) as u64).sum()
 }
 
+/// There is no manifest: the only file was checked when it was opened.
+#[expect(clippy::unnecessary_wraps, reason = "as in RocksDB")]
+pub(super) fn tables(_: &DB) -> Result<Vec<(String, u64)>, Error> {
+    Ok(Vec::new())
+}
+
 /// There are no blobs.
 #[expect(clippy::unnecessary_wraps, reason = "as in RocksDB")]
-pub(super) fn blob_bytes(_: &DB, _: &ColumnFamily) -> Result<(u64, u64), Error> {
-    Ok((0, 0))
+pub(super) fn blob_files(_: &DB, _: &ColumnFamily) -> Result<Option<Vec<(u64, u64)>>, Error> {
+    Ok(Some(Vec::new()))
 }
 
 /// Deleted keys are gone at once.
 pub(super) fn compact(_: &DB, _: &ColumnFamily, _: (&[u8], &[u8])) {}
-
-/// There are no blobs.
-#[expect(clippy::unnecessary_wraps, reason = "as in RocksDB")]
-pub(super) fn collect_blobs(_: &DB, _: &ColumnFamily, _: bool) -> Result<(), Error> {
-    Ok(())
-}
 
 #[derive(Debug)]
 enum Change {

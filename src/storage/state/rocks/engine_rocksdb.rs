@@ -3,16 +3,17 @@
 use std::path::Path;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactOptions, DBCompressionType,
-    FlushOptions, InfoLogger, LogLevel, Options, WriteOptions, checkpoint::Checkpoint, properties,
+    BlockBasedOptions, BottommostLevelCompaction, ColumnFamilyDescriptor, CompactOptions,
+    DBCompressionType, FlushOptions, InfoLogger, LogLevel, Options, WriteOptions,
+    checkpoint::Checkpoint, properties,
 };
 pub(super) use rocksdb::{
-    ColumnFamily, DB, DBRawIterator, Error, ErrorKind, ReadOptions, Snapshot, WriteBatch,
+    Cache, ColumnFamily, DB, DBRawIterator, Error, ErrorKind, ReadOptions, Snapshot, WriteBatch,
 };
 
 use super::RocksOptions;
-use super::database::kind_of;
-use super::garbage::GARBAGE_PART_MAX;
+use super::database::TABLE_BYTES;
+use super::errors::kind_of;
 use crate::env::{fs, limits};
 
 pub(super) const CHUNKS: &str = "chunks";
@@ -20,30 +21,49 @@ pub(super) const RECORDS: &str = "records";
 /// The column family of the chunks that stay in the log, with the bytes used of each segment. Going through the keys of the other
 /// family reads the journals' bytes, too, so these are apart. It is `default` because every database has that.
 pub(super) const PLACES: &str = "default";
-/// Size at which a memtable is written out, in bytes, unless the memory budget is too small for it.
-const WRITE_BUFFER_BYTES_MAX: usize = 32 << 20;
-/// Size from which a chunk is stored as a blob, beside the table that has its key.
-const BLOB_BYTES_MIN: u64 = 512;
-/// Size of one blob file.
-const BLOB_FILE_BYTES: u64 = 64 << 20;
+/// The format of new tables. Snapshots travel between releases, so every release must read it.
+const TABLE_FORMAT: i32 = 7;
+/// A compaction needs free space for its output, so it is kept small.
+const COMPACTION_BYTES_MAX: u64 = 8 * TABLE_BYTES;
 /// Most files that one database keeps open, if the process may have 16 times as many. Each keeps a table reader in memory.
 const OPEN_FILES_MAX: usize = 512;
 /// RocksDB's property with the number of bytes in blob files.
 const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";
 
+/// Makes the block cache of a database.
+pub(super) fn cache(options: RocksOptions) -> Cache {
+    Cache::new_lru_cache(options.memory_bytes / 2)
+}
+
+/// Drops the cached blocks that no reader is using.
+pub(super) fn empty_cache(cache: &Cache, options: RocksOptions) {
+    let mut cache = cache.clone();
+    cache.set_capacity(0);
+    cache.set_capacity(options.memory_bytes / 2);
+}
+
 /// Opens the database in `path`; with `create`, makes it, and fails if there is one.
-pub(super) fn open(path: &Path, options: RocksOptions, create: bool) -> Result<DB, Error> {
+pub(super) fn open(
+    path: &Path,
+    options: RocksOptions,
+    cache: &Cache,
+    create: bool,
+) -> Result<DB, Error> {
     let mut settings = database_options(options, create);
     // Through the page cache, copying was the largest part of a node's work under load, and pushed out data that is read.
     let disk = path.parent().unwrap_or(path);
     settings.set_use_direct_io_for_flush_and_compaction(fs::takes_direct_io(disk));
-    DB::open_cf_descriptors(&settings, path, families(options))
+    DB::open_cf_descriptors(&settings, path, families(options, cache))
 }
 
 /// Opens a database for reading; nothing in it changes.
-pub(super) fn open_read_only(path: &Path, options: RocksOptions) -> Result<DB, Error> {
+pub(super) fn open_read_only(
+    path: &Path,
+    options: RocksOptions,
+    cache: &Cache,
+) -> Result<DB, Error> {
     let settings = database_options(options, false);
-    DB::open_cf_descriptors_read_only(&settings, path, families(options), false)
+    DB::open_cf_descriptors_read_only(&settings, path, families(options, cache), false)
 }
 
 /// Writes a batch: all of it or nothing. Lost in a crash before the next [`flush`].
@@ -93,29 +113,42 @@ pub(super) fn bytes(db: &DB, family: &ColumnFamily) -> u64 {
         .sum()
 }
 
-/// The bytes of all blobs of a column family, and how many of them nobody has any more.
-pub(super) fn blob_bytes(db: &DB, family: &ColumnFamily) -> Result<(u64, u64), Error> {
-    let size = |property: &str| {
-        let size = db.property_int_value_cf(family, property);
-        size.map(Option::unwrap_or_default)
-    };
-    Ok((
-        size("rocksdb.live-blob-file-size")?,
-        size("rocksdb.live-blob-file-garbage-size")?,
-    ))
+/// The name and size of each table, according to the manifest.
+pub(super) fn tables(db: &DB) -> Result<Vec<(String, u64)>, Error> {
+    let tables = db.live_files()?.into_iter();
+    let tables = tables.map(|it| (it.name.trim_start_matches('/').to_owned(), it.size as u64));
+    Ok(tables.collect())
+}
+
+/// The number and the bytes of records of each blob file, oldest first, according to the manifest.
+///
+/// RocksDB lists them only in a text for people. Returns `None` if that text does not yield as many
+/// files as RocksDB counts.
+pub(super) fn blob_files(db: &DB, family: &ColumnFamily) -> Result<Option<Vec<(u64, u64)>>, Error> {
+    let text = db
+        .property_value_cf(family, properties::SSTABLES)?
+        .unwrap_or_default();
+    let files = text.lines().filter_map(|line| {
+        let (number, rest) = line.strip_prefix("blob_file_number: ")?.split_once(' ')?;
+        let (bytes, _) = rest.split_once("total_blob_bytes: ")?.1.split_once(' ')?;
+        Some((number.parse().ok()?, bytes.parse().ok()?))
+    });
+    let files: Vec<_> = files.collect();
+
+    let counted = db.property_int_value_cf(family, "rocksdb.num-blob-files")?;
+    Ok((counted == Some(files.len() as u64)).then_some(files))
 }
 
 /// Rewrites the tables that have keys of a range, without those that were deleted.
+///
+/// RocksDB's C interface drops the result. A failure that matters fails the next write, and after
+/// any other the tables are still there for the next attempt.
 pub(super) fn compact(db: &DB, family: &ColumnFamily, (from, to): (&[u8], &[u8])) {
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
+    // Otherwise a table of tombstones may only be moved to the last level.
+    options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
     db.compact_range_cf_opt(family, Some(from), Some(to), &options);
-}
-
-/// Lets compactions rewrite the blobs of a column family, or not.
-pub(super) fn collect_blobs(db: &DB, family: &ColumnFamily, collects: bool) -> Result<(), Error> {
-    let value = if collects { "true" } else { "false" };
-    db.set_options_cf(family, &[("enable_blob_garbage_collection", value)])
 }
 
 fn database_options(options: RocksOptions, create: bool) -> Options {
@@ -144,35 +177,26 @@ fn database_options(options: RocksOptions, create: bool) -> Options {
     database
 }
 
-fn families(options: RocksOptions) -> Vec<ColumnFamilyDescriptor> {
-    let cache = Cache::new_lru_cache(options.memory_bytes / 2);
+fn families(options: RocksOptions, cache: &Cache) -> Vec<ColumnFamilyDescriptor> {
     let family = || {
         let mut tables = BlockBasedOptions::default();
-        tables.set_block_cache(&cache);
+        tables.set_format_version(TABLE_FORMAT);
+        tables.set_block_cache(cache);
         tables.set_block_size(16 << 10);
         // Indexes count against the cache too, so that memory stays bounded however much data there is.
         tables.set_cache_index_and_filter_blocks(true);
         let mut family = Options::default();
         family.set_block_based_table_factory(&tables);
-        family.set_write_buffer_size(WRITE_BUFFER_BYTES_MAX.min(options.memory_bytes / 4));
+        family.set_write_buffer_size(options.memtable_bytes());
+        family.set_target_file_size_base(TABLE_BYTES);
+        family.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
         family.set_max_write_buffer_number(2);
         family.set_compression_type(DBCompressionType::None);
         family
     };
     let mut chunks = family();
-    // Bytes of journals are written once, beside the tables: a compaction then rewrites only keys.
-    chunks.set_enable_blob_files(true);
-    chunks.set_min_blob_size(BLOB_BYTES_MIN);
-    chunks.set_blob_file_size(BLOB_FILE_BYTES);
-    chunks.set_blob_compression_type(DBCompressionType::None);
-    // Without this, the bytes of a removed journal would stay until something is written between its keys.
+    // Drained chunks leave tombstones, which every read of their journal has to skip.
     chunks.add_compact_on_deletion_collector_factory(0, 0, 0.5);
-    // A range that was deleted right before a restart goes within a day.
-    chunks.set_periodic_compaction_seconds(24 * 60 * 60);
-    // Blob files are rewritten only when `collect_garbage` allows it.
-    chunks.set_enable_blob_gc(false);
-    chunks.set_blob_gc_age_cutoff(1.0);
-    chunks.set_blob_gc_force_threshold(1.0 / GARBAGE_PART_MAX as f64);
     vec![
         ColumnFamilyDescriptor::new(CHUNKS, chunks),
         ColumnFamilyDescriptor::new(PLACES, family()),

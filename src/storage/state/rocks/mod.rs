@@ -20,15 +20,22 @@
 //! | `segments.rs` | the segments of the log that have some |
 //! | `usage.rs` | how much they have |
 //! | `waste.rs` | which of them are worth emptying |
-//! | `garbage.rs` | giving back what nobody has any more |
+//! | `garbage.rs` | emptying those segments |
+//! | `drain.rs` | moving chunks out of RocksDB into segments |
+//! | `blob_files.rs` | the blob files that releases before 0.5.0 have left |
+//! | `walk.rs` | reading all chunks in bounded parts, past corrupt ones |
+//! | `errors.rs` | what RocksDB's errors mean |
 //! | `repair.rs` | putting back what the disk has damaged |
 
+mod blob_files;
 mod cursor;
 mod database;
+mod drain;
 #[cfg(not(feature = "rocksdb"))]
 mod engine_memory;
 #[cfg(feature = "rocksdb")]
 mod engine_rocksdb;
+mod errors;
 mod garbage;
 mod layout;
 mod repair;
@@ -38,13 +45,14 @@ mod store;
 #[cfg(feature = "rocksdb")]
 mod tests;
 mod usage;
+mod walk;
 mod waste;
 
 #[cfg(not(feature = "rocksdb"))]
 use self::engine_memory as engine;
 #[cfg(feature = "rocksdb")]
 use self::engine_rocksdb as engine;
-pub(super) use self::layout::noted_damage;
+pub(super) use self::repair::noted_damage;
 pub(crate) use self::segments::give_back_segments;
 pub(super) use self::store::verify;
 pub use self::store::{RocksOptions, RocksStore};

@@ -1,19 +1,207 @@
-//! Puts bytes back that the disk has damaged.
+//! Finds corruption, reports it, and replaces the corrupt chunks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::super::GROUP;
 use super::super::batch::chunk_key;
-use super::database::{Database, rocks};
-use super::engine::WriteBatch;
+use super::database::{Database, damage_of};
+use super::engine::{self, WriteBatch};
+use super::errors::{names_a_disk_error, names_a_table, rocks};
+use super::layout::{self, database_path, forget_damage, note_damage, read_pointer};
+use super::segments::{end_of, segment_of};
+use super::store::RocksStore;
 use super::usage::Usage;
+use super::walk::{FIRST, LAST, Position, after};
 use crate::codec::key::Key;
 use crate::codec::value;
-use crate::domain::{JournalId, Offset};
+use crate::domain::{JournalId, Offset, OffsetRange};
+use crate::env::fs;
 use crate::storage::StorageError;
 
 /// How far to go on from a chunk whose blob is damaged: RocksDB does not say where it ends.
 const STEP_BYTES: u64 = 512;
+/// Most bytes of a repaired chunk. A read of any byte reads its whole chunk.
+const CHUNK_BYTES: usize = 256 << 10;
+
+impl RocksStore {
+    /// Reports a failed read, whoever has made it. The node repairs all that is reported here.
+    pub(super) fn report(&self, error: &StorageError) {
+        let of_tables = match error {
+            StorageError::JournalDamaged { journal, why, .. } => {
+                self.quarantine.add(*journal, error);
+                Some(why).filter(|why| names_a_table(why))
+            }
+            StorageError::StateDamaged { what, .. } => Some(what),
+            _ => None,
+        };
+        if let Some(what) = of_tables {
+            note_damage(&self.dir, what);
+            self.quarantine.add_tables(what);
+        }
+    }
+
+    /// Reports the error of a result, if it is corruption.
+    pub(super) fn reporting<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        result.inspect_err(|error| self.report(error))
+    }
+
+    /// Reports a corrupt file of an image, if the live database has the same file.
+    pub(super) fn report_file(&self, file: &Path, why: &str) -> Result<(), StorageError> {
+        self.quarantine.add_file(file, why);
+        let database = self.current();
+        let live = database.path.join(file.file_name().unwrap_or_default());
+        if !fs::is_same_file(file, &live).unwrap_or(false) {
+            return Ok(());
+        }
+
+        match (
+            segment_of(file),
+            file.extension().is_some_and(|it| it == "blob"),
+        ) {
+            (Some(segment), _) => database.segments.mark_corrupt(segment),
+            (None, true) => self.check_staged(&database, (FIRST, LAST))?,
+            (None, false) => {
+                return Err(StorageError::StateDamaged {
+                    path: live,
+                    what: why.to_owned(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares the lengths of the files with the metadata, for a part of the chunks.
+    pub(super) fn check_lengths_from(
+        &self,
+        from: Position,
+    ) -> Result<Option<Position>, StorageError> {
+        let database = self.current();
+        if from == FIRST {
+            self.check_rocksdb_lengths(&database)?;
+        }
+
+        let _reading = database.segments.reading();
+        let mut lengths = BTreeMap::new();
+        // Only a chunk beyond the end of its file is read, which then fails.
+        let part = database.walk_segments((from, LAST), |place| {
+            let length = match lengths.get(&place.segment) {
+                Some(known) => *known,
+                None => database.segments.size(place.segment)?,
+            };
+            lengths.insert(place.segment, length);
+            Ok(end_of(place) > length)
+        })?;
+        part.corrupt.iter().for_each(|it| self.report(it));
+        Ok(part.next)
+    }
+
+    fn check_rocksdb_lengths(&self, database: &Database) -> Result<(), StorageError> {
+        let tables = engine::tables(&database.db).map_err(rocks("look at", &database.path))?;
+        let tables = tables
+            .into_iter()
+            .map(|(name, bytes)| (database.path.join(name), bytes));
+        let blobs = database.blob_files()?.into_iter().flatten();
+        for (path, bytes) in tables.chain(blobs.map(|it| (it.path, it.bytes))) {
+            // A compaction may have removed the file since.
+            if fs::metadata(&path).is_ok_and(|found| found.len() < bytes) {
+                self.report_file(
+                    &path,
+                    &format!("{} is shorter than {bytes} bytes", path.display()),
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports each journal that has a corrupt chunk in RocksDB.
+    fn check_staged(
+        &self,
+        database: &Database,
+        (from, to): (Position, Position),
+    ) -> Result<(), StorageError> {
+        let mut next = Some(from);
+        while let Some(from) = next.filter(|from| *from < to) {
+            let part = database.walk_staged((from, to))?;
+            next = part.next;
+            for error in &part.corrupt {
+                self.report(error);
+                next = next.map(|next| next.max((position_of(error).0, Offset(u64::MAX))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the corrupt chunks that lie within a range.
+    pub(super) fn discard(
+        &self,
+        journal: JournalId,
+        range: OffsetRange,
+    ) -> Result<(), StorageError> {
+        let _writer = self.writer();
+        let database = self.current();
+        let (from, to) = ((journal, range.from), (journal, range.to));
+        let (mut corrupt, mut in_segments, mut staged) = (Vec::new(), Some(from), Some(from));
+        while let Some(from) = in_segments {
+            let part = database.walk_segments((from, to), |_| Ok(true))?;
+            corrupt.extend(part.corrupt);
+            in_segments = part.next;
+        }
+        while let Some(from) = staged {
+            let part = database.walk_staged((from, to))?;
+            corrupt.extend(part.corrupt);
+            staged = part.next;
+        }
+
+        for error in corrupt.into_iter().rev() {
+            // IMPORTANT: the chunk may reach beyond the range, unless another one begins before that.
+            let (_, at) = position_of(&error);
+            if database.next_readable(journal, at, range.to.since(at) + 1)? <= range.to {
+                self.report(&error);
+                database.replace(journal, at, after((journal, at)).1, &[])?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn position_of(corrupt: &StorageError) -> Position {
+    match corrupt {
+        StorageError::JournalDamaged { journal, at, .. } => (*journal, *at),
+        other => unreachable!("a walk skips only chunks: {other}"),
+    }
+}
+
+/// The damage that an earlier run has met in a store's directory.
+///
+/// A failed read is forgotten if all files can be read now. An outage of shared storage would
+/// otherwise make all members give up their states at once.
+pub(in crate::storage::state) fn noted_damage(
+    dir: &Path,
+) -> Result<Option<StorageError>, StorageError> {
+    let noted = layout::noted_damage(dir)?;
+    if let Some(StorageError::StateDamaged { what, .. }) = &noted
+        && names_a_disk_error(what)
+        && let Ok(Some(number)) = read_pointer(dir)
+        && let Ok(database) = Database::open_image(&database_path(dir, number))
+        && database.can_read_its_files()
+    {
+        forget_damage(dir)?;
+        return Ok(None);
+    }
+    Ok(noted)
+}
 
 impl Database {
+    fn can_read_its_files(&self) -> bool {
+        let (Ok(tables), Ok(Some(blobs))) = (engine::tables(&self.db), self.blob_files()) else {
+            return false;
+        };
+        let tables = tables.into_iter().map(|(name, _)| self.path.join(name));
+        let mut files = tables.chain(blobs.into_iter().map(|it| it.path));
+        files.all(|file| fs::read(file).is_ok())
+    }
+
     /// Replaces what is stored from `at` on, up to the next readable chunk or the tail. Nobody may write meanwhile.
     pub(super) fn repair(
         &self,
@@ -21,24 +209,38 @@ impl Database {
         at: Offset,
         data: &[u8],
     ) -> Result<(), StorageError> {
-        let end = self.next_chunk(journal, at, data.len() as u64)?;
+        let end = self.next_readable(journal, at, data.len() as u64)?;
         let length = usize::try_from(end.since(at)).unwrap_or(usize::MAX);
-        let data = &data[..data.len().min(length)];
-        if data.is_empty() {
-            return Ok(());
+        match &data[..data.len().min(length)] {
+            [] => Ok(()),
+            data => self.replace(journal, at, end, data),
         }
+    }
+
+    /// Replaces the chunks that begin from `at` up to `end`.
+    fn replace(
+        &self,
+        journal: JournalId,
+        at: Offset,
+        end: Offset,
+        data: &[u8],
+    ) -> Result<(), StorageError> {
         let (from, to) = (chunk_key(journal, at), chunk_key(journal, end));
         let mut out = WriteBatch::default();
         out.delete_range_cf(self.places()?, &from, &to);
         out.delete_range_cf(self.chunks()?, &from, &to);
-        out.put_cf(self.chunks()?, from, value::seal(data));
+        for (at, chunk) in (at.0..).step_by(CHUNK_BYTES).zip(data.chunks(CHUNK_BYTES)) {
+            self.stage(&mut out, chunk_key(journal, Offset(at)), value::seal(chunk))?;
+        }
+
         let mut usage = Usage::default();
         usage.is_partial = true; // what the segments lose is counted later
+        usage.removes_chunks = true;
         self.write(out, usage)
     }
 
     /// Where the first readable chunk after `at` begins; at most `bytes` further, or the journal's tail.
-    fn next_chunk(
+    fn next_readable(
         &self,
         journal: JournalId,
         at: Offset,
@@ -50,13 +252,20 @@ impl Database {
         while from < end {
             let mut chunks = self.chunks_between(&chunk_key(journal, from), &last)?;
             chunks.seek_to_first();
-            if let Some((_, next, _)) = self.item(&chunks)? {
-                return Ok(next);
-            }
-            match self.check(&chunks, journal, from) {
-                Ok(()) => break,
-                Err(StorageError::JournalDamaged { .. }) => from.0 += STEP_BYTES,
-                Err(error) => return Err(error),
+            let is_hidden = damage_of(self.check(&chunks, journal, from))?.is_some();
+            // A corrupt blob hides the chunks behind it in RocksDB, but not those in segments.
+            let next = self
+                .item(&chunks)?
+                .filter(|it| !is_hidden || it.1.since(from) < STEP_BYTES);
+            match next {
+                Some(chunk @ (_, next, _)) => {
+                    match damage_of(self.open_chunks(vec![chunk]).map(drop))? {
+                        None => return Ok(next),
+                        Some(_) => from.0 = next.0 + 1,
+                    }
+                }
+                None if is_hidden => from.0 += STEP_BYTES,
+                None => break,
             }
         }
         Ok(end)

@@ -26,7 +26,7 @@ use crate::{
         sync::{Mutex, RwLock},
     },
     storage::{
-        StorageError,
+        StorageError, is_corrupt_read,
         wal::{PayloadPlace, give_back},
     },
 };
@@ -69,6 +69,8 @@ struct Known {
     shared: BTreeSet<u64>,
     /// The segment used last: the log may still be writing to it.
     newest: Option<u64>,
+    /// Segments in which a read has found corruption. They are emptied, and never reused.
+    corrupt: BTreeSet<u64>,
     /// The size of the segments that were removed since the last image, which still has them.
     removed_bytes: u64,
     /// The directory of the log, once it is known.
@@ -91,10 +93,7 @@ impl Segments {
     pub(super) fn new(dir: &Path, counts: Counts) -> Result<Self, StorageError> {
         let there: BTreeSet<_> = Self::list(dir)?.collect();
         if let Some(lost) = counts.used.keys().find(|segment| !there.contains(segment)) {
-            return Err(StorageError::StateDamaged {
-                path: dir.to_owned(),
-                what: format!("{} is gone", file_name(*lost)),
-            });
+            return Err(gone(dir, *lost));
         }
         Ok(Self {
             dir: dir.to_owned(),
@@ -110,10 +109,9 @@ impl Segments {
 
     fn list(dir: &Path) -> Result<impl Iterator<Item = u64>, StorageError> {
         let names = fs::list_dir(dir).map_err(StorageError::io("list", dir))?;
-        Ok(names.into_iter().filter_map(|name| {
-            let number = name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
-            u64::from_str_radix(number, 16).ok()
-        }))
+        Ok(names
+            .into_iter()
+            .filter_map(|name| segment_of(name.as_ref())))
     }
 
     /// Removes segment files that the database does not mention: a crash came before the record that would have.
@@ -132,14 +130,22 @@ impl Segments {
 
     /// Keeps the segment that has `data`, durably, and returns the place to store as the chunk's value; `None` when the segment
     /// cannot be kept, for instance because the log is on another file system.
-    pub(super) fn keep(&self, place: &PayloadPlace, data: &[u8]) -> Option<Place> {
+    pub(super) fn keep(
+        &self,
+        place: &PayloadPlace,
+        data: &[u8],
+    ) -> Result<Option<Place>, StorageError> {
         let segment = place.segment();
+        if self.known.lock().corrupt.contains(&segment) {
+            return Ok(None);
+        }
         if !self.known.lock().shared.contains(&segment) {
             let shared = self.share(place);
             if !matches!(shared, Ok(true)) {
                 tracing::debug!(segment = %place.path().display(), ?shared, "copying what the log has");
-                return None;
+                return Ok(None);
             }
+            fs::sync_dir(&self.dir).map_err(StorageError::io("sync directory", &self.dir))?;
         }
         let mut known = self.known.lock();
         known.shared.insert(segment);
@@ -148,12 +154,12 @@ impl Segments {
         if known.log.is_none() {
             known.log = place.path().parent().map(Path::to_owned);
         }
-        Some(Place {
+        Ok(Some(Place {
             segment,
             offset: place.offset,
-            bytes: u32::try_from(data.len()).ok()?,
+            bytes: u32::try_from(data.len()).expect("a log entry has a few MiB"),
             crc32c: crc32c::crc32c(data),
-        })
+        }))
     }
 
     /// Links the log's segment into this directory. Returns false if a different file has that name already, as after a copy of
@@ -164,12 +170,12 @@ impl Segments {
             return fs::is_same_file(place.path(), &path);
         }
         fs::link_growing(place.path(), &path)?;
-        fs::sync_dir(&self.dir)?;
         Ok(true)
     }
 
-    /// Writes chunks into a segment of the store's own, durably, and returns their places. Nobody else may write meanwhile.
-    pub(super) fn append(&self, chunks: &[&[u8]]) -> Result<Vec<Place>, StorageError> {
+    /// Writes chunks into a segment of the store's own, durably, and returns their places. Each
+    /// chunk is given in parts. Nobody else may write meanwhile.
+    pub(super) fn append(&self, chunks: &[Vec<&[u8]>]) -> Result<Vec<Place>, StorageError> {
         let mut current = self.own.lock();
         let mut own = match current
             .take()
@@ -183,16 +189,17 @@ impl Segments {
         let size = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a batch has a few MiB");
         // The log may reuse the file. So it has whole blocks, and its first one never looks like a header.
         let mut bytes = vec![0; if own.end == 0 { fs::BLOCK_BYTES } else { 0 }];
-        bytes.reserve(chunks.iter().map(|it| it.len()).sum::<usize>() + fs::BLOCK_BYTES);
+        bytes.reserve(chunks.iter().flatten().map(|it| it.len()).sum::<usize>() + fs::BLOCK_BYTES);
         let mut places = Vec::new();
-        for data in chunks {
+        for parts in chunks {
+            let (offset, start) = (own.end + size(&bytes), bytes.len());
+            parts.iter().for_each(|part| bytes.extend_from_slice(part));
             places.push(Place {
                 segment: own.segment,
-                offset: own.end + size(&bytes),
-                bytes: size(data),
-                crc32c: crc32c::crc32c(data),
+                offset,
+                bytes: size(&bytes[start..]),
+                crc32c: crc32c::crc32c(&bytes[start..]),
             });
-            bytes.extend_from_slice(data);
         }
         bytes.resize(bytes.len().next_multiple_of(fs::BLOCK_BYTES), 0);
         // IMPORTANT: the database may make the places durable at any time.
@@ -202,6 +209,11 @@ impl Segments {
         own.end += size(&bytes);
         *current = Some(own);
         Ok(places)
+    }
+
+    /// Ends the segment of the store's own if it is one of these.
+    pub(super) fn stop_appending_to(&self, segments: &BTreeSet<u64>) {
+        self.own.lock().take_if(|it| segments.contains(&it.segment));
     }
 
     fn create(&self) -> io::Result<Own> {
@@ -226,53 +238,89 @@ impl Segments {
         self.reading.read()
     }
 
-    /// Reads and checks chunks; neighbours are read together.
+    /// Reads and checks chunks. An error names the first that cannot be read.
     pub(super) fn read(&self, places: &[Place]) -> Result<Vec<Bytes>, NotRead> {
-        let mut found = Vec::with_capacity(places.len());
-        let mut rest = places;
-        while let Some(first) = rest.first() {
+        let together = self
+            .read_together(places)
+            .into_iter()
+            .zip(places)
+            .enumerate();
+        // A failed read does not tell which of its chunks is corrupt, so they are tried singly.
+        together
+            .map(|(nth, (data, place))| data.map_or_else(|| self.read_one(place, nth), Ok))
+            .collect()
+    }
+
+    /// Reads the chunks that are neighbours in a file with one call. Leaves out those that fail.
+    fn read_together(&self, places: &[Place]) -> Vec<Option<Bytes>> {
+        let mut sorted: Vec<_> = places.iter().zip(0..).collect();
+        sorted.sort_unstable_by_key(|(place, _)| (place.segment, place.offset));
+
+        let mut found = vec![None; places.len()];
+        let mut rest = &sorted[..];
+        while let Some((first, _)) = rest.first() {
             let mut end = end_of(first);
             let mut neighbours = 1;
-            while let Some(next) = rest.get(neighbours)
+            while let Some((next, _)) = rest.get(neighbours)
                 && is_near(first, end, next)
             {
                 end = end_of(next);
                 neighbours += 1;
             }
             let (span, later) = rest.split_at(neighbours);
-            let bytes = self.read_span(first, end, found.len())?;
-            for place in span {
+            rest = later;
+
+            let Ok(bytes) = self.read_span(first, end) else {
+                continue;
+            };
+            for (place, nth) in span {
                 let from = (place.offset - first.offset) as usize;
                 let data = bytes.slice(from..from + place.bytes as usize);
-                let crc = crc32c::crc32c(&data);
-                if crc != place.crc32c {
-                    let why = format!("checksum {crc:08x}, stored {:08x}", place.crc32c);
-                    return Err(NotRead::Damaged(found.len(), why));
-                }
-                found.push(data);
+                found[*nth] = Some(data).filter(|it| crc32c::crc32c(it) == place.crc32c);
             }
-            rest = later;
         }
-        Ok(found)
+        found
     }
 
-    /// Reads a segment from a chunk to `end`; `nth` is that chunk's position in the request.
-    fn read_span(&self, first: &Place, end: u64, nth: usize) -> Result<Bytes, NotRead> {
-        let path = self.path(first.segment);
+    /// Reads one chunk; `nth` is its position in the request.
+    fn read_one(&self, place: &Place, nth: usize) -> Result<Bytes, NotRead> {
+        let path = self.path(place.segment);
+        let name = file_name(place.segment);
+        let why = match self.read_span(place, end_of(place)) {
+            Ok(data) => match crc32c::crc32c(&data) {
+                crc if crc == place.crc32c => return Ok(data),
+                crc => format!("{name}: checksum {crc:08x}, stored {:08x}", place.crc32c),
+            },
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                format!("{name} is shorter than {} bytes", end_of(place))
+            }
+            Err(error) if is_corrupt_read(&error) => format!("{name}: {error}"),
+            Err(error) => return Err(NotRead::Io(StorageError::io("read", &path)(error))),
+        };
+        self.mark_corrupt(place.segment);
+        Err(NotRead::Damaged(nth, why))
+    }
+
+    /// Reads a segment from a chunk to `end`.
+    fn read_span(&self, first: &Place, end: u64) -> io::Result<Bytes> {
         let length = usize::try_from(end - u64::from(first.offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length];
-        let read = self
-            .file(first.segment)
-            .and_then(|file| fs::read_exact_at(&file, &mut bytes, u64::from(first.offset)));
-        match read {
+        let file = self.file(first.segment)?;
+        match fs::read_exact_at(&file, &mut bytes, u64::from(first.offset)) {
             Ok(()) => Ok(bytes.into()),
-            Err(error) => Err(match error.kind() {
-                io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => {
-                    NotRead::Damaged(nth, format!("{}: {error}", path.display()))
+            Err(error) => {
+                // The bad sector may also be between two chunks.
+                if is_corrupt_read(&error) {
+                    self.mark_corrupt(first.segment);
                 }
-                _ => NotRead::Io(StorageError::io("read", &path)(error)),
-            }),
+                Err(error)
+            }
         }
+    }
+
+    /// Has the next snapshot move the readable chunks out of a segment.
+    pub(super) fn mark_corrupt(&self, segment: u64) {
+        self.known.lock().corrupt.insert(segment);
     }
 
     fn file(&self, segment: u64) -> io::Result<Arc<fs::File>> {
@@ -302,7 +350,14 @@ impl Segments {
         };
         for segment in known {
             let name = image.join(file_name(segment));
-            fs::hard_link(self.path(segment), &name).map_err(StorageError::io("link", &name))?;
+            match fs::hard_link(self.path(segment), &name) {
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound && self.size(segment)? == 0 =>
+                {
+                    return Err(gone(&self.dir, segment));
+                }
+                linked => linked.map_err(StorageError::io("link", &name))?,
+            }
         }
         fs::sync_dir(image).map_err(StorageError::io("sync directory", image))
     }
@@ -328,7 +383,10 @@ impl Segments {
             known.removed_bytes += bytes;
             known.counts.used.remove(&segment);
             known.shared.remove(&segment);
-            known.log.clone()
+            known
+                .log
+                .clone()
+                .filter(|_| !known.corrupt.contains(&segment))
         };
         let mut open = self.open.lock();
         open.remove(&segment);
@@ -337,11 +395,11 @@ impl Segments {
         if given.map_err(StorageError::io("give back", &path))? {
             return Ok(());
         }
-        fs::remove_file(&path).map_err(StorageError::io("remove", &path))
+        fs::unless_missing(fs::remove_file(&path)).map_err(StorageError::io("remove", &path))
     }
 
     /// 0 if it was removed meanwhile.
-    fn size(&self, segment: u64) -> Result<u64, StorageError> {
+    pub(super) fn size(&self, segment: u64) -> Result<u64, StorageError> {
         let path = self.path(segment);
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
@@ -351,22 +409,27 @@ impl Segments {
 
     /// The segments to empty.
     pub(super) fn wasteful(&self, is_quiet: bool) -> Result<Wasteful, StorageError> {
-        let own = self.own.lock().as_ref().map(|it| it.segment);
         let newest = self.known.lock().newest;
         let mut all = Vec::new();
         for (segment, used) in self.with_counts(|counts| counts.used.clone()) {
-            // These may still be written to.
-            if used == 0 || ![own, newest].contains(&Some(segment)) {
+            let is_corrupt = self.known.lock().corrupt.contains(&segment);
+            // The log may still write to the newest.
+            if used == 0 || is_corrupt || newest != Some(segment) {
+                let bytes = self.size(segment)?;
                 all.push(SegmentUse {
                     segment,
                     used,
-                    bytes: self.size(segment)?,
+                    bytes,
+                    is_corrupt,
                 });
             }
         }
-        let free =
-            fs::available_bytes(&self.dir).map_err(StorageError::io("look at", &self.dir))?;
-        Ok(waste::choose(all, is_quiet, free))
+        Ok(waste::choose(all, is_quiet, self.free_bytes()?))
+    }
+
+    /// The free space of their disk.
+    pub(super) fn free_bytes(&self) -> Result<u64, StorageError> {
+        fs::available_bytes(&self.dir).map_err(StorageError::io("look at", &self.dir))
     }
 
     /// What the next snapshot of a quiet store frees.
@@ -392,7 +455,14 @@ pub(crate) fn give_back_segments(image: &Path, log: &Path) {
     }
 }
 
-fn end_of(place: &Place) -> u64 {
+fn gone(dir: &Path, segment: u64) -> StorageError {
+    StorageError::StateDamaged {
+        path: dir.to_owned(),
+        what: format!("{} is gone", file_name(segment)),
+    }
+}
+
+pub(super) fn end_of(place: &Place) -> u64 {
     u64::from(place.offset) + u64::from(place.bytes)
 }
 
@@ -406,4 +476,10 @@ fn is_near(first: &Place, end: u64, next: &Place) -> bool {
 
 fn file_name(segment: u64) -> String {
     format!("{PREFIX}{segment:016x}{SUFFIX}")
+}
+
+/// The number of a segment by its file; `None` for any other file.
+pub(super) fn segment_of(file: &Path) -> Option<u64> {
+    let name = file.file_name()?.to_str()?;
+    u64::from_str_radix(name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?, 16).ok()
 }

@@ -8,25 +8,23 @@ use bytes::Bytes;
 
 use super::super::batch::{chunk_key, seal_chunks};
 use super::super::quarantine::Quarantine;
-use super::super::read::RangeReader;
-use super::super::{Chunk, StateBatch, StateStore};
-use super::database::{self, Database, chunk_keys, rocks};
+use super::super::read::{CheckedChunk, RangeReader};
+use super::super::{Chunk, Corruption, StateBatch, StateStore};
+use super::database::{self, Database, damage_of};
 use super::engine::{self, WriteBatch};
-use super::layout::{
-    database_path, forget_damage, left_overs, note_damage, read_pointer, write_pointer,
-};
+use super::errors::rocks;
+use super::layout::{database_path, forget_damage, left_overs, read_pointer, write_pointer};
 use super::usage::{Counts, Usage};
-use crate::codec::value;
+use super::walk::Position;
+use super::waste;
 use crate::domain::{JournalId, Offset, OffsetRange, State};
 use crate::env::fs;
 use crate::storage::{StorageError, crashsafe};
 
-/// A chunk of this size that cannot stay in the log goes into a segment of the store's own. A blob file would keep it too long.
-const OWN_CHUNK_BYTES_MIN: usize = 16 << 10;
+/// A chunk of this size that cannot stay in the log goes into a segment without being staged.
+const OWN_CHUNK_BYTES_MIN: usize = 4 << 10;
 /// That takes a sync, so a batch must have so many bytes of them.
 const OWN_BATCH_BYTES_MIN: usize = 1 << 20;
-/// A store that got less since its last snapshot has time to free all that it can.
-const QUIET_BYTES_MAX: u64 = 8 << 20;
 
 /// Settings of a [`RocksStore`].
 #[derive(Debug, Clone, Copy)]
@@ -43,16 +41,23 @@ impl Default for RocksOptions {
     }
 }
 
+impl RocksOptions {
+    /// Size at which a memtable is written out.
+    pub(super) fn memtable_bytes(self) -> usize {
+        (self.memory_bytes / 4).min(32 << 20)
+    }
+}
+
 /// The store.
 pub struct RocksStore {
-    dir: PathBuf,
-    options: RocksOptions,
+    pub(super) dir: PathBuf,
+    pub(super) options: RocksOptions,
     current: RwLock<Arc<Database>>,
     /// Locked by writes and installs, so that no batch goes to a database that is being replaced.
     writer: Mutex<()>,
     /// Locked by flushes and snapshots: when one ends, it frees what it has made durable itself.
     flusher: Mutex<()>,
-    quarantine: Quarantine,
+    pub(super) quarantine: Quarantine,
 }
 
 impl fmt::Debug for RocksStore {
@@ -118,8 +123,14 @@ impl RocksStore {
         Arc::clone(&current)
     }
 
-    fn writer(&self) -> MutexGuard<'_, ()> {
+    pub(super) fn writer(&self) -> MutexGuard<'_, ()> {
         self.writer.lock().expect("an earlier writer panicked")
+    }
+
+    /// Locks the writer; `None` if the database has been replaced.
+    pub(super) fn writer_of(&self, database: &Database) -> Option<MutexGuard<'_, ()>> {
+        let writer = self.writer();
+        (database.number == self.current().number).then_some(writer)
     }
 
     fn read_range(
@@ -134,52 +145,12 @@ impl RocksStore {
         if !reader.wants_more() {
             return reader.finish();
         }
-        let mut chunks = database.chunks_of(journal, range.to)?;
-        chunks.seek_for_prev(&chunk_key(journal, range.from));
-        // As many as the reader will want.
-        let enough = range.from.0.saturating_add(bytes_max.max(1) as u64);
-        let enough = enough.min(range.to.0);
-        let (mut found, mut end) = (Vec::new(), range.from);
-        // A chunk that cannot be read is damage only if it has the next byte: the others may be elsewhere.
-        let has_next = |item: &Option<database::StoredChunk>, next: Offset| {
-            let item = item.as_ref();
-            item.is_some_and(|(_, at, stored)| {
-                *at <= next && at.0.saturating_add(stored.bytes()) > next.0
-            })
-        };
-        while end.0 < enough {
-            let mut item = database.item(&chunks)?;
-            if !has_next(&item, end)
-                && let Err(unread) = database.check(&chunks, journal, end)
-            {
-                chunks.seek(&chunk_key(journal, end));
-                item = database.item(&chunks)?;
-                if !has_next(&item, end) {
-                    return Err(unread);
-                }
-            }
-            let Some((journal, at, stored)) = item else {
-                break;
-            };
-            end = Offset(at.0.saturating_add(stored.bytes()));
-            found.push((journal, at, stored));
-            chunks.next();
-        }
-        for chunk in database.open_chunks(found)? {
+        for chunk in self.reporting(read_chunks(&database, journal, range, bytes_max))? {
             if reader.wants_more() {
                 reader.push(chunk)?;
             }
         }
         reader.finish()
-    }
-
-    /// Takes note of damage that only another member can make good.
-    fn noting<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
-        result.inspect_err(|error| {
-            if let StorageError::StateDamaged { what, .. } = error {
-                note_damage(&self.dir, what);
-            }
-        })
     }
 
     fn write_batch(&self, batch: StateBatch) -> Result<(), StorageError> {
@@ -194,11 +165,13 @@ impl RocksStore {
         let mut usage = Usage::default();
         for (journal, at) in batch.cuts() {
             if let Some(damage) = database.cut(&mut out, &mut usage, journal, at)? {
-                self.quarantine.cut(&damage);
+                self.report(&damage);
             }
         }
         for range in batch.releases() {
-            database.release(&mut out, &mut usage, range)?;
+            if let Some(damage) = database.release(&mut out, &mut usage, range)? {
+                self.report(&damage);
+            }
         }
         put_chunks(&database, &batch, &mut out, &mut usage)?;
         for (key, raw) in batch.records {
@@ -210,14 +183,52 @@ impl RocksStore {
         database.write(out, usage)
     }
 
+    /// Drains the staged chunks before RocksDB would write them into a table.
+    fn drain_if_due(&self) -> Result<(), StorageError> {
+        let database = self.current();
+        // A write must not wait for a snapshot.
+        if self.is_drain_due(&database)?
+            && let Ok(_flusher) = self.flusher.try_lock()
+        {
+            self.if_possible(|| {
+                self.drain_staged(&database, waste::room(database.segments.free_bytes()?))?;
+                // The memtable has mostly tombstones now, which each read would have to skip.
+                self.flush_database(&database)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Does work that only frees space. Neither a full disk nor corruption makes the caller fail.
+    fn if_possible(
+        &self,
+        work: impl FnOnce() -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        // After a compaction that meets a corrupt table, RocksDB takes no more writes.
+        if self.quarantine.summary().of_tables.is_some() {
+            return Ok(());
+        }
+        match self.reporting(work()) {
+            Err(StorageError::StateDamaged { .. }) => Ok(()),
+            Err(error) if error.is_full() => {
+                tracing::debug!(%error, "no room to move chunks; the next snapshot goes on");
+                Ok(())
+            }
+            done => done,
+        }
+    }
+
     fn snapshot_into(&self, dir: &Path) -> Result<(), StorageError> {
         let _flusher = self.flusher.lock().expect("an earlier flush panicked");
         let database = self.current();
         database.removed_bytes.store(0, Ordering::Relaxed);
+
         // First, so that the image does not keep what was removed.
-        self.empty_segments(&database)?;
+        self.if_possible(|| self.empty_segments(&database))?;
+        let room = waste::room(database.segments.free_bytes()?);
+        self.if_possible(|| self.drain_and_compact(&database, room))?;
         self.flush_database(&database)?;
-        let tables_bytes = engine::bytes(&database.db, database.chunks()?);
+
         database.segments.with_counts(Counts::begin_flush);
         {
             // The tables refer to these segments, which must stay until the image has them, too.
@@ -225,15 +236,12 @@ impl RocksStore {
             engine::snapshot_into(&database.db, dir).map_err(rocks("make a snapshot in", dir))?;
             database.segments.link_into(dir)?;
         }
-        database
-            .snapshot_bytes
-            .store(tables_bytes, Ordering::Relaxed);
         crashsafe::sync_parent(dir)?;
         self.collect_garbage(&database)
     }
 
     /// Makes every batch durable, and frees the space of what is removed by them. Needs the flusher's lock.
-    fn flush_database(&self, database: &Database) -> Result<(), StorageError> {
+    pub(super) fn flush_database(&self, database: &Database) -> Result<(), StorageError> {
         database.segments.with_counts(Counts::begin_flush);
         let families = [database.chunks()?, database.places()?, database.records()?];
         let flushed = engine::flush(&database.db, &families);
@@ -243,41 +251,50 @@ impl RocksStore {
 
     /// Frees the space of cuts made before the last flush, which has made them durable.
     fn collect_garbage(&self, database: &Database) -> Result<(), StorageError> {
-        database.collect_garbage()?;
         let _writer = self.writer();
         database.segments.remove_unused()
     }
+}
 
-    /// Moves the remaining chunks out of the segments that waste the most; the segments are removed after the next flush.
-    fn empty_segments(&self, database: &Arc<Database>) -> Result<(), StorageError> {
-        if database.segments.with_counts(|counts| counts.are_too_high) {
-            let places = {
-                let _writer = self.writer();
-                database.begin_recount()?
-            };
-            let counted = database.counted(places)?;
-            let _writer = self.writer();
-            database.end_recount(&counted)?;
-        }
-        let is_quiet = database.written_bytes.swap(0, Ordering::Relaxed) < QUIET_BYTES_MAX;
-        let wasteful = database.segments.wasteful(is_quiet)?.segments;
-        let mut next = (!wasteful.is_empty()).then(|| chunk_keys().0);
-        while let Some(from) = next {
-            let survivors;
-            (survivors, next) = database.survivors(&wasteful, &from)?;
-            // Writes may come in between the parts.
-            let _writer = self.writer();
-            if !Arc::ptr_eq(database, &self.current()) {
-                break;
+/// Reads the stored chunks that have the first `bytes_max` bytes of a range, as far as there are any.
+fn read_chunks(
+    database: &Database,
+    journal: JournalId,
+    range: OffsetRange,
+    bytes_max: usize,
+) -> Result<Vec<CheckedChunk>, StorageError> {
+    let mut chunks = database.chunks_of(journal, range.to)?;
+    chunks.seek_for_prev(&chunk_key(journal, range.from));
+    // As many as the reader will want.
+    let enough = range.from.0.saturating_add(bytes_max.max(1) as u64);
+    let enough = enough.min(range.to.0);
+    let (mut found, mut end) = (Vec::new(), range.from);
+    // A chunk that cannot be read is damage only if it has the next byte: the others may be elsewhere.
+    let has_next = |item: &Option<database::StoredChunk>, next: Offset| {
+        let item = item.as_ref();
+        item.is_some_and(|(_, at, stored)| {
+            *at <= next && at.0.saturating_add(stored.bytes()) > next.0
+        })
+    };
+    while end.0 < enough {
+        let mut item = database.item(&chunks)?;
+        if !has_next(&item, end)
+            && let Err(unread) = database.check(&chunks, journal, end)
+        {
+            chunks.seek(&chunk_key(journal, end));
+            item = database.item(&chunks)?;
+            if !has_next(&item, end) {
+                return Err(unread);
             }
-            match database.move_out(survivors) {
-                // The snapshot still frees the segments that are empty by now.
-                Err(error) if error.is_full() => break,
-                moved => moved?,
-            }
         }
-        Ok(())
+        let Some((journal, at, stored)) = item else {
+            break;
+        };
+        end = Offset(at.0.saturating_add(stored.bytes()));
+        found.push((journal, at, stored));
+        chunks.next();
     }
+    database.open_chunks(found)
 }
 
 /// Adds the new chunks of a batch: with their places in segments where that is possible, and else with their bytes.
@@ -288,24 +305,28 @@ fn put_chunks(
     usage: &mut Usage,
 ) -> Result<(), StorageError> {
     let mut placed = Vec::new();
-    let mut large = Vec::new();
+    let (mut large, mut large_bytes) = (Vec::new(), 0);
     for (key, run) in batch.chunk_puts() {
-        let kept = match run {
-            [piece] => piece
-                .place()
-                .and_then(|place| database.segments.keep(place, &piece.data)),
+        let kept = match (run, run[0].place()) {
+            ([piece], Some(place)) => database.segments.keep(place, &piece.data)?,
             _ => None,
         };
-        match (kept, run) {
-            (Some(place), _) => placed.push((key, place)),
-            (None, [piece]) if piece.data.len() >= OWN_CHUNK_BYTES_MIN => {
-                large.push((key, &piece.data))
+        let bytes: usize = run.iter().map(|piece| piece.data.len()).sum();
+        match kept {
+            Some(place) => placed.push((key, place)),
+            None if bytes >= OWN_CHUNK_BYTES_MIN => {
+                large_bytes += bytes;
+                large.push((key, run));
             }
-            (None, _) => out.put_cf(database.chunks()?, key, seal_chunks(run)),
+            None => database.stage(out, key, seal_chunks(run))?,
         }
     }
-    let data: Vec<_> = large.iter().map(|(_, data)| &data[..]).collect();
-    if data.iter().map(|it| it.len()).sum::<usize>() >= OWN_BATCH_BYTES_MIN {
+
+    if large_bytes >= OWN_BATCH_BYTES_MIN {
+        let data = large
+            .iter()
+            .map(|(_, run)| run.iter().map(|it| &it.data[..]).collect());
+        let data: Vec<_> = data.collect();
         match database.segments.append(&data) {
             Ok(places) => placed.extend(large.drain(..).map(|(key, _)| key).zip(places)),
             // The database waits for room.
@@ -313,8 +334,9 @@ fn put_chunks(
             Err(error) => return Err(error),
         }
     }
-    for (key, data) in large {
-        out.put_cf(database.chunks()?, key, value::seal(data));
+
+    for (key, run) in large {
+        database.stage(out, key, seal_chunks(run))?;
     }
     for (key, place) in placed {
         usage.add(&place);
@@ -340,7 +362,8 @@ impl StateStore for RocksStore {
     }
 
     fn write(&self, batch: StateBatch) -> Result<(), StorageError> {
-        self.noting(self.write_batch(batch))
+        self.reporting(self.write_batch(batch))?;
+        self.drain_if_due()
     }
 
     fn read(
@@ -349,11 +372,11 @@ impl StateStore for RocksStore {
         range: OffsetRange,
         bytes_max: usize,
     ) -> Result<Vec<Chunk>, StorageError> {
-        self.noting(self.read_range(journal, range, bytes_max))
+        self.read_range(journal, range, bytes_max)
     }
 
     fn found_damaged(&self, journal: JournalId) {
-        self.quarantine.add(journal);
+        self.quarantine.add_incomplete(journal);
     }
 
     fn damaged(&self) -> Vec<JournalId> {
@@ -362,7 +385,48 @@ impl StateStore for RocksStore {
 
     fn repair(&self, journal: JournalId, at: Offset, data: &[u8]) -> Result<(), StorageError> {
         let _writer = self.writer();
-        self.current().repair(journal, at, data)
+        // IMPORTANT: the journal may have been cut and written anew since `data` was fetched.
+        let first_byte = OffsetRange {
+            from: at,
+            to: Offset(at.0.saturating_add(1)),
+        };
+        if damage_of(self.read_range(journal, first_byte, 1).map(drop))?.is_none() {
+            return Ok(());
+        }
+        self.reporting(self.current().repair(journal, at, data))
+    }
+
+    fn corruption(&self) -> Corruption {
+        self.quarantine.summary()
+    }
+
+    fn found_corrupt_file(&self, file: &Path, why: &str) {
+        if let Err(error @ StorageError::Io { .. }) = self.reporting(self.report_file(file, why)) {
+            tracing::warn!(%error, "cannot find out which journals have bytes in a damaged file");
+        }
+    }
+
+    fn discard_corrupt(&self, journal: JournalId, range: OffsetRange) -> Result<(), StorageError> {
+        self.reporting(self.discard(journal, range))
+    }
+
+    fn check_lengths(&self, from: Position) -> Result<Option<Position>, StorageError> {
+        self.reporting(self.check_lengths_from(from))
+    }
+
+    fn begin_scrub(&self) -> Result<(), StorageError> {
+        let database = self.current();
+        engine::empty_cache(&database.cache, self.options);
+
+        let dir = &database.path;
+        let names = fs::list_dir(dir).map_err(StorageError::io("list", dir))?;
+        // Closing RocksDB's LOCK file would release the lock.
+        for name in names.iter().filter(|name| *name != "LOCK") {
+            let path = dir.join(name);
+            fs::unless_missing(fs::drop_cached(&path)).map_err(StorageError::io("open", &path))?;
+        }
+
+        self.reporting(database.load()).map(drop)
     }
 
     fn repaired(&self, journal: JournalId) {
@@ -371,11 +435,11 @@ impl StateStore for RocksStore {
 
     fn flush(&self) -> Result<(), StorageError> {
         let _flusher = self.flusher.lock().expect("an earlier flush panicked");
-        self.noting(self.flush_database(&self.current()))
+        self.reporting(self.flush_database(&self.current()))
     }
 
     fn snapshot(&self, dir: &Path) -> Result<(), StorageError> {
-        self.noting(self.snapshot_into(dir))
+        self.reporting(self.snapshot_into(dir))
     }
 
     fn snapshot_applied(&self, dir: &Path) -> Result<Option<Bytes>, StorageError> {
@@ -407,6 +471,7 @@ impl StateStore for RocksStore {
         // IMPORTANT: after a crash the pointer decides; so the old database is removed only after the pointer names the new one.
         write_pointer(&self.dir, number)?;
         forget_damage(&self.dir)?;
+        self.quarantine.clear();
         let mut current = self
             .current
             .write()
@@ -419,16 +484,10 @@ impl StateStore for RocksStore {
 
     fn garbage_bytes(&self) -> Result<u64, StorageError> {
         let database = self.current();
-        let tables_bytes = engine::bytes(&database.db, database.chunks()?);
-        let compacted_bytes = database
-            .snapshot_bytes
-            .load(Ordering::Relaxed)
-            .saturating_sub(tables_bytes);
-        let removed_bytes = database
-            .removed_bytes
-            .load(Ordering::Relaxed)
-            .min(tables_bytes);
-        Ok(compacted_bytes + removed_bytes + database.segments.garbage_bytes()?)
+        // How much of a backlog is garbage shows only when it is drained.
+        let backlog_bytes = engine::bytes(&database.db, database.chunks()?);
+        let removed_bytes = database.removed_bytes.load(Ordering::Relaxed);
+        Ok(backlog_bytes + removed_bytes + database.segments.garbage_bytes()?)
     }
 
     fn bytes(&self) -> u64 {

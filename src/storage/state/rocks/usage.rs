@@ -11,6 +11,8 @@ pub(super) struct Usage {
     taken: BTreeMap<u64, u64>,
     /// More bytes may have been freed than are counted here.
     pub(super) is_partial: bool,
+    /// Whether the batches remove or replace chunks.
+    pub(super) removes_chunks: bool,
 }
 
 impl Usage {
