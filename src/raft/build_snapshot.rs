@@ -1,19 +1,19 @@
 //! Builds and installs this node's images, one at a time, and knows the newest.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
 use openraft::{RaftSnapshotBuilder, alias::SnapshotOf};
 
 use super::{
-    snapshot::{SnapshotDir, SnapshotHandle, SnapshotLock, remove_dir_all},
+    snapshot::{SnapshotDir, SnapshotHandle, SnapshotLock, checksum, remove_dir_all},
     transfers::Image,
     types::{AppliedMark, SnapshotMeta, TypeConfig},
 };
 use crate::{
     domain::{JournalId, Offset, OffsetRange, State},
-    env::{sync::RwLock, task, time},
+    env::{fs, sync::RwLock, task, time},
     storage::{
-        StorageError,
+        StorageError, is_corrupt_read,
         state::{StateStore, StateWriter},
         wal::Wal,
     },
@@ -42,6 +42,42 @@ fn is_damaged(store: &Arc<dyn StateStore>, journal: JournalId, at: Offset) -> bo
     is_damaged
 }
 
+/// Whether an error of an image names a table that the state has too. If so, the node is refilled.
+fn is_shared_table(store: &dyn StateStore, image: &SnapshotHandle, error: &str) -> bool {
+    let names = fs::list_dir(image.dir()).unwrap_or_default();
+    for name in names
+        .iter()
+        .filter(|it| error.contains(&*it.to_string_lossy()))
+    {
+        store.found_corrupt_file(&image.dir().join(name), error);
+    }
+    store.corruption().of_tables.is_some()
+}
+
+/// Reads all files of an image as a transfer does, including the parts that no chunk is in. Reports
+/// the corrupt ones to the store, and returns one of them.
+fn check_files(store: &dyn StateStore, image: &SnapshotHandle) -> io::Result<()> {
+    // The list is unknown if a file cannot be read, which the loop finds too.
+    let offered = image.files().unwrap_or_default().into_iter();
+    let offered: BTreeMap<_, _> = offered.map(|it| (it.name, (it.bytes, it.crc32c))).collect();
+
+    let mut result = Ok(());
+    for name in fs::list_dir(image.dir())? {
+        let path = image.dir().join(&name);
+        let why = match (checksum(&path), offered.get(&*name.to_string_lossy())) {
+            (Ok(found), Some(offered)) if found != *offered => {
+                "its checksum has changed".to_owned()
+            }
+            (Ok(_), _) => continue,
+            (Err(error), _) if is_corrupt_read(&error) => error.to_string(),
+            (Err(error), _) => return Err(error),
+        };
+        store.found_corrupt_file(&path, &why);
+        result = Err(io::Error::other(format!("{}: {why}", path.display())));
+    }
+    result
+}
+
 /// Builds snapshots while entries are being applied; reads from the image itself what it contains.
 #[derive(Debug, Clone)]
 pub struct SnapshotBuilder {
@@ -64,7 +100,8 @@ impl SnapshotBuilder {
         let lock = self.snapshots.lock().await;
         let builder = self.clone();
         let replaced = task::blocking(move || {
-            let Err(why) = builder.store.verify(image.dir()) else {
+            let checked = check_files(&*builder.store, &image);
+            let Err(why) = checked.and_then(|()| Ok(builder.store.verify(image.dir())?)) else {
                 let dir = image.dir().display();
                 tracing::warn!(%dir, "a member has refused a snapshot as damaged that is whole here");
                 image.refused_in_error();
@@ -85,6 +122,7 @@ impl SnapshotBuilder {
             Ok(_) => {}
             // The next refusal then has an image built that is whole.
             Err(StorageError::JournalDamaged { journal, at, .. }) if is_damaged(&store, journal, at) => {}
+            Err(StorageError::StateDamaged { what, .. }) if is_shared_table(&*store, &image, &what) => {}
             Err(error) => tracing::error!(
                 %error,
                 "this node's state is damaged, so that it can bring no member up to date: transfer leadership with `dos-cluster \
@@ -152,7 +190,11 @@ impl SnapshotBuilder {
         let older = self.current.write().replace((meta.clone(), handle.clone()));
         if let Some((_, older)) = older.filter(|(_, older)| older.dir() != handle.dir()) {
             handle.inherit(&older);
-            older.recycle_into(self.wal.dir());
+            // The log must not get a file with a bad sector: a start reads all of each segment.
+            match self.store.corruption().reads {
+                0 => older.recycle_into(self.wal.dir()),
+                _ => older.replaced(),
+            }
         }
         Ok((meta, handle))
     }

@@ -4,10 +4,11 @@
 //! `snapshot_log_entries`, for a restart replays small entries not much faster than large ones. While the state is small, less log is
 //! enough: a small snapshot is built and sent quickly, and the log should not take more room than what it leads to. Then the log is
 //! purged up to the snapshot *before* it. So a member that was away for less than that catches up from the log, and the log holds at
-//! most about two such stretches. A leader keeps more for members that are behind, as [`retention`](super::retention) says.
+//! most about two such stretches. More is kept for members that are behind, as [`retention`](super::retention) says.
 //!
 //! Snapshots and log also keep what was removed from the state since. So while there is little room on a disk, snapshots are built every
 //! few seconds, and the log is purged up to the newest. The node [asks](super::Group::reclaim) for the same when that frees much.
+//! The log's spare segments are removed while there is little room, or few writes.
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +26,7 @@ use super::{
     RaftHandle,
     build_snapshot::SnapshotBuilder,
     disks::Disks,
+    promises::Promises,
     receive_snapshot::SnapshotReceiver,
     retention::{Marks, Retention, Sizes},
     snapshot::SnapshotDir,
@@ -42,7 +44,7 @@ use crate::{
 
 /// How often the log's size is looked at.
 const PERIOD: Duration = Duration::from_millis(200);
-/// How often a leader looks at what its members need of the log.
+/// How often a member looks at what the others need of the log.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(1);
 
 /// A snapshot is built after a quarter of its size in log, but not after less than this.
@@ -50,6 +52,10 @@ const STRETCH_BYTES_MIN: u64 = 32 << 20;
 
 /// How often a snapshot is built while there is little room.
 const SHORT_PERIOD: Duration = Duration::from_secs(5);
+
+/// Spare segments are kept while the log grows by so much within so long.
+const BUSY_BYTES: u64 = 16 << 20;
+const BUSY_WITHIN: Duration = Duration::from_secs(30);
 
 /// Where compaction starts from, and how often it runs.
 #[derive(Debug, Clone, Copy)]
@@ -66,6 +72,7 @@ pub(super) struct Start {
 #[derive(Debug)]
 pub(super) struct Compaction {
     pub(super) disks: Disks,
+    pub(super) promises: Promises,
     pub(super) raft: RaftHandle,
     pub(super) wal: Wal,
     pub(super) snapshots: SnapshotDir,
@@ -95,6 +102,7 @@ impl Compaction {
         let mut found = self.wal.bytes_after(start.snapshot);
         let mut synced_at_snapshot = self.wal.stats().synced_bytes;
         let mut built_at = Instant::now();
+        let (mut synced_when_busy, mut busy_at) = (synced_at_snapshot, built_at);
         let mut purge = Purge {
             marks: Marks {
                 purged: 0,
@@ -118,7 +126,8 @@ impl Compaction {
             let written = found.saturating_add(synced - synced_at_snapshot);
             let is_due = written >= stretch || self.entries_since_snapshot() >= start.log_entries;
             let is_short = self.disks.are_short();
-            let reclaims = self.reclaims.load(Ordering::Relaxed);
+            let reclaims = self.reclaims.load(Ordering::Relaxed)
+                || purge.marks.newest < self.wal.renewed_through();
             let is_wanted = reclaims || is_short && built_at.elapsed() >= SHORT_PERIOD;
             let is_due = is_due
                 || is_wanted && self.disks.fit_a_snapshot() && self.entries_since_snapshot() > 0;
@@ -137,6 +146,15 @@ impl Compaction {
                 continue;
             }
             self.purge(&mut purge, start.log_bytes).await?;
+
+            if synced - synced_when_busy >= BUSY_BYTES {
+                (synced_when_busy, busy_at) = (synced, Instant::now());
+            }
+            if (is_short || busy_at.elapsed() >= BUSY_WITHIN)
+                && let Err(error) = self.wal.remove_a_spare()
+            {
+                tracing::debug!(%error, "the log's spare segments stay for now");
+            }
         }
     }
 
@@ -159,27 +177,39 @@ impl Compaction {
         purge.looked_at = Instant::now();
         let purged = self.wal.last_purged().map_or(0, |id| id.index);
         purge.marks.purged = purged.max(purge.marks.purged);
+        let renewed = self.wal.renewed_through().min(purge.marks.newest);
+        purge.marks.allowed = purge.marks.allowed.max(renewed);
+
+        // A follower, and a new leader, know from the earlier leaders what a silent member has.
+        let mut has = self.promises.acknowledged();
         let replication = self.raft.metrics().borrow_watched().replication.clone();
-        let through = if let Some(replication) = replication {
+        if let Some(replication) = replication {
             let matched = replication.iter();
             let matched = matched.map(|(node, id)| (NodeId(*node), id.map(|id| id.index)));
-            let matched: BTreeMap<_, _> = matched.collect();
+            let mut matched: BTreeMap<_, _> = matched.collect();
             self.transfers.settle(&matched);
-            let sizes = Sizes {
-                image: purge.image_bytes,
-                stretch: log_bytes,
-                available: self.disks.spare_bytes(),
-            };
-            purge
-                .retention
-                .purge_through(purge.marks, &matched, &self.transfers, sizes, |index| {
-                    self.wal.bytes_after(Some(index))
-                })
+            for (node, index) in &mut matched {
+                if self.transfers.image_of(*node).is_none() {
+                    *index = index.or(has.remove(node).flatten());
+                }
+            }
+            has = matched;
         } else {
             self.transfers.clear();
             purge.retention = Retention::default();
-            purge.marks.allowed
+        }
+
+        let sizes = Sizes {
+            image: purge.image_bytes,
+            stretch: log_bytes,
+            available: self.disks.spare_bytes(),
         };
+        let bytes_after = |index| self.wal.bytes_after(Some(index));
+        let unneeded =
+            purge
+                .retention
+                .purge_through(purge.marks, &has, &self.transfers, sizes, bytes_after);
+        let through = unneeded.max(self.wal.unreadable_through().min(purge.marks.newest));
         if through > purge.marks.purged {
             let triggered = self.raft.trigger().purge_log(through).await;
             triggered.map_err(|_| Stopped)?;

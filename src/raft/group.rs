@@ -248,6 +248,7 @@ impl Group {
         let reclaims = Arc::<AtomicBool>::default();
         let compaction = Compaction {
             reclaims: reclaims.clone(),
+            promises: promises.clone(),
             disks: peers.disks().clone(),
             raft: raft.clone(),
             wal: wal.clone(),

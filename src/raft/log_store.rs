@@ -60,6 +60,12 @@ impl LogStore {
             .collect()
     }
 
+    /// Whether an entry may be corrupt, and a snapshot can take its place.
+    fn is_being_replaced(&self, index: u64) -> bool {
+        let through = self.wal.unreadable_through().min(*self.applied.borrow());
+        through > 0 && index <= through
+    }
+
     /// First index that is held.
     fn first(&self) -> u64 {
         self.wal.first_log_id().map_or(u64::MAX, |id| id.index)
@@ -105,6 +111,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
             // would end this node; for nothing, openraft sends a heartbeat, and then looks what to send instead.
             // Or this node was deposed, and its successor has just cut the log.
             Err(_) if from < self.first() || self.bounds(&(from..to)).1 < to => {
+                time::sleep(PURGED_PAUSE).await;
+                Ok(Vec::new())
+            }
+            // The entries are corrupt here. They are purged soon, and the member gets a snapshot.
+            Err(_) if self.is_being_replaced(from) => {
                 time::sleep(PURGED_PAUSE).await;
                 Ok(Vec::new())
             }

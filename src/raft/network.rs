@@ -459,7 +459,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 Status::failed_precondition(format!("the snapshot cannot be read here: {error}"))
             }
             Err(SendError::Refused(status)) => {
-                if status.message().starts_with(DAMAGED) {
+                // A file that does not match its checksum may have changed here since that was taken.
+                if status.message().starts_with(DAMAGED) || status.code() == tonic::Code::DataLoss {
                     self.transfers.doubt(image);
                 }
                 status

@@ -356,6 +356,15 @@ impl Promises {
         (!fits).then(|| lost.refusal())
     }
 
+    /// The last log index that each other member is known to have acknowledged, to any leader.
+    pub(super) fn acknowledged(&self) -> BTreeMap<NodeId, Option<u64>> {
+        let memory = self.memory.lock();
+        let others = memory.others.iter();
+        others
+            .map(|(node, it)| (NodeId(*node), it.log.map(|(_, last)| last.index)))
+            .collect()
+    }
+
     /// Whether any other member has been heard of.
     pub(super) fn knows_others(&self) -> bool {
         !self.memory.lock().others.is_empty()

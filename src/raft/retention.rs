@@ -1,16 +1,21 @@
-//! How much of the log a leader keeps for members that are behind.
+//! How much of the log a member keeps for others that are behind. Followers keep it too, because
+//! one of them may be the leader when an absent member returns.
 //!
 //! | a member that | has the log kept for it up to |
 //! | --- | --- |
 //! | follows from the log, or is down | a quarter of an image's size: past that, sending an image takes less |
 //! | gets an image, or has got one and catches up | an image's size and the most log of two stretches between snapshots. If its link takes more than is written, no more than that is written while an image is sent |
 //!
-//! Never more than the disk has free. A member that needs more gets an image.
+//! Never more than the disk has free, except for a small margin. A member that needs more gets an image.
 
 use std::collections::BTreeMap;
 
 use super::transfers::Transfers;
 use crate::domain::NodeId;
+
+/// This much may be kept on a full disk too. The member's disk is probably as full, and has no room
+/// for an image.
+const MARGIN_BYTES: u64 = 16 << 20;
 
 /// Places in the log, in this order.
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +70,9 @@ impl Retention {
             }
             let has = image.max(*matched).unwrap_or(0);
             let limit = self.catching_up.get(member).copied();
-            let limit = limit.unwrap_or(sizes.image / 4).min(sizes.available);
+            let limit = limit
+                .unwrap_or(sizes.image / 4)
+                .min(sizes.available.max(MARGIN_BYTES));
             if (marks.purged..marks.allowed).contains(&has) {
                 if bytes_after(has) > limit {
                     self.catching_up.remove(member); // the next image has a limit of its own
@@ -87,12 +94,12 @@ mod tests {
     };
 
     const SIZES: Sizes = Sizes {
-        image: 400,
-        stretch: 50,
-        available: 10_000,
+        image: 400 << 20,
+        stretch: 50 << 20,
+        available: 10_000 << 20,
     };
 
-    /// A log of one byte an entry, up to index 1000.
+    /// A log of one MiB an entry, up to index 1000.
     fn purge_through(
         retention: &mut Retention,
         transfers: &Transfers,
@@ -100,7 +107,7 @@ mod tests {
         sizes: Sizes,
     ) -> u64 {
         let matched = [(NodeId(2), matched)].into();
-        let bytes_after = |index| 1000 - index;
+        let bytes_after = |index: u64| (1000 - index) << 20;
         let marks = Marks {
             purged: 100,
             allowed: 990,
@@ -152,10 +159,15 @@ mod tests {
         assert_eq!(purge(Some(99), SIZES), 990, "what it needs is gone");
         assert_eq!(purge(None, SIZES), 990, "it never answered");
         let full = Sizes {
-            available: 30,
+            available: 30 << 20,
             ..SIZES
         };
         assert_eq!(purge(Some(960), full), 990);
         assert_eq!(purge(Some(970), full), 970);
+        let spent = Sizes {
+            available: 0,
+            ..SIZES
+        };
+        assert_eq!(purge(Some(985), spent), 985, "it is only a little behind");
     }
 }

@@ -44,6 +44,10 @@ pub(super) struct SharedLog {
     pub(super) syncs: AtomicU64,
     pub(super) spares: AtomicUsize,
     pub(super) spare_bytes: AtomicU64,
+    /// See [`super::Wal::renewed_through`].
+    pub(super) renewed_through: AtomicU64,
+    /// See [`super::Wal::unreadable_through`].
+    pub(super) unreadable_through: AtomicU64,
 }
 
 impl SharedLog {
@@ -76,6 +80,8 @@ impl SharedLog {
             settled: Notify::new(),
             synced_bytes: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
+            renewed_through: AtomicU64::new(0),
+            unreadable_through: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
             spare_bytes: AtomicU64::new(0),
         }

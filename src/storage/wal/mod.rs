@@ -23,6 +23,7 @@
 //! | `writer` | the writer: batches, segments, recycling |
 //! | `block_buffer` | what a batch gathers, in whole blocks |
 //! | `reader` | entries from disk, verified |
+//! | `upkeep` | getting rid of corrupt segments and of spare ones |
 //! | `recovery` | from files to a log, or to a reason why not |
 //! | `salvage` | what can still be read of a damaged log, for a new cluster |
 
@@ -38,6 +39,7 @@ mod salvage;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod writer;
 
 use std::fmt;
@@ -511,7 +513,14 @@ impl Wal {
         let plan = self.shared.lock().plan(range, bytes_max)?;
         match plan {
             memory::Plan::Cached(entries) => Ok(entries),
-            memory::Plan::OnDisk(spans) => task::blocking(move || reader::read(&spans)).await,
+            memory::Plan::OnDisk(spans) => {
+                let last = spans.last().map_or(0, reader::Span::last_index);
+                let read = task::blocking(move || reader::read(&spans)).await;
+                if let Err(error) = &read {
+                    self.report_failed_read(last, error)?;
+                }
+                read
+            }
         }
     }
 

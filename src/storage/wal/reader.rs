@@ -24,6 +24,10 @@ pub(super) struct Span {
 }
 
 impl Span {
+    pub(super) fn last_index(&self) -> u64 {
+        self.entries.last().map_or(0, |(index, _)| *index)
+    }
+
     fn start(&self) -> u32 {
         self.entries
             .first()

@@ -21,7 +21,7 @@ use super::{GroupId, LogEntry, LogId, OnDurable, Vote, WalOptions};
 use crate::env::task::{BatchWorker, IDLE_AFTER};
 use crate::env::{fs, time};
 use crate::planted::{self, Bug};
-use crate::storage::StorageError;
+use crate::storage::{StorageError, disk_failed};
 
 /// The marker is written with the first batch after this time, and when the log is idle.
 const MARKER_EVERY: Duration = IDLE_AFTER;
@@ -49,6 +49,8 @@ pub(super) enum Request {
     },
     TruncateAfter(Option<LogId>),
     Purge(LogId),
+    Renew,
+    RemoveSpare,
     SealShared {
         done: Done,
     },
@@ -66,6 +68,8 @@ impl fmt::Debug for Request {
             Self::Vote { .. } => "Vote",
             Self::TruncateAfter(_) => "TruncateAfter",
             Self::Purge(_) => "Purge",
+            Self::Renew => "Renew",
+            Self::RemoveSpare => "RemoveSpare",
             Self::SealShared { .. } => "SealShared",
             Self::Close { .. } => "Close",
         })
@@ -118,6 +122,8 @@ pub(super) struct Writer {
     /// Truncations written so far.
     truncations: u64,
     spares: Vec<(PathBuf, u64)>,
+    /// The segments up to this sequence may have bad sectors, and are not reused.
+    renewed_sequence: u64,
     /// Purged segments that a reader may still be using.
     retired: Vec<Arc<Segment>>,
     /// Set after the first failure and after a close: nothing is written any more.
@@ -183,6 +189,7 @@ impl Writer {
             truncations: 0,
             spares,
             retired,
+            renewed_sequence: 0,
             stopped: false,
         };
         // A committed mark that was withdrawn must not hold again when the log has grown past it with other entries.
@@ -247,12 +254,12 @@ impl Writer {
                 self.sync_wanted = true;
                 let path = &self.active.segment.path;
                 if fs::has_other_names(path).map_err(StorageError::io("look at", path))? {
-                    self.flush_buffer()?;
-                    self.active.drop_leftover()?;
-                    self.roll()?;
+                    self.seal()?;
                 }
                 Ok(())
             }
+            Request::Renew => self.renew(),
+            Request::RemoveSpare => self.remove_a_spare(),
             Request::Close { done } => {
                 self.outcomes.push(Outcome::Closed { done });
                 self.sync_wanted = true;
@@ -417,6 +424,50 @@ impl Writer {
         Ok(())
     }
 
+    /// Ends the active segment before it is full.
+    fn seal(&mut self) -> Result<(), StorageError> {
+        self.flush_buffer()?;
+        self.active.drop_leftover()?;
+        self.roll()
+    }
+
+    fn renew(&mut self) -> Result<(), StorageError> {
+        self.renewed_sequence = self.active.segment.generation.sequence;
+        self.seal()?;
+
+        // The entries of the old segment may all be purged already.
+        self.flush_buffer()?;
+        self.sync_active()?;
+        self.publish();
+        self.mark()?;
+        self.release()
+    }
+
+    fn take_spare(&mut self) -> Result<Option<(PathBuf, u64)>, StorageError> {
+        let spare = match self.spares.pop() {
+            None => given_back(&self.dir)?,
+            own => own,
+        };
+        self.count_spares();
+        Ok(spare)
+    }
+
+    fn remove_a_spare(&mut self) -> Result<(), StorageError> {
+        let spare = self.take_spare();
+        let removed = spare.and_then(|spare| match spare {
+            Some((path, _)) => fs::remove_file(&path).map_err(StorageError::io("remove", &path)),
+            None => Ok(()),
+        });
+        // A lack of descriptors, for example, is no reason to stop.
+        removed.or_else(|error| {
+            if disk_failed(&error) {
+                Err(error)
+            } else {
+                Ok(())
+            }
+        })
+    }
+
     /// Ends the active segment and begins the next one.
     fn roll(&mut self) -> Result<(), StorageError> {
         self.flush_buffer()?;
@@ -426,11 +477,7 @@ impl Writer {
         self.mark()?;
         self.head.previous_end = self.active.written;
         let sequence = self.active.segment.generation.sequence + 1;
-        let spare = match self.spares.pop() {
-            None => given_back(&self.dir)?,
-            own => own,
-        };
-        self.count_spares();
+        let spare = self.take_spare()?;
         self.active = begin_segment(
             &self.dir,
             sequence,
@@ -530,7 +577,8 @@ impl Writer {
             // IMPORTANT: a segment with a second file name holds bytes of journals for the state store, so it must not be reused.
             let is_kept = fs::has_other_names(&segment.path)
                 .map_err(StorageError::io("look at", &segment.path))?;
-            if self.spares.len() < SPARES_MAX && !is_kept {
+            let is_sound = segment.generation.sequence > self.renewed_sequence;
+            if self.spares.len() < SPARES_MAX && !is_kept && is_sound {
                 let spare = spare_path(&self.dir, segment.generation.sequence);
                 fs::rename(&segment.path, &spare)
                     .map_err(StorageError::io("rename", &segment.path))?;
@@ -599,6 +647,7 @@ impl Writer {
             },
             Request::Vote { vote, done } => Outcome::Voted { vote, done },
             Request::TruncateAfter(after) => Outcome::Truncated(after),
+            Request::Renew | Request::RemoveSpare => return,
             Request::Purge(through) => Outcome::Purged(through),
             Request::SealShared { done } => Outcome::Sealed { done },
             Request::Close { done } => Outcome::Closed { done },
