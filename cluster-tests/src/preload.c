@@ -8,6 +8,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -41,4 +42,18 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     int result = real(clock, now);
     if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += setting("clock_s");
     return result;
+}
+
+// A bad sector: reads fail that include the byte `bad_offset` of the file `bad_inode`.
+ssize_t pread64(int file, void *buffer, size_t bytes, off64_t at) {
+    long inode = setting("bad_inode");
+    struct stat found;
+    if (inode != 0 && fstat(file, &found) == 0 && (long)found.st_ino == inode) {
+        long bad = setting("bad_offset");
+        if (at <= bad && (size_t)(bad - at) < bytes) {
+            errno = EIO;
+            return -1;
+        }
+    }
+    return syscall(SYS_pread64, file, buffer, bytes, at);
 }

@@ -43,6 +43,17 @@ impl TestNode {
         .unwrap();
     }
 
+    /// From now on its reads of one byte of a file fail, under any of the file's names. Keep the
+    /// result, so that no new file gets the same inode.
+    #[must_use]
+    pub fn fail_reads(&self, file: &std::path::Path, at: u64) -> std::fs::File {
+        let file = std::fs::File::open(file).unwrap();
+        let inode = std::os::unix::fs::MetadataExt::ino(&file.metadata().unwrap());
+        std::fs::write(self.faults_dir().join("bad_offset"), at.to_string()).unwrap();
+        std::fs::write(self.faults_dir().join("bad_inode"), inode.to_string()).unwrap();
+        file
+    }
+
     /// From now on its wall clock is so many seconds ahead. A node that is not running starts with that clock.
     pub fn shift_clock(&self, seconds: i64) {
         std::fs::create_dir_all(self.faults_dir()).unwrap();

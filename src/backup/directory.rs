@@ -87,7 +87,15 @@ pub(crate) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
     let cluster = check_image(&source)?;
     let at = dir.to_owned();
     let completed = task::blocking(move || backup::complete(&at, cluster, begun.at_unix_ms, files));
-    let manifest = completed.await.map_err(|error| match error {
+    let completed = completed.await;
+    if let Err(BackupError::Damaged { .. }) = completed
+        && let Err(error) = fetch.client.end_backup_with(&source, true).await
+    {
+        context.output.talk(&format!(
+            "note: the server was not told of the damage: {error}"
+        ));
+    }
+    let manifest = completed.map_err(|error| match error {
         // It has just been fetched: what is damaged is what the member has.
         BackupError::Damaged { .. } => Failure::new(Exit::Verification, error.to_string())
             .try_next("dos-cluster status, which tells what is damaged in the cluster"),

@@ -176,10 +176,24 @@ impl Client {
     /// # Errors
     /// As any call at one node. Then the member removes the image after a minute.
     pub async fn end_backup(&self, source: &BackupSource) -> Result<(), ClientError> {
+        self.end_backup_with(source, false).await
+    }
+
+    /// The same. If the image `is_corrupt`, the member looks for the corruption and repairs it.
+    pub(crate) async fn end_backup_with(
+        &self,
+        source: &BackupSource,
+        is_corrupt: bool,
+    ) -> Result<(), ClientError> {
         let limit = self.options().attempt_timeout;
-        let request = pb::EndBackupRequest {
+        let mut request = Request::new(pb::EndBackupRequest {
             id: source.image.id,
-        };
+        });
+        if is_corrupt {
+            request
+                .metadata_mut()
+                .insert(crate::codec::wire::metadata::FOUND_CORRUPTION, 1.into());
+        }
         let channel = self.connections().for_calls(&source.address)?;
         let mut stub = stub!(BackupsClient, channel);
         let failure = match time::timeout(limit, stub.end(request)).await {

@@ -48,6 +48,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         warnings: all.warnings,
         now_unix_ms: all.now_unix_ms,
         sync_us: all.sync_us,
+        scrubbed_unix_ms: all.scrubbed_unix_ms,
         tls: all.tls.map(|tls| pb::TlsStat {
             due_clients: Vec::new(),
             ..tls

@@ -48,6 +48,8 @@ pub(crate) struct NodeRow {
     pub(crate) is_missing: bool,
     /// How long a sync of its log takes, in microseconds; `null` after a minute without one.
     pub(crate) sync_us: Option<u64>,
+    /// When it last finished checking all its data; `null` before the first scrub.
+    pub(crate) scrubbed_unix_ms: Option<u64>,
     /// `null` without a certificate.
     pub(crate) tls: Option<TlsRow>,
 }
@@ -225,6 +227,7 @@ pub(super) fn answered_row(address: &str, status: &pb::StatusResponse) -> NodeRo
         disk: DiskRow::of(status),
         problem: text(&status.problem),
         sync_us: status.sync_us,
+        scrubbed_unix_ms: status.scrubbed_unix_ms,
         tls: status.tls.clone().map(|tls| TlsRow {
             mode: tls.mode,
             serial: tls.serial,

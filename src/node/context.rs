@@ -18,6 +18,7 @@ use super::{
     renewals::Renewals,
     router::Router,
     status::NodeError,
+    tasks::scrub::Scrubs,
 };
 use crate::{
     domain::{ClusterId, Member, NodeId},
@@ -135,6 +136,7 @@ pub(super) struct NodeContext {
     pub(super) gate: WriteGate,
     pub(super) disk: Arc<Disk>,
     pub(super) rehearsals: Rehearsals,
+    pub(super) scrubs: Scrubs,
     pub(super) archive: Mutex<Option<crate::pb::ArchiveStat>>,
     /// For each journal, the offset from which the archive has yet to upload its marks.
     pub(super) held_marks:
@@ -181,6 +183,7 @@ impl NodeContext {
             gate: WriteGate::default(),
             disk: Arc::new(disk),
             rehearsals: Rehearsals::default(),
+            scrubs: Scrubs::default(),
             archive: Default::default(),
             held_marks: Default::default(),
             stopping: watch::channel(false).0,
@@ -462,13 +465,19 @@ impl NodeContext {
     }
 
     /// Stops this node for good reason `why`, so that its next start fetches log and state anew from the other members.
-    pub(super) async fn refill(&self, active: &ActiveNode, why: &str) {
+    pub(super) async fn refill(&self, active: &ActiveNode, why: &str, old: OldData) {
         let ordered = async {
             let vote = active.router.group().prepare_refill().await?;
-            self.order_refill(vote, OldData::Removed).await
+            self.order_refill(vote, old).await
+        };
+        let fate = match old {
+            OldData::Removed => "throws its log and state away",
+            OldData::SetAside => "sets its log and state aside",
         };
         self.set_phase(Phase::Failed(match ordered.await {
-            Ok(()) => format!("{why}; its next start throws its log and state away, and gets both anew from the other members"),
+            Ok(()) => {
+                format!("{why}; its next start {fate}, and gets both anew from the other members")
+            }
             Err(error) => format!("{why}, and that cannot be mended: {error}"),
         }));
     }

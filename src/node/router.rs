@@ -83,10 +83,11 @@ impl Router {
         let damaged = view.store().damaged();
         let state = view.read();
         let names = damaged.into_iter().filter_map(|journal| {
-            let name = state.journal_ref(state.journal_by_id(journal)?)?;
+            let name = state.journal_ref(state.named_journal(journal)?)?;
             Some(name.to_string())
         });
-        names.collect()
+        // A journal, its patches and its indexes are stored apart.
+        Vec::from_iter(names.collect::<std::collections::BTreeSet<_>>())
     }
 
     /// This node's number.

@@ -22,7 +22,7 @@ fn heavy() -> LoadOptions {
     }
 }
 
-fn files(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
+pub(crate) fn files(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let path = entry.path();
         if path.is_dir() {
@@ -35,7 +35,7 @@ fn files(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
 
 /// Flips a bit of what the seed's writer wrote at an offset, in every table or blob file of a stopped node's state that holds it; answers
 /// how many do.
-fn flip(node: &TestNode, seed: u64, offset: u64) -> usize {
+pub(crate) fn flip(node: &TestNode, seed: u64, offset: u64) -> usize {
     let needle = pattern(seed, offset, 32);
     let mut tables = Vec::new();
     for extension in ["sst", "blob"] {

@@ -34,7 +34,8 @@ Examples:
   dos-cluster --endpoints n1:7420,n2:7420 status --all-endpoints
   dos-cluster status -o json | jq '.nodes[] | {node, lag}'
 
-LAG is in log entries behind the leader; LAST ANSWER is how long ago the leader heard from the node.")]
+LAG is in log entries behind the leader; LAST ANSWER is how long ago the leader heard from the node.
+LAST SCRUB is when the node last finished checking all its data for corruption.")]
 pub(super) struct Status {
     /// Also show endpoints that are not members: waiting nodes, and nodes of other clusters
     #[arg(long)]
@@ -188,6 +189,9 @@ fn nodes_table(nodes: &[NodeRow]) -> String {
         }),
         ("free disk", |node| {
             or_dash(node.disk.as_ref().map(|disk| ByteSize(disk.free_bytes)))
+        }),
+        ("last scrub", |node| {
+            or_dash(node.scrubbed_unix_ms.map(moment))
         }),
     ];
     table(nodes, columns)

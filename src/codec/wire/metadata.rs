@@ -10,6 +10,8 @@ pub(crate) const BEGINNING: &str = "dos-beginning";
 pub(crate) const MAKES_ROOM: &str = "dos-makes-room";
 /// The client opens this stream anew at each later leader, so the leader may move to its host.
 pub(crate) const FOLLOWS_LEADER: &str = "dos-follows-leader";
+/// The client ends a backup because its image is corrupt, so the member scrubs its data.
+pub(crate) const FOUND_CORRUPTION: &str = "dos-found-corruption";
 
 pub(crate) fn put(call: &mut MetadataMap, key: &'static str, offset: Option<Offset>) {
     if let Some(offset) = offset {

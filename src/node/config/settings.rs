@@ -138,6 +138,12 @@ settings! {
     /// How often each worker is restored for a trial, into scratch space in the data directory; `off`: never
     REHEARSE_EVERY = "rehearse_every" "DURATION" => rehearse_every: Option<Duration> = "24h",
         "off, or 1s to 365d, such as 24h", off_or_every;
+    /// How often this server reads all its data to find corruption; `off`: never
+    SCRUB_EVERY = "scrub_every" "DURATION" => scrub_every: Option<Duration> = "7d",
+        "off, or 1s to 365d, such as 30d", off_or_every;
+    /// How much a scrub reads in a second, at most
+    SCRUB_RATE = "scrub_rate" "BYTES" => scrub_rate: u64 = "16MiB",
+        "1MiB to 1TiB, such as 64MiB", |text| value::bytes(text, MIB..=TIB);
     /// Where the changes of all workers of `run` are archived: s3://BUCKET/PREFIX with the usual AWS_* variables, or a directory that all servers share
     ARCHIVE = "archive" "TARGET" => archive: Option<PathBuf> = unset,
         "a bucket or a path, such as s3://backups/archive", |text| value::path(text).map(Some);

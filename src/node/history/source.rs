@@ -103,7 +103,6 @@ impl Keeper {
         }
         if let Err(Stop::Unreadable(StorageError::JournalDamaged { journal, .. })) = &result {
             self.view().store().found_damaged(*journal);
-            self.context.metrics.damaged();
         }
         (work, result)
     }

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, fmt::Debug, sync::atomic::AtomicU64};
 use prometheus_client::{
     encoding::EncodeGaugeValue,
     metrics::{
+        counter::ConstCounter,
         family::Family,
         gauge::{ConstGauge, Gauge},
     },
@@ -110,9 +111,15 @@ fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
 }
 
 fn stores(context: &NodeContext, status: &pb::StatusResponse, scrape: &mut Scrape) {
-    let (state_bytes, damaged) = context.active().map_or((0, 0), |active| {
-        let store = active.router.group().view().store();
-        (store.bytes(), store.damaged().len())
+    let (state_bytes, damaged, corrupt_reads) = context.active().map_or((0, 0, 0), |active| {
+        let group = active.router.group();
+        let store = group.view().store();
+        let of_log = u64::from(group.wal().unreadable_through() > 0);
+        (
+            store.bytes(),
+            store.damaged().len(),
+            store.corruption().reads + of_log,
+        )
     });
     scrape.gauge(
         "ready",
@@ -138,6 +145,16 @@ fn stores(context: &NodeContext, status: &pb::StatusResponse, scrape: &mut Scrap
         "damaged_journals",
         "Journals of which this server's copy is damaged, until it is refilled from another member",
         damaged,
+    );
+    scrape.add(
+        "damaged_records",
+        "Damaged records met; none was served",
+        ConstCounter::new(corrupt_reads),
+    );
+    scrape.optional(
+        "scrub_finished_timestamp_seconds",
+        "When this server last finished checking all its data",
+        status.scrubbed_unix_ms.map(|it| it / 1000),
     );
 }
 
@@ -250,7 +267,7 @@ fn archive(found: &pb::ArchiveStat, scrape: &mut Scrape) {
     scrape.add(
         "archive_uploaded_bytes",
         "Bytes that this node has sent to the archive",
-        prometheus_client::metrics::counter::ConstCounter::new(uploads.uploaded_bytes),
+        ConstCounter::new(uploads.uploaded_bytes),
     );
 }
 

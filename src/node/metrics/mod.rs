@@ -44,7 +44,6 @@ struct Counted {
     streams: Gauge,
     syncs: Syncs,
     synced_bytes: Counter,
-    damaged_records: Counter,
     takeovers: Counter,
 }
 
@@ -103,11 +102,6 @@ impl Counted {
             self.synced_bytes.clone(),
         );
         scrape.add(
-            "damaged_records",
-            "Damaged records met; none was served",
-            self.damaged_records.clone(),
-        );
-        scrape.add(
             "takeovers",
             "Workers that were taken over through this node, by a restore or by `run` too",
             self.takeovers.clone(),
@@ -146,11 +140,6 @@ impl Metrics {
         let (ended, mut last) = *last;
         last.sort_unstable();
         (ended?.elapsed() < SYNCS_COUNT_FOR).then_some(last[1])
-    }
-
-    /// Counts a damaged record that was found, and not served.
-    pub(super) fn damaged(&self) {
-        self.inner.damaged_records.inc();
     }
 
     /// Counts a worker that was taken over.

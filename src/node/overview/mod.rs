@@ -122,6 +122,7 @@ fn describe_disk(context: &NodeContext, active: &ActiveNode, response: &mut pb::
     response.disk = disks.own();
     response.disk_shortage = context.disk.shortage();
     response.rehearsals = context.rehearsals.summary();
+    response.scrubbed_unix_ms = context.scrubs.finished_unix_ms();
     response.archive.clone_from(&context.archive.lock());
     let refused = disks.watch().borrow().clone();
     let is_low = response
@@ -200,12 +201,23 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
     if response.problem.is_empty() && status.leader.is_none() {
         response.problem = group.peers().outcast().unwrap_or_default();
     }
+    if response.problem.is_empty()
+        && let Some(why) = group.view().store().corruption().of_tables
+    {
+        response.problem = format!(
+            "the database of its state is damaged ({why}): it gets a new state from the other \
+             members once a majority is healthy without it, or at its next start; \
+             without other members, restore a backup"
+        );
+    }
     let damaged = active.router.damaged_journals();
     if response.problem.is_empty() && !damaged.is_empty() {
         let damaged = damaged.join(", ");
-        response.problem = format!(
-            "{DAMAGED_COPY} {damaged}: other members serve that, and it is being refilled from them"
-        );
+        let cure = match status.members.len() {
+            1 => "no other member has a copy; if this lasts, restore a backup",
+            _ => "other members serve that, and it is being refilled from them",
+        };
+        response.problem = format!("{DAMAGED_COPY} {damaged}: {cure}");
     }
     if let Some(why) = group.peers().replacement() {
         // Raft may still name a leader, which takes nothing.

@@ -1,6 +1,6 @@
 //! `dos.v1.Backups`: images of the state, read file by file.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -8,14 +8,14 @@ use tonic::{Request, Response, Status};
 
 use super::{deadline, propose::decide, reads};
 use crate::{
-    codec::CodecError,
+    codec::{CodecError, wire::metadata},
     domain::Command,
     env::{fs, task},
     node::{backup_images::HeldImage, context::NodeContext, status::NodeError},
     pb,
     pb::outcome::Outcome,
     raft::checksum,
-    storage::StorageError,
+    storage::{StorageError, is_corrupt_read},
 };
 
 /// Bytes per message.
@@ -83,14 +83,22 @@ impl pb::backups_server::Backups for Backups {
             let why = format!("the image has no file {:?}", request.name);
             NodeError::from(CodecError::field("name", why))
         })?;
-        let failed = |path: &PathBuf| {
-            let path = path.clone();
-            move |error| Status::from(NodeError::from(StorageError::io("read", &path)(error)))
+        let (context, id) = (self.context.clone(), request.id);
+        let store = context.active()?.router.group().view().store().clone();
+        // Blocks: the store may look for the journals that have bytes in the file.
+        let failed = move |path: &Path, error: io::Error| {
+            // A missing file means that the image was removed to make room.
+            if is_corrupt_read(&error) && error.kind() != io::ErrorKind::NotFound {
+                store.found_corrupt_file(path, &error.to_string());
+                context.backups.end(id); // the next attempt gets a new image
+            }
+            Status::from(NodeError::from(StorageError::io("read", path)(error)))
         };
         if let Some(have) = request.have_crc32c {
-            let whole = path.clone();
-            let found = task::blocking(move || checksum(&whole)).await;
-            if found.map_err(failed(&path))?.1 == have {
+            let (whole, failed) = (path.clone(), failed.clone());
+            let found =
+                task::blocking(move || checksum(&whole).map_err(|it| failed(&whole, it))).await;
+            if found?.1 == have {
                 let same = pb::BackupPart {
                     same: true,
                     ..Default::default()
@@ -102,8 +110,8 @@ impl pb::backups_server::Backups for Backups {
         let parts = async_stream::try_stream! {
             let mut at = 0;
             loop {
-                let from = path.clone();
-                let data = task::blocking(move || read_part(&from, at)).await.map_err(failed(&path))?;
+                let (from, failed) = (path.clone(), failed.clone());
+                let data = task::blocking(move || read_part(&from, at).map_err(|it| failed(&from, it))).await?;
                 if data.is_empty() {
                     return;
                 }
@@ -133,13 +141,16 @@ impl pb::backups_server::Backups for Backups {
         &self,
         request: Request<pb::EndBackupRequest>,
     ) -> Result<Response<pb::EndBackupResponse>, Status> {
+        if request.metadata().contains_key(metadata::FOUND_CORRUPTION) {
+            self.context.scrubs.request();
+        }
         self.context.backups.end(request.into_inner().id);
         Ok(Response::new(pb::EndBackupResponse {}))
     }
 }
 
 /// Reads the part of a file that begins at `at`; empty at the end.
-fn read_part(path: &std::path::Path, at: u64) -> io::Result<Bytes> {
+fn read_part(path: &Path, at: u64) -> io::Result<Bytes> {
     let file = fs::open(path)?;
     let left = file.metadata()?.len().saturating_sub(at).min(PART_BYTES);
     let mut data = vec![0; usize::try_from(left).unwrap_or_default()];

@@ -141,7 +141,6 @@ impl pb::journals_server::Journals for Journals {
             response: Some(read_response::Response::Header(header)),
         };
         let _ = output.send(Ok(header)).await;
-        let context = self.context.clone();
         task::spawn(async move {
             let sent = send_range(
                 &active,
@@ -158,7 +157,6 @@ impl pb::journals_server::Journals for Journals {
                     NodeError::Storage(_) | NodeError::DamagedJournal { .. }
                 ) {
                     tracing::error!(%journal, %error, "a read met data that is damaged or cannot be read; nothing of it was served");
-                    context.metrics.damaged();
                 }
                 let _ = output.send(Err(error.into())).await;
             }

@@ -17,6 +17,7 @@ use crate::{
     },
     pb::{DiskBand, DiskRoom, DiskShortage},
     raft::{Disks, GroupStatus, MemberProgress, NoNewData, Role, StateView},
+    storage::identity::OldData,
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -101,7 +102,7 @@ impl Watch {
                 && (group.view().applied_index() > 0 || context.has_data_set_aside().await)
             {
                 let why = "the disk has no room for what the other members have, beside its own older data";
-                context.refill(active, why).await;
+                context.refill(active, why, OldData::Removed).await;
                 return true;
             }
             return false;

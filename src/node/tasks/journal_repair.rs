@@ -2,10 +2,18 @@
 //!
 //! Until that is done nothing of the damaged part is served here: a reader gets it from another member, too.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use tonic::{Status, transport::Channel};
 
+use super::{
+    journal_check::{self, Checked, PART_BYTES},
+    reclaim,
+};
 use crate::{
     codec::wire::{journal_from_pb, metadata},
     domain::{
@@ -20,7 +28,7 @@ use crate::{
         self, journals_client::JournalsClient, read_floor::Floor, read_response::Response,
         tend_pieces::Step,
     },
-    storage::{StorageError, state::StateStore},
+    storage::{StorageError, disk_failed},
 };
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
@@ -29,93 +37,127 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// How long a member may take to begin a part, and for each message of it, which may have a MiB.
 const BEGINS_WITHIN: Duration = Duration::from_secs(10);
 const MESSAGE_WITHIN: Duration = Duration::from_mins(1);
-/// Most bytes that are read or fetched at a time.
-const PART_BYTES: usize = 4 << 20;
+/// How much is fetched at a time. Less is tried if the other members have corruption nearby.
+const FETCHED_BYTES: [usize; 3] = [PART_BYTES, 64 << 10, 1 << 10];
+/// An attempt ends after so many parts that could not be refilled.
+const FAILURES_MAX: usize = 16;
 
 /// Refills damaged journals as long as `active` runs.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
-        let mut failed = BTreeMap::new();
+        let mut retry_at = BTreeMap::new();
+        let mut known_reads = 0;
         while context.stays_active(&active, ROUND_EVERY).await {
-            failed.retain(|_, at: &mut time::Instant| at.elapsed() < RETRY_AFTER);
             let store = active.router.group().view().store().clone();
-            for journal in store.damaged() {
-                if failed.contains_key(&journal) {
+            let damaged = store.damaged();
+            retry_at.retain(|journal, _| damaged.contains(journal));
+            let reads = store.corruption().reads;
+            let mut renews =
+                std::mem::replace(&mut known_reads, reads) != reads && retry_at.is_empty();
+
+            for journal in damaged {
+                let began = time::Instant::now();
+                if retry_at.get(&journal).is_some_and(|at| began < *at) {
                     continue;
                 }
-                if let Err(why) = repair(&active, &store, journal).await {
-                    tracing::warn!(%journal, %why, "cannot refill a damaged journal for now; other members serve it");
-                    failed.insert(journal, time::Instant::now());
+                match repair(&active, journal).await {
+                    Ok(()) => renews = true,
+                    Err(why) => {
+                        tracing::warn!(%journal, %why, "cannot refill a damaged journal for now; other members serve it");
+                        // An attempt reads the whole journal.
+                        retry_at.insert(journal, time::deadline(RETRY_AFTER + 4 * began.elapsed()));
+                    }
                 }
+            }
+
+            // The log and the snapshot may share the corrupt file.
+            if renews {
+                known_reads = store.corruption().reads;
+                reclaim::renew_log_and_snapshot(&active).await;
             }
         }
     });
 }
 
 /// Reads a whole journal, and refills what is damaged of it.
-async fn repair(
-    active: &ActiveNode,
-    store: &Arc<dyn StateStore>,
-    journal: JournalId,
-) -> Result<(), String> {
+async fn repair(active: &ActiveNode, journal: JournalId) -> Result<(), String> {
     let view = active.router.group().view();
-    let (mut from, mut refilled) = (Offset::ZERO, 0);
-    let next_needed = |at| {
-        let state = view.read();
-        state
-            .needs(state.named_journal(journal)?)
-            .bytes
-            .next(journal, at)
-    };
-    while let Some(range) = next_needed(from) {
-        from = range.from;
-        view.stored().await.map_err(|error| error.to_string())?;
-        let reader = store.clone();
-        let read = task::blocking(move || reader.read(journal, range.offsets(), PART_BYTES)).await;
-        let at = match read {
-            Ok(chunks) => {
-                let read = chunks.iter().map(|chunk| chunk.data.len()).sum();
-                from = from.advance(read).unwrap_or(range.to);
-                continue;
+    let (mut from, mut refilled, mut last) = (Offset::ZERO, 0, None);
+    let mut failures = Vec::new();
+    while failures.len() < FAILURES_MAX {
+        let checked = journal_check::next_part(view, journal, from).await;
+        match checked.map_err(|error| error.to_string())? {
+            Checked::End => break,
+            Checked::Intact(range) => from = range.to,
+            Checked::Corrupt { at, needed } => {
+                let done = match last.replace((at, needed.from)) == last {
+                    true => Err(format!("offset {at} cannot be read after its repair")),
+                    false => refill(active, at, needed).await,
+                };
+                match done {
+                    Ok(()) => refilled += 1,
+                    Err(why) => {
+                        failures.push(why);
+                        from = from
+                            .max(needed.from)
+                            .advance(PART_BYTES)
+                            .unwrap_or(needed.to);
+                    }
+                }
             }
-            // It may have been cut since.
-            Err(StorageError::JournalDamaged { at, .. }) if at < range.to => at,
-            Err(error) => return Err(error.to_string()),
-        };
-        // A chunk may begin with bytes that nothing needs, and that no other member gives.
-        let Some(needed) = next_needed(at).filter(|it| it.from <= from.max(at)) else {
-            continue;
-        };
-        let cure = cure(&view.read(), needed);
-        let (stat, offsets) = match cure {
-            Some(Cure::Fetch(stat, offsets)) => (stat, offsets),
-            Some(Cure::DropIndex(of)) => {
-                drop_index(active, of, needed.from).await?;
-                continue;
-            }
-            None => {
-                from = range.to;
-                continue;
-            }
-        };
-        let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
-        let mut data = vec![
-            0;
-            usize::try_from(needed.from.since(at))
-                .map_or(PART_BYTES, |it| it.min(PART_BYTES))
-        ];
-        if data.len() < PART_BYTES {
-            data.extend(fetch(active, offsets, &stat).await?);
         }
-        refilled += data.len();
-        let writer = store.clone();
-        let written = task::blocking(move || writer.repair(journal, at, &data));
-        written.await.map_err(|error| error.to_string())?;
-        tracing::info!(journal = %name, %at, "refilled a damaged part of a journal from another member");
     }
-    store.repaired(journal);
-    tracing::info!(%journal, refilled, "a journal that was damaged is whole again");
+    if let Some(why) = failures.into_iter().next() {
+        return Err(why);
+    }
+
+    let discarded = journal_check::discard_unneeded(view, journal).await;
+    discarded.map_err(|error| write_failed(active, &error))?;
+    // A crash must not bring back corruption that was reported as repaired.
+    let store = view.store().clone();
+    let flushed = task::blocking(move || store.flush()).await;
+    flushed.map_err(|error| write_failed(active, &error))?;
+
+    view.store().repaired(journal);
+    tracing::info!(%journal, refilled_parts = refilled, "a journal that was damaged is whole again");
     Ok(())
+}
+
+/// Repairs the chunk or the hole that begins `at` an offset.
+async fn refill(active: &ActiveNode, at: Offset, needed: StoredRange) -> Result<(), String> {
+    let (view, journal) = (active.router.group().view(), needed.holder);
+    let cuts = || view.read().named_journal(journal).map(|it| it.end_cuts());
+    let cuts_before = cuts();
+    let cure = cure(&view.read(), needed);
+    let (stat, offsets) = match cure.ok_or("the bytes belong to a fold that is not finished")? {
+        Cure::Fetch(stat, offsets) => (stat, offsets),
+        Cure::DropIndex(of) => return drop_index(active, of, needed.from).await,
+    };
+    let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
+
+    // A chunk may begin with bytes that nothing needs, and that no other member gives.
+    let unneeded = usize::try_from(needed.from.since(at)).unwrap_or(usize::MAX);
+    let mut data = vec![0; unneeded.min(PART_BYTES)];
+    if data.len() < PART_BYTES {
+        data.extend(fetch(active, offsets, &stat).await?);
+    }
+    if cuts() != cuts_before {
+        return Err("the journal was cut meanwhile".to_owned());
+    }
+
+    let store = view.store().clone();
+    let written = task::blocking(move || store.repair(journal, at, &data)).await;
+    written.map_err(|error| write_failed(active, &error))?;
+    tracing::info!(journal = %name, %at, "refilled a damaged part of a journal from another member");
+    Ok(())
+}
+
+/// Stops the node if its disk has failed a write. Returns the reason.
+fn write_failed(active: &ActiveNode, error: &StorageError) -> String {
+    if disk_failed(error) {
+        active.router.group().wal().gate().close(&error.to_string());
+    }
+    error.to_string()
 }
 
 /// What helps against damaged bytes.
@@ -126,7 +168,7 @@ enum Cure {
     DropIndex(JournalId),
 }
 
-/// The cure for the first bytes of a range. `None` for a base that is not readable yet: the first read finds the damage again.
+/// The cure for the first bytes of a range. `None` for a base that is not readable yet.
 fn cure(state: &State, damaged: StoredRange) -> Option<Cure> {
     let journal = state.named_journal(damaged.holder)?;
     let history = state.history(journal.id);
@@ -192,9 +234,10 @@ async fn fetch(
         let nodes = state.members().map(|member| member.node);
         nodes.filter(|node| *node != me).collect()
     };
-    let to = tail.min(from.advance(PART_BYTES).unwrap_or(tail));
     let mut why = "there is no other member".to_owned();
-    for node in others {
+    let mut attempts: VecDeque<_> = others.into_iter().map(|node| (node, 0)).collect();
+    while let Some((node, nth)) = attempts.pop_front() {
+        let to = tail.min(from.advance(FETCHED_BYTES[nth]).unwrap_or(tail));
         let request = pb::ReadRequest {
             journal: stat.journal.clone(),
             from: from.0,
@@ -209,7 +252,12 @@ async fn fetch(
         match read(client, request, stat).await {
             Ok(data) if data.len() as u64 == to.since(from) => return Ok(data),
             Ok(_) => why = format!("{node} has not all of it"),
-            Err(status) => why = format!("{node}: {}", net::reason(&status)),
+            Err(status) => {
+                if status.code() == tonic::Code::DataLoss && nth + 1 < FETCHED_BYTES.len() {
+                    attempts.push_back((node, nth + 1));
+                }
+                why = format!("{node}: {}", net::reason(&status));
+            }
         }
     }
     Err(why)

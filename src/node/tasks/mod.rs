@@ -4,6 +4,7 @@ pub(super) mod all_workers;
 pub(super) mod cluster_version;
 pub(super) mod disk_space;
 mod disk_stall;
+mod journal_check;
 mod journal_repair;
 mod membership_log;
 pub(super) mod placement;
@@ -11,7 +12,9 @@ mod quorum_loss;
 mod reclaim;
 mod refilled;
 mod retention;
+pub(super) mod scrub;
 mod state_check;
+mod state_repair;
 mod writer_expiry;
 
 use std::sync::Arc;
@@ -34,4 +37,6 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     reclaim::start(context.clone(), active.clone());
     refilled::start(context.clone(), active.clone());
     journal_repair::start(context.clone(), active.clone());
+    state_repair::start(context.clone(), active.clone());
+    scrub::start(context.clone(), active.clone());
 }

@@ -48,16 +48,29 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             } else if garbage != tried_bytes || is_overdue {
                 tried_bytes = garbage;
                 tried_at = Instant::now();
-                group.reclaim();
-                // Raft builds no second snapshot of one log position, so an idle cluster needs an entry. This one changes nothing.
-                let entry = active.router.propose(
-                    Command::CloseWriters(Vec::new()),
-                    time::deadline(PROPOSE_WITHIN),
-                );
-                if let Err(error) = Box::pin(entry).await {
-                    tracing::debug!(%error, "space is reclaimed after the next log entry");
-                }
+                now(&active).await;
             }
         }
     });
+}
+
+/// Has a snapshot built, and the log purged up to it.
+async fn now(active: &ActiveNode) {
+    active.router.group().reclaim();
+    // Raft builds no second snapshot of one log position, so an idle cluster needs an entry. This one changes nothing.
+    let entry = active.router.propose(
+        Command::CloseWriters(Vec::new()),
+        time::deadline(PROPOSE_WITHIN),
+    );
+    if let Err(error) = Box::pin(entry).await {
+        tracing::debug!(%error, "space is reclaimed after the next log entry");
+    }
+}
+
+/// Replaces the log and the snapshot, because their files may be corrupt.
+pub(super) async fn renew_log_and_snapshot(active: &ActiveNode) {
+    if let Err(error) = active.router.group().wal().renew() {
+        tracing::info!(%error, "the log is not renewed");
+    }
+    now(active).await;
 }

@@ -7,6 +7,7 @@ use crate::{
     env::task,
     node::context::{ActiveNode, NodeContext},
     raft::{Role, StateVerdict},
+    storage::identity::OldData,
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -45,7 +46,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 let why = format!(
                     "the state of {me} differs from that of a majority, from log index {log_index} or earlier on"
                 );
-                context.refill(&active, &why).await;
+                context.refill(&active, &why, OldData::Removed).await;
                 return;
             }
         }

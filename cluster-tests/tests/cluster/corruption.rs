@@ -1,0 +1,239 @@
+//! Corruption is repaired from the other members, whoever finds it.
+
+use std::{fs::File, os::unix::fs::FileExt, path::PathBuf};
+
+use dos_cluster_tests::{
+    ClusterOptions, TestCluster, TestNode, cli, cluster::SETTLE_WITHIN, eventually, pattern, phase,
+    wait::check,
+};
+
+use crate::{
+    append,
+    damage::{files, flip},
+    journal, verify_and_finish,
+};
+
+const JOURNAL: &str = "job/w/log";
+const SEED: u64 = 5;
+const BYTES: usize = 600_000;
+const REPAIRED: [&str; 1] = ["a journal that was damaged is whole again"];
+
+/// A cluster whose states have a small journal, in the same segment as a large one. Their logs do
+/// not have it any more. Also returns a follower, which is stopped.
+async fn with_old_data() -> (TestCluster, usize) {
+    let mut cluster = TestCluster::start_with(ClusterOptions::that_purges_soon(3)).await;
+    cluster.allow("is damaged");
+    append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
+    append(&cluster, "job/other/log", &vec![1; 5 << 20]).await;
+    let written = cluster
+        .status(cluster.leader().await)
+        .await
+        .unwrap()
+        .last_log_index;
+    eventually("the logs are purged", SETTLE_WITHIN, async || {
+        append(&cluster, "job/other/log", &vec![1; 2 << 20]).await;
+        for place in 0..3 {
+            let status = cluster.status(place).await?;
+            check(status.purged_index >= written, || format!("{status:?}"))?;
+        }
+        Ok(())
+    })
+    .await;
+
+    // A backup is read from this one.
+    let leader = cluster.leader().await;
+    let followers = (0..3).filter(|place| *place != leader);
+    let victim = followers
+        .min_by_key(|place| cluster.nodes[*place].address())
+        .unwrap();
+    cluster.nodes[victim].terminate().await;
+    (cluster, victim)
+}
+
+/// The file that has the middle of the journal, and the offset there.
+fn find(node: &TestNode, dir: &str, extension: &str) -> (PathBuf, u64) {
+    let (needle, mut all) = (pattern(SEED, 300_000, 32), Vec::new());
+    files(&node.data_dir.join(dir), extension, &mut all);
+    let found = all.into_iter().find_map(|path| {
+        let bytes = std::fs::read(&path).unwrap();
+        Some((path, bytes.windows(32).position(|it| it == needle)? as u64))
+    });
+    found.expect("no file has the bytes")
+}
+
+async fn is_removed(file: PathBuf) {
+    eventually("the corrupt file is gone", SETTLE_WITHIN, async || {
+        check(!file.exists(), || file.display().to_string())
+    })
+    .await;
+}
+
+async fn finish(cluster: TestCluster) {
+    verify_and_finish(cluster, &journal(JOURNAL), SEED, BYTES as u64).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_repairs_what_nobody_reads_and_its_time_survives_a_restart() {
+    let (mut cluster, victim) = with_old_data().await;
+    let node = &mut cluster.nodes[victim];
+    let (file, _) = find(node, "state", "blob");
+    assert!(flip(node, SEED, 300_000) > 0);
+    node.variables
+        .push(("DOS_CLUSTER_SCRUB_EVERY".into(), Some("1s".into())));
+    node.start();
+    node.logs(&REPAIRED, SETTLE_WITHIN).await;
+    node.logs(&["finished a scrub"], SETTLE_WITHIN).await;
+    is_removed(file).await;
+
+    node.terminate().await;
+    node.variables.pop();
+    node.start();
+    cluster.ready().await;
+    let (_, metrics) = cluster.nodes[victim].get("/metrics").await.unwrap();
+    assert!(
+        metrics.contains("\ndos_scrub_finished_timestamp_seconds "),
+        "{metrics}"
+    );
+    let status = cluster.cli(&["status", "-o", "json"]).await.done().json();
+    for row in status["nodes"].as_array().unwrap() {
+        let is_victim = row["address"] == cluster.nodes[victim].address();
+        assert_eq!(row["scrubbed_unix_ms"].is_u64(), is_victim, "{row}");
+    }
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_notices_a_short_file() {
+    let (mut cluster, victim) = with_old_data().await;
+    let node = &mut cluster.nodes[victim];
+    let (file, at) = find(node, "state", "blob");
+    File::options()
+        .write(true)
+        .open(&file)
+        .unwrap()
+        .set_len(at)
+        .unwrap();
+    node.start();
+    node.logs(&["ERROR", "is shorter than"], SETTLE_WITHIN)
+        .await;
+    is_removed(file).await;
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_sector_that_is_met_while_space_is_freed_stops_no_server() {
+    let (mut cluster, victim) = with_old_data().await;
+    let (file, at) = find(&cluster.nodes[victim], "state", "blob");
+    cluster.nodes[victim].start_preloaded();
+    let _sector = cluster.nodes[victim].fail_reads(&file, at);
+    cluster.ready().await;
+
+    let _ = cluster
+        .cli(&["worker", "rm", "job/other", "--now", "--yes"])
+        .await
+        .done();
+    let node = &cluster.nodes[victim];
+    node.logs(&["ERROR", "Input/output error"], SETTLE_WITHIN)
+        .await;
+    is_removed(file).await;
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_sector_beside_the_data_keeps_no_member_from_joining() {
+    let (mut cluster, victim) = with_old_data().await;
+    cluster.allow("a snapshot was refused");
+    let (file, _) = find(&cluster.nodes[victim], "state", "blob");
+    cluster.nodes[victim].start_preloaded();
+    let _sector = cluster.nodes[victim].fail_reads(&file, 0);
+    cluster.ready().await;
+    let name = format!("n{}", cluster.status(victim).await.unwrap().node_id);
+    let _ = cluster.cli(&["leader", "transfer", &name]).await.done();
+
+    let new = cluster.add_node();
+    cluster.answers(new).await;
+    let _ = cluster
+        .cli(&["join", cluster.nodes[new].address()])
+        .await
+        .done();
+    is_removed(file).await;
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_finds_corruption_has_it_repaired() {
+    let (mut cluster, victim) = with_old_data().await;
+    assert!(flip(&cluster.nodes[victim], SEED, 300_000) > 0);
+    cluster.nodes[victim].start();
+    cluster.ready().await;
+
+    let (node, to) = (&cluster.nodes[victim], cluster.dir().join("backup"));
+    let create = ["backup", "create", to.to_str().unwrap()];
+    let failed = cli(node.address(), &create).await;
+    assert!(
+        failed.code != 0 && failed.stderr.contains("damaged"),
+        "{failed:?}"
+    );
+    node.logs(&REPAIRED, SETTLE_WITHIN).await;
+    let _ = cli(node.address(), &create).await.done();
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_with_a_corrupt_table_gets_a_new_state_by_itself() {
+    let (mut cluster, victim) = with_old_data().await;
+    cluster.allow("it was emptied to be refilled");
+    let node = &mut cluster.nodes[victim];
+    node.add_flags(&["--scrub-every", "4s"]);
+    node.start();
+    cluster.ready().await;
+
+    let (node, mut tables) = (&cluster.nodes[victim], Vec::new());
+    node.pause();
+    files(&node.data_dir.join("state"), "sst", &mut tables);
+    for table in tables {
+        File::options()
+            .write(true)
+            .open(table)
+            .unwrap()
+            .write_all_at(b"rot", 10)
+            .unwrap();
+    }
+    node.resume();
+    node.logs(&["this node has everything again"], SETTLE_WITHIN)
+        .await;
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
+    // The log's cache has an eighth of the memory at most.
+    let options = ClusterOptions::new(3).with(&["--memory-bytes", "128MiB"]);
+    let mut cluster = TestCluster::start_with(options).await;
+    cluster.allow("is damaged");
+    cluster.allow("a snapshot was refused");
+    let absent = cluster.follower().await;
+    cluster.nodes[absent].terminate().await;
+    append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
+    append(&cluster, "job/other/log", &vec![1; 24 << 20]).await;
+
+    let leader = cluster.leader().await;
+    let (file, at) = find(&cluster.nodes[leader], "log", "log");
+    File::options()
+        .write(true)
+        .open(&file)
+        .unwrap()
+        .write_all_at(b"rot", at)
+        .unwrap();
+    cluster.nodes[absent].start();
+    cluster.nodes[leader]
+        .logs(&["the log is damaged"], SETTLE_WITHIN)
+        .await;
+    is_removed(file).await;
+    cluster.converged().await;
+
+    phase("the leader can start again");
+    cluster.nodes[leader].terminate().await;
+    cluster.nodes[leader].start();
+    finish(cluster).await;
+}

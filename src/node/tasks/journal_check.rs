@@ -1,0 +1,93 @@
+//! Reads this node's copy of one stored journal, part by part. Scrubs and repairs both do that.
+
+use crate::{
+    domain::{JournalId, Offset, OffsetRange, history::StoredRange},
+    env::{
+        task,
+        time::{self, Duration},
+    },
+    raft::StateView,
+    storage::StorageError,
+};
+
+/// Most bytes that are read at a time.
+pub(super) const PART_BYTES: usize = 4 << 20;
+/// The pause before a part is read again that has changed during the read.
+const CHANGED_PAUSE: Duration = Duration::from_millis(100);
+
+/// The result of checking one part.
+pub(super) enum Checked {
+    /// These bytes are intact.
+    Intact(OffsetRange),
+    /// The chunk or the hole that begins `at` this offset lacks the first of the `needed` bytes.
+    Corrupt { at: Offset, needed: StoredRange },
+    /// Nothing more is needed of the journal.
+    End,
+}
+
+/// Reads the next bytes that the journal or its history needs.
+pub(super) async fn next_part(
+    view: &StateView,
+    journal: JournalId,
+    from: Offset,
+) -> Result<Checked, StorageError> {
+    let next_needed = |at| {
+        let state = view.read();
+        let named = state.named_journal(journal)?;
+        Some((state.needs(named).bytes.next(journal, at)?, named.cuts))
+    };
+    loop {
+        let installs = view.installs();
+        let Some((range, cuts)) = next_needed(from) else {
+            return Ok(Checked::End);
+        };
+        view.stored().await?;
+
+        let store = view.store().clone();
+        let at =
+            match task::blocking(move || store.read(journal, range.offsets(), PART_BYTES)).await {
+                Ok(chunks) => {
+                    let bytes = chunks.iter().map(|chunk| chunk.data.len()).sum();
+                    let to = range.from.advance(bytes).unwrap_or(range.to);
+                    return Ok(Checked::Intact(OffsetRange {
+                        from: range.from,
+                        to,
+                    }));
+                }
+                Err(StorageError::JournalDamaged { at, .. }) => at,
+                Err(error) => return Err(error),
+            };
+
+        // Otherwise the bytes were cut, released or replaced during the read.
+        if view.installs() == installs
+            && installs.is_multiple_of(2)
+            && let Some((needed, cuts_now)) = next_needed(at)
+            && cuts_now == cuts
+            && needed.from <= range.from.max(at)
+        {
+            return Ok(Checked::Corrupt { at, needed });
+        }
+        time::sleep(CHANGED_PAUSE).await;
+    }
+}
+
+/// Removes corrupt chunks that nothing needs. They would still spoil each snapshot and backup.
+pub(super) async fn discard_unneeded(
+    view: &StateView,
+    journal: JournalId,
+) -> Result<(), StorageError> {
+    let gaps = {
+        let state = view.read();
+        let found = state
+            .named_journal(journal)
+            .zip(state.journal_by_id(journal));
+        found.map(|(named, stored)| state.needs(named).bytes.gaps(journal, stored.tail))
+    };
+    view.stored().await?;
+
+    for gap in gaps.into_iter().flatten() {
+        let store = view.store().clone();
+        task::blocking(move || store.discard_corrupt(journal, gap.offsets())).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Gets a new state from the other members when RocksDB's tables are corrupt.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    domain::NodeId,
+    env::{task, time},
+    node::{
+        context::{ActiveNode, NodeContext, Phase},
+        members,
+    },
+    pb::{self, cluster_client::ClusterClient},
+    raft::Role,
+    storage::identity::OldData,
+};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// Watches for such corruption as long as `active` runs.
+pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
+    task::spawn(async move {
+        let group = active.router.group();
+        while context.stays_active(&active, LOOK_EVERY).await {
+            let Some(why) = group.view().store().corruption().of_tables else {
+                continue;
+            };
+            if !can_be_spared(&active).await || !context.is_still_active(&active) {
+                continue;
+            }
+
+            let status = group.status();
+            if status.role == Role::Leader {
+                if let Some(to) = members::successor(&status, active.router.me()) {
+                    let _ = group.transfer_leader(to).await; // fails only when Raft has stopped
+                }
+                continue;
+            }
+
+            // IMPORTANT: the node must acknowledge nothing after it has noted what it gives up.
+            context.set_phase(Phase::Stopping);
+            group.stop().await;
+            let why = format!("the database of the state is damaged: {why}");
+            context.refill(&active, &why, OldData::SetAside).await;
+        }
+    });
+}
+
+/// Whether the other voters that are healthy, and have this node's history, are a majority.
+async fn can_be_spared(active: &ActiveNode) -> bool {
+    let group = active.router.group();
+    let voters: Vec<_> = group.status().voters().collect();
+    let mut healthy = 0;
+    for node in voters.iter().filter(|it| **it != active.router.me()) {
+        let status = status_of(active, *node).await;
+        healthy +=
+            usize::from(status.is_some_and(|it| {
+                it.node_id == node.0 && it.leader_id != 0 && it.problem.is_empty()
+            }));
+    }
+    2 * healthy > voters.len() && group.is_matched() && group.fork().is_none()
+}
+
+async fn status_of(active: &ActiveNode, node: NodeId) -> Option<pb::StatusResponse> {
+    let address = active.router.group().peers().client_address(node)?;
+    let mut client = ClusterClient::new(active.router.links().channel(&address)?);
+    let answer = time::timeout(ANSWER_WITHIN, client.status(pb::StatusRequest::default())).await;
+    Some(answer.ok()?.ok()?.into_inner())
+}
