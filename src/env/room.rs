@@ -92,6 +92,7 @@ pub fn with_room<T, E>(
 }
 
 /// Sets room aside on the disk: makes a file of so many bytes, or makes one longer. Does nothing on a simulated disk.
+/// On ZFS it succeeds and reserves nothing, which [`taken_bytes`](super::fs::taken_bytes) shows.
 ///
 /// # Errors
 /// `StorageFull` when there is no room, `Unsupported` where the file system cannot do that.

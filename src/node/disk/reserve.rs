@@ -2,15 +2,23 @@
 
 use std::{
     io,
+    ops::Range,
     path::{Path, PathBuf},
 };
 
-use crate::{domain::ByteSize, env::fs, storage::identity::parts::RESERVE};
+use crate::{
+    domain::ByteSize,
+    env::{fs, rng},
+    storage::identity::parts::RESERVE,
+};
 
 /// Inodes that are given back at a time: enough for a start, a flush and a snapshot.
 const INODES_PART: u64 = 32;
 /// Inodes that are set aside. The last part is kept for a start.
 const INODES: u64 = 3 * INODES_PART;
+
+/// How much of the reserve one look at the disk writes, where the space cannot be allocated.
+const WRITTEN_PART_BYTES: u64 = 1 << 20;
 
 /// The reserve of a data directory.
 #[derive(Debug)]
@@ -20,18 +28,25 @@ pub(super) struct Reserve {
     held: u64,
     /// Whether room could not be set aside: it is said once.
     has_failed: bool,
+    /// Set once `fallocate` has reserved nothing. On ZFS it even succeeds without any effect.
+    needs_writes: bool,
 }
 
 impl Reserve {
     /// The reserve that is there, if any.
     pub(super) fn of(dir: &Path) -> Self {
         let path = dir.join(RESERVE);
-        let held = fs::metadata(&path).map_or(0, |found| found.len());
+        let held = fs::metadata(&path).map_or(0, |found| fs::taken_bytes(&found));
         Self {
             path,
             held,
             has_failed: false,
+            needs_writes: false,
         }
+    }
+
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.held
     }
 
     /// Gives the reserve back when little more than half of it is free beside it; sets `wanted` bytes aside when there is room for that,
@@ -49,12 +64,13 @@ impl Reserve {
             self.held = 0;
             return true;
         }
-        let needed = wanted.saturating_add(full_below.saturating_add(full_below / 4));
-        if self.held >= wanted || self.has_failed || free <= needed {
+        let missing = wanted.saturating_sub(self.held);
+        let needed = missing.saturating_add(full_below.saturating_add(full_below / 4));
+        if missing == 0 || self.has_failed || free <= needed {
             return false;
         }
-        match fs::set_aside(&self.path, wanted) {
-            Ok(()) => self.held = wanted,
+        match self.grow(wanted) {
+            Ok(held) => self.held = held,
             // It is tried again when there is room.
             Err(error) if fs::is_full(&error) => {
                 let _ = fs::remove_file(&self.path);
@@ -62,12 +78,46 @@ impl Reserve {
             }
             Err(error) => {
                 let _ = fs::remove_file(&self.path);
-                self.has_failed = true;
+                (self.held, self.has_failed) = (0, true);
                 tracing::info!(path = %self.path.display(), %error, "no room can be set aside on this file system");
             }
         }
         true
     }
+
+    /// Allocates the whole reserve, or else writes its next part. Returns how much is held then.
+    fn grow(&mut self, wanted: u64) -> io::Result<u64> {
+        if !self.needs_writes && allocate(&self.path, wanted)? {
+            return Ok(wanted);
+        }
+        self.needs_writes = true;
+
+        let from = self.held - self.held % WRITTEN_PART_BYTES;
+        let to = wanted.min(from + WRITTEN_PART_BYTES);
+        let file = fs::open_or_create(&self.path)?;
+        file.set_len(from)?;
+        write_random(&file, from..to)?;
+        Ok(to)
+    }
+}
+
+/// Returns whether `fallocate` has really given the file so many bytes.
+fn allocate(path: &Path, bytes: u64) -> io::Result<bool> {
+    match fs::set_aside(path, bytes) {
+        Ok(()) => Ok(cfg!(sim) || fs::taken_bytes(&fs::metadata(path)?) >= bytes),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Fills a range with bytes that a file system can neither compress nor deduplicate.
+pub(super) fn write_random(file: &fs::File, range: Range<u64>) -> io::Result<()> {
+    const BLOCK_BYTES: usize = 32 << 10;
+    for at in range.clone().step_by(BLOCK_BYTES) {
+        let bytes = usize::try_from(range.end - at).map_or(BLOCK_BYTES, |it| it.min(BLOCK_BYTES));
+        fs::write_all_at(file, &rng::bytes::<BLOCK_BYTES>()[..bytes], at)?;
+    }
+    Ok(())
 }
 
 /// The inodes that are set aside in a directory.

@@ -9,7 +9,7 @@ use std::{
 use super::{
     DiskLimits, Limits,
     growth::Growth,
-    reserve::{InodeReserve, Reserve},
+    reserve::{InodeReserve, Reserve, write_random},
 };
 use crate::{
     domain::ByteSize,
@@ -25,7 +25,7 @@ const FULL_BELOW_INODES: u64 = 256;
 /// How often an exceeded quota is tried again.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// What such a probe writes. A write works also where space cannot be allocated beforehand.
-const PROBE_BYTES: usize = 256 << 10;
+const PROBE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Volume {
@@ -90,7 +90,9 @@ impl Volume {
             space = fs::space(&self.dir)?;
         }
         self.space_band = limits.band(space.free, self.space_band);
-        self.growth.add(Instant::now(), space.free);
+        // A reserve that is being written is no growth of the data.
+        let unused_bytes = space.free.saturating_add(self.reserve.held_bytes());
+        self.growth.add(Instant::now(), unused_bytes);
         let (free, size) = (ByteSize(space.free), ByteSize(space.size));
         let mut worst = (
             self.space_band,
@@ -150,8 +152,7 @@ pub(super) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
     let path = dir.join(RESERVE).with_extension("probe");
     let tried = fs::open_or_create(&path).and_then(|file| {
         fs::reserve(&file, bytes)?;
-        let allowed = usize::try_from(limits::file_bytes()).unwrap_or(usize::MAX);
-        fs::write_all_at(&file, &vec![1; PROBE_BYTES.min(allowed)], 0)
+        write_random(&file, 0..PROBE_BYTES.min(limits::file_bytes()))
     });
     let _ = fs::remove_file(&path); // the next probe does it
     tried.is_err_and(|error| error.kind() == io::ErrorKind::QuotaExceeded)

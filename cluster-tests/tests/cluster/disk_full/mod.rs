@@ -1,5 +1,6 @@
 //! Full disks: no new data while a majority has no room, and everything else goes on; what one member has no room for, the others take.
 
+mod reserve;
 mod shortages;
 
 use std::{fs::File, time::Duration};
@@ -52,7 +53,7 @@ pub(crate) async fn on_disks(options: ClusterOptions, bytes: [Option<u64>; 3]) -
         node.wipe();
         node.start_with_disk(&image);
     }
-    for place in 0..3 {
+    for place in 0..cluster.nodes.len() {
         cluster.answers(place).await;
     }
     cluster.init().await;
