@@ -61,6 +61,10 @@ struct Repair {
 #[derive(Debug, Serialize)]
 struct History {
     files_bytes: u64,
+    /// Overwritten and removed data that no fold has taken out of the journal yet.
+    unfolded_bytes: u64,
+    /// What the fold or rewind that is under way has written so far.
+    under_way_bytes: u64,
     /// What only earlier states need, the part of it that bookmarks keep, and the bound of the rest.
     old_bytes: u64,
     bookmarked_bytes: u64,
@@ -92,9 +96,14 @@ struct State {
 }
 
 impl History {
-    fn of(stat: pb::HistoryStat, timeline: pb::Timeline) -> Self {
+    /// `all_bytes` is the worker's size, from the same answer as `stat`.
+    fn of(stat: pb::HistoryStat, timeline: pb::Timeline, all_bytes: u64) -> Self {
+        let under_way_bytes = stat.folding.as_ref().map_or(0, |it| it.bytes);
         Self {
             files_bytes: stat.files_bytes,
+            unfolded_bytes: all_bytes
+                .saturating_sub(stat.files_bytes + stat.old_bytes + under_way_bytes),
+            under_way_bytes,
             old_bytes: stat.old_bytes,
             bookmarked_bytes: stat.bookmarked_bytes,
             keep_bytes: stat.old_bytes_max,
@@ -147,8 +156,13 @@ impl History {
             ByteSize(self.keep_bytes),
             how_long(self.keep_for_ms.unwrap_or(Retention::ALL.time_ms))
         );
+        let unfolded = ByteSize(self.unfolded_bytes);
         let mut lines = vec![
             ("files", ByteSize(self.files_bytes).to_string()),
+            (
+                "not folded yet",
+                format!("{unfolded} overwritten or removed"),
+            ),
             ("old history", kept),
             ("reaches back to", or_dash(self.reach_unix_ms.map(aged))),
             ("exact from", or_dash(self.exact_from_unix_ms.map(aged))),
@@ -172,11 +186,13 @@ impl History {
                 exact_time(undo)
             )
         });
+        let written = ByteSize(self.under_way_bytes);
+        let under_way = self.under_way.map(|it| format!("a {it}, {written} so far"));
         let sometimes = [
             ("bookmarks", bookmarks),
             ("shortened", shortened.map(str::to_owned)),
             ("last rewind", rewound),
-            ("under way", self.under_way.map(|what| format!("a {what}"))),
+            ("under way", under_way),
             ("problem", self.problem.clone()),
         ];
         lines.extend(
@@ -203,6 +219,9 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         .as_ref()
         .filter(|_| lease.live_holder(now).is_none());
     let silent = silent.map(|holder| format!(", silent since {}", moment(holder.seen_unix_ms)));
+    let history = stat
+        .history
+        .map(|it| History::of(it, past.timeline.unwrap_or_default(), row.bytes));
     let shown = Shown {
         standbys: row
             .program
@@ -217,9 +236,7 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         }),
         old_hosts: lease.old_hosts.into_iter().map(|it| it.host).collect(),
         holder: lease.holder.map(|holder| holder.host),
-        history: past
-            .history
-            .map(|it| History::of(it, past.timeline.unwrap_or_default())),
+        history,
         repairs: lease
             .repairs
             .into_iter()

@@ -20,6 +20,16 @@ pub(crate) struct Costs {
     parts: BTreeMap<u64, u64>,
 }
 
+/// What a base that is about to be made will be.
+#[cfg(feature = "server")]
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum NewBase {
+    /// A fold at this offset.
+    Fold(Offset),
+    Rewind,
+    State,
+}
+
 fn number(generation: &Generation) -> u64 {
     generation.fold.map_or(0, |it| it.base.0)
 }
@@ -52,7 +62,7 @@ impl History {
         let mut counted = RangeSet::default();
         self.shared
             .add_to(&mut counted, journal.id, journal.fold, journal.tail);
-        let bookmarks = counted.add(self.bookmarked_bytes(journal).ranges());
+        let bookmarks = counted.add(self.bookmarked_bytes(journal, |_| true).ranges());
         let states = self
             .timeline
             .states
@@ -72,8 +82,29 @@ impl History {
         };
     }
 
-    /// The bytes that make the files of the bookmarks.
-    fn bookmarked_bytes(&self, journal: &Journal) -> RangeSet {
+    /// The bytes that stay even on a full disk, whichever pieces a new base keeps. Old records,
+    /// other whole states and readers pin nothing, because a lack of space drops their bytes.
+    #[cfg(feature = "server")]
+    pub(crate) fn pinned(&self, journal: &Journal, base: NewBase) -> RangeSet {
+        let mut pinned = self.bookmarked_bytes(journal, |position| match base {
+            _ if self.state_at(position.0).is_some() => true,
+            // A later bookmark is read through the new base.
+            NewBase::Fold(at) => position < at,
+            NewBase::Rewind => true,
+            // The other bookmarks will become whole states too, and then give up the same waste.
+            NewBase::State => false,
+        });
+
+        // Only a fold replaces the present base. After a rewind, the undo keeps it.
+        if !matches!(base, NewBase::Fold(_)) {
+            self.shared
+                .add_to(&mut pinned, journal.id, journal.fold, journal.tail);
+        }
+        pinned
+    }
+
+    /// The bytes that make the files of the bookmarks at the chosen positions.
+    fn bookmarked_bytes(&self, journal: &Journal, is_chosen: impl Fn(Offset) -> bool) -> RangeSet {
         let mut bytes = RangeSet::default();
         for bookmark in &self.timeline.bookmarks {
             let at = Offset(bookmark.position);
@@ -82,7 +113,7 @@ impl History {
                 Some(state) => Some(Some(state.fold())),
                 None => bases.rfind(|it| it.is_none_or(|fold| fold.own_from <= at)),
             };
-            if let Some(fold) = base {
+            if let Some(fold) = base.filter(|_| is_chosen(at)) {
                 self.shared.add_to(&mut bytes, journal.id, fold, at);
             }
         }

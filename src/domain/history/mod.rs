@@ -37,7 +37,7 @@ pub(crate) use revive::Revived;
 pub(crate) use shared::{Piece, Shared};
 pub(crate) use timeline::{UNDO, is_bookmark_name};
 #[cfg(feature = "server")]
-pub(crate) use {item::HistoryRecord, shared::Layout};
+pub(crate) use {costs::NewBase, item::HistoryRecord, shared::Layout};
 
 use super::{
     Change, ClusterVersion, Journal, JournalId, Offset, OffsetRange, State,

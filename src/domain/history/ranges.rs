@@ -167,6 +167,16 @@ impl RangeSet {
         gaps
     }
 
+    /// How many bytes of a range the set has.
+    #[cfg(feature = "server")]
+    pub(crate) fn bytes_within(&self, range: StoredRange) -> u64 {
+        let first = self.next(range.holder, range.from);
+        std::iter::successors(first, |last| self.next(range.holder, last.to))
+            .take_while(|it| it.from < range.to)
+            .map(|it| it.to.min(range.to).since(it.from))
+            .sum()
+    }
+
     pub(crate) fn overlaps(&self, range: StoredRange) -> bool {
         self.next(range.holder, range.from)
             .is_some_and(|it| it.from < range.to)

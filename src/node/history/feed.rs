@@ -33,11 +33,8 @@ impl ArchiveFeed {
 
     /// `None` unless this member leads.
     pub(crate) async fn lead(&self) -> Option<Volumes> {
-        let keeper = Some(Keeper {
-            context: self.0.clone(),
-            active: self.0.active().ok()?,
-        })
-        .filter(Keeper::leads)?;
+        let keeper =
+            Some(Keeper::new(self.0.clone(), self.0.active().ok()?)).filter(Keeper::leads)?;
         let volumes = Volumes {
             term: keeper.group().status().term,
             keeper,
@@ -208,7 +205,7 @@ impl Volumes {
             && self
                 .keeper
                 .space()
-                .is_none_or(|it| it.check_fold(bytes).is_ok())
+                .is_none_or(|it| it.check_whole_copy(bytes).is_ok())
             && let Err(error) = self
                 .keeper
                 .propose(Command::BeginFold(BeginFold {

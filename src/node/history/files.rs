@@ -113,7 +113,7 @@ impl FilesRead {
         request: ReadFilesRequest,
         output: Output,
     ) -> Result<Self, NodeError> {
-        let keeper = Keeper { context, active };
+        let keeper = Keeper::new(context, active);
         let name = journal_from_pb(request.journal.clone())?;
         let (new, old) = views(&keeper.view().read(), &name, &request)?;
         let call = keeper.context.file_reads.calls.clone().try_acquire_owned();

@@ -17,9 +17,10 @@ use futures::{TryStreamExt, stream::FuturesOrdered};
 use super::{
     Keeper, ROUND_EVERY,
     source::{Stop, Stored},
+    space::NO_ROOM,
 };
 use crate::{
-    codec::ops::fold::{Bounds, Count, Patch, Progress, Purpose, Rules, Usage, Walk},
+    codec::ops::fold::{Bounds, Count, Patch, Progress, Usage, Walk},
     domain::{
         CHOSEN_CRC32C, Journal, JournalId, Offset, Rejected, history::Pending,
         limits::PADDING_BYTES_MIN,
@@ -33,7 +34,6 @@ use crate::{
     pb::{
         BaseChoice,
         tend_history::{Extend, Finish, Report, Step},
-        tend_pieces,
     },
 };
 
@@ -80,10 +80,14 @@ pub(super) async fn run(keeper: Keeper) {
         if !keeper.leads() {
             continue;
         }
+        let is_short = keeper.is_short_of_space();
         let found = keeper.find(|state, journal, history| {
             let pending = history.pending.as_ref()?;
+            // A patch frees nothing while a checkpoint needs the old base, so on a short disk the
+            // copying waits too.
             let waits = pending
                 .own_from
+                .or(is_short.then_some(pending.at))
                 .and_then(|at| state.fold_waits_for(journal, at));
             waits.is_none().then(|| Fold {
                 keeper: keeper.clone(),
@@ -96,6 +100,7 @@ pub(super) async fn run(keeper: Keeper) {
                     .is_some_and(|it| !it.standbys.is_empty()),
                 is_state: history.timeline.making.is_some(),
                 is_waiting: Arc::default(),
+                copies_pinned: false,
                 end: 0,
                 crc32c: 0,
                 flight: Flight::new(Duration::ZERO),
@@ -125,13 +130,15 @@ pub(super) struct Fold {
     pub(super) view: Journal,
     pub(super) pending: Pending,
     /// What it keeps of that journal; `None` until that is decided, and for a whole copy.
-    choice: Option<BaseChoice>,
-    is_volume: bool,
+    pub(super) choice: Option<BaseChoice>,
+    pub(super) is_volume: bool,
     has_standbys: bool,
     /// Whether it becomes a whole state, and replaces nothing.
-    is_state: bool,
+    pub(super) is_state: bool,
     /// Set once a rewind only waits for its holder, which keeps no other fold waiting.
     is_waiting: Arc<AtomicBool>,
+    /// Whether this member has chosen to copy bytes whose source stays on the disk.
+    pub(super) copies_pinned: bool,
     /// The length and the checksum of what is made so far.
     end: u64,
     crc32c: u32,
@@ -215,9 +222,9 @@ impl Fold {
         Ok(walk)
     }
 
-    /// Finds the last offset that is neither within a record nor within a group, and counts the files there.
-    pub(super) async fn survey(&self) -> Result<(Offset, Usage), End> {
-        let mut walk = self.walk(self.pending.at, Vec::new()).await?;
+    /// Finds the last offset up to `to` that is neither within a record nor within a group, and counts the files there.
+    pub(super) async fn survey(&self, to: Offset) -> Result<(Offset, Usage), End> {
+        let mut walk = self.walk(to, Vec::new()).await?;
         while let Some(group) = walk.open_group() {
             walk = self.walk(group, Vec::new()).await?;
         }
@@ -225,66 +232,22 @@ impl Fold {
         Ok((walk.end(), self.keeper.count(&self.view, count).await?))
     }
 
-    fn rules(&self, position: Offset, usage: &Usage) -> Rules {
-        let space = self.keeper.space();
-        let copied_bytes_max = space.map_or(u64::MAX, |it| it.copied_bytes_max());
-        if self.is_state || self.pending.rewind.is_some() {
-            let rules = self.keeper.rules(if self.is_state {
-                Purpose::State
-            } else {
-                Purpose::Rewind
-            });
-            return Rules {
-                copied_bytes_max: copied_bytes_max.min(rules.piece_bytes),
-                ..rules
-            };
-        }
-        let purpose = match self.is_volume {
-            true => space.map_or(Purpose::Fold, |it| it.purpose()),
-            false => Purpose::Shrink,
+    /// Gives up if the disks have filled since the choice. The next fold plans with what is left.
+    fn check_space(&self, stored_bytes: u64) -> Result<(), End> {
+        let Some(space) = self.keeper.space() else {
+            return Ok(());
         };
-        let rules = Rules {
-            copied_bytes_max,
-            base_bytes_max: position.0.saturating_sub(PADDING_BYTES_MIN),
-            ..self.keeper.rules(purpose)
+        let Some(choice) = &self.choice else {
+            return space
+                .check_whole_copy(self.end - stored_bytes)
+                .map_err(End::Failed);
         };
-        // Only a later record lets another fold do the rest.
-        let tail = self
-            .keeper
-            .view()
-            .read()
-            .journal_by_id(self.view.id)
-            .map(|it| it.tail);
-        match self.is_volume && tail > Some(position) {
-            true => rules.for_one_step(usage.files_bytes),
-            false => rules,
-        }
-    }
 
-    /// Decides which pieces stay. The decision is replicated, so that every member makes the same patch.
-    async fn choose(&mut self) -> Result<(), End> {
-        let id = self.view.id;
-        let (position, usage) = self.survey().await?;
-        let chosen = usage.choose(&self.rules(position, &usage));
-        if self.pending.rewind.is_some() {
-            self.keeper
-                .check_rewind(id, &usage, chosen.removed_bytes)
-                .await
-                .map_err(End::Failed)?;
+        let left_bytes = choice.copied_bytes.max(self.end) - stored_bytes;
+        if !space.fits(left_bytes) || self.copies_pinned && space.is_full() {
+            return Err(End::Failed(NO_ROOM.into()));
         }
-        let choice = BaseChoice {
-            base: self.pending.base.0,
-            source: self.view.fold.map_or(0, |it| it.base.0),
-            position: position.0,
-            kept: chosen.kept,
-            files_bytes: usage.files_bytes,
-            copied_bytes: chosen.copied_bytes,
-        };
-        self.keeper
-            .tend_pieces(id, tend_pieces::Step::Choose(choice.clone()))
-            .await?;
-        self.choice = Some(choice);
-        self.stored().map(drop)
+        Ok(())
     }
 
     async fn patch(&mut self, choice: &BaseChoice) -> Result<Offset, End> {
@@ -331,7 +294,7 @@ impl Fold {
 
     /// Whether a person or a disk waits for this fold.
     fn is_awaited(&self) -> bool {
-        self.pending.rewind.is_some() || self.keeper.space().is_some_and(|it| it.lacks(0) > 0)
+        self.pending.rewind.is_some() || self.keeper.is_short_of_space()
     }
 
     /// The length and the checksum of what the cluster has of the new base, as far as this member knows.
@@ -367,11 +330,7 @@ impl Fold {
             if end >= at && crc32c != stored_crc32c {
                 return Err(differs());
             }
-            if let Some(space) = self.keeper.space() {
-                space
-                    .check_fold((records.len() - done) as u64)
-                    .map_err(End::Failed)?;
-            }
+            self.check_space(at + done as u64)?;
             match self.send_parts(at, &records, (done, crc32c)).await {
                 Ok(()) => return Ok(()),
                 Err(error) => tracing::debug!(%error, "a part of a fold is sent again"),

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use super::{Keeper, ROUND_EVERY, WaitingStates, mixed, source::Stop, trim::is_about_readers};
+use super::{
+    Keeper, ROUND_EVERY, WaitingStates, due::Candidate, source::Stop, trim::is_about_readers,
+};
 use crate::{
-    codec::ops::fold::{Count, Purpose, Rules, Urgency, Usage, Walk},
+    codec::ops::fold::{Count, Urgency, Usage, Walk},
     domain::{BeginFold, Command, Journal, JournalId, JournalRef, Offset},
     env::{
         task::JoinSet,
@@ -48,6 +50,8 @@ struct Followed {
     judged_at: Option<Instant>,
     /// No fold begins before this.
     not_before: Instant,
+    /// The journal's end when the last fold was begun.
+    begun_at: Option<Offset>,
 }
 
 #[derive(Debug)]
@@ -68,6 +72,8 @@ struct Found {
     name: JournalRef,
     journal: Journal,
     size: FilesSize,
+    /// See [`Candidate::expired_to`].
+    expired_to: Option<Offset>,
     is_folding: bool,
     state_waits: bool,
     has_failed: bool,
@@ -86,13 +92,20 @@ pub(super) async fn run(keeper: Keeper, waiting_states: watch::Receiver<WaitingS
         }
         // The log's cache has the same entries.
         recent.keep(keeper.context.memory.log as u64);
+        let now = keeper.group().time_reached();
         let found = keeper.find(|state, journal, history| {
+            let expired = history
+                .marks
+                .at(now.saturating_sub(state.keep_for_ms(journal)));
             Some(Found {
                 name: state
                     .journal_ref(journal)
                     .filter(|_| state.is_volume(journal))?,
                 journal: journal.clone(),
                 size: history.size,
+                expired_to: expired
+                    .map(|it| it.offset)
+                    .filter(|to| *to > journal.own_from()),
                 is_folding: history.pending.is_some(),
                 state_waits: waiting_states.borrow().contains(&journal.id),
                 has_failed: !history.problem.is_empty() && !is_about_readers(&history.problem),
@@ -155,13 +168,17 @@ impl Followed {
             useful_since: None,
             judged_at: None,
             not_before: Instant::now(),
+            begun_at: None,
         }
     }
 
     /// Returns whether there is more to read.
     async fn turn(&mut self, keeper: &Keeper, found: &Found, may_count: bool) -> bool {
         // A new leader need not read the many journals that are idle and too short for any fold.
+        let has_expired_waste =
+            found.expired_to.is_some() && found.journal.stored_bytes() > found.size.bytes;
         let is_settled = found.size.at == found.journal.tail.0
+            && !has_expired_waste
             && found.journal.stored_bytes() < keeper.context.config.piece_bytes / 4;
         if is_settled && !found.has_failed
             || self.walk.is_none() && Instant::now() < self.not_before
@@ -274,39 +291,25 @@ impl Followed {
     }
 
     /// How urgent a fold is, or why it cannot be made.
-    fn judge(&self, keeper: &Keeper, journal: &Journal) -> Result<Urgency, String> {
+    fn judge(&self, keeper: &Keeper, found: &Found) -> Result<Urgency, String> {
         // Readers name a base by its offset, so there is one at most for each.
         let counted = self
             .counted
             .as_ref()
-            .filter(|it| it.settled > journal.own_from() && !it.is_in_a_group);
-        // Most journals are short, and spare the look at the disks.
-        let is_long =
-            |it: &&Usage| it.urgency(&keeper.rules(Purpose::Shrink), it.bytes()) != Urgency::None;
-        let Some(usage) = counted.map(|it| &it.usage).filter(is_long) else {
+            .filter(|it| it.settled > found.journal.own_from() && !it.is_in_a_group);
+        let Some(counted) = counted else {
             return Ok(Urgency::None);
         };
-        let space = keeper.space();
-        let rules = keeper.rules(space.map_or(Purpose::Fold, |it| it.purpose()));
-        let (needed_bytes, urgency) = if keeper.view().read().has_pieces() {
-            let whole = usage.choose(&rules);
-            let limited = Rules {
-                copied_bytes_max: space.map_or(u64::MAX, |it| it.copied_bytes_max()),
-                ..rules
-            };
-            // A fold that has space for only a part of its work makes space for the next one.
-            let needed_bytes = match usage.urgency(&limited, usage.choose(&limited).freed_bytes) {
-                Urgency::None => 2 * whole.copied_bytes,
-                _ => 0,
-            };
-            (needed_bytes, usage.urgency(&rules, whole.freed_bytes))
-        } else {
-            (usage.files_bytes, mixed::urgency(usage, &rules))
+
+        // A fold that ended without a new base and without a problem would do so again.
+        let was_useless = self.begun_at == Some(found.journal.tail) && !found.has_failed;
+        let candidate = Candidate {
+            journal: &found.journal,
+            at: counted.settled,
+            usage: &counted.usage,
+            expired_to: found.expired_to.filter(|_| !was_useless),
         };
-        if let Some(space) = space.filter(|_| urgency != Urgency::None) {
-            space.check_fold(needed_bytes)?;
-        }
-        Ok(urgency)
+        candidate.judge(keeper)
     }
 
     async fn begin_fold_if_due(&mut self, keeper: &Keeper, found: &Found) -> Result<(), Stop> {
@@ -318,7 +321,7 @@ impl Followed {
             return Ok(());
         };
         self.judged_at = Some(Instant::now());
-        let is_due = match self.judge(keeper, journal) {
+        let is_due = match self.judge(keeper, found) {
             Ok(Urgency::Now) => true,
             Ok(Urgency::Soon) => {
                 self.useful_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE
@@ -362,6 +365,8 @@ impl Followed {
         if let Err(error) = keeper.propose(begin).await {
             tracing::debug!(journal = %journal.id, %error, "a fold is put off");
             self.not_before = Instant::now();
+        } else {
+            self.begun_at = Some(journal.tail);
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ impl Fold {
     /// Returns the offset whose files the copy has.
     pub(super) async fn copy_whole(&mut self) -> Result<Offset, End> {
         if self.pending.rewind.is_some() {
-            let (_, usage) = self.survey().await?;
+            let (_, usage) = self.survey(self.pending.at).await?;
             self.keeper
                 .check_rewind(self.view.id, &usage, 0)
                 .await

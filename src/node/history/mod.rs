@@ -2,10 +2,12 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `measure.rs` | follows the journals of `run`, and begins a fold when that frees enough |
+//! | `measure.rs` | follows the journals of `run`, and begins their folds |
+//! | `due.rs` | decides whether a fold is due |
 //! | `pieces.rs` | indexes the pieces of a journal, and counts what its files need of them |
 //! | `fold.rs` | makes the bases of folds, rewinds and whole states |
-//! | `mixed.rs` | makes them as whole copies, while the cluster has earlier releases |
+//! | `choose.rs` | decides what such a base keeps, within the free space |
+//! | `mixed.rs` | makes bases as whole copies, while the cluster has earlier releases |
 //! | `rewind.rs` | refuses a rewind after which the program could not run, and waits for the holder |
 //! | `dates.rs` | notes which changes were dated while the clocks disagreed |
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
@@ -13,10 +15,12 @@
 //! | `source.rs` | reads a journal from this member's store |
 //! | `files.rs` | sends parts of the files to hosts that repair their copies |
 //! | `feed.rs` | gives the journals to the archive |
-//! | `space.rs` | how much free space a majority has |
+//! | `space.rs` | how much free space a majority has, and how much of it a fold may use |
 //! | `stat.rs` | what clients and the status are told |
 
+mod choose;
 mod dates;
+mod due;
 #[cfg(feature = "cli")]
 pub(super) mod feed;
 pub(super) mod files;
@@ -47,6 +51,7 @@ use super::{
 use crate::{
     domain::{ChangeTimeline, Command, Journal, JournalId, State, TendHistory, history::History},
     env::{
+        sync::Mutex,
         task,
         time::{self, Duration, Instant},
     },
@@ -68,10 +73,7 @@ type WaitingStates = BTreeSet<JournalId>;
 
 /// Tends the histories as long as `active` runs.
 pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
-    let keeper = Keeper {
-        context: context.clone(),
-        active: active.clone(),
-    };
+    let keeper = Keeper::new(context.clone(), active.clone());
     let (states_wait, waiting_states) = watch::channel(WaitingStates::new());
     task::spawn(measure::run(keeper.clone(), waiting_states));
     task::spawn(fold::run(keeper.clone()));
@@ -84,9 +86,18 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
 struct Keeper {
     context: Arc<NodeContext>,
     active: Arc<ActiveNode>,
+    copies: Arc<Mutex<space::RecentCopies>>,
 }
 
 impl Keeper {
+    fn new(context: Arc<NodeContext>, active: Arc<ActiveNode>) -> Self {
+        Self {
+            context,
+            active,
+            copies: Arc::default(),
+        }
+    }
+
     fn group(&self) -> &Group {
         self.active.router.group()
     }
@@ -102,6 +113,10 @@ impl Keeper {
 
     fn space(&self) -> Option<space::Space> {
         space::Space::of(&self.active)
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.space().is_some_and(|it| it.lacks(0) > 0)
     }
 
     fn leads(&self) -> bool {

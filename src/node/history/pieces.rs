@@ -3,7 +3,10 @@
 use super::{Keeper, source::Stop};
 use crate::{
     codec::ops::fold::{Count, Purpose, Rules, Source, Usage, Walk},
-    domain::{Command, Journal, JournalId, Offset, TendPieces, history::Shared},
+    domain::{
+        Command, Journal, JournalId, Offset, TendPieces,
+        history::{NewBase, Shared},
+    },
     env::time::Instant,
     pb::tend_pieces::Step,
 };
@@ -98,12 +101,22 @@ impl Keeper {
         }
     }
 
+    /// Adds to a count of `view` which bytes a new base cannot free.
+    pub(super) fn with_pins(&self, view: &Journal, base: NewBase, mut usage: Usage) -> Usage {
+        let state = self.view().read();
+        if let Some((journal, history)) = state.journal_by_id(view.id).zip(state.history(view.id)) {
+            usage.pin(&state.layout(view), &history.pinned(journal, base));
+        }
+        usage
+    }
+
     /// The rules without any limit.
     pub(super) fn rules(&self, purpose: Purpose) -> Rules {
         Rules {
             purpose,
             piece_bytes: self.context.config.piece_bytes,
             copied_bytes_max: u64::MAX,
+            added_bytes_max: u64::MAX,
             base_bytes_max: u64::MAX,
         }
     }

@@ -1,14 +1,35 @@
 //! How much free space the cluster has: as much as the majority of voters that has the most.
 
 use crate::{
-    codec::ops::fold::Purpose,
+    codec::ops::fold::{Purpose, Rules},
     domain::ByteSize,
+    env::time::{Duration, Instant},
     node::{context::ActiveNode, members},
-    pb::DiskRoom,
+    pb::{DiskBand, DiskRoom},
 };
 
 /// What a fold leaves free in any case.
 const LAST_BYTES: u64 = 16 << 20;
+/// How long it takes until dropped bytes are free space: two snapshots.
+pub(super) const FREED_WITHIN: Duration = Duration::from_secs(12);
+pub(super) const NO_ROOM: &str =
+    "a fold needs more free space on each server: enlarge the disks, or remove files or bookmarks";
+
+/// The sizes of the patches that were planned lately. The reported free space may not show them
+/// yet, and the pieces that they replace are still on the disk.
+#[derive(Debug, Default)]
+pub(super) struct RecentCopies(Vec<(Instant, u64)>);
+
+impl RecentCopies {
+    pub(super) fn add(&mut self, bytes: u64) {
+        self.0.push((Instant::now(), bytes));
+    }
+
+    pub(super) fn bytes(&mut self) -> u64 {
+        self.0.retain(|(at, _)| at.elapsed() < FREED_WITHIN);
+        self.0.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
 
 /// The disk that decides whether the cluster takes new data.
 #[derive(Debug, Clone, Copy)]
@@ -34,10 +55,17 @@ impl Space {
 
     /// How many bytes should be freed, if so many more are about to be written: they keep a margin above the refusal of appends.
     pub(super) fn lacks(self, coming_bytes: u64) -> u64 {
-        let margin = self.0.full_below_bytes / 2;
-        let wanted = self.0.full_below_bytes.saturating_add(margin);
-        let wanted = wanted.saturating_add(coming_bytes);
+        let wanted = self.short_below_bytes().saturating_add(coming_bytes);
         wanted.saturating_sub(self.0.free_bytes)
+    }
+
+    fn short_below_bytes(self) -> u64 {
+        let margin = self.0.full_below_bytes / 2;
+        self.0.full_below_bytes.saturating_add(margin)
+    }
+
+    pub(super) fn is_full(self) -> bool {
+        self.0.band() >= DiskBand::Full
     }
 
     /// How thorough the folds of volumes are.
@@ -49,21 +77,46 @@ impl Space {
         }
     }
 
-    /// A fold frees space in the end, so it may use half of what appends leave free, and a small one also the last of it.
-    fn usable_bytes(self) -> u64 {
+    /// Half of the space that appends leave free, or half of the last bytes.
+    fn emergency_bytes(self) -> u64 {
         let free = self.0.free_bytes;
         free.saturating_sub(self.0.full_below_bytes / 2)
             .max(free.saturating_sub(LAST_BYTES) / 2)
     }
 
-    /// How much a fold may plan to copy. Appends go on meanwhile.
-    pub(super) fn copied_bytes_max(self) -> u64 {
-        self.usable_bytes() / 2
+    /// A patch must not stop the appends. Once they have stopped, it may use the space they leave.
+    fn usable_bytes(self) -> u64 {
+        match self.is_full() {
+            true => self.emergency_bytes(),
+            false => self.0.free_bytes.saturating_sub(self.0.full_below_bytes),
+        }
     }
 
-    /// Refuses a fold that would write so many more bytes.
-    pub(super) fn check_fold(self, bytes: u64) -> Result<(), String> {
-        if bytes <= self.usable_bytes() {
+    /// Whether a patch may write so many more bytes.
+    pub(super) fn fits(self, bytes: u64) -> bool {
+        bytes <= self.usable_bytes()
+    }
+
+    /// Limits a patch to the free space that [recent copies](RecentCopies) leave. On a short disk
+    /// it copies nothing that is pinned.
+    pub(super) fn limit(self, rules: Rules, recent_bytes: u64) -> Rules {
+        // The rest is for a second fold, and for the appends meanwhile.
+        let share = |bytes: u64| bytes.saturating_sub(recent_bytes) / 5 * 2;
+        let spare_bytes = match self.is_full() {
+            true => 0,
+            false => self.0.free_bytes.saturating_sub(self.short_below_bytes()),
+        };
+        Rules {
+            copied_bytes_max: rules.copied_bytes_max.min(share(self.usable_bytes())),
+            added_bytes_max: share(spare_bytes),
+            ..rules
+        }
+    }
+
+    /// Refuses a [whole copy](super::mixed) that would write so many more bytes. Such a copy cannot
+    /// be made in steps, so it may stop the appends for a while.
+    pub(super) fn check_whole_copy(self, bytes: u64) -> Result<(), String> {
+        if bytes <= self.emergency_bytes() {
             return Ok(());
         }
         // Rounded, so that the text does not change with every write.
@@ -84,4 +137,40 @@ pub(in crate::node) fn check_not_full(active: &ActiveNode) -> Result<(), String>
         .borrow()
         .clone();
     full.map_or(Ok(()), |it| Err(it.why.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// How many MiB a patch may copy, and how many of them may be pinned.
+    fn limits(band: DiskBand, free_mib: u64, recent_mib: u64) -> (u64, u64) {
+        let space = Space(DiskRoom {
+            band: band.into(),
+            free_bytes: free_mib * MIB,
+            full_below_bytes: 200 * MIB,
+            ..DiskRoom::default()
+        });
+        let unlimited = Rules {
+            purpose: space.purpose(),
+            piece_bytes: MIB,
+            copied_bytes_max: u64::MAX,
+            added_bytes_max: u64::MAX,
+            base_bytes_max: u64::MAX,
+        };
+        let rules = space.limit(unlimited, recent_mib * MIB);
+        (rules.copied_bytes_max / MIB, rules.added_bytes_max / MIB)
+    }
+
+    #[test]
+    fn folds_together_stop_no_appends_and_a_full_disk_still_has_room_for_one() {
+        let planned = (0..20).fold(0, |recent, _| recent + limits(DiskBand::Low, 250, recent).0);
+        assert!((20..50).contains(&planned), "{planned}");
+
+        assert_eq!(limits(DiskBand::Low, 400, 0), (80, 40));
+        assert_eq!(limits(DiskBand::Low, 300, 0), (40, 0));
+        assert_eq!(limits(DiskBand::Full, 190, 0), (36, 0));
+    }
 }

@@ -397,6 +397,7 @@ impl Run {
             purpose,
             piece_bytes: method.piece_bytes,
             copied_bytes_max: u64::MAX,
+            added_bytes_max: u64::MAX,
             base_bytes_max: u64::MAX,
         };
         let chosen = usage.choose(&rules).kept;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use futures::future::join_all;
 use tokio::sync::watch;
 
-use super::{Keeper, ROUND_EVERY, WaitingStates};
+use super::{Keeper, ROUND_EVERY, WaitingStates, space::FREED_WITHIN};
 use crate::{
     domain::{
         Journal, JournalId, NodeId, Offset, State,
@@ -30,8 +30,6 @@ const THIN_EVERY: Duration = Duration::from_secs(30);
 const MEMBER_WITHIN: Duration = Duration::from_millis(500);
 /// How long readers may keep a history beyond its bound before that is a problem.
 const READERS_FOR: Duration = Duration::from_secs(60);
-/// How long it takes until dropped bytes are free space: two snapshots.
-const FREED_WITHIN: Duration = Duration::from_secs(12);
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const READERS: &str = "a slow restore, standby or reader keeps old history from being dropped";
 

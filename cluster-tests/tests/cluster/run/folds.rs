@@ -76,6 +76,29 @@ async fn removed_files_are_freed_without_a_host_and_in_spite_of_a_checkpoint() {
 }
 
 #[tokio::test]
+async fn a_small_idle_volume_shows_its_removed_data_and_drops_it_when_it_expires() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let files = format!("echo kept > /srv/shop/db; {}", noise("export", 2, 1));
+    a.sh(&format!("$RUN -- sh -c '{files}'")).await;
+    let earlier = format!("{COPY} --at pos:{}", store(&cluster).await.tail);
+    a.sh("$RUN -- rm /srv/shop/export").await;
+    shows(&cluster, "the removed file is explained", |it| {
+        it["history"]["unfolded_bytes"].as_u64() >= Some(2 * MIB - 1000)
+    })
+    .await;
+    a.sh(&format!("{earlier}; test -s /srv/copy/export")).await;
+
+    phase("the history expires");
+    a.sh("$BIN job set shop --keep-for 1s").await;
+    keeps_at_most(&cluster, MIB / 16).await;
+    a.fails(&earlier, 4, &["not kept"]).await;
+    assert_eq!(a.sh("$RUN -- cat /srv/shop/db").await, "kept\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_writer_that_never_pauses_is_folded_beside_a_standby_and_keeps_to_the_bound() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;

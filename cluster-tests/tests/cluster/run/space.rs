@@ -7,6 +7,7 @@ use dos_cluster_tests::{ClusterOptions, TestCluster, eventually, phase, wait::ch
 use super::site::{
     Host, WITHIN, folds, is_folded, is_possible, noise, setting, shown, shows, store, two_hosts,
 };
+use super::sizes::{SMALL_PIECES, change, uploads};
 use crate::disk_full::{allow_full_disks, fill_up_to, leave_free, on_disks};
 
 const MIB: u64 = 1 << 20;
@@ -113,6 +114,103 @@ async fn old_history_goes_first_and_a_full_cluster_is_freed_by_removing_files() 
     })
     .await;
     assert_eq!(a.sh("$RUN -- ls /srv/shop").await, "orders\n");
+    cluster.finish().await;
+}
+
+/// One server whose disk is short below 300 MiB, and full below 200 MiB, which fails the test.
+async fn server_that_never_fills() -> TestCluster {
+    let options = ClusterOptions::that_purges_soon(1)
+        .with(&SMALL_PIECES)
+        .with(&["--disk-full-bytes", "200MiB"]);
+    let mut cluster = on_disks(options, [Some(800 * MIB), None, None]).await;
+    cluster.allow("the disk is nearly full");
+    cluster.allow("the history cannot be shortened");
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_volume_is_folded_in_steps_that_leave_room_for_commits() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = server_that_never_fills().await;
+    let a = Host::new(&cluster, 1);
+    change(&a, &uploads(64)).await;
+    leave_free(&cluster, 230 * MIB);
+
+    let sum = change(&a, "rm upload*[02468]").await;
+    shows(&cluster, "the removed half is freed", |it| {
+        it["bytes"].as_u64() < Some(36 * MIB)
+    })
+    .await;
+    assert!(folds(&cluster).await > 1);
+    assert_eq!(change(&Host::new(&cluster, 2), "true").await, sum);
+    cluster.finish().await;
+}
+
+/// Overwrites every second block of a table of 40 MiB, up to its middle.
+const SCATTER: &str = "python3 -c 'import os
+file = os.open(\"/srv/shop/table\", os.O_WRONLY)
+for at in range(0, 20 << 20, 32768): os.pwrite(file, os.urandom(16384), at)
+os.fsync(file)'";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_a_short_disk_folds_copy_nothing_that_a_bookmark_or_an_undo_keeps() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = server_that_never_fills().await;
+    let a = Host::new(&cluster, 1);
+    let mut run = a.hold("", &noise("table", 40, 1), "").await;
+    let sum = a
+        .sh(&format!(
+            "{SCATTER}; $BIN worker bookmark shop/db release >&2; md5sum < /srv/shop/table"
+        ))
+        .await;
+    a.sh("touch /srv/shop/scratch").await;
+    run.go_on();
+    run.exits_with(0, "").await;
+    leave_free(&cluster, 240 * MIB);
+
+    let folds_only_the_scratch_file = async || {
+        let before = folds(&cluster).await;
+        let scratch = noise("scratch", 3, 1);
+        a.sh(&format!("$RUN -- sh -ec '{scratch}; rm /srv/shop/scratch'"))
+            .await;
+        is_folded(&cluster, before).await;
+        let shown = shown(&cluster).await;
+        assert!(
+            shown["history"]["bookmarked_bytes"].as_u64() < Some(MIB),
+            "{shown}"
+        );
+        shows(&cluster, "the scratch file is freed", |it| {
+            it["bytes"].as_u64() < Some(52 * MIB)
+        })
+        .await;
+    };
+    folds_only_the_scratch_file().await;
+
+    phase("an undo takes the bookmark's place");
+    a.sh(
+        "$BIN worker rewind shop/db --at release --yes; $BIN worker bookmark shop/db release --rm",
+    )
+    .await;
+    folds_only_the_scratch_file().await;
+
+    phase("without the undo, the waste is freed");
+    a.sh("$BIN job set shop --keep-for 1s").await;
+    let mut run = a.hold("", "", "").await;
+    eventually("the table is folded", WITHIN, async || {
+        a.sh("date >> /srv/shop/log; sync /srv/shop/log").await;
+        let shown = shown(&cluster).await;
+        check(shown["bytes"].as_u64() < Some(45 * MIB), || {
+            shown.to_string()
+        })
+    })
+    .await;
+    assert_eq!(a.sh("md5sum < /srv/shop/table").await, sum);
+    run.go_on();
+    run.exits_with(0, "").await;
     cluster.finish().await;
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct Rules {
     pub(crate) purpose: Purpose,
     pub(crate) piece_bytes: u64,
     pub(crate) copied_bytes_max: u64,
+    /// The limit of [`Choice::added_bytes`].
+    pub(crate) added_bytes_max: u64,
     /// A base must leave room for the padding behind it.
     pub(crate) base_bytes_max: u64,
 }
@@ -45,14 +47,29 @@ impl Rules {
 pub(crate) struct Choice {
     /// Offsets in the journal, in order. No two touch.
     pub(crate) kept: Vec<Span>,
-    /// Both are estimates.
+    /// The size of the patch. All sizes here are estimates.
     pub(crate) copied_bytes: u64,
+    /// The part of the patch that takes disk space for good, because its source is pinned.
+    pub(crate) added_bytes: u64,
+    /// By how much the journal gets shorter.
     pub(crate) freed_bytes: u64,
     /// The data in the kept pieces that a restore writes, and then removes again.
     pub(crate) removed_bytes: u64,
 }
 
+impl Choice {
+    pub(crate) fn base_bytes(&self) -> u64 {
+        let kept_bytes: u64 = self.kept.iter().map(|it| it.offsets().bytes()).sum();
+        kept_bytes + self.copied_bytes
+    }
+}
+
 impl PieceUse {
+    /// By how much the stored data grows if a base gives this piece up.
+    fn added_bytes(&self) -> u64 {
+        self.pinned_bytes.saturating_sub(self.dead_bytes())
+    }
+
     fn dead_bytes(&self) -> u64 {
         self.range.bytes().saturating_sub(self.live_bytes)
     }
@@ -74,7 +91,9 @@ impl PieceUse {
 impl Usage {
     /// Gives up pieces, the emptiest first.
     pub(crate) fn choose(&self, rules: &Rules) -> Choice {
-        let dead_bytes: u64 = self.pieces.iter().map(PieceUse::dead_bytes).sum();
+        let pieces = self.emptiest_first(rules);
+        let affordable = pieces.iter().filter(|(.., is_affordable)| *is_affordable);
+        let dead_bytes: u64 = affordable.map(|(_, it, _)| it.dead_bytes()).sum();
         let tolerated = match rules.purpose {
             Purpose::State | Purpose::Rewind => u64::MAX,
             Purpose::Fold => self.files_bytes / 3,
@@ -84,10 +103,9 @@ impl Usage {
             .saturating_sub(tolerated)
             .max(self.bytes().saturating_sub(rules.base_bytes_max));
         let joins = self.pieces.iter().filter(|it| it.is_small(rules)).count() > SMALL_PIECES_MAX;
-        let mut pieces: Vec<_> = self.pieces.iter().enumerate().collect();
-        pieces.sort_by_key(|(_, it)| (it.live_bytes << 20) / it.range.bytes());
+
         let mut choice = Choice::default();
-        for (number, piece) in pieces {
+        for (number, piece, is_affordable) in pieces {
             let is_wanted = piece.live_bytes <= piece.range.bytes() / 8
                 || choice.freed_bytes < to_free && piece.dead_bytes() > 0
                 || joins && piece.is_small(rules)
@@ -97,7 +115,11 @@ impl Usage {
                     Purpose::Fold | Purpose::Shrink => piece.is_wasteful(),
                 };
             let fits = choice.copied_bytes + piece.live_bytes <= rules.copied_bytes_max;
-            if is_wanted && fits || self.dependent.contains(&number) {
+            let is_chosen = is_wanted && is_affordable && fits;
+            if is_chosen {
+                choice.added_bytes += piece.added_bytes();
+            }
+            if is_chosen || self.dependent.contains(&number) {
                 choice.copied_bytes += piece.live_bytes;
                 choice.freed_bytes += piece.dead_bytes();
             } else {
@@ -108,6 +130,7 @@ impl Usage {
                 });
             }
         }
+
         choice.kept.sort_by_key(|it| it.from);
         choice.kept.dedup_by(|next, last| {
             let touches = last.to == next.from;
@@ -117,6 +140,20 @@ impl Usage {
             touches
         });
         choice
+    }
+
+    /// Each piece with its number, and whether giving it up stays within `added_bytes_max`.
+    fn emptiest_first(&self, rules: &Rules) -> Vec<(usize, &PieceUse, bool)> {
+        let mut pieces: Vec<_> = self.pieces.iter().enumerate().collect();
+        pieces.sort_by_key(|(_, it)| (it.live_bytes << 20) / it.range.bytes());
+
+        let mut budget = rules.added_bytes_max;
+        let judged = pieces.into_iter().map(|(number, piece)| {
+            let left = budget.checked_sub(piece.added_bytes());
+            budget = left.unwrap_or(budget);
+            (number, piece, left.is_some())
+        });
+        judged.collect()
     }
 
     /// The length of the base and the records.
@@ -140,7 +177,7 @@ impl Usage {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
     None,
     Soon,

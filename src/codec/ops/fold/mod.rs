@@ -39,7 +39,7 @@ pub(crate) use self::extract::{HASHED_BYTES_MAX, hash};
 #[cfg(test)]
 pub(crate) use self::tests::fold_whole;
 pub(crate) use self::{
-    choice::{Purpose, Rules, Urgency},
+    choice::{Choice, Purpose, Rules, Urgency},
     excerpt::Excerpt,
     extract::{Extract, RANGES_MAX},
     patch::Patch,

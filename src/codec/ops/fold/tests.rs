@@ -303,6 +303,7 @@ fn kept(usage: &Usage, purpose: Purpose) -> Vec<usize> {
         purpose,
         piece_bytes: 100_000,
         copied_bytes_max: u64::MAX,
+        added_bytes_max: u64::MAX,
         base_bytes_max: u64::MAX,
     };
     let kept = usage.choose(&rules).kept;
@@ -340,6 +341,32 @@ fn a_base_copies_only_to_free_the_space_around() {
 }
 
 #[test]
+fn pinned_pieces_are_copied_only_within_their_budget() {
+    let filled = |path, kb: usize| write(path, 0, vec![1; kb * 1000]);
+    let first = ["a", "b", "c", "d", "e"].map(|path| vec![filled(path, 100)]);
+    let again = [("a", 100), ("b", 80), ("c", 70), ("d", 70), ("e", 5)];
+    let again = again.map(|(path, kb)| filled(path, kb)).to_vec();
+    let mut usage = counted(first.into_iter().chain([again]));
+    for piece in &mut usage.pieces[..3] {
+        piece.pinned_bytes = piece.range.bytes();
+    }
+
+    // The waste that must stay in b and c is no reason to copy the nearly full e.
+    for (added_bytes_max, copied_kb, added_kb) in [(0, 30, 0), (25_000, 50, 20), (u64::MAX, 80, 50)]
+    {
+        let choice = usage.choose(&Rules {
+            purpose: Purpose::Shrink,
+            piece_bytes: 100_000,
+            copied_bytes_max: u64::MAX,
+            added_bytes_max,
+            base_bytes_max: u64::MAX,
+        });
+        assert_eq!(choice.copied_bytes / 1000, copied_kb);
+        assert_eq!(choice.added_bytes / 1000, added_kb);
+    }
+}
+
+#[test]
 fn one_step_copies_a_sixteenth_of_the_files() {
     let halves =
         |nth: u64| [nth * 2000, nth * 2000 + 1000].map(|at| write("db", at, vec![1; 1000]));
@@ -349,6 +376,7 @@ fn one_step_copies_a_sixteenth_of_the_files() {
         purpose: Purpose::Fold,
         piece_bytes: 2000,
         copied_bytes_max: u64::MAX,
+        added_bytes_max: u64::MAX,
         base_bytes_max: u64::MAX,
     };
     let step_bytes = usage.files_bytes / 16;

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::domain::{
     OffsetRange,
-    history::{FORMAT_FILE, NAMES_FILE},
+    history::{FORMAT_FILE, Layout, NAMES_FILE, RangeSet},
 };
 
 /// The length of a record without its path and its data, at most.
@@ -24,6 +24,8 @@ pub(super) struct PieceUse {
     pub(super) live_bytes: u64,
     /// Its data that later pieces have removed or cut off.
     pub(super) removed_bytes: u64,
+    /// Its bytes that stay on the disk whatever the new base keeps, for example for a bookmark.
+    pub(super) pinned_bytes: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -41,6 +43,14 @@ impl Usage {
     /// Whether these are the files of a volume whose import is not finished.
     pub(crate) fn is_being_imported(&self) -> bool {
         self.has_names && !self.has_format
+    }
+
+    /// Notes how much of each piece is among the `pinned` bytes.
+    pub(crate) fn pin(&mut self, layout: &Layout, pinned: &RangeSet) {
+        for piece in &mut self.pieces {
+            let stored = layout.find(piece.range);
+            piece.pinned_bytes = stored.map_or(0, |it| pinned.bytes_within(it));
+        }
     }
 
     fn piece(&mut self, number: usize) -> &mut PieceUse {
