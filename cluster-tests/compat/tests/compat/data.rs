@@ -369,7 +369,16 @@ async fn what_bb3fed0_has_stored_opens_whole_and_stays_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_1d9bdee_has_stored_opens_whole_and_stays_so() {
-    let (cluster, _) = open_whole("version-10.tar.xz", Duration::ZERO).await;
+    assert_volume_with_undo("version-10.tar.xz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_56d3448_has_stored_opens_whole_and_stays_so() {
+    assert_volume_with_undo("version-14.tar.xz").await;
+}
+
+async fn assert_volume_with_undo(archive: &str) {
+    let (cluster, _) = open_whole(archive, Duration::ZERO).await;
     assert_volume(&cluster).await;
 
     phase("the undo of its rewind is a bookmark");

@@ -35,6 +35,7 @@ fn release_knows(version: ClusterVersion) -> bool {
         Some("0.1.0") => false,
         Some("0.2.0") => version <= ClusterVersion::HISTORY,
         Some("0.3.0") => version <= ClusterVersion::CONTROL,
+        Some("0.4.0") => version <= ClusterVersion::XATTRS,
         other => panic!("add the cluster version of release {other:?} here"),
     }
 }
@@ -301,6 +302,19 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
     cluster.finish().await;
 }
 
+/// For a release that has extended attributes: each program reads those of the other.
+async fn assert_attributes_stay(mut cluster: TestCluster) {
+    let write = "$OLD run $DB --dir a -- sh -ec 'touch a/f; setfattr -n user.old -v tea a/f'
+        $NEW run $DB --dir a -- setfattr -n user.new -v pot a/f";
+    sh(&cluster, write).await;
+
+    replace(&mut cluster, 0, &cli::binary().to_owned()).await;
+    let read = "$NEW run $DB --dir b -- getfattr --only-values -n user.old b/f
+        $OLD run $DB --dir c -- getfattr --only-values -n user.new c/f";
+    assert_eq!(sh(&cluster, read).await, "teapot");
+    cluster.finish().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
 async fn extended_attributes_wait_for_all_servers_and_all_hosts_of_run() {
@@ -312,6 +326,10 @@ async fn extended_attributes_wait_for_all_servers_and_all_hosts_of_run() {
         ..ClusterOptions::new(1)
     };
     let mut cluster = TestCluster::start_with(options).await;
+    if release_knows(ClusterVersion::XATTRS) {
+        return assert_attributes_stay(cluster).await;
+    }
+
     phase("with an old server, an import lists what it drops and widens no access");
     let said = sh(&cluster, "mkdir -p a/d; install -m 600 /dev/null a/f; setfacl -m u:1000:rw a/f; setfattr -n user.origin a/d
         $NEW run $DB --dir a --import -- sh -ec 'test $(stat -c %a a/f) = 600; ! setfattr -n user.a a/f' 2>&1").await;
@@ -472,7 +490,7 @@ async fn an_archive_of_the_release_opens_and_goes_on() {
         "1\nwater\ntea\ncoffee\n".repeat(2)
     );
 
-    phase("a new base shares the release's, and then the release refuses the archive");
+    phase("a new base shares the release's, and a release without such bases refuses it");
     eventually(RAISED, SETTLE_WITHIN, async || {
         check(is_raised(&cluster), String::new)
     })
@@ -483,11 +501,15 @@ async fn an_archive_of_the_release_opens_and_goes_on() {
     )
     .await;
     is_archived(&cluster).await;
-    let prune = "$OLD backup prune archive --key-file key --keep-last 1 --keep-within 0s 2>&1 | grep -o 'has format 2'
-        $NEW backup prune archive --key-file key --keep-last 1 --keep-within 0s >&2
+    let prune = "$OLD backup prune archive --key-file key --keep-last 1 --keep-within 0s";
+    match release_knows(ClusterVersion::PIECES) {
+        true => sh(&cluster, prune).await,
+        false => sh(&cluster, &format!("{prune} 2>&1 | grep 'has format 2'")).await,
+    };
+    let prune = "$NEW backup prune archive --key-file key --keep-last 1 --keep-within 0s >&2
         for at in first latest; do
             rm -rf copy; $NEW backup restore archive $DB --key-file key --at $at --path orders --to copy >&2; cat copy/orders
         done";
-    assert_eq!(sh(&cluster, prune).await, "has format 2\nwater\ncoffee\n");
+    assert_eq!(sh(&cluster, prune).await, "water\ncoffee\n");
     cluster.finish().await;
 }
