@@ -20,6 +20,7 @@ async fn the_reserve_is_written_and_incompressible_where_fallocate_reserves_noth
         cluster.nodes[0].start_after(&format!(
             "set -- strace -Dfo /dev/null -e trace=fallocate -e inject=fallocate:{answer} \"$@\""
         ));
+        cluster.ready().await;
 
         eventually("the reserve is written", WITHIN, async || {
             let packed = Command::new("gzip").arg("-1c").arg(&reserve).output();

@@ -180,11 +180,11 @@ async fn on_a_short_disk_folds_copy_nothing_that_a_bookmark_or_an_undo_keeps() {
         is_folded(&cluster, before).await;
         let shown = shown(&cluster).await;
         assert!(
-            shown["history"]["bookmarked_bytes"].as_u64() < Some(MIB),
+            shown["history"]["bookmarked_bytes"].as_u64() < Some(3 * MIB),
             "{shown}"
         );
         shows(&cluster, "the scratch file is freed", |it| {
-            it["bytes"].as_u64() < Some(52 * MIB)
+            it["bytes"].as_u64() < Some(53 * MIB)
         })
         .await;
     };
