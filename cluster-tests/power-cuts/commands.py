@@ -32,7 +32,15 @@ class BackupCreate(Command):
     when_complete = "is not empty"
 
     def __init__(self) -> None:
-        self.line = f"{filled_server(WORK / 'n1').cli} backup create {DISK}/backups/new"
+        self.server = filled_server(WORK / "n1")
+        self.line = f"{self.server.cli} backup create {DISK}/backups/new"
+
+    def prepare(self) -> None:
+        super().prepare()
+        # A server keeps two abandoned backups for a minute, and refuses a third.
+        self.server.process.end()
+        self.server.start()
+        self.server.call("journal list job/w")
 
     def check(self) -> None:
         sh(f"dos-cluster backup verify {DISK}/backups/new")
