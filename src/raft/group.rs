@@ -12,11 +12,10 @@ use std::{
 
 use openraft::{
     ChangeMembers, Config, ReadPolicy, ServerState, SnapshotPolicy,
-    alias::WatchReceiverOf,
     async_runtime::WatchReceiver,
     errors::{ChangeMembershipError, ClientWriteError, LinearizableReadError, RaftError},
     impls::ProgressResponder,
-    metrics::RaftServerMetrics,
+    metrics::RaftMetrics,
     raft::ClientWriteResponse,
 };
 use tokio::sync::{Notify, watch};
@@ -38,8 +37,9 @@ use super::{
     state_check::StateVerdict,
     state_machine::{StateMachine, StateView},
     status::{GroupStatus, Role, millis, status_of},
+    status_changes,
     timers::{Timers, patience},
-    types::{Answer, LeaderId, Peer, Proposal, TypeConfig},
+    types::{Answer, Peer, Proposal, TypeConfig},
 };
 use crate::{
     codec::wire::encode_command,
@@ -147,6 +147,7 @@ const FAILED_WITHIN: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone)]
 pub struct Group {
     pub(super) raft: RaftHandle,
+    status_changes: watch::Receiver<()>,
     view: StateView,
     wal: Wal,
     peers: PeerBook,
@@ -161,7 +162,7 @@ pub struct Group {
     reclaims: Arc<AtomicBool>,
 }
 
-fn config(options: &GroupOptions) -> Result<Config, StartError> {
+pub(super) fn config(options: &GroupOptions) -> Result<Config, StartError> {
     let patience = millis(patience(options.election_timeout));
     let config = Config {
         cluster_name: options.identity.cluster.to_string(),
@@ -264,6 +265,7 @@ impl Group {
         };
         compaction.start(from, stop.clone());
         let timers = Timers {
+            status_changes: status_changes::start(&raft),
             raft,
             peers,
             pings,
@@ -299,6 +301,7 @@ impl Group {
         Self {
             fast_election: FastElection::start(timers.clone()),
             raft: timers.raft,
+            status_changes: timers.status_changes,
             view,
             wal: timers.wal,
             peers: timers.peers,
@@ -439,29 +442,11 @@ impl Group {
     /// # Errors
     /// `NotLeader`, `NoQuorum` or `Stopped`.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
-        let (began, give_up_at) = (
-            self.leader_contact.confirmations.ticket(),
-            time::Instant::now() + patience(self.election_timeout),
-        );
-        while !self.leader_contact.is_cut_off() && time::Instant::now() < give_up_at {
-            let (leader, index) = self.unconfirmed_read_index().await?;
-            let membership = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
-            let majority = self.leader_contact.confirmations.majority(
-                membership.membership().get_joint_config(),
-                leader,
-                began,
-            );
-            // Asking again finds out whether this node was deposed.
-            if time::timeout(self.election_timeout, majority).await.is_ok() {
-                return Ok(index);
-            }
+        if self.leader_contact.is_cut_off() {
+            return Err(ProposeError::NoQuorum);
         }
-        Err(ProposeError::NoQuorum)
-    }
-
-    async fn unconfirmed_read_index(&self) -> Result<(LeaderId, u64), ProposeError> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => Ok((*read.committed_leader_id(), read.index())),
+            Ok((read, _)) => Ok(read.index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader {
                     leader: forward.leader_id.map(NodeId),
@@ -569,11 +554,11 @@ impl Group {
     /// The leader that this node knows of, and changes of it.
     #[must_use]
     pub fn watch_leader(&self) -> watch::Receiver<Option<NodeId>> {
-        let mut metrics = self.raft.server_metrics();
+        let (metrics, mut changes) = (self.raft.server_metrics(), self.watch_status());
         let (changed, watched) =
             watch::channel(metrics.borrow_watched().current_leader.map(NodeId));
         task::spawn(async move {
-            while metrics.changed().await.is_ok() {
+            while changes.changed().await {
                 let leader = metrics.borrow_watched().current_leader.map(NodeId);
                 changed.send_if_modified(|known| std::mem::replace(known, leader) != leader);
                 if changed.is_closed() {
@@ -587,7 +572,7 @@ impl Group {
     /// Follows changes of the leader, the term and the membership.
     #[must_use]
     pub fn watch_status(&self) -> StatusChanges {
-        StatusChanges(self.raft.server_metrics())
+        StatusChanges(self.status_changes.clone())
     }
 
     /// Resolves when Raft has stopped on this node, with the reason.
@@ -605,11 +590,24 @@ impl Group {
         }
     }
 
+    /// Gives a new leader time to commit its first entry. Raft refuses to change the members before.
+    async fn await_first_commit(&self) {
+        let is_ready = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.state != ServerState::Leader
+                || metrics.last_applied.map(|id| id.leader_id) == Some(metrics.vote.leader_id)
+        };
+        let wait = self.raft.wait(Some(patience(self.election_timeout) / 2));
+        if let Err(error) = wait.metrics(is_ready, "the leader's first commit").await {
+            tracing::debug!(%error, "the change of the members will probably be refused");
+        }
+    }
+
     /// Adds a node as a learner, without a vote.
     ///
     /// # Errors
     /// As for [`submit`](Self::submit), and `Membership` when Raft refuses.
     pub async fn add_learner(&self, member: Member) -> Result<(), ProposeError> {
+        self.await_first_commit().await;
         let added = self
             .raft
             .add_learner(member.node.0, member.into(), false)
@@ -659,6 +657,8 @@ impl Group {
         change: ChangeMembers<u64, Peer>,
         retain: bool,
     ) -> Result<(), ProposeError> {
+        self.await_first_commit().await;
+
         // Goes on when the caller has given up: it takes two entries, and half a change needs both majorities.
         let raft = self.raft.clone();
         let changed =
@@ -683,7 +683,7 @@ impl Group {
     /// afterwards.
     pub async fn stop(&self) {
         self.stop.notify_waiters();
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "Raft did not stop cleanly");
         }
         self.promises.try_to_save(&self.peers).await;
@@ -702,7 +702,7 @@ impl Group {
 }
 
 /// Notifies of changes of a group's leader, term or membership.
-pub struct StatusChanges(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub struct StatusChanges(watch::Receiver<()>);
 
 impl std::fmt::Debug for StatusChanges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

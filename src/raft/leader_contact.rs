@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{confirmations::Confirmations, types::LeaderId};
+use super::types::LeaderId;
 use crate::{
     domain::NodeId,
     env::{sync::Mutex, time::Instant},
@@ -17,7 +17,6 @@ const ELECTION_TIMEOUTS: u32 = 2;
 #[derive(Debug, Clone)]
 pub(super) struct LeaderContact {
     known: Arc<Mutex<Known>>,
-    pub(super) confirmations: Confirmations,
     election_timeout: Duration,
 }
 
@@ -35,7 +34,6 @@ impl LeaderContact {
     pub(super) fn new(election_timeout: Duration) -> Self {
         Self {
             known: Arc::default(),
-            confirmations: Confirmations::default(),
             election_timeout,
         }
     }

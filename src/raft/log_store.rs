@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::{
     promises::Promises,
+    read_ahead,
     types::{
         Entry, LogId, TypeConfig, Vote, entry_from_wal, entry_to_wal, log_id_from_wal,
         log_id_to_wal, vote_from_wal, vote_to_wal,
@@ -137,7 +138,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
             while from < to {
                 for entry in store.read(from, to, REPLICATION_BYTES_MAX).await? {
                     from += 1;
-                    yield entry;
+                    let applied = *store.applied.borrow();
+                    yield read_ahead::unload(entry, applied);
                 }
             }
         })

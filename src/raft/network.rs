@@ -176,7 +176,6 @@ impl PeerClient {
         message.differs_at = self.peers.state_check().differs_at(self.target);
         message.disk = Some(self.peers.disks().to_tell(self.target));
         let mut client = self.compared().await?;
-        let sent = self.contact.confirmations.ticket();
         let answer = self.call(option.hard_ttl(), client.heartbeat(message));
         let mut answer = answer.await?;
         self.compared_at = Some(Instant::now());
@@ -185,11 +184,6 @@ impl PeerClient {
         self.peers.state_check().hear(self.target, samples);
         self.peers.disks().hear(self.target, answer.disk.take());
         let result = append_result(answer);
-        if let Ok(Ok(_) | Err(AppendError::Conflict { .. })) = result {
-            self.contact
-                .confirmations
-                .accept(self.target.0, leader, sent);
-        }
         note_log(&self.promises, self.target, leader, &result);
         result
     }

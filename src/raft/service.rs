@@ -106,6 +106,17 @@ impl RaftService {
         Ok(())
     }
 
+    /// Waits until the entries that have arrived so far are durable. openraft answers a heartbeat
+    /// without that, but leaders take the answer as the sign that this node's disk works.
+    async fn log_synced(&self) -> Result<(), Status> {
+        let last = self.wal.last_log_id();
+        let mut syncs = self.raft.watch_log_progress();
+        while self.wal.queued_bytes() > 0 && self.wal.last_durable() < last {
+            syncs.changed().await.map_err(stopped)?;
+        }
+        Ok(())
+    }
+
     /// Returns this node's vote if it is newer than the vote of a leader that offers a snapshot. Raft would refuse that snapshot
     /// once it is there; checking first spares sending it.
     fn newer_vote(&self, than: &Vote) -> Option<Vote> {
@@ -189,7 +200,7 @@ fn append_request(
         entry_from_pb(entry, payloads.split_to(bytes))
     };
     let vote = vote_from_pb(request.vote)?;
-    // IMPORTANT: a deposed leader of openraft 0.10.0-alpha.37 may send its successor's commit. The entries here at those indexes
+    // IMPORTANT: a deposed leader of release 0.4.0 or older may send its successor's commit. The entries here at those indexes
     // may be others, which were never committed.
     let commit = request
         .commit
@@ -245,6 +256,9 @@ impl pb::raft_server::Raft for RaftService {
         let request = append_request(request, Bytes::new()).map_err(|e| bad(&e))?;
         let result = self.raft.append_entries(request).await.map_err(stopped)?;
         note(&self.leader_contact, &result);
+        if result.is_ok() {
+            self.log_synced().await?;
+        }
         Ok(Response::new(pb::RaftAppendResponse {
             promises: self.promises.to_tell(),
             samples: self.peers.state_check().newest(),
@@ -423,14 +437,6 @@ impl pb::raft_server::Raft for RaftService {
         // Goes on when the sender has gone: it will offer the snapshot again, and find it installed.
         let installed = task::spawn(async move {
             let (snapshot, lock) = received.into_parts();
-            // openraft 0.10.0-alpha.37 stops applying after a snapshot that ends inside its log. Told of the commit, it skips that snapshot.
-            let commit = AppendEntriesRequest {
-                vote,
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: meta.last_log_id,
-            };
-            let _ = raft.append_entries(commit).await.map_err(stopped)?;
             let snapshot = SnapshotOf::<TypeConfig, SnapshotHandle> { meta, snapshot };
             let response = raft.install_full_snapshot(vote, snapshot).await;
             drop(lock);

@@ -25,6 +25,7 @@ use super::{
     build_snapshot::{Current, SnapshotBuilder},
     history::{self, History},
     outlines::Outlines,
+    read_ahead,
     recent::Recent,
     snapshot::{SnapshotDir, SnapshotHandle},
     state_check::StateCheck,
@@ -430,7 +431,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Whatever is ready becomes one batch; no timer.
         let mut chunks = entries.ready_chunks(BATCH_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.into_iter().collect::<io::Result<Vec<_>>>()?;
+            let mut chunk = chunk.into_iter().collect::<io::Result<Vec<_>>>()?;
+            read_ahead::reload(&self.wal, &mut chunk).await?;
             self.apply_chunk(chunk).await?;
         }
         Ok(())

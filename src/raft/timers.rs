@@ -10,6 +10,7 @@ use openraft::{
     Instant as _, ServerState, async_runtime::WatchReceiver, errors::Fatal,
     raft::TransferLeaderRequest,
 };
+use tokio::sync::watch;
 
 use super::{
     RaftHandle,
@@ -41,6 +42,7 @@ pub(super) fn patience(election_timeout: Duration) -> Duration {
 #[derive(Clone)]
 pub(super) struct Timers {
     pub(super) raft: RaftHandle,
+    pub(super) status_changes: watch::Receiver<()>,
     pub(super) peers: PeerBook,
     pub(super) pings: Pings,
     pub(super) contact: LeaderContact,
@@ -113,10 +115,10 @@ impl Timers {
     /// Sends heartbeats while this node leads. Without a majority it only pings, so that members which only it keeps from voting can
     /// elect another.
     async fn lead(self) -> Running {
-        let mut changes = self.raft.server_metrics();
+        let (metrics, mut changes) = (self.raft.server_metrics(), self.status_changes.clone());
         let mut since = Instant::now();
         loop {
-            if changes.borrow_watched().state != ServerState::Leader {
+            if metrics.borrow_watched().state != ServerState::Leader {
                 self.contact.set_cut_off(false);
                 changes.changed().await.map_err(|_| Fatal::Stopped)?;
                 since = Instant::now();

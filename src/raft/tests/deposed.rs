@@ -1,4 +1,4 @@
-//! Requests that the pinned openraft can send just after it was deposed.
+//! Requests that a leader of release 0.4.0 or older can send just after it was deposed.
 
 use super::{
     snapshots::{memory, options, wait_until},

@@ -2,6 +2,8 @@
 
 mod damaged_images;
 mod deposed;
+mod following;
+mod late_answers;
 mod promises;
 pub(super) mod slow_store;
 mod snapshots;

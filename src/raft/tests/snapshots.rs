@@ -54,11 +54,15 @@ pub(super) fn copy_of(snapshot: &SnapshotHandle, to: &Path) -> SnapshotHandle {
 
 /// A snapshot that ends at `index`, of another node.
 async fn snapshot_of_another_node(index: u64, to: &Path) -> (SnapshotMeta, SnapshotHandle) {
-    let dir = TempDir::new().unwrap();
-    let mut source = open_state(dir.path(), memory(dir.path()));
     let blanks = (2..=index).map(|index| blank(1, index));
     let entries = [blank(1, 0), membership(1, 1)].into_iter().chain(blanks);
-    apply(&mut source, entries.collect()).await;
+    snapshot_of(entries.collect(), to).await
+}
+
+pub(super) async fn snapshot_of(entries: Vec<Entry>, to: &Path) -> (SnapshotMeta, SnapshotHandle) {
+    let dir = TempDir::new().unwrap();
+    let mut source = open_state(dir.path(), memory(dir.path()));
+    apply(&mut source, entries).await;
     let built = build(&mut source).await;
     (built.meta.clone(), copy_of(&built.snapshot, to))
 }
