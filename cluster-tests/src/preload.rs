@@ -49,6 +49,7 @@ impl TestNode {
     pub fn fail_reads(&self, file: &std::path::Path, at: u64) -> std::fs::File {
         let file = std::fs::File::open(file).unwrap();
         let inode = std::os::unix::fs::MetadataExt::ino(&file.metadata().unwrap());
+        std::fs::create_dir_all(self.faults_dir()).unwrap();
         std::fs::write(self.faults_dir().join("bad_offset"), at.to_string()).unwrap();
         std::fs::write(self.faults_dir().join("bad_inode"), inode.to_string()).unwrap();
         file

@@ -269,6 +269,15 @@ pub fn has_other_names(path: &Path) -> io::Result<bool> {
     }
 }
 
+/// The number of a file's hard links. A simulated disk does not count them.
+#[cfg(feature = "server")]
+pub(crate) fn count_names(path: &Path) -> io::Result<u64> {
+    #[cfg(not(sim))]
+    return Ok(std::os::unix::fs::MetadataExt::nlink(&metadata(path)?));
+    #[cfg(sim)]
+    metadata(path).map(|_| 1)
+}
+
 /// Whether two paths name the same file.
 #[cfg(feature = "server")]
 pub fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {

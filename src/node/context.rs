@@ -398,6 +398,16 @@ impl NodeContext {
         let (Some(damage), Some(identity)) = (fault.damage_of_state(), self.identity()) else {
             return fault;
         };
+        // IMPORTANT: an outage of shared storage fails the reads of all members at once.
+        if storage::state::names_a_disk_error(&damage)
+            && !Box::pin(self.are_others_healthy(identity)).await
+        {
+            return Fault::Failed(format!(
+                "{damage}; nothing is changed, because too few other members are healthy; check \
+                 the disk, then start the node again"
+            ));
+        }
+
         let promises = self.data_dir.promises_path();
         let ordered = async {
             let vote = raft::prepare_refill(promises, identity.node, wal).await?;
@@ -418,6 +428,19 @@ impl NodeContext {
                 fault
             }
         }
+    }
+
+    /// Whether at least half of the members are healthy, without this one, which is not running.
+    async fn are_others_healthy(&self, me: PeerIdentity) -> bool {
+        let members = self
+            .in_data_dir(|dir| raft::remembered_members(&dir.promises_path()))
+            .await;
+        let mut healthy = 0;
+        for member in members.iter().filter(|it| it.node_id != me.node.0) {
+            let (node, address) = (NodeId(member.node_id), &member.client_address);
+            healthy += usize::from(self.links.is_healthy(me.cluster, node, address).await);
+        }
+        healthy > 0 && 2 * healthy >= members.len()
     }
 
     /// Whether it was emptied and has, as far as its directory tells, not everything again.

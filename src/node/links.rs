@@ -12,8 +12,8 @@ use crate::{
     },
     pb,
     pb::{
-        bootstrap_client::BootstrapClient, forward_client::ForwardClient,
-        journals_client::JournalsClient,
+        bootstrap_client::BootstrapClient, cluster_client::ClusterClient,
+        forward_client::ForwardClient, journals_client::JournalsClient,
     },
     raft::{Group, PeerIdentity, replaced},
 };
@@ -75,6 +75,23 @@ impl Links {
             Ok(Err(status)) => Err(net::reason(&status)),
             Err(_) => Err(format!("no answer within {ANSWER_WITHIN:?}")),
         }
+    }
+
+    /// Whether a member answers at its client address, has a state, and reports no problem.
+    pub(super) async fn is_healthy(&self, cluster: ClusterId, node: NodeId, address: &str) -> bool {
+        let Some(mut client) = self.channel(address).map(ClusterClient::new) else {
+            return false;
+        };
+        let answer =
+            time::timeout(ANSWER_WITHIN, client.status(pb::StatusRequest::default())).await;
+        let status = answer
+            .ok()
+            .and_then(Result::ok)
+            .map(tonic::Response::into_inner);
+        status.is_some_and(|it| {
+            let is_that_member = it.cluster_id == cluster.to_string() && it.node_id == node.0;
+            is_that_member && it.applied_index > 0 && it.problem.is_empty()
+        })
     }
 
     /// A client of the bootstrap service at a peer address.

@@ -63,6 +63,7 @@ pub(crate) use image::mark_of_image;
 pub use image::{end_of_image, make_image};
 pub use peers::{PeerBook, PeerIdentity, replaced};
 pub use promises::LostPromise;
+pub(crate) use promises::remembered_members;
 pub use service::RaftService;
 pub use snapshot::checksum;
 pub use state_check::StateVerdict;

@@ -430,6 +430,11 @@ impl Promises {
     }
 }
 
+/// The members that a stopped node last knew; none if the file cannot be read.
+pub(crate) fn remembered_members(path: &Path) -> Vec<pb::Member> {
+    read(path).map(|it| it.members).unwrap_or_default()
+}
+
 fn read(path: &Path) -> Result<Memory, StorageError> {
     let Some(raw) = crashsafe::read(path)? else {
         return Ok(Memory::default());

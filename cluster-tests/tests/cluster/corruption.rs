@@ -206,6 +206,32 @@ async fn a_server_with_a_corrupt_table_gets_a_new_state_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_table_is_given_up_only_while_the_others_are_healthy() {
+    let (mut cluster, victim) = with_old_data().await;
+    cluster.allow("it was emptied to be refilled");
+    cluster.kill9_all();
+    let (node, mut tables) = (&cluster.nodes[victim], Vec::new());
+    files(&node.data_dir.join("state"), "sst", &mut tables);
+    // The newest table has records, which each start reads.
+    let _sector = node.fail_reads(tables.iter().max().unwrap(), 10);
+    let order = node.data_dir.join("REFILL");
+
+    for others_run in [false, true] {
+        if others_run {
+            (0..3)
+                .filter(|it| *it != victim)
+                .for_each(|it| cluster.nodes[it].start());
+            cluster.ready().await;
+        }
+        cluster.nodes[victim].start_preloaded();
+        assert_ne!(cluster.nodes[victim].ended().await, 0);
+        assert_eq!(order.exists(), others_run);
+    }
+    cluster.nodes[victim].start();
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
     // The log's cache has an eighth of the memory at most.
     let options = ClusterOptions::new(3).with(&["--memory-bytes", "128MiB"]);

@@ -244,7 +244,7 @@ impl Fold {
         };
 
         let left_bytes = choice.copied_bytes.max(self.end) - stored_bytes;
-        if !space.fits(left_bytes) || self.copies_pinned && space.is_full() {
+        if !space.lets_finish(left_bytes, self.copies_pinned) {
             return Err(End::Failed(NO_ROOM.into()));
         }
         Ok(())

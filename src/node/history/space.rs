@@ -97,6 +97,15 @@ impl Space {
         bytes <= self.usable_bytes()
     }
 
+    /// Whether a patch that has begun may write its remaining bytes. One that frees all it copies
+    /// may stop the appends for a moment: giving up would free nothing.
+    pub(super) fn lets_finish(self, bytes: u64, copies_pinned: bool) -> bool {
+        match copies_pinned {
+            true => self.fits(bytes) && !self.is_full(),
+            false => bytes <= self.emergency_bytes(),
+        }
+    }
+
     /// Limits a patch to the free space that [recent copies](RecentCopies) leave. On a short disk
     /// it copies nothing that is pinned.
     pub(super) fn limit(self, rules: Rules, recent_bytes: u64) -> Rules {

@@ -3,25 +3,29 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    domain::NodeId,
-    env::{task, time},
+    env::task,
     node::{
         context::{ActiveNode, NodeContext, Phase},
         members,
     },
-    pb::{self, cluster_client::ClusterClient},
     raft::Role,
     storage::identity::OldData,
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Watches for such corruption as long as `active` runs.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
         let group = active.router.group();
         while context.stays_active(&active, LOOK_EVERY).await {
+            let store = group.view().store().clone();
+            if store.corruption().of_tables.is_some()
+                && let Err(error) = task::blocking(move || store.recheck_tables()).await
+            {
+                context.gate.close(&error.to_string());
+                return;
+            }
             let Some(why) = group.view().store().corruption().of_tables else {
                 continue;
             };
@@ -52,18 +56,13 @@ async fn can_be_spared(active: &ActiveNode) -> bool {
     let voters: Vec<_> = group.status().voters().collect();
     let mut healthy = 0;
     for node in voters.iter().filter(|it| **it != active.router.me()) {
-        let status = status_of(active, *node).await;
-        healthy +=
-            usize::from(status.is_some_and(|it| {
-                it.node_id == node.0 && it.leader_id != 0 && it.problem.is_empty()
-            }));
+        let address = group.peers().client_address(*node).unwrap_or_default();
+        let links = active.router.links();
+        healthy += usize::from(
+            links
+                .is_healthy(active.identity.cluster, *node, &address)
+                .await,
+        );
     }
     2 * healthy > voters.len() && group.is_matched() && group.fork().is_none()
-}
-
-async fn status_of(active: &ActiveNode, node: NodeId) -> Option<pb::StatusResponse> {
-    let address = active.router.group().peers().client_address(node)?;
-    let mut client = ClusterClient::new(active.router.links().channel(&address)?);
-    let answer = time::timeout(ANSWER_WITHIN, client.status(pb::StatusRequest::default())).await;
-    Some(answer.ok()?.ok()?.into_inner())
 }

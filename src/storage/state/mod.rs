@@ -42,8 +42,8 @@ pub use batch::StateBatch;
 #[cfg(test)]
 pub(crate) use mem::MemStore;
 pub use quarantine::Corruption;
-pub(crate) use rocks::give_back_segments;
 pub use rocks::{RocksOptions, RocksStore};
+pub(crate) use rocks::{give_back_segments, names_a_disk_error};
 pub use writer::StateWriter;
 
 /// The only group there is yet; part of every key.
@@ -78,7 +78,7 @@ pub trait StateStore: Debug + Send + Sync + 'static {
 
     /// Writes a batch: all of it with its applied mark, or nothing. Readable on return; durable only after a later
     /// [`flush`](Self::flush). After a crash the store holds a prefix of the batches, in call order. A damaged chunk that a cut
-    /// should shorten is removed whole, and its journal is [`damaged`](Self::damaged).
+    /// should shorten stays unreadable, and its journal is [`damaged`](Self::damaged).
     ///
     /// # Errors
     /// `Io`, `StateDamaged`.
@@ -120,6 +120,14 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     /// The corruption that was found since the store was opened.
     fn corruption(&self) -> Corruption {
         Corruption::default()
+    }
+
+    /// Reads a table again whose read has failed, and forgets the failure if that works now.
+    ///
+    /// # Errors
+    /// `Io`.
+    fn recheck_tables(&self) -> Result<(), StorageError> {
+        Ok(())
     }
 
     /// Takes note that a file of one of this store's images is corrupt. The store may share it.

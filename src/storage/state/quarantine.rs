@@ -63,9 +63,13 @@ impl Quarantine {
         self.journals.lock().remove(&journal);
     }
 
+    pub(super) fn remove_tables(&self) {
+        self.summary.lock().of_tables = None;
+    }
+
     /// Takes note that the whole state was replaced.
     pub(super) fn clear(&self) {
         self.journals.lock().clear();
-        self.summary.lock().of_tables = None;
+        self.remove_tables();
     }
 }

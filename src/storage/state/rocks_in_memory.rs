@@ -23,6 +23,8 @@ mod errors;
 mod garbage;
 #[path = "rocks/layout.rs"]
 mod layout;
+#[path = "rocks/place.rs"]
+mod place;
 #[path = "rocks/repair.rs"]
 mod repair;
 #[path = "rocks/segments.rs"]

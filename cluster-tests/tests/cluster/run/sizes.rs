@@ -227,7 +227,6 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
     }
     let host = Host::new(&cluster, 1);
     host.sh("$BIN job set --defaults --keep-for 1s").await;
-    // The needle is a part of a large write: a small append of its own would not be stored in a blob file.
     let cold = "head -c 3M /dev/urandom | split -b 2K -a 3; (seq 300000; echo needle; seq 300000) | dd of=cold bs=1M iflag=fullblock status=none";
     let sum = change(
         &host,
@@ -258,8 +257,8 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
     node.logs(&["is whole again"], WITHIN).await;
     assert_eq!(copied(&host, &from).await, sum);
 
-    phase("as the leader it finds the index");
-    let logged = node.log_end();
+    phase("as the leader at the latest, it finds the index");
+    let logged = node.log().find("is whole again").unwrap() + 1;
     let name = format!("n{}", cluster.status(place).await.unwrap().node_id);
     let _ = cluster.cli(&["leader", "transfer", &name]).await.done();
     node.logs_since(logged, &["is whole again"], WITHIN).await;

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::engine::{DBRawIterator, Error, Snapshot};
+use super::place::Place;
 use crate::codec::CodecError;
-use crate::codec::value::{FRAME_BYTES, Place};
+use crate::codec::value::FRAME_BYTES;
 
 /// A chunk's value.
 #[derive(Debug)]
@@ -109,7 +110,7 @@ impl ChunkCursor<'_> {
         if self.is_in_log() {
             let item = self.in_log.item();
             let item = item.map(|(key, raw)| {
-                let place = Place::decode(Bytes::copy_from_slice(raw))?;
+                let place = Place::decode(raw)?;
                 Ok((key, Stored::InLog(place)))
             });
             item.transpose()

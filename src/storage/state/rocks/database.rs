@@ -18,12 +18,13 @@ use super::engine::{
 };
 use super::errors::{is_corruption, is_failed_read, not_opened, rocks};
 use super::layout::database_path;
+use super::place::Place;
 use super::segments::{NotRead, Segments};
 use super::usage::{Counts, Usage};
 use super::{RocksOptions, blob_files};
 use crate::codec::CodecError;
 use crate::codec::key::{Key, KeyKind, MetaItem};
-use crate::codec::value::{self, Place};
+use crate::codec::value;
 use crate::domain::{JournalId, Offset, State, history::StoredRange};
 use crate::env::fs;
 use crate::storage::StorageError;
@@ -37,7 +38,7 @@ const COUNTED_MAX: usize = if cfg!(test) { 50 } else { 100_000 };
 /// Size of one of RocksDB's tables.
 pub(super) const TABLE_BYTES: u64 = 16 << 20;
 /// No append and no repair makes a longer chunk.
-const CHUNK_BYTES_MAX: u64 = 8 << 20;
+pub(super) const CHUNK_BYTES_MAX: u64 = 8 << 20;
 /// Bytes of chunks that are checked or moved at a time; the last chunk may exceed it.
 pub(super) const PART_BYTES: u64 = 4 << 20;
 
@@ -358,12 +359,18 @@ impl Database {
             return Ok(None); // it ends before the cut
         }
         let (key, place) = (chunk_key(journal, stored.1), stored.2.place());
-        let mut kept = None;
+        let (mut kept, kept_bytes) = (None, at.since(stored.1));
         let opened = self.open_chunks(vec![stored]);
         let damage = damage_of(opened.map(|found| {
             kept = found.first().and_then(|found| shortened(at, found));
         }))?;
         match place {
+            Some(place) if damage.is_some() => {
+                let shorter = place.cut_to(kept_bytes);
+                usage.take(&place);
+                usage.add(&shorter);
+                out.put_cf(self.places()?, &key, shorter.encode());
+            }
             Some(place) => {
                 usage.take(&place);
                 out.delete_cf(self.places()?, &key);
@@ -518,7 +525,7 @@ impl Database {
 
     /// Reads the place of a chunk that stayed in the log.
     pub(super) fn place(&self, raw: &[u8]) -> Result<Place, StorageError> {
-        let place = Place::decode(Bytes::copy_from_slice(raw));
+        let place = Place::decode(raw);
         place.map_err(|error| self.damaged(&error))
     }
 

@@ -19,6 +19,7 @@ use super::usage::Usage;
 use super::walk::{FIRST, LAST, Position};
 use super::waste;
 use crate::domain::Offset;
+use crate::env::fs;
 use crate::storage::StorageError;
 
 impl RocksStore {
@@ -72,7 +73,7 @@ impl RocksStore {
         database.compact((FIRST, reached))
     }
 
-    /// Returns false if the free space was not enough for all of the file.
+    /// Returns false if the file, or a part of it, has to wait.
     fn drain_blob_file(
         &self,
         database: &Database,
@@ -80,8 +81,9 @@ impl RocksStore {
         table_bytes: u64,
     ) -> Result<bool, StorageError> {
         let free = database.segments.free_bytes()?;
-        // A file that is drained in part would only take space.
-        if file.bytes > free / 4 * 3 {
+        // A file that is drained in part would only take space. So would one that a backup or a
+        // transfer holds, beside the state and the newest snapshot.
+        if file.bytes > free / 4 * 3 || fs::count_names(&file.path).is_ok_and(|names| names > 2) {
             return Ok(false);
         }
 

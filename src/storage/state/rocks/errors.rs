@@ -21,7 +21,7 @@ pub(super) fn is_failed_read(text: &str) -> bool {
 }
 
 /// Whether the text of an error has the system's message for a bad sector or the like.
-pub(super) fn names_a_disk_error(text: &str) -> bool {
+pub(crate) fn names_a_disk_error(text: &str) -> bool {
     CORRUPT_READS.into_iter().any(|code| {
         let message = io::Error::from(code).to_string();
         message

@@ -10,11 +10,11 @@ use super::cursor::ChunkCursor;
 use super::database::{Database, chunk_keys};
 use super::engine::WriteBatch;
 use super::errors::rocks;
+use super::place::Place;
 use super::store::RocksStore;
 use super::usage::{Counts, Usage};
 use super::walk::{FIRST, LAST};
 use crate::codec::key::{Key, MetaItem};
-use crate::codec::value::Place;
 use crate::storage::StorageError;
 
 /// A store that got less since its last snapshot has time to free all that it can.

@@ -18,7 +18,8 @@
 //! | `engine_memory.rs` | the same interface over tables in memory, for the simulation |
 //! | `cursor.rs` | chunks in key order, wherever their bytes are |
 //! | `segments.rs` | the segments of the log that have some |
-//! | `usage.rs` | how much they have |
+//! | `place.rs` | where a chunk is in them |
+//! | `usage.rs` | how much of each segment is used |
 //! | `waste.rs` | which of them are worth emptying |
 //! | `garbage.rs` | emptying those segments |
 //! | `drain.rs` | moving chunks out of RocksDB into segments |
@@ -38,6 +39,7 @@ mod engine_rocksdb;
 mod errors;
 mod garbage;
 mod layout;
+mod place;
 mod repair;
 mod segments;
 mod store;
@@ -52,6 +54,7 @@ mod waste;
 use self::engine_memory as engine;
 #[cfg(feature = "rocksdb")]
 use self::engine_rocksdb as engine;
+pub(crate) use self::errors::names_a_disk_error;
 pub(super) use self::repair::noted_damage;
 pub(crate) use self::segments::give_back_segments;
 pub(super) use self::store::verify;

@@ -9,7 +9,7 @@ use super::database::{Database, damage_of};
 use super::engine::{self, WriteBatch};
 use super::errors::{names_a_disk_error, names_a_table, rocks};
 use super::layout::{self, database_path, forget_damage, note_damage, read_pointer};
-use super::segments::{end_of, segment_of};
+use super::segments::segment_of;
 use super::store::RocksStore;
 use super::usage::Usage;
 use super::walk::{FIRST, LAST, Position, after};
@@ -46,6 +46,17 @@ impl RocksStore {
         result.inspect_err(|error| self.report(error))
     }
 
+    /// Withdraws the report of a corrupt table if only a read had failed, and it succeeds now.
+    pub(super) fn withdraw_if_readable(&self) -> Result<(), StorageError> {
+        let reported = self.quarantine.summary().of_tables;
+        if reported.is_some_and(|why| is_readable_again(&self.current().path, &why)) {
+            forget_damage(&self.dir)?;
+            self.quarantine.remove_tables();
+            tracing::info!("the database of the state can be read again");
+        }
+        Ok(())
+    }
+
     /// Reports a corrupt file of an image, if the live database has the same file.
     pub(super) fn report_file(&self, file: &Path, why: &str) -> Result<(), StorageError> {
         self.quarantine.add_file(file, why);
@@ -63,8 +74,8 @@ impl RocksStore {
             (None, true) => self.check_staged(&database, (FIRST, LAST))?,
             (None, false) => {
                 return Err(StorageError::StateDamaged {
+                    what: format!("{}: {why}", live.display()),
                     path: live,
-                    what: why.to_owned(),
                 });
             }
         }
@@ -90,7 +101,10 @@ impl RocksStore {
                 None => database.segments.size(place.segment)?,
             };
             lengths.insert(place.segment, length);
-            Ok(end_of(place) > length)
+            if place.cut_bytes > 0 {
+                database.segments.mark_corrupt(place.segment);
+            }
+            Ok(place.end() > length)
         })?;
         part.corrupt.iter().for_each(|it| self.report(it));
         Ok(part.next)
@@ -174,17 +188,14 @@ fn position_of(corrupt: &StorageError) -> Position {
 
 /// The damage that an earlier run has met in a store's directory.
 ///
-/// A failed read is forgotten if all files can be read now. An outage of shared storage would
-/// otherwise make all members give up their states at once.
+/// A failed read is forgotten if the file can be read now.
 pub(in crate::storage::state) fn noted_damage(
     dir: &Path,
 ) -> Result<Option<StorageError>, StorageError> {
     let noted = layout::noted_damage(dir)?;
     if let Some(StorageError::StateDamaged { what, .. }) = &noted
-        && names_a_disk_error(what)
         && let Ok(Some(number)) = read_pointer(dir)
-        && let Ok(database) = Database::open_image(&database_path(dir, number))
-        && database.can_read_its_files()
+        && is_readable_again(&database_path(dir, number), what)
     {
         forget_damage(dir)?;
         return Ok(None);
@@ -192,14 +203,27 @@ pub(in crate::storage::state) fn noted_damage(
     Ok(noted)
 }
 
+/// Whether an error was a failed read, and the files that it names can be read now.
+fn is_readable_again(database: &Path, error: &str) -> bool {
+    names_a_disk_error(error)
+        && fs::list_dir(database).is_ok_and(|names| {
+            let mut named = names
+                .iter()
+                .filter(|it| error.contains(&*it.to_string_lossy()));
+            named.all(|name| fs::read(database.join(name)).is_ok())
+        })
+}
+
 impl Database {
-    fn can_read_its_files(&self) -> bool {
-        let (Ok(tables), Ok(Some(blobs))) = (engine::tables(&self.db), self.blob_files()) else {
-            return false;
-        };
-        let tables = tables.into_iter().map(|(name, _)| self.path.join(name));
-        let mut files = tables.chain(blobs.into_iter().map(|it| it.path));
-        files.all(|file| fs::read(file).is_ok())
+    /// The error of the last unreadable blob that begins in a range, with the exact offset. A read
+    /// knows only the offset that it has asked for, and a repair must replace the whole chunk.
+    pub(super) fn last_corrupt_blob(&self, from: Position, to: Position) -> Option<StorageError> {
+        let (mut last, mut next) = (None, Some(from).filter(|from| *from < to));
+        while let Some(from) = next {
+            let mut part = self.walk_staged((from, to)).ok()?;
+            (last, next) = (part.corrupt.pop().or(last), part.next);
+        }
+        last
     }
 
     /// Replaces what is stored from `at` on, up to the next readable chunk or the tail. Nobody may write meanwhile.

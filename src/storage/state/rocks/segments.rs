@@ -16,11 +16,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    place::Place,
     usage::Counts,
     waste::{self, SegmentUse, Wasteful},
 };
 use crate::{
-    codec::value::Place,
     env::{
         fs, limits, rng,
         sync::{Mutex, RwLock},
@@ -158,6 +158,7 @@ impl Segments {
             segment,
             offset: place.offset,
             bytes: u32::try_from(data.len()).expect("a log entry has a few MiB"),
+            cut_bytes: 0,
             crc32c: crc32c::crc32c(data),
         }))
     }
@@ -198,6 +199,7 @@ impl Segments {
                 segment: own.segment,
                 offset,
                 bytes: size(&bytes[start..]),
+                cut_bytes: 0,
                 crc32c: crc32c::crc32c(&bytes[start..]),
             });
         }
@@ -259,12 +261,12 @@ impl Segments {
         let mut found = vec![None; places.len()];
         let mut rest = &sorted[..];
         while let Some((first, _)) = rest.first() {
-            let mut end = end_of(first);
+            let mut end = first.end();
             let mut neighbours = 1;
             while let Some((next, _)) = rest.get(neighbours)
                 && is_near(first, end, next)
             {
-                end = end_of(next);
+                end = next.end();
                 neighbours += 1;
             }
             let (span, later) = rest.split_at(neighbours);
@@ -286,13 +288,13 @@ impl Segments {
     fn read_one(&self, place: &Place, nth: usize) -> Result<Bytes, NotRead> {
         let path = self.path(place.segment);
         let name = file_name(place.segment);
-        let why = match self.read_span(place, end_of(place)) {
+        let why = match self.read_span(place, place.end()) {
             Ok(data) => match crc32c::crc32c(&data) {
-                crc if crc == place.crc32c => return Ok(data),
+                crc if crc == place.crc32c => return Ok(data.slice(..place.bytes as usize)),
                 crc => format!("{name}: checksum {crc:08x}, stored {:08x}", place.crc32c),
             },
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                format!("{name} is shorter than {} bytes", end_of(place))
+                format!("{name} is shorter than {} bytes", place.end())
             }
             Err(error) if is_corrupt_read(&error) => format!("{name}: {error}"),
             Err(error) => return Err(NotRead::Io(StorageError::io("read", &path)(error))),
@@ -462,16 +464,12 @@ fn gone(dir: &Path, segment: u64) -> StorageError {
     }
 }
 
-pub(super) fn end_of(place: &Place) -> u64 {
-    u64::from(place.offset) + u64::from(place.bytes)
-}
-
 /// Whether `next` is close enough to be read together with the bytes from `first` to `end`.
 fn is_near(first: &Place, end: u64, next: &Place) -> bool {
     let gap = u64::from(next.offset).checked_sub(end);
     next.segment == first.segment
         && gap.is_some_and(|gap| gap <= GAP_BYTES_MAX)
-        && end_of(next) - u64::from(first.offset) <= SPAN_BYTES_MAX
+        && next.end() - u64::from(first.offset) <= SPAN_BYTES_MAX
 }
 
 fn file_name(segment: u64) -> String {

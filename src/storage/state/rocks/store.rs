@@ -15,7 +15,7 @@ use super::engine::{self, WriteBatch};
 use super::errors::rocks;
 use super::layout::{database_path, forget_damage, left_overs, read_pointer, write_pointer};
 use super::usage::{Counts, Usage};
-use super::walk::Position;
+use super::walk::{Position, after};
 use super::waste;
 use crate::domain::{JournalId, Offset, OffsetRange, State};
 use crate::env::fs;
@@ -145,7 +145,12 @@ impl RocksStore {
         if !reader.wants_more() {
             return reader.finish();
         }
-        for chunk in self.reporting(read_chunks(&database, journal, range, bytes_max))? {
+        let mut read = read_chunks(&database, journal, range, bytes_max);
+        // The corruption of a database that was replaced meanwhile needs no repair.
+        if database.number == self.current().number {
+            read = self.reporting(read);
+        }
+        for chunk in read? {
             if reader.wants_more() {
                 reader.push(chunk)?;
             }
@@ -281,10 +286,19 @@ fn read_chunks(
         if !has_next(&item, end)
             && let Err(unread) = database.check(&chunks, journal, end)
         {
+            let in_segment = item.map(|(_, at, _)| at).filter(|at| *at <= end);
+            let earliest = Offset(end.0.saturating_sub(database::CHUNK_BYTES_MAX));
+            let earliest = if found.is_empty() {
+                in_segment.unwrap_or_default().max(earliest)
+            } else {
+                end
+            };
+
             chunks.seek(&chunk_key(journal, end));
             item = database.item(&chunks)?;
             if !has_next(&item, end) {
-                return Err(unread);
+                let exact = database.last_corrupt_blob((journal, earliest), after((journal, end)));
+                return Err(exact.unwrap_or(unread));
             }
         }
         let Some((journal, at, stored)) = item else {
@@ -398,6 +412,10 @@ impl StateStore for RocksStore {
 
     fn corruption(&self) -> Corruption {
         self.quarantine.summary()
+    }
+
+    fn recheck_tables(&self) -> Result<(), StorageError> {
+        self.withdraw_if_readable()
     }
 
     fn found_corrupt_file(&self, file: &Path, why: &str) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::value::Place;
+use super::place::Place;
 
 /// How many bytes of each segment some batches begin or cease to use.
 #[derive(Debug, Default)]
@@ -124,6 +124,7 @@ mod tests {
             segment,
             offset: 0,
             bytes,
+            cut_bytes: 0,
             crc32c: 0,
         }
     }

@@ -8,7 +8,7 @@ use super::cursor::Stored;
 use super::database::{Database, PART_BYTES, damage_of};
 use super::engine::{ColumnFamily, DBRawIterator, ReadOptions};
 use super::errors::{is_corruption, names_a_table, rocks};
-use crate::codec::value::Place;
+use super::place::Place;
 use crate::domain::{JournalId, Offset};
 use crate::storage::StorageError;
 

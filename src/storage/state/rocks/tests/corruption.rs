@@ -111,3 +111,39 @@ fn a_failed_read_of_a_table_is_forgotten_when_the_disk_works_again() {
     layout::note_damage(&state, "Corruption: block checksum mismatch");
     assert!(noted_damage(&state).unwrap().is_some());
 }
+
+#[test]
+fn a_chunk_that_is_cut_while_it_cannot_be_read_is_there_when_the_disk_works_again() {
+    let mut it = Fixture::new(128 << 20);
+    it.append_to_both(3, 4000);
+    it.snapshot().unwrap();
+    let file = it.segments().remove(0);
+
+    flip(&file, 5000);
+    for at in [9000, 7000] {
+        it.driver.cut(it.journals[0], at);
+        it.append_to_both(1, 100);
+    }
+    assert_eq!(it.store.damaged(), [it.journals[0]]);
+
+    flip(&file, 5000);
+    assert_eq!(repair_all(&it), 0);
+    assert!(!fs::exists(&file).unwrap());
+}
+
+#[test]
+fn a_read_within_a_corrupt_blob_names_the_beginning_of_its_chunk() {
+    let it = Fixture::with_blob_files(1);
+    flip(&it.blob_files()[0].path, 4500);
+    let error = read(&it.driver, it.journals[0], 4000, 9000).unwrap_err();
+    assert!(
+        matches!(
+            error,
+            StorageError::JournalDamaged {
+                at: Offset(3000),
+                ..
+            }
+        ),
+        "{error}"
+    );
+}
