@@ -59,7 +59,7 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record \
-	thaws-without-lease repair-skips-range
+	thaws-without-lease repair-skips-range reused-file-not-synced
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 # Every target with a plain name is a command, not a file.
@@ -334,7 +334,7 @@ jepsen-planted: jepsen-program
 	cp $(CARGO_TARGET_DIR)/debug/dos-cluster $(CARGO_TARGET_DIR)/debug/dos-cluster-planted
 	$(MAKE) build
 	@set -e; for bug in $(PLANTED_BUGS); do \
-		case $$bug in ack-before-sync) faults=power-loss-all ;; *) faults=all ;; esac; \
+		case $$bug in ack-before-sync) faults=power-loss-all ;; reused-file-not-synced) faults=interrupted-snapshot ;; *) faults=all ;; esac; \
 		$(DOS_JEPSEN) run --time 10m --faults $$faults --planted-bug $$bug --program $(CARGO_TARGET_DIR)/debug/dos-cluster-planted; \
 	done
 

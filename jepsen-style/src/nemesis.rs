@@ -74,6 +74,10 @@ impl Nemesis {
     }
 
     fn storm(&mut self) -> Result<()> {
+        for host in &self.site.hosts {
+            host.disk.adjust_ballast()?;
+        }
+
         self.storms += 1;
         let mut dice = Dice::new(self.seed, &format!("storm {}", self.storms));
         let mut active = Vec::new();
@@ -268,10 +272,11 @@ impl Nemesis {
 
     /// Takes everything back that a failed repair may have left.
     pub fn heal(&mut self) -> Result<()> {
-        self.site
-            .hosts
-            .iter()
-            .try_for_each(|host| network::filter(&host.namespace, &[]))?;
+        for host in &mut self.site.hosts {
+            network::filter(&host.namespace, &[])?;
+            host.disk.full_percent = 0;
+            host.disk.adjust_ballast()?;
+        }
         self.look_after_nodes()
     }
 }

@@ -89,6 +89,16 @@ impl NodeClient {
     }
 }
 
+/// Reads one node's own copy of a whole journal, which may take longer than other calls.
+pub async fn read_whole(
+    address: &str,
+    journal: pb::JournalRef,
+    within: Duration,
+) -> Result<Vec<u8>> {
+    let reading = read(connect(address)?, journal, (0, None), Floor::Linearizable);
+    timeout(within, reading).await?
+}
+
 /// Waits until all nodes have applied the same log, all of it, and have the same state. Returns the log index.
 pub async fn agree(nodes: &Addresses, within: Duration) -> Result<u64> {
     let mut client = NodeClient::default();

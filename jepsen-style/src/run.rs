@@ -103,7 +103,9 @@ pub fn run(options: Options) -> Result<Verdict> {
     let now = SystemTime::now();
     let seed = options.seed.unwrap_or_else(|| seed_of(now));
     let began = humantime::format_rfc3339_seconds(now).to_string();
-    let dir = options.dir.join(began.replace(':', ""));
+    let dir = options
+        .dir
+        .join(format!("{}-{seed}", began.replace(':', "")));
     fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let dir = dir.canonicalize()?;
     let history = dir.join("history.jsonl");

@@ -2,10 +2,13 @@
 //!
 //! A fault is not believed: each is proved by what can be seen from outside, and a run whose faults were not seen is worth nothing.
 
+mod bad_sector;
 mod damaged_state;
 mod disk_fails;
 mod disk_full;
 mod disk_hangs;
+mod disk_nearly_full;
+mod interrupted_snapshot;
 mod kill;
 mod leader_moves;
 mod long_round_trips;
@@ -18,9 +21,11 @@ mod partition;
 mod pause;
 mod power_loss;
 mod progress;
+mod removal;
 mod restart;
 mod slow_link;
 mod slow_syncs;
+mod tagged;
 mod wiped_disk;
 mod wrong_clock;
 
@@ -154,6 +159,36 @@ pub const KINDS: &[Kind] = &[
         long_round_trips::make,
     ),
     kind("wrong-clock", On::Leader, Everything, wrong_clock::make),
+    kind(
+        "disk-nearly-full",
+        On::All,
+        Everything,
+        disk_nearly_full::make,
+    ),
+    kind(
+        "removal-small",
+        On::All,
+        Everything,
+        removal::of_small_commits,
+    ),
+    kind(
+        "removal-large",
+        On::All,
+        Everything,
+        removal::of_large_commits,
+    ),
+    kind("bad-sector-segment", On::One, Everything, |plan| {
+        bad_sector::make(plan, bad_sector::In::Segment)
+    }),
+    kind("bad-sector-table", On::One, Everything, |plan| {
+        bad_sector::make(plan, bad_sector::In::Table)
+    }),
+    kind(
+        "interrupted-snapshot",
+        On::One,
+        Everything,
+        interrupted_snapshot::make,
+    ),
 ];
 
 /// The kinds that a choice names: `all`, or names and their beginnings, separated by commas.

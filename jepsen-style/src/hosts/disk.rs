@@ -16,7 +16,9 @@ use anyhow::{Context, Result, bail, ensure};
 use super::node::await_some;
 use crate::shell::{run, sh};
 
-const BYTES: u64 = 2 << 30;
+/// A tenth of this is more than the free space below which a node takes no data. The image is sparse.
+const BYTES: u64 = 4 << 30;
+const ORDINARY: &str = "loop";
 /// Other programs' tests may last as long.
 const RELEASED_WITHIN: Duration = Duration::from_mins(2);
 
@@ -42,6 +44,8 @@ pub struct Disk {
     image: PathBuf,
     mounted_at: PathBuf,
     options: &'static str,
+    /// How full [`Disk::adjust_ballast`] makes the disk.
+    pub full_percent: u64,
 }
 
 impl Disk {
@@ -53,7 +57,7 @@ impl Disk {
 
     /// The same with the usual options, with which a sync of one file does not save the others.
     pub fn make_ordinary(image: PathBuf, mounted_at: PathBuf) -> Result<Self> {
-        Self::with_options(image, mounted_at, "loop")
+        Self::with_options(image, mounted_at, ORDINARY)
     }
 
     fn with_options(image: PathBuf, mounted_at: PathBuf, options: &'static str) -> Result<Self> {
@@ -66,6 +70,7 @@ impl Disk {
             image,
             mounted_at,
             options,
+            full_percent: 0,
         };
         disk.format()?;
         disk.mount()?;
@@ -91,8 +96,18 @@ impl Disk {
     }
 
     pub fn mount(&self) -> Result<()> {
+        self.mount_with(self.options)
+    }
+
+    /// Until the next mount, a sync of one file does not save the others.
+    pub fn remount_ordinary(&self) -> Result<()> {
+        self.unmount()?;
+        self.mount_with(ORDINARY)
+    }
+
+    fn mount_with(&self, options: &str) -> Result<()> {
         let mut command = Command::new("mount");
-        command.args(["-o", self.options]);
+        command.args(["-o", options]);
         run(command.arg(&self.image).arg(&self.mounted_at))?;
         Ok(())
     }
@@ -216,6 +231,31 @@ impl Disk {
                 Self::HALF
             ),
         }
+    }
+
+    /// The bytes that are used, and those of the whole file system.
+    pub fn usage(&self) -> Result<(u64, u64)> {
+        let stat = rustix::fs::statvfs(&self.mounted_at)?;
+        let size = stat.f_blocks * stat.f_frsize;
+        Ok((size - stat.f_bavail * stat.f_frsize, size))
+    }
+
+    /// Resizes a file beside the node's data, so that the disk is [`Disk::full_percent`] full.
+    pub fn adjust_ballast(&self) -> Result<()> {
+        let path = self.mounted_at.join("ballast");
+        let file = File::options().create(true).append(true).open(path)?;
+        let (length, (used, size)) = (file.metadata()?.len(), self.usage()?);
+        let wanted = (length + size * self.full_percent / 100).saturating_sub(used);
+        if wanted == length {
+            return Ok(());
+        }
+
+        if wanted < length {
+            file.set_len(wanted)?;
+        } else {
+            rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, wanted)?;
+        }
+        file.sync_all().context("cannot sync the ballast")
     }
 
     /// Takes all room that is left.

@@ -8,6 +8,7 @@ pub mod namespace;
 pub mod network;
 pub mod node;
 pub mod preload;
+pub mod stored;
 pub mod torn_writes;
 
 use std::{net::Ipv4Addr, path::Path};

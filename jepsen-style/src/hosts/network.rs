@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Host, namespace::Namespace};
+use super::{Host, leftovers, namespace::Namespace};
 use crate::shell::{run_with_input, sh};
 
 /// The hosts are 10.83.0.1 and so on: addresses that exist in the run's namespaces only.
@@ -49,6 +49,17 @@ pub fn connect(clients: &Namespace, host: &Namespace, cable: &str, ip: Ipv4Addr)
     ))?;
     sh(&format!("ip -n {host} addr add {ip}/24 dev eth0"))?;
     sh(&format!("ip -n {host} link set eth0 up"))?;
+    Ok(())
+}
+
+/// Limits the rate at which the switch sends to a host, or lifts that limit.
+pub fn limit_towards(host: &Host, megabits: Option<u64>) -> Result<()> {
+    let (prefix, cable) = (leftovers::prefix_of(std::process::id()), &host.name);
+    let change = match megabits {
+        Some(rate) => format!("add dev {cable} root tbf rate {rate}mbit burst 256kb latency 100ms"),
+        None => format!("del dev {cable} root"),
+    };
+    sh(&format!("tc -n {prefix}clients qdisc {change}"))?;
     Ok(())
 }
 

@@ -46,6 +46,7 @@ pub struct Node {
     /// How much of the log was searched for bugs.
     searched: usize,
     may_lose: bool,
+    has_bad_sector: bool,
     /// Whether it would be wrong to say that the leader's process is gone.
     leader_lives: bool,
     /// Lines that were found and not returned yet.
@@ -61,6 +62,7 @@ impl Node {
             process: None,
             searched: 0,
             may_lose: false,
+            has_bad_sector: false,
             leader_lives: false,
             found: Vec::new(),
             planted_bug: None,
@@ -133,6 +135,12 @@ impl Node {
         self.may_lose = true;
     }
 
+    /// While it has one, the node may report corruption.
+    pub fn has_bad_sector(&mut self, has: bool) {
+        self.search(); // what it said before
+        self.has_bad_sector = has;
+    }
+
     /// Until this is called again, no process ends, so the node must not stand against a leader that it finds gone.
     pub fn knows_a_leader_that(&mut self, lives: bool) {
         self.search(); // what it said before
@@ -153,7 +161,9 @@ impl Node {
         // A disk that fails damages nothing: it gives nothing back.
         let is_loss = |line: &str| {
             let is_damage = line.contains("is damaged") && !line.contains("Input/output error");
-            is_damage || line.contains("its disk lost synced data")
+            is_damage
+                || line.contains("is shorter than")
+                || line.contains("its disk lost synced data")
         };
         let is_wrong =
             |line: &str| self.leader_lives && line.contains("the leader's process is gone");
@@ -166,8 +176,8 @@ impl Node {
             self.may_lose &= !line.contains("has everything again");
             signs.iter().any(|sign| line.contains(sign))
                 || is_wrong(line)
-                || ends(line)
-                || (!self.may_lose && is_loss(line))
+                || (!self.has_bad_sector && ends(line))
+                || (!self.may_lose && !self.has_bad_sector && is_loss(line))
         });
         let lines = lines.map(|line| line.chars().take(400).collect::<String>());
         self.found.extend(lines);
@@ -211,6 +221,7 @@ impl Host {
             "4MiB",
         ]);
         command
+            .arg("--scrub-every=2m")
             .args(crate::archive::flags(&node.log))
             .envs(node.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
             .envs(super::certs::folder_of(&self.name).map(|folder| ("DOS_CLUSTER_CERTS", folder)))

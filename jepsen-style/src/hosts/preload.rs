@@ -1,4 +1,5 @@
-//! A host's slow syncs and wrong clock: the library that its node is started with, and the files that control it.
+//! A host's slow syncs, wrong clock and bad sectors: the libraries that its node is started with,
+//! and the files that control them.
 
 use std::{
     fs,
@@ -12,6 +13,8 @@ use crate::shell::run_with_input;
 
 const SOURCE: &str = include_str!("../../../cluster-tests/src/preload.c");
 const LIBRARY: &str = "preload.so";
+const SECTOR_SOURCE: &str = include_str!("bad_sector.c");
+const SECTOR_LIBRARY: &str = "bad_sector.so";
 
 /// The directory of one host's library and settings.
 #[derive(Debug)]
@@ -20,11 +23,13 @@ pub struct Preload(PathBuf);
 impl Preload {
     pub fn make(dir: &Path) -> Result<Self> {
         fs::create_dir(dir)?;
-        let mut compile = Command::new("cc");
-        compile
-            .args(["-shared", "-fPIC", "-x", "c", "-", "-ldl", "-o"])
-            .arg(dir.join(LIBRARY));
-        run_with_input(&mut compile, SOURCE)?;
+        for (library, source) in [(LIBRARY, SOURCE), (SECTOR_LIBRARY, SECTOR_SOURCE)] {
+            let mut compile = Command::new("cc");
+            compile
+                .args(["-shared", "-fPIC", "-x", "c", "-", "-ldl", "-o"])
+                .arg(dir.join(library));
+            run_with_input(&mut compile, source)?;
+        }
         Ok(Self(dir.to_owned()))
     }
 
@@ -33,7 +38,7 @@ impl Preload {
         // By a relative path: LD_PRELOAD takes none with blanks or colons.
         command
             .current_dir(&self.0)
-            .env("LD_PRELOAD", format!("./{LIBRARY}"))
+            .env("LD_PRELOAD", format!("./{SECTOR_LIBRARY} ./{LIBRARY}"))
             .env("DOS_TEST_FAULTS", &self.0);
     }
 

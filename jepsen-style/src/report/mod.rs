@@ -209,7 +209,7 @@ fn group(kind: &str) -> &'static str {
         _ if kind == "slow-syncs" => "disk",
         "kill" | "pause" | "restart" | "wrong" => "process",
         "partition" | "slow" | "lossy" | "long" => "network",
-        "disk" | "power" | "old" | "wiped" => "disk",
+        "disk" | "power" | "old" | "wiped" | "bad" | "removal" | "interrupted" => "disk",
         _ => "members",
     }
 }
