@@ -234,7 +234,7 @@ csi-program: packages
 	cargo build --locked --package dos-csi --bins --tests
 
 # Procedures are killed at a step and resumed, and then the power fails. As root.
-power-cuts: POWER_CUTS = --sample 3
+power-cuts: POWER_CUTS = --sample 2
 power-cuts power-cuts-all: build
 	cluster-tests/power-cuts/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster $(POWER_CUTS)
 
