@@ -104,7 +104,8 @@ class Transfer(Procedure):
             # A follower may apply an entry before it has synced it, so ask the leader.
             lag = 'member_lag_entries{member="n3"}'
             follower.process.runs_until("it has caught up", lambda: self.leader.metric(lag) == 0)
-            follower.process.runs_until("its refill has ended", lambda: not (follower.data / "damaged").exists())
+            identity = follower.data / "IDENTITY"
+            follower.process.runs_until("its refill has ended", lambda: "format_version = 1" in identity.read_text())
         finally:
             follower.process.end()
 
