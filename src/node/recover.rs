@@ -139,9 +139,22 @@ fn open_log(dir: &Path, applied: Option<u64>) -> Result<Wal, StorageError> {
     Ok(Wal::open(dir, options, WriteGate::new())?.0)
 }
 
-/// Opens a node's log, or what can be read of it, in `scratch`: opening a log writes to it.
+/// Opens a log of `dir`, or what can be read of it, without changing it.
 fn open_readable(
     dir: &DataDir,
+    log: &Path,
+    applied: Option<u64>,
+) -> Result<(Wal, Readable), StorageError> {
+    let temporary = std::env::temp_dir().join(format!("dos-cluster-log-{:016x}", rng::u64()));
+    // A container may have no temporary directory that can be written to.
+    open_in_scratch(log, temporary, applied).or_else(|error| {
+        open_in_scratch(log, dir.path().join(READABLE_DIR), applied).map_err(|_| error)
+    })
+}
+
+/// Opening a log writes to it, so a copy in `scratch` is opened.
+fn open_in_scratch(
+    log: &Path,
     scratch: PathBuf,
     applied: Option<u64>,
 ) -> Result<(Wal, Readable), StorageError> {
@@ -151,7 +164,7 @@ fn open_readable(
         damage: None,
     };
     crashsafe::remove_dir(&readable.dir)?;
-    wal::shadow_log(&dir.before_refill(dir.wal_dir())?, &readable.dir)?;
+    wal::shadow_log(log, &readable.dir)?;
     // Without `applied`: entries that are gone count as damage.
     let wal = match open_log(&readable.dir, None) {
         Err(StorageError::Damaged { .. }) => {
@@ -164,12 +177,37 @@ fn open_readable(
     Ok((wal, readable))
 }
 
+/// Whether the log and the state in their usual places have at least as much as any that were set
+/// aside. A refilled node acknowledges new entries before it has removed its old data.
+async fn has_caught_up(dir: &DataDir) -> Result<bool, StorageError> {
+    if dir.is_to_be_refilled()? {
+        return Ok(false);
+    }
+    let (new, old) = (dir.wal_dir(), dir.before_refill(dir.wal_dir())?);
+    if new == old {
+        return Ok(true);
+    }
+    if parts::content(&new)?.is_empty() {
+        return Ok(false);
+    }
+
+    let mut ends = Vec::new();
+    for log in [new, old] {
+        let (wal, _scratch) = open_readable(dir, &log, None)?;
+        ends.push(wal.last_log_id());
+        wal.close().await?;
+    }
+    Ok(ends[0].is_some() && ends[0] >= ends[1])
+}
+
 /// The data directory of a node that does not run; locked until dropped.
 #[derive(Debug)]
 pub struct StoppedNode {
     dir: DataDir,
     readable: Readable,
     identity: Identity,
+    /// Whether data that were set aside for a refill are outdated.
+    has_caught_up: bool,
     /// Up to here the state store has the log.
     applied: Option<u64>,
     last: LogId,
@@ -208,27 +246,31 @@ impl StoppedNode {
                 return Err(RecoverError::Untrusted(at));
             }
             let identity = dir.identity().ok_or(RecoverError::NoNode(at))?;
-            let store = RocksStore::open_to_read(&dir.before_refill(dir.state_dir())?)?;
+            Ok((dir, identity))
+        });
+        let (dir, identity) = opened.await?;
+        let has_caught_up = has_caught_up(&dir).await?;
+
+        let opened = task::blocking(move || {
+            let newest = |part| match has_caught_up {
+                true => Ok(part),
+                false => dir.before_refill(part),
+            };
+            let store = RocksStore::open_to_read(&newest(dir.state_dir())?)?;
             let mark = store
                 .as_ref()
                 .map(RocksStore::applied)
                 .transpose()?
                 .flatten();
             let applied = end_of_image(mark).ok().map(|last| last.index);
-            let temporary =
-                std::env::temp_dir().join(format!("dos-cluster-log-{:016x}", rng::u64()));
-            // A container may have no temporary directory that can be written to.
-            let log = open_readable(&dir, temporary, applied).or_else(|error| {
-                open_readable(&dir, dir.path().join(READABLE_DIR), applied).map_err(|_| error)
-            })?;
+            let log = open_readable(&dir, &newest(dir.wal_dir())?, applied)?;
             let store: Arc<dyn StateStore> = match store {
                 Some(store) => Arc::new(store),
                 None => state::open(&log.1.dir.join("state"), STATE_BYTES)?,
             };
-            Ok((dir, identity, log, applied, store))
+            Ok::<_, StorageError>((dir, log, applied, store))
         });
-        let (dir, identity, (wal, readable), applied, store): (_, _, _, _, Arc<dyn StateStore>) =
-            opened.await?;
+        let (dir, (wal, readable), applied, store) = opened.await?;
         let read = StoppedGroup::read(&wal, &store).await;
         wal.close().await?;
         // Closing it may wait for the disk.
@@ -248,6 +290,7 @@ impl StoppedNode {
             dir,
             readable,
             identity,
+            has_caught_up,
             applied,
             last,
             state: group.state,
@@ -323,8 +366,12 @@ impl StoppedNode {
         fs::unless_missing(fs::remove_file(&promises))
             .map_err(StorageError::io("remove", &promises))?;
         let (dir, readable, applied) = (self.dir, self.readable, self.applied);
+        let has_caught_up = self.has_caught_up;
         let prepared = task::blocking(move || {
-            dir.take_back()?;
+            match has_caught_up {
+                true => dir.remove_set_aside()?,
+                false => dir.take_back()?,
+            }
             let log = dir.wal_dir();
             if readable.is_damaged {
                 // The log may lose what the state has.

@@ -5,7 +5,7 @@ use std::{os::unix::fs::FileExt, path::Path};
 use dos_cluster::node::recover::Position;
 use dos_cluster_tests::{
     CliOutput, Load, LoadOptions, TestCluster, cli, cli_with_stdin, cluster::SETTLE_WITHIN,
-    eventually, phase, raw, wait,
+    eventually, pattern, phase, raw, wait,
 };
 
 use crate::{
@@ -302,4 +302,29 @@ async fn what_is_no_survivors_directory_is_refused_and_left_as_it_is() {
     let _ = refused.exits_with(4, &["another cluster", &other_id]);
     one.finish().await;
     two.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refilled_node_is_recovered_from_its_new_data_while_the_old_ones_are_still_there() {
+    let mut cluster = TestCluster::start(1).await;
+    let dir = cluster.nodes[0].data_dir.clone();
+    cluster.nodes[0].terminate().await;
+    let old = cluster.dir().join("old");
+    std::fs::create_dir(&old).unwrap();
+    let copied = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&dir.join("log"), &dir.join("state"), &old])
+        .status();
+    assert!(copied.unwrap().success());
+
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    crate::append(&cluster, "job/w/log", &pattern(1, 0, 1000)).await;
+    cluster.nodes[0].kill9();
+    std::fs::rename(old, dir.join("damaged")).unwrap();
+
+    let _ = recover(&dir, &["--yes"], "").await.done();
+    assert!(!dir.join("damaged").exists());
+    let plan = recover(&dir, &["--dry-run", "-o", "json"], "").await;
+    assert_eq!(plan.done().json()["bytes"], 1000);
 }

@@ -99,7 +99,7 @@ impl DataDir {
         fs::sync_dir(&self.path).map_err(StorageError::io("sync directory", &self.path))
     }
 
-    fn remove_set_aside(&self) -> Result<(), StorageError> {
+    pub(crate) fn remove_set_aside(&self) -> Result<(), StorageError> {
         for dir in parts::of(&self.path) {
             let inside = dir.join(SET_ASIDE);
             if exists(&inside)? {
