@@ -207,6 +207,7 @@ impl Node {
                 // No drain: this node's answers can no longer be relied on.
                 tracing::error!(%why, "this node stops itself");
                 self.servers.abort();
+                Box::pin(tasks::state_repair::after_failure(&self.context)).await;
                 Err(Fault::Failed(why))
             }
         }

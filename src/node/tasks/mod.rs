@@ -14,7 +14,7 @@ mod refilled;
 mod retention;
 pub(super) mod scrub;
 mod state_check;
-mod state_repair;
+pub(super) mod state_repair;
 mod writer_expiry;
 
 use std::sync::Arc;

@@ -50,6 +50,24 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     });
 }
 
+/// Orders the refill of a node that such corruption has stopped already, as a failed compaction
+/// does. The server then restarts itself instead of exiting.
+pub(in crate::node) async fn after_failure(context: &NodeContext) {
+    let Ok(active) = context.active() else {
+        return;
+    };
+    let corruption = active.router.group().view().store().corruption();
+    let Some(why) = corruption.of_tables else {
+        return;
+    };
+
+    // IMPORTANT: the node must acknowledge nothing after it has noted what it gives up.
+    context.gate.close(&why);
+    if can_be_spared(&active).await {
+        context.refill(&active, &why, OldData::SetAside).await;
+    }
+}
+
 /// Whether the other voters that are healthy, and have this node's history, are a majority.
 async fn can_be_spared(active: &ActiveNode) -> bool {
     let group = active.router.group();
