@@ -189,6 +189,8 @@ struct Memory {
     replaced_by: Option<LeaderId>,
     /// What this node promised and did not have when it heard of it.
     lost: Promise,
+    /// The next start empties the log. So `lost` must stay in the file, although the log has it all.
+    is_log_given_up: bool,
     /// The members when it last knew them.
     members: Vec<pb::Member>,
     is_saved: bool,
@@ -310,6 +312,7 @@ impl Promises {
                 vote,
                 log: vote.zip(last),
             });
+            memory.is_log_given_up = true;
             memory.is_saved = false;
         }
         self.write().await?;
@@ -330,8 +333,11 @@ impl Promises {
         let acknowledged = lost.log.map(|(_, promised)| promised).max(last);
         let voted = lost.vote.max(vote);
         if voted == vote && acknowledged == last {
-            self.memory.lock().lost = Promise::default();
-            tracing::info!("{} has everything again that it had acknowledged", self.me);
+            let mut memory = self.memory.lock();
+            if !memory.is_log_given_up {
+                memory.lost = Promise::default();
+                tracing::info!("{} has everything again that it had acknowledged", self.me);
+            }
             return None;
         }
         Some(LostPromise {
@@ -450,6 +456,7 @@ fn read(path: &Path) -> Result<Memory, StorageError> {
             .collect(),
         replaced_by: stored.replaced_by.map(leader_from_pb),
         lost: stored.lost.map(Into::into).unwrap_or_default(),
+        is_log_given_up: false,
         members: stored.members,
         is_saved: true,
         awaited: BTreeMap::new(),
@@ -466,4 +473,36 @@ pub(super) fn keep(promises: Promises, peers: PeerBook, stop: Arc<tokio::sync::N
             }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{WriteGate, wal::WalOptions};
+
+    #[tokio::test]
+    async fn a_later_save_keeps_what_was_given_up_for_a_refill() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |log: &str| {
+            let opened = Wal::open(
+                &dir.path().join(log),
+                WalOptions::default(),
+                WriteGate::new(),
+            );
+            Promises::open(dir.path().join("promises"), NodeId(1), opened.unwrap().0)
+        };
+        let promises = open("log");
+        let vote = wal::Vote {
+            term: 3,
+            node_id: 2,
+            committed: true,
+        };
+        promises.wal.save_vote(vote).await.unwrap();
+        promises.lose_all().await.unwrap();
+
+        assert!(promises.lost().is_none());
+        promises.memory.lock().is_saved = false;
+        promises.write().await.unwrap();
+        assert!(open("emptied").lost().is_some());
+    }
 }
