@@ -227,6 +227,7 @@ impl Group {
             peers: peers.clone(),
             promises: promises.clone(),
             transfers: transfers.clone(),
+            wal: wal.clone(),
             pings: pings.clone(),
             contact: leader_contact.clone(),
         };

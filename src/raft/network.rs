@@ -47,6 +47,7 @@ use crate::{
     },
     pb,
     pb::raft_client::RaftClient,
+    storage::wal::Wal,
 };
 
 /// How long a member that refused a snapshot is left alone: twice as long each time.
@@ -64,6 +65,7 @@ pub(super) struct Network {
     pub(super) peers: PeerBook,
     pub(super) promises: Promises,
     pub(super) transfers: Transfers,
+    pub(super) wal: Wal,
     pub(super) pings: Pings,
     pub(super) contact: LeaderContact,
 }
@@ -76,6 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: self.peers.clone(),
             promises: self.promises.clone(),
             transfers: self.transfers.clone(),
+            wal: self.wal.clone(),
             pings: self.pings.clone(),
             contact: self.contact.clone(),
 
@@ -93,6 +96,7 @@ pub(super) struct PeerClient {
     peers: PeerBook,
     promises: Promises,
     transfers: Transfers,
+    wal: Wal,
     pings: Pings,
     contact: LeaderContact,
 
@@ -126,6 +130,16 @@ impl PeerClient {
     fn address(&self) -> String {
         let address = self.peers.peer_address(self.target);
         address.unwrap_or_else(|| self.joined_at.clone())
+    }
+
+    /// Whether a member that `has` the log up to that index delays the purge of corrupt entries.
+    /// openraft sends heartbeats in their place, and changes to a snapshot only after an error.
+    fn holds_back_corrupt_entries(&self, has: u64) -> bool {
+        let corrupt = self.wal.unreadable_through();
+        has < corrupt && {
+            let purged = self.wal.last_purged().map_or(0, |id| id.index);
+            has.max(purged) < corrupt.min(*self.transfers.watch_purged().borrow())
+        }
     }
 
     /// The connection to the member's current address.
@@ -352,6 +366,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
+            let has = first.prev_log_id.map_or(0, |id| id.index);
+            if self.holds_back_corrupt_entries(has) {
+                return Err(unreachable("the entries that it needs are corrupt here"));
+            }
             if first.entries.is_empty() {
                 let result = self.heartbeat(first, &option).await;
                 return Ok(stream::once(std::future::ready(result)).boxed());
@@ -368,7 +386,6 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 .note_replication(self.target, connection.0.traffic.clone());
             let (promises, target, leader) =
                 (self.promises.clone(), self.target, first.vote.leader_id);
-            let has = first.prev_log_id.map_or(0, |id| id.index);
             let requests = stream::once(std::future::ready(first)).chain(input);
             let answers = replicate(connection, requests, target, self.peers.watch_applied());
             let answers =
