@@ -57,3 +57,8 @@ ssize_t pread64(int file, void *buffer, size_t bytes, off64_t at) {
     }
     return syscall(SYS_pread64, file, buffer, bytes, at);
 }
+
+// RocksDB calls it by this name.
+ssize_t pread(int file, void *buffer, size_t bytes, off_t at) {
+    return pread64(file, buffer, bytes, at);
+}

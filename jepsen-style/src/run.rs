@@ -109,16 +109,7 @@ pub fn run(options: Options) -> Result<Verdict> {
     fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let dir = dir.canonicalize()?;
     let history = dir.join("history.jsonl");
-    let time = options.time.to_string().replace(' ', "");
-    let (choice, nodes) = (&options.faults, options.nodes);
-    let plaintext = if options.plaintext {
-        " --plaintext"
-    } else {
-        ""
-    };
-    let repeat = format!(
-        "dos-jepsen run --time {time} --faults {choice} --nodes {nodes} --seed {seed}{plaintext}"
-    );
+    let repeat = command_line(&options, seed);
     let run = Run {
         seed,
         kinds,
@@ -172,6 +163,20 @@ pub fn run(options: Options) -> Result<Verdict> {
         run.repeat
     );
     Ok(verdict)
+}
+
+/// The command that repeats a run.
+fn command_line(options: &Options, seed: u64) -> String {
+    let time = options.time.to_string().replace(' ', "");
+    let (choice, nodes) = (&options.faults, options.nodes);
+    let plaintext = if options.plaintext {
+        " --plaintext"
+    } else {
+        ""
+    };
+    format!(
+        "dos-jepsen run --time {time} --faults {choice} --nodes {nodes} --seed {seed}{plaintext}"
+    )
 }
 
 /// The program to test; by default from the same build as this one.

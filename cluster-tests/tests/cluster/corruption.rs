@@ -212,7 +212,13 @@ async fn an_unreadable_table_is_given_up_only_while_the_others_are_healthy() {
     cluster.kill9_all();
     let (node, mut tables) = (&cluster.nodes[victim], Vec::new());
     files(&node.data_dir.join("state"), "sst", &mut tables);
-    // The newest table has records, which each start reads.
+    // Each start reads the column family of this name.
+    tables.retain(|it| {
+        std::fs::read(it)
+            .unwrap()
+            .windows(7)
+            .any(|it| it == b"records")
+    });
     let _sector = node.fail_reads(tables.iter().max().unwrap(), 10);
     let order = node.data_dir.join("REFILL");
 

@@ -327,4 +327,5 @@ async fn a_refilled_node_is_recovered_from_its_new_data_while_the_old_ones_are_s
     assert!(!dir.join("damaged").exists());
     let plan = recover(&dir, &["--dry-run", "-o", "json"], "").await;
     assert_eq!(plan.done().json()["bytes"], 1000);
+    cluster.finish().await;
 }

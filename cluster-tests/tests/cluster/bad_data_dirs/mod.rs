@@ -335,7 +335,7 @@ async fn a_node_whose_state_is_damaged_gets_it_anew_from_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_that_shows_long_after_a_start_is_mended_by_the_next_ones() {
+async fn a_corrupt_table_that_fails_a_write_is_repaired_without_an_operator() {
     let mut cluster = TestCluster::start(3).await;
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     let small = LoadOptions {
@@ -348,7 +348,7 @@ async fn damage_that_shows_long_after_a_start_is_mended_by_the_next_ones() {
     let victim = cluster.follower().await;
     for words in [
         "it was emptied to be refilled",
-        "is cut in a damaged part",
+        "is damaged",
         "a damaged part of a journal is removed",
     ] {
         cluster.allow(words);
@@ -371,18 +371,12 @@ async fn damage_that_shows_long_after_a_start_is_mended_by_the_next_ones() {
     cluster.nodes[victim].start();
     cluster.ready().await;
 
-    phase("a removal meets it, and the node ends");
+    phase("a removal meets it, and the node gets everything from the others");
     let removal = ["journal", "rm", "old/w/log"];
     let _ = cluster.cli(&removal).await.done();
-    assert_eq!(cluster.nodes[victim].ended().await, 1, "its exit code");
-    refuses(
-        &cluster.nodes[victim],
-        &["is damaged", "start this node again"],
-    )
-    .await;
-
-    phase("the next start gets everything from the others");
-    cluster.nodes[victim].start();
+    cluster.nodes[victim]
+        .logs(&["this node has everything again"], SETTLE_WITHIN)
+        .await;
     cluster.ready().await;
     stop_and_verify(&cluster, load).await;
     cluster.converged().await;

@@ -101,6 +101,8 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
     let archive = tempfile::tempdir().unwrap();
     let to_archive = format!("--archive={}", archive.path().display());
     let mut cluster = TestCluster::start_with(ClusterOptions::new(3).secured().with(&[
+        "--scrub-every",
+        "10s",
         "--rehearse-every",
         "2s",
         &to_archive,

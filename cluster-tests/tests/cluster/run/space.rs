@@ -175,8 +175,10 @@ async fn on_a_short_disk_folds_copy_nothing_that_a_bookmark_or_an_undo_keeps() {
     let folds_only_the_scratch_file = async || {
         let before = folds(&cluster).await;
         let scratch = noise("scratch", 3, 1);
-        a.sh(&format!("$RUN -- sh -ec '{scratch}; rm /srv/shop/scratch'"))
-            .await;
+        a.sh(&format!(
+            "$RUN -- sh -ec '{scratch}; : > /srv/shop/scratch'"
+        ))
+        .await;
         is_folded(&cluster, before).await;
         let shown = shown(&cluster).await;
         assert!(

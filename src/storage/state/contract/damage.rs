@@ -24,6 +24,9 @@ pub(super) fn a_cut_in_a_damaged_chunk_goes_on_and_the_chunk_is_put_back(
         for chunk in [&[1; 5000][..], &noise, &[2; 5000]] {
             driver.append(journal, chunk);
             driver.write();
+            // Moves the chunk out of the tables, whose corruption takes a refill.
+            let images = tempfile::tempdir_in(dir.path()).unwrap();
+            driver.store.snapshot(&images.path().join("image")).unwrap();
         }
         driver.store.flush().unwrap();
         let crashed = dir.path().join("crashed");

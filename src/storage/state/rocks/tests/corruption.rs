@@ -59,6 +59,15 @@ fn a_short_file_is_noticed_without_a_read_and_replaced() {
         it.store.check_lengths(walk::FIRST).unwrap();
         assert_eq!(it.store.damaged(), it.journals);
         assert_eq!(repair_all(&it), 2, "neighbours are repaired together");
+        if is_blob {
+            // RocksDB deletes no blob file without a footer. The next start does.
+            assert_eq!(it.blob_files().len(), 0);
+            drop((it.driver, it.store));
+            let options = RocksOptions {
+                memory_bytes: 128 << 20,
+            };
+            RocksStore::open(&it.dir.path().join("state"), options).unwrap();
+        }
         assert!(!fs::exists(&file).unwrap());
     }
 }
