@@ -315,6 +315,18 @@ impl TestNode {
         status.code().unwrap_or(-1)
     }
 
+    /// Starts the node again if it has ended, as a service manager does.
+    ///
+    /// # Panics
+    /// When the process cannot be waited for.
+    pub fn keep_running(&mut self) {
+        self.process
+            .take_if(|child| child.try_wait().unwrap().is_some());
+        if !self.is_running() {
+            self.start();
+        }
+    }
+
     /// SIGSTOP: alive, and silent. Returns when all its threads have stopped.
     ///
     /// # Panics

@@ -1,6 +1,10 @@
 //! Corruption is repaired from the other members, whoever finds it.
 
-use std::{fs::File, os::unix::fs::FileExt, path::PathBuf};
+use std::{
+    fs::File,
+    os::unix::fs::{FileExt, MetadataExt},
+    path::PathBuf,
+};
 
 use dos_cluster_tests::{
     ClusterOptions, TestCluster, TestNode, cli, cluster::SETTLE_WITHIN, eventually, pattern, phase,
@@ -267,5 +271,47 @@ async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
     phase("the leader can start again");
     cluster.nodes[leader].terminate().await;
     cluster.nodes[leader].start();
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_corrupt_table_lets_a_healthy_member_refill_the_third() {
+    let (mut cluster, emptied) = with_old_data().await;
+    crate::allow_a_node_to_stop(&mut cluster);
+    cluster.allow("it was emptied to be refilled");
+    cluster.allow("a snapshot was refused");
+    let leader = cluster.leader().await;
+
+    // A compaction may have replaced the snapshot's tables. The next snapshot shares them again.
+    let table = eventually("the snapshot shares a table", SETTLE_WITHIN, async || {
+        let mut tables = Vec::new();
+        files(
+            &cluster.nodes[leader].data_dir.join("state"),
+            "sst",
+            &mut tables,
+        );
+        tables.retain(|it| it.metadata().is_ok_and(|it| it.nlink() > 1));
+        if tables.is_empty() {
+            append(&cluster, "job/other/log", &vec![1; 2 << 20]).await;
+        }
+        tables.pop().ok_or_else(|| "none".to_owned())
+    })
+    .await;
+    let table = File::options().write(true).open(table).unwrap();
+    table.write_all_at(b"rot", 10).unwrap();
+
+    std::fs::remove_file(find(&cluster.nodes[emptied], "state", "blob").0).unwrap();
+    eventually("both are refilled", 3 * SETTLE_WITHIN, async || {
+        // The leader ends too if a compaction meets the corruption first.
+        cluster.nodes.iter_mut().for_each(TestNode::keep_running);
+        [emptied, leader].into_iter().try_for_each(|place| {
+            let node = &cluster.nodes[place];
+            check(
+                node.log().contains("this node has everything again"),
+                || node.name.clone(),
+            )
+        })
+    })
+    .await;
     finish(cluster).await;
 }

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
+    domain::NodeId,
     env::task,
     node::{
         context::{ActiveNode, NodeContext, Phase},
@@ -29,15 +30,20 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             let Some(why) = group.view().store().corruption().of_tables else {
                 continue;
             };
-            if !can_be_spared(&active).await || !context.is_still_active(&active) {
+            let healthy = healthy_voters(&active).await;
+            if !context.is_still_active(&active) {
                 continue;
             }
 
+            // Other members refuse this one's snapshots, so it cannot help them to become healthy.
             let status = group.status();
             if status.role == Role::Leader {
-                if let Some(to) = members::successor(&status, active.router.me()) {
+                if let Some(to) = members::best_voter(&status, |it| healthy.contains(&it)) {
                     let _ = group.transfer_leader(to).await; // fails only when Raft has stopped
                 }
+                continue;
+            }
+            if !can_be_spared(&active, &healthy) {
                 continue;
             }
 
@@ -63,24 +69,32 @@ pub(in crate::node) async fn after_failure(context: &NodeContext) {
 
     // IMPORTANT: the node must acknowledge nothing after it has noted what it gives up.
     context.gate.close(&why);
-    if can_be_spared(&active).await {
+    if can_be_spared(&active, &healthy_voters(&active).await) {
         context.refill(&active, &why, OldData::SetAside).await;
     }
 }
 
 /// Whether the other voters that are healthy, and have this node's history, are a majority.
-async fn can_be_spared(active: &ActiveNode) -> bool {
+fn can_be_spared(active: &ActiveNode, healthy: &[NodeId]) -> bool {
     let group = active.router.group();
+    let is_majority = 2 * healthy.len() > group.status().voters().count();
+    is_majority && group.is_matched() && group.fork().is_none()
+}
+
+/// The other voters that report no problem.
+async fn healthy_voters(active: &ActiveNode) -> Vec<NodeId> {
+    let (group, links) = (active.router.group(), active.router.links());
     let voters: Vec<_> = group.status().voters().collect();
-    let mut healthy = 0;
-    for node in voters.iter().filter(|it| **it != active.router.me()) {
-        let address = group.peers().client_address(*node).unwrap_or_default();
-        let links = active.router.links();
-        healthy += usize::from(
-            links
-                .is_healthy(active.identity.cluster, *node, &address)
-                .await,
-        );
+    let mut healthy = Vec::new();
+    for node in voters {
+        let address = group.peers().client_address(node).unwrap_or_default();
+        if node != active.router.me()
+            && links
+                .is_healthy(active.identity.cluster, node, &address)
+                .await
+        {
+            healthy.push(node);
+        }
     }
-    2 * healthy > voters.len() && group.is_matched() && group.fork().is_none()
+    healthy
 }

@@ -3,6 +3,7 @@
 use std::{io, path::Path};
 
 use super::engine::{self, ErrorKind};
+use crate::env::fs;
 use crate::storage::{StorageError, error::CORRUPT_READS};
 
 /// Whether RocksDB has read wrong bytes, or could not read stored ones.
@@ -17,7 +18,20 @@ pub(super) fn is_failed_read(text: &str) -> bool {
         .iter()
         .any(|it| text.contains(it));
     let is_gone = text.contains("open a file for random read") && text.contains("No such file");
-    is_gone || is_read && names_a_disk_error(text)
+    is_gone || lacks_the_source_of_a_link(text) || is_read && names_a_disk_error(text)
+}
+
+/// Whether a snapshot has failed because a file of the database is gone. The text is the same if
+/// the snapshot's directory is gone, which is no corruption.
+fn lacks_the_source_of_a_link(text: &str) -> bool {
+    let source = text.rsplit(": ").nth(1).map(Path::new);
+    text.contains("while link file to")
+        && source.is_some_and(|it| {
+            matches!(
+                (fs::exists(fs::parent_dir(it)), fs::exists(it)),
+                (Ok(true), Ok(false))
+            )
+        })
 }
 
 /// Whether the text of an error has the system's message for a bad sector or the like.

@@ -57,6 +57,21 @@ impl RocksStore {
         Ok(())
     }
 
+    /// Reports why an image does not open, if the cause is a file that the live database shares.
+    pub(super) fn report_of_image(&self, image: &Path, error: &StorageError) {
+        let StorageError::StateDamaged { what, .. } = error else {
+            return;
+        };
+        let live = &self.current().path;
+        let is_shared = fs::list_dir(image).into_iter().flatten().any(|name| {
+            what.contains(&*name.to_string_lossy())
+                && fs::is_same_file(&image.join(&name), &live.join(&name)).unwrap_or(false)
+        });
+        if is_shared {
+            self.report(error);
+        }
+    }
+
     /// Reports a corrupt file of an image, if the live database has the same file.
     pub(super) fn report_file(&self, file: &Path, why: &str) -> Result<(), StorageError> {
         self.quarantine.add_file(file, why);

@@ -461,7 +461,8 @@ impl StateStore for RocksStore {
     }
 
     fn snapshot_applied(&self, dir: &Path) -> Result<Option<Bytes>, StorageError> {
-        Database::open_image(dir)?.applied()
+        let applied = Database::open_image(dir).and_then(|image| image.applied());
+        applied.inspect_err(|error| self.report_of_image(dir, error))
     }
 
     fn verify(&self, dir: &Path) -> Result<Option<Bytes>, StorageError> {

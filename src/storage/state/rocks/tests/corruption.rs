@@ -156,3 +156,31 @@ fn a_read_within_a_corrupt_blob_names_the_beginning_of_its_chunk() {
         "{error}"
     );
 }
+
+#[test]
+fn a_missing_blob_file_asks_for_a_refill() {
+    let it = Fixture::with_blob_files(1);
+    fs::remove_file(&it.blob_files()[0].path).unwrap();
+    it.store.snapshot(&it.dir.path().join("image")).unwrap_err();
+    assert!(it.store.corruption().of_tables.is_some());
+}
+
+#[test]
+fn a_table_that_keeps_an_image_from_opening_asks_for_a_refill() {
+    let mut it = Fixture::new(128 << 20);
+    it.append_to_both(1, 100);
+    it.snapshot().unwrap();
+    let image = it.dir.path().join("image");
+    for file in fs::list_dir(&image)
+        .unwrap()
+        .iter()
+        .map(|name| image.join(name))
+    {
+        if file.extension().is_some_and(|it| it == "sst") {
+            flip(&file, fs::read(&file).unwrap().len() - 1);
+        }
+    }
+
+    it.store.snapshot_applied(&image).unwrap_err();
+    assert!(it.store.corruption().of_tables.is_some());
+}
