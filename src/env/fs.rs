@@ -432,7 +432,8 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     }
     #[cfg(sim)]
     {
-        disk::sync_dir(path)
+        // Its only failure is a missing directory, for which it names no kind.
+        disk::sync_dir(path).map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))
     }
 }
 
