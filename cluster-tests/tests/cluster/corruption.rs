@@ -66,7 +66,7 @@ fn find(node: &TestNode, dir: &str, extension: &str) -> (PathBuf, u64) {
 }
 
 async fn is_removed(file: PathBuf) {
-    eventually("the corrupt file is gone", SETTLE_WITHIN, async || {
+    eventually("the corrupt file is gone", 3 * SETTLE_WITHIN, async || {
         check(!file.exists(), || file.display().to_string())
     })
     .await;
@@ -186,6 +186,8 @@ async fn a_backup_that_finds_corruption_has_it_repaired() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_a_corrupt_table_gets_a_new_state_by_itself() {
     let (mut cluster, victim) = with_old_data().await;
+    // A snapshot may meet the corruption before the server has stopped in order.
+    crate::allow_a_node_to_stop(&mut cluster);
     cluster.allow("it was emptied to be refilled");
     let node = &mut cluster.nodes[victim];
     node.add_flags(&["--scrub-every", "4s"]);
@@ -266,6 +268,10 @@ async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
         .logs(&["the log is damaged"], SETTLE_WITHIN)
         .await;
     is_removed(file).await;
+    // The first snapshots share the corrupt segment, and each refusal doubles the leader's pause.
+    cluster.nodes[absent]
+        .logs(&["installed a snapshot"], 3 * SETTLE_WITHIN)
+        .await;
     cluster.converged().await;
 
     phase("the leader can start again");
