@@ -177,33 +177,70 @@ fn open_in_scratch(
     Ok((wal, readable))
 }
 
+/// Opens a state for reading, if there is one. Also returns the last log entry that it contains.
+fn open_state(state: &Path) -> Result<(Option<RocksStore>, Option<LogId>), StorageError> {
+    let store = RocksStore::open_to_read(state)?;
+    let mark = store.as_ref().map(RocksStore::applied).transpose()?;
+    Ok((store, end_of_image(mark.flatten()).ok()))
+}
+
+/// How much can be recovered from a log together with its state. More is greater.
+#[derive(PartialEq, PartialOrd)]
+struct Progress {
+    last_entry: Option<LogId>,
+    /// Decides between two logs with the same state, which an interrupted recovery can leave.
+    last_in_log: Option<LogId>,
+}
+
+async fn progress(
+    dir: &Arc<DataDir>,
+    log: PathBuf,
+    state: PathBuf,
+) -> Result<Progress, StorageError> {
+    let dir = dir.clone();
+    let opened = task::blocking(move || {
+        let applied = match open_state(&state) {
+            Ok((_, applied)) => applied,
+            // That is why a state is set aside. Its log still shows how far the node had come.
+            Err(StorageError::StateDamaged { .. } | StorageError::Damaged { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        let log = open_readable(&dir, &log, applied.map(|last| last.index))?;
+        Ok((log, applied))
+    });
+
+    let ((wal, _scratch), applied) = opened.await?;
+    let last_in_log = wal.last_log_id();
+    wal.close().await?;
+    Ok(Progress {
+        last_entry: last_in_log.max(applied),
+        last_in_log,
+    })
+}
+
 /// Whether the log and the state in their usual places have at least as much as any that were set
 /// aside. A refilled node acknowledges new entries before it has removed its old data.
-async fn has_caught_up(dir: &DataDir) -> Result<bool, StorageError> {
+async fn has_caught_up(dir: &Arc<DataDir>) -> Result<bool, StorageError> {
     if dir.is_to_be_refilled()? {
         return Ok(false);
     }
-    let (new, old) = (dir.wal_dir(), dir.before_refill(dir.wal_dir())?);
-    if new == old {
+    let (new_log, old_log) = (dir.wal_dir(), dir.before_refill(dir.wal_dir())?);
+    if new_log == old_log {
         return Ok(true);
     }
-    if parts::content(&new)?.is_empty() {
+    if parts::content(&new_log)?.is_empty() {
         return Ok(false);
     }
 
-    let mut ends = Vec::new();
-    for log in [new, old] {
-        let (wal, _scratch) = open_readable(dir, &log, None)?;
-        ends.push(wal.last_log_id());
-        wal.close().await?;
-    }
-    Ok(ends[0].is_some() && ends[0] >= ends[1])
+    let new = progress(dir, new_log, dir.state_dir()).await?;
+    let old = progress(dir, old_log, dir.before_refill(dir.state_dir())?).await?;
+    Ok(new.last_entry.is_some() && new >= old)
 }
 
 /// The data directory of a node that does not run; locked until dropped.
 #[derive(Debug)]
 pub struct StoppedNode {
-    dir: DataDir,
+    dir: Arc<DataDir>,
     readable: Readable,
     identity: Identity,
     /// Whether data that were set aside for a refill are outdated.
@@ -246,7 +283,7 @@ impl StoppedNode {
                 return Err(RecoverError::Untrusted(at));
             }
             let identity = dir.identity().ok_or(RecoverError::NoNode(at))?;
-            Ok((dir, identity))
+            Ok((Arc::new(dir), identity))
         });
         let (dir, identity) = opened.await?;
         let has_caught_up = has_caught_up(&dir).await?;
@@ -256,13 +293,8 @@ impl StoppedNode {
                 true => Ok(part),
                 false => dir.before_refill(part),
             };
-            let store = RocksStore::open_to_read(&newest(dir.state_dir())?)?;
-            let mark = store
-                .as_ref()
-                .map(RocksStore::applied)
-                .transpose()?
-                .flatten();
-            let applied = end_of_image(mark).ok().map(|last| last.index);
+            let (store, applied) = open_state(&newest(dir.state_dir())?)?;
+            let applied = applied.map(|last| last.index);
             let log = open_readable(&dir, &newest(dir.wal_dir())?, applied)?;
             let store: Arc<dyn StateStore> = match store {
                 Some(store) => Arc::new(store),

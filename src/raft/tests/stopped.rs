@@ -72,14 +72,18 @@ async fn recovered(dir: &Path) -> usize {
     workers
 }
 
+fn corrupt_an_early_entry(dir: &Path) {
+    let first = dir.join("log/0000000000000001.log");
+    let mut bytes = fs::read(&first).unwrap();
+    bytes[9000] ^= 4;
+    crashsafe::replace(&first, &bytes).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_in_a_survivors_log_costs_nothing_where_its_state_has_the_entries() {
     let dir = TempDir::new().unwrap();
     survivor(dir.path(), 3000, 2500).await;
-    let first = dir.path().join("log/0000000000000001.log");
-    let mut bytes = fs::read(&first).unwrap();
-    bytes[9000] ^= 4;
-    crashsafe::replace(&first, &bytes).unwrap();
+    corrupt_an_early_entry(dir.path());
     assert_eq!(found(dir.path()).await, 2999);
     assert_eq!(recovered(dir.path()).await, 2999);
 }
@@ -129,6 +133,32 @@ async fn what_was_set_aside_for_a_refill_that_never_came_is_recovered() {
     drop(data);
     assert_eq!(found(dir.path()).await, 9);
     assert_eq!(recovered(dir.path()).await, 9);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_during_a_refill_takes_the_newer_data_even_if_their_log_is_corrupt() {
+    async fn store(dir: &Path, is_newer: bool) {
+        if is_newer {
+            survivor(dir, 3000, 2500).await;
+            corrupt_an_early_entry(dir);
+        } else {
+            survivor(dir, 1000, 1000).await;
+        }
+    }
+
+    for has_caught_up in [false, true] {
+        let dir = TempDir::new().unwrap();
+        store(dir.path(), !has_caught_up).await;
+        let data = DataDir::open(dir.path()).unwrap();
+        data.order_refill(None, OldData::SetAside).unwrap();
+        data.empty_for_refill().unwrap();
+        data.refill_begun().unwrap();
+        drop(data);
+        store(dir.path(), has_caught_up).await;
+
+        assert_eq!(found(dir.path()).await, 2999, "{has_caught_up}");
+        assert_eq!(recovered(dir.path()).await, 2999, "{has_caught_up}");
+    }
 }
 
 fn entry(index: u64, payload: EntryPayload<Proposal, Membership<u64, Peer>>) -> Entry {
