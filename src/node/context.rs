@@ -435,11 +435,11 @@ impl NodeContext {
         let members = self
             .in_data_dir(|dir| raft::remembered_members(&dir.promises_path()))
             .await;
-        let mut healthy = 0;
-        for member in members.iter().filter(|it| it.node_id != me.node.0) {
-            let (node, address) = (NodeId(member.node_id), &member.client_address);
-            healthy += usize::from(self.links.is_healthy(me.cluster, node, address).await);
-        }
+        let addresses = members
+            .iter()
+            .map(|it| (NodeId(it.node_id), it.client_address.clone()))
+            .collect();
+        let healthy = self.links.healthy_others(me, addresses).await.len();
         healthy > 0 && 2 * healthy >= members.len()
     }
 

@@ -77,8 +77,23 @@ impl Links {
         }
     }
 
+    /// Those of these members, other than `me`, that are healthy. Each comes with its client address.
+    pub(super) async fn healthy_others(
+        &self,
+        me: PeerIdentity,
+        members: Vec<(NodeId, String)>,
+    ) -> Vec<NodeId> {
+        let mut healthy = Vec::new();
+        for (node, address) in members {
+            if node != me.node && self.is_healthy(me.cluster, node, &address).await {
+                healthy.push(node);
+            }
+        }
+        healthy
+    }
+
     /// Whether a member answers at its client address, has a state, and reports no problem.
-    pub(super) async fn is_healthy(&self, cluster: ClusterId, node: NodeId, address: &str) -> bool {
+    async fn is_healthy(&self, cluster: ClusterId, node: NodeId, address: &str) -> bool {
         let Some(mut client) = self.channel(address).map(ClusterClient::new) else {
             return false;
         };

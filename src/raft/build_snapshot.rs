@@ -42,18 +42,6 @@ fn is_damaged(store: &Arc<dyn StateStore>, journal: JournalId, at: Offset) -> bo
     is_damaged
 }
 
-/// Whether an error of an image names a table that the state has too. If so, the node is refilled.
-fn is_shared_table(store: &dyn StateStore, image: &SnapshotHandle, error: &str) -> bool {
-    let names = fs::list_dir(image.dir()).unwrap_or_default();
-    for name in names
-        .iter()
-        .filter(|it| error.contains(&*it.to_string_lossy()))
-    {
-        store.found_corrupt_file(&image.dir().join(name), error);
-    }
-    store.corruption().of_tables.is_some()
-}
-
 /// Reads all files of an image as a transfer does, including the parts that no chunk is in. Reports
 /// the corrupt ones to the store, and returns one of them.
 fn check_files(store: &dyn StateStore, image: &SnapshotHandle) -> io::Result<()> {
@@ -122,7 +110,8 @@ impl SnapshotBuilder {
             Ok(_) => {}
             // The next refusal then has an image built that is whole.
             Err(StorageError::JournalDamaged { journal, at, .. }) if is_damaged(&store, journal, at) => {}
-            Err(StorageError::StateDamaged { what, .. }) if is_shared_table(&*store, &image, &what) => {}
+            // The state has the same corrupt table, so this node is refilled.
+            Err(StorageError::StateDamaged { .. }) if store.corruption().of_tables.is_some() => {}
             Err(error) => tracing::error!(
                 %error,
                 "this node's state is damaged, so that it can bring no member up to date: transfer leadership with `dos-cluster \

@@ -84,17 +84,7 @@ fn can_be_spared(active: &ActiveNode, healthy: &[NodeId]) -> bool {
 /// The other voters that report no problem.
 async fn healthy_voters(active: &ActiveNode) -> Vec<NodeId> {
     let (group, links) = (active.router.group(), active.router.links());
-    let voters: Vec<_> = group.status().voters().collect();
-    let mut healthy = Vec::new();
-    for node in voters {
-        let address = group.peers().client_address(node).unwrap_or_default();
-        if node != active.router.me()
-            && links
-                .is_healthy(active.identity.cluster, node, &address)
-                .await
-        {
-            healthy.push(node);
-        }
-    }
-    healthy
+    let with_address = |node| (node, group.peers().client_address(node).unwrap_or_default());
+    let voters = group.status().voters().map(with_address).collect();
+    links.healthy_others(active.identity, voters).await
 }

@@ -466,7 +466,7 @@ impl StateStore for RocksStore {
     }
 
     fn verify(&self, dir: &Path) -> Result<Option<Bytes>, StorageError> {
-        verify(dir)
+        verify(dir).inspect_err(|error| self.report_of_image(dir, error))
     }
 
     fn install(&self, dir: &Path) -> Result<State, StorageError> {
