@@ -109,28 +109,35 @@ async fn a_recovery_that_has_cut_a_damaged_log_can_be_finished() {
     assert!(kept.unwrap() == bytes, "the log as it was");
 }
 
-/// Both survivors were to get their states anew, from each other. systemd has started them again since.
-#[tokio::test(flavor = "multi_thread")]
-async fn what_was_set_aside_for_a_refill_that_never_came_is_recovered() {
-    let dir = TempDir::new().unwrap();
-    survivor(dir.path(), 10, 5).await;
+fn order_refill(dir: &Path) {
     let vote = wal::Vote {
         term: 3,
         node_id: 1,
         committed: true,
     };
-    let data = DataDir::open(dir.path()).unwrap();
+    let data = DataDir::open(dir).unwrap();
     data.order_refill(Some(vote), OldData::SetAside).unwrap();
-    drop(data);
-    assert_eq!(found(dir.path()).await, 9);
+}
 
-    let data = DataDir::open(dir.path()).unwrap();
+/// Sets the data aside and begins an empty log, as the next start does.
+async fn begin_refill(dir: &Path) {
+    let data = DataDir::open(dir).unwrap();
     let kept = data.empty_for_refill().unwrap().unwrap();
-    let wal = open_wal(dir.path());
+    let wal = open_wal(dir);
     wal.save_vote(kept).await.unwrap();
     wal.close().await.unwrap();
     data.refill_begun().unwrap();
-    drop(data);
+}
+
+/// Both survivors were to get their states anew, from each other. systemd has started them again since.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_set_aside_for_a_refill_that_never_came_is_recovered() {
+    let dir = TempDir::new().unwrap();
+    survivor(dir.path(), 10, 5).await;
+    order_refill(dir.path());
+    assert_eq!(found(dir.path()).await, 9);
+
+    begin_refill(dir.path()).await;
     assert_eq!(found(dir.path()).await, 9);
     assert_eq!(recovered(dir.path()).await, 9);
 }
@@ -149,11 +156,8 @@ async fn a_recovery_during_a_refill_takes_the_newer_data_even_if_their_log_is_co
     for has_caught_up in [false, true] {
         let dir = TempDir::new().unwrap();
         store(dir.path(), !has_caught_up).await;
-        let data = DataDir::open(dir.path()).unwrap();
-        data.order_refill(None, OldData::SetAside).unwrap();
-        data.empty_for_refill().unwrap();
-        data.refill_begun().unwrap();
-        drop(data);
+        order_refill(dir.path());
+        begin_refill(dir.path()).await;
         store(dir.path(), has_caught_up).await;
 
         assert_eq!(found(dir.path()).await, 2999, "{has_caught_up}");
