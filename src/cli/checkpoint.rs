@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    client::Floor,
+    client::{Client, Floor},
     console::{
         Column, Context, Exit, Failure, Progress,
         arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
@@ -373,6 +373,27 @@ async fn line(context: &Context, job: &JobName, floor: FloorArguments) -> Result
     Ok(Exit::Done)
 }
 
+/// Warns after one worker has gone back to the recovery line, if its job has other workers.
+pub(super) async fn warn_of_moving_line(
+    context: &Context,
+    client: &Client,
+    worker: &WorkerRef,
+    line: CheckpointId,
+) {
+    let job = &worker.job;
+    // Without an answer, the job may have other workers.
+    let answer = client.line(job, Floor::Linearizable).await;
+    if answer.is_ok_and(|it| it.workers.len() < 2) {
+        return;
+    }
+
+    context.output.warn(&format!(
+        "warning: only {worker} has gone back to checkpoint {line}, and its next checkpoint can move the \
+         recovery line. If the workers of job {job} depend on each other, restore the others with \
+         `--at {line}` before any worker resumes, or use `restore --all`"
+    ));
+}
+
 async fn await_line(context: &Context, job: &JobName, id: CheckpointId) -> Result<Exit, Failure> {
     let client = context.client()?;
     let progress = Progress::spinner(format!("waiting for checkpoint {id} of job {job}"));
@@ -405,9 +426,10 @@ async fn await_line(context: &Context, job: &JobName, id: CheckpointId) -> Resul
         .map(|newest| newest.worker.as_str())
         .collect();
     let after = humantime::format_duration(context.timeout);
-    let message = format!(
-        "checkpoint {id} of job {job} is not reached after {after}: these workers lack it: {}",
-        late.join(", ")
-    );
+    let why = match late.is_empty() {
+        true => "the job has no worker that makes checkpoints".to_owned(),
+        false => format!("these workers lack it: {}", late.join(", ")),
+    };
+    let message = format!("checkpoint {id} of job {job} is not reached after {after}: {why}");
     Err(Failure::new(Exit::Timeout, message).try_next("the same with a longer --timeout"))
 }

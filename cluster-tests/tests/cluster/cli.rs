@@ -8,7 +8,7 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 24] = [
+const NO_JSON: [(&str, &str); 25] = [
     ("run", "its output is the program's"),
     ("deploy", "needs machines: see cluster-tests/machines"),
     ("exec", "its output is its command's: see run/exec.rs"),
@@ -36,6 +36,7 @@ const NO_JSON: [(&str, &str); 24] = [
     ("worker changes", "needs a mount: see run/rewinds.rs"),
     ("worker rewind", "needs a mount: see run/rewinds.rs"),
     ("worker switchover", "needs mounts: see run/clients.rs"),
+    ("journal prune", "needs a rotation: see shell.rs"),
     ("journal read", "the bytes of a journal"),
     ("endpoint watch", "a document a line: see endpoint.rs"),
     ("endpoint render", "what --format says: see endpoint.rs"),

@@ -85,6 +85,94 @@ async fn a_worker_that_was_taken_over_neither_appends_nor_makes_checkpoints() {
     cluster.finish().await;
 }
 
+async fn dos(cluster: &TestCluster, words: &str) -> CliOutput {
+    cluster.cli(&words.split(' ').collect::<Vec<_>>()).await
+}
+
+/// A cluster in which `job/w1` and `job/w2` each have checkpoint 1, which covers the journal `old`.
+async fn job_of_two() -> TestCluster {
+    let cluster = TestCluster::start(1).await;
+    for worker in ["job/w1", "job/w2"] {
+        append(&cluster, &format!("{worker}/old"), "one").await;
+        let commit = format!("checkpoint commit {worker} 1 --epoch 1");
+        let _ = dos(&cluster, &commit).await.done();
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
+    let cluster = job_of_two().await;
+    append(&cluster, "job/w1/new", "two").await;
+    let _ = dos(&cluster, "checkpoint commit job/w1 2 old=0 --epoch 1")
+        .await
+        .done();
+
+    phase("the line still needs the old journal");
+    let early = dos(&cluster, "journal prune job/w1/old --epoch 1").await;
+    let _ = early.exits_with(4, &["checkpoint 0:1 covers it", "old=0"]);
+
+    phase("the line has passed it");
+    let _ = dos(&cluster, "checkpoint commit job/w2 2 --epoch 1")
+        .await
+        .done();
+    let fenced = dos(&cluster, "journal prune job/w1/old --epoch 7").await;
+    let _ = fenced.exits_with(4, &["is at epoch 1, not 7"]);
+    let pruned = dos(&cluster, "journal prune job/w1/old --epoch 1 -o json").await;
+    let wanted = serde_json::json!({ "journal": "job/w1/old", "checkpoints": ["0:1"] });
+    assert_eq!(pruned.done().json(), wanted);
+    let to = cluster.dir().join("restored");
+    let restore = format!("restore --job job --all --to {}", to.display());
+    let _ = dos(&cluster, &restore).await.done();
+    assert_eq!(std::fs::read(to.join("w1/new")).unwrap(), b"two");
+    assert!(!to.join("w1/old").exists());
+
+    phase("rm is not refused");
+    let said = dos(&cluster, "journal rm job/w2/old").await.done().stderr;
+    assert!(
+        said.contains("warning: job job loses its recovery line, checkpoint 0:2"),
+        "{said}"
+    );
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_goes_back_to_the_line_without_the_others_gets_a_warning() {
+    let cluster = job_of_two().await;
+    let to = cluster.dir().display();
+    for (command, warns) in [
+        (
+            format!("restore job/w1 --at line --to {to}/a").as_str(),
+            true,
+        ),
+        (
+            &format!("restore job/w1 --at line --copy --to {to}/b"),
+            false,
+        ),
+        ("worker takeover job/w1 --at line", true),
+        ("worker takeover job/w2 --at 0:1", false),
+        ("worker rm job/w2 --yes", false),
+        ("worker takeover job/w1 --at line", false),
+    ] {
+        let said = dos(&cluster, command).await.done().stderr;
+        assert_eq!(
+            said.contains("restore the others with `--at 0:1`"),
+            warns,
+            "{command}: {said}"
+        );
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_job_does_not_confirm_a_checkpoint_that_nobody_has_made() {
+    let cluster = job_of_two().await;
+    let _ = dos(&cluster, "job rm job --yes").await.done();
+    let awaited = dos(&cluster, "checkpoint await job 2 --timeout 2s").await;
+    let _ = awaited.exits_with(8, &["no worker that makes checkpoints"]);
+    cluster.finish().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_without_an_end_ends_when_nobody_reads_it_any_more() {
     let cluster = TestCluster::start(1).await;

@@ -1,19 +1,15 @@
 //! `dos-cluster journal`: appends to journals, reads and lists them.
 
-use std::io::IsTerminal;
-
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::confirm::confirm;
 use crate::{
-    client::{Client, ClientError, Floor},
     console::{
         Column, Context, Exit, Failure,
-        arguments::{FloorArguments, Scope, checkpoint_name, journal_name, kind_name},
+        arguments::{FloorArguments, Scope, journal_name, kind_name},
         fields,
     },
-    domain::{JournalRef, Rejected},
+    domain::{Epoch, JournalRef, Rejected},
     pb,
 };
 
@@ -22,6 +18,7 @@ mod dump;
 mod follow;
 mod read;
 mod records;
+mod remove;
 
 /// Append to journals; read, list and inspect them
 #[derive(Debug, Args)]
@@ -73,14 +70,22 @@ Examples:
         #[arg(long, short)]
         yes: bool,
     },
-    Dump(dump::Dump),
-}
+    /// Remove a journal, unless the recovery line or a newer checkpoint needs it
+    #[command(after_help = "\
+Example:
+  dos-cluster journal prune wordcount/w1/log-1 --epoch 1
 
-#[derive(Debug, Serialize)]
-struct Removed {
-    journal: String,
-    /// The worker's checkpoints that have gone with it.
-    checkpoints: Vec<String>,
+Older checkpoints that cover the journal are removed with it. Bytes that no checkpoint covers do not protect a journal.
+Exit code 4 if a checkpoint still needs the journal, or if --epoch is not the worker's epoch.")]
+    Prune {
+        /// The journal
+        #[arg(value_name = "JOB/WORKER/JOURNAL")]
+        journal: JournalRef,
+        /// The worker's epoch, as `worker open` or `restore` told it
+        #[arg(long, value_name = "EPOCH")]
+        epoch: u64,
+    },
+    Dump(dump::Dump),
 }
 
 #[derive(Debug, Serialize)]
@@ -145,7 +150,8 @@ impl Journal {
             Verb::Read(read) => read.run(context).await,
             Verb::List { scope, floor } => list(context, scope.as_ref(), floor).await,
             Verb::Stat { journal, floor } => stat(context, &journal, floor).await,
-            Verb::Rm { journal, yes } => rm(context, &journal, yes).await,
+            Verb::Rm { journal, yes } => remove::rm(context, &journal, yes).await,
+            Verb::Prune { journal, epoch } => remove::prune(context, &journal, Epoch(epoch)).await,
             Verb::Dump(dump) => dump.run(context),
         }
     }
@@ -159,54 +165,6 @@ fn is_unknown(rejected: &Rejected) -> bool {
             | Rejected::UnknownWorker { .. }
             | Rejected::UnknownJournal { .. }
     )
-}
-
-/// The checkpoints that cover bytes of a journal, and so go with it.
-async fn covering(client: &Client, journal: &JournalRef) -> Result<Vec<String>, ClientError> {
-    let owner = &journal.owner;
-    let listed = client.list_checkpoints(&owner.job, Some(owner), Floor::Linearizable);
-    let listed = match listed.await {
-        Err(error) if error.rejected().is_some_and(is_unknown) => return Ok(Vec::new()),
-        listed => listed?,
-    };
-    let covering = listed.checkpoints.into_iter();
-    let covering = covering.filter(|stat| stat.needs(&journal.journal));
-    Ok(covering
-        .map(|stat| checkpoint_name(stat.id.unwrap_or_default()))
-        .collect())
-}
-
-async fn rm(context: &Context, journal: &JournalRef, yes: bool) -> Result<Exit, Failure> {
-    let client = context.client()?;
-    let checkpoints = covering(&client, journal).await?;
-    if let (Some(first), Some(last)) = (checkpoints.first(), checkpoints.last()) {
-        let owner = &journal.owner;
-        let range = match checkpoints.len() {
-            1 => format!("checkpoint {first}"),
-            many => format!("{many} checkpoints, {first} to {last},"),
-        };
-        context.output.talk(&format!(
-            "note: {range} of worker {owner} cannot be restored without {journal}, and go with it"
-        ));
-        // Scripts have never been asked.
-        if !yes && std::io::stdin().is_terminal() {
-            confirm(
-                context,
-                &format!("Remove {journal}"),
-                &[&journal.to_string()],
-            )
-            .await?;
-        }
-    }
-    client.delete_journal(journal).await?;
-    let removed = Removed {
-        journal: journal.to_string(),
-        checkpoints,
-    };
-    context
-        .output
-        .show(&removed, |removed| format!("removed {}", removed.journal))?;
-    Ok(Exit::Done)
 }
 
 async fn list(

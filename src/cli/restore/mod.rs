@@ -13,7 +13,7 @@ use legacy::Legacy;
 
 use super::when::{self, At};
 use crate::{
-    cli::worker_name::Named,
+    cli::{checkpoint::warn_of_moving_line, worker_name::Named},
     client::{
         Client, Floor,
         history::exact_time,
@@ -259,6 +259,9 @@ impl Restore {
         };
         if let Some(warning) = located.as_ref().and_then(|it| it.warning()) {
             context.output.warn(&warning);
+        }
+        if let (RestorePoint::Line, Some(line), false) = (point, report.checkpoint, is_copy) {
+            Box::pin(warn_of_moving_line(context, client, &worker, line)).await;
         }
         let summary = Summary {
             at_unix_ms: located.map(|it| it.unix_ms),

@@ -244,7 +244,8 @@ async fn takeover(
     options: TakeoverOptions,
 ) -> Result<Exit, Failure> {
     let client = context.client()?;
-    client.refuse_lone_cut(worker, options.point).await?;
+    let point = options.point;
+    client.refuse_lone_cut(worker, point).await?;
     let progress = Progress::spinner(format!("take {worker} over"));
     let taken = client.takeover_with(worker, options).await;
     drop(progress);
@@ -262,6 +263,10 @@ async fn takeover(
             return Err(failure.try_next(step));
         }
     };
+    if let (RestorePoint::Line, Some(line)) = (point, taken.checkpoint) {
+        super::checkpoint::warn_of_moving_line(context, &client, worker, line).await;
+    }
+
     let taken = TakenOver {
         worker: worker.to_string(),
         epoch: taken.epoch.0,

@@ -195,16 +195,16 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         // What was acknowledged before this call counts, even if the call does not wait.
         let first = Instant::now() + self.context.config.request_timeout;
         reads::reach(&active, None, first).await?;
-        let reached = self.reaches(&active, &job, id, until).await?;
-        let late = if reached {
-            Vec::new()
-        } else {
-            late_for(active.router.group().view(), &job, id).await?
-        };
-        Ok(Response::new(pb::AwaitLineResponse {
-            reached: late.is_empty(),
-            late,
-        }))
+        let mut reached = self.reaches(&active, &job, id, until).await?;
+
+        let mut late = Vec::new();
+        if !reached {
+            let view = active.router.group().view();
+            late = late_for(view, &job, id).await?;
+            // The line may have moved since. But nobody is late in a job without workers, either.
+            reached = late.is_empty() && view.read().line(&job).is_ok_and(|line| line.id >= id);
+        }
+        Ok(Response::new(pb::AwaitLineResponse { reached, late }))
     }
 }
 
