@@ -27,17 +27,21 @@ fn has_quorum(status: &GroupStatus) -> bool {
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
         let group = active.router.group();
-        let mut since = Instant::now();
+        // Only the time that this task has watched counts. A process that was suspended knows
+        // nothing about the other members during its pause.
+        let mut watched = Duration::ZERO;
         let mut said: Option<Instant> = None;
         while context.stays_active(&active, LOOK_EVERY).await {
             // An init that has not finished says so itself.
             if has_quorum(&group.status()) || group.wal().is_pristine() {
-                (since, said) = (Instant::now(), None);
+                (watched, said) = (Duration::ZERO, None);
                 continue;
             }
+
+            watched += LOOK_EVERY;
             let is_due = said.is_none_or(|said| said.elapsed() >= REMIND_EVERY);
-            let is_outcast = group.peers().outcast().is_some() && since.elapsed() >= OUTCAST;
-            if since.elapsed() < LONG && !is_outcast || !is_due {
+            let is_outcast = group.peers().outcast().is_some() && watched >= OUTCAST;
+            if watched < LONG && !is_outcast || !is_due {
                 continue;
             }
             said = Some(Instant::now());
