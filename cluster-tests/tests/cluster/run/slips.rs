@@ -63,7 +63,9 @@ async fn the_bare_directory_takes_no_files() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
     };
-    let orders = "exec 9> /srv/shop/lock; echo up; for i in $(seq 100000); do echo $i > /srv/shop/order$i && sync /srv/shop && echo $i > /srv/acked; done";
+    // After the unmount, only an open descriptor syncs the volume. The acknowledgements are
+    // appended, because the program may be killed between a truncation and its write.
+    let orders = "exec 9< /srv/shop; for i in $(seq 100000); do echo $i > /srv/shop/order$i && sync /dev/fd/9 && echo $i >> /srv/acked; [ $i != 1 ] || echo up; done";
     let mut holder = a.start(&format!("$RUN -- sh -c '{orders}'"));
     holder.says("up").await;
     let mut standby = b.stand_by("").await;
@@ -74,7 +76,7 @@ async fn the_bare_directory_takes_no_files() {
     holder.exits_with(4, "its directory was unmounted").await;
     assert_eq!(a.sh("ls -A /srv/shop").await, ".dos\n");
     standby.says("holding").await;
-    let acked = a.sh("cat /srv/acked").await;
+    let acked = a.sh("tail -n1 /srv/acked").await;
     b.sh(&format!("test -s /srv/shop/order{acked}")).await;
 
     phase("the seal goes when run is killed, and else at the next start");
