@@ -63,12 +63,12 @@ impl RocksStore {
             return;
         };
         let live = &self.current().path;
-        let is_shared = fs::list_dir(image).into_iter().flatten().any(|name| {
+        let shared = fs::list_dir(image).into_iter().flatten().find(|name| {
             what.contains(&*name.to_string_lossy())
-                && fs::is_same_file(&image.join(&name), &live.join(&name)).unwrap_or(false)
+                && fs::is_same_file(&image.join(name), &live.join(name)).unwrap_or(false)
         });
-        if is_shared {
-            self.report(error);
+        if let Some(name) = shared {
+            crate::storage::state::StateStore::found_corrupt_file(self, &image.join(name), what);
         }
     }
 
