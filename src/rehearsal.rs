@@ -170,8 +170,8 @@ async fn rehearse_one(
     Ok(())
 }
 
-/// Restores one worker from the archive, chosen at random, and returns the pause until the next. A restore that cannot be tried leaves
-/// the last result as it is.
+/// Reads one job and restores one worker from the archive, both chosen at random, and returns the
+/// pause until the next. A restore that cannot be tried leaves the last result as it is.
 async fn try_archive(
     (archive, feed): &(Archive, ArchiveFeed),
     cluster: &str,
@@ -182,9 +182,11 @@ async fn try_archive(
         |at, why| feed.report(|it| (it.rehearsed_unix_ms, it.rehearsal_failure) = (at, why));
     let soon = rehearse.every.min(AGAIN_AFTER);
     let trial = async {
+        let nth = usize::from_ne_bytes(rng::bytes());
+        let has_job = Box::pin(archive.verify_any_job(cluster, nth)).await?;
         let Some(heads) = archive.any_worker(cluster, rng::u64()).await? else {
-            report(None, String::new());
-            return Ok(soon);
+            report(has_job.then(time::unix_millis), String::new());
+            return Ok(if has_job { rehearse.every } else { soon });
         };
         if heads.is_empty() {
             return Ok(soon);

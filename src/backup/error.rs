@@ -17,6 +17,8 @@ pub(crate) enum Error {
         archive: String,
         worker: String,
     },
+    /// The archive has no such worker or state.
+    Absent(Failure),
     /// The objects of a state are whole, but their records make no files.
     BadRecords(Failure),
     /// The store has refused a request for good. `code` is its error code; an answer without one may be a proxy's.
@@ -44,7 +46,7 @@ pub(crate) struct Unreadable {
     /// The name of the base for which it was read, if any.
     pub(super) base: Option<Box<str>>,
     /// How to get a state that does not need it.
-    pub(super) advice: Option<String>,
+    pub(crate) advice: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,10 @@ impl Error {
             Err(Self::Unreadable(object)) => Ok(Err(object)),
             other => other.map(Ok),
         }
+    }
+
+    pub(crate) fn is_absence(&self) -> bool {
+        matches!(self, Self::Absent(_))
     }
 
     pub(crate) fn is_unreadable(&self) -> bool {
@@ -119,6 +125,7 @@ impl fmt::Display for Error {
             }
             Self::Refused { failure, .. }
             | Self::Slow(failure)
+            | Self::Absent(failure)
             | Self::BadRecords(failure)
             | Self::Other(failure) => f.write_str(&failure.message),
         }
@@ -139,9 +146,10 @@ impl From<Error> for Failure {
             Error::NoCredentials(_) => Self::usage(message)
                 .try_next("--instance-credentials, to use the role of this machine or pod"),
             Error::Slow(failure) => failure.try_next("again, with a longer --timeout"),
-            Error::Refused { failure, .. } | Error::BadRecords(failure) | Error::Other(failure) => {
-                failure
-            }
+            Error::Refused { failure, .. }
+            | Error::Absent(failure)
+            | Error::BadRecords(failure)
+            | Error::Other(failure) => failure,
         }
     }
 }

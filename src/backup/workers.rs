@@ -5,7 +5,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde::Serialize;
 
-use super::{scratch::Scratch, source::Source};
+use super::{
+    archive::{Archive, JobState},
+    scratch::Scratch,
+    source::Source,
+};
 use crate::{
     client::{
         Client, ClientError, ErrorKind, Floor,
@@ -74,10 +78,18 @@ async fn with_client<T>(
     let restoring = Restoring::begin(manifest, data_dir.clone()).await?;
     fetch(&restoring.image).await?;
     restoring.finish(OldCluster::LeftAlone).await?;
+    serve(data_dir, async |client| work(client, &scratch.dir).await).await
+}
+
+/// Runs `work` with a client of a restored data directory.
+async fn serve<T>(
+    data_dir: PathBuf,
+    work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let node = OfflineNode::start(data_dir).await;
     let node = node.context("cannot open the backup")?;
     let client = Client::over(OfflineNode::ADDRESS, node.channel())?;
-    let result = Box::pin(work(&client, &scratch.dir)).await;
+    let result = Box::pin(work(&client)).await;
     node.stop().await;
     result
 }
@@ -102,44 +114,88 @@ pub(crate) async fn restore_one(
     (options, only): (RestoreOptions, &[PathBuf]),
     resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
 ) -> Result<WorkerRow, Failure> {
-    let (worker, to) = (options.worker.clone(), &options.to);
-    require_empty(to)?;
+    require_empty(&options.to)?;
     let fetch = async |image: &Path| source.fetch(context, image).await;
     let restore = async |client: &Client, _: &Path| {
-        let (point, when) = resolve(client).await?;
-        let options = RestoreOptions { point, ..options };
-        let until_unix_ms = Some(source.manifest().made_at_unix_ms);
-        let restored = match when.map(|when| Earlier {
-            when,
-            until_unix_ms,
-        }) {
-            None if only.is_empty() => extract(client, source, options).await.map(|it| (it, None)),
-            earlier => client.restore_copy(options, (earlier, only), &|_| {}).await,
-        };
-        match restored {
-            Ok((report, located)) => {
-                if let Some(warning) = located.as_ref().and_then(Located::warning) {
-                    context.output.warn(&warning);
-                }
-                Ok(WorkerRow {
-                    at_unix_ms: located.as_ref().map(|it| it.unix_ms),
-                    inexact: located.and_then(|it| it.inexact),
-                    ..WorkerRow::of(&worker, &report)
-                })
-            }
-            Err(error) => Err(or_what_is_there(client, error).await),
-        }
+        restore_opened(
+            context,
+            client,
+            source.manifest().made_at_unix_ms,
+            (options, only),
+            resolve,
+        )
+        .await
     };
     with_client(source, scratch, fetch, restore).await
 }
 
+/// The same for a worker of an archived job. The whole job is downloaded into scratch space.
+pub(crate) async fn restore_archived(
+    context: &Context,
+    (archive, job, scratch): (&Archive, &JobState, &Path),
+    (options, only): (RestoreOptions, &[PathBuf]),
+    resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
+) -> Result<WorkerRow, Failure> {
+    let scratch = Scratch::new(scratch, job.bytes())?;
+    let data_dir = scratch.dir.join("node");
+    archive
+        .restore_cluster(
+            (&[], &[job]),
+            &data_dir,
+            job.cluster(),
+            OldCluster::LeftAlone,
+        )
+        .await?;
+    let restore = async |client: &Client| {
+        restore_opened(context, client, job.unix_ms(), (options, only), resolve).await
+    };
+    Ok(WorkerRow {
+        at_unix_ms: Some(job.unix_ms()),
+        ..Box::pin(serve(data_dir, restore)).await?
+    })
+}
+
+async fn restore_opened(
+    context: &Context,
+    client: &Client,
+    made_at_unix_ms: u64,
+    (options, only): (RestoreOptions, &[PathBuf]),
+    resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
+) -> Result<WorkerRow, Failure> {
+    let worker = options.worker.clone();
+    let (point, when) = resolve(client).await?;
+    let options = RestoreOptions { point, ..options };
+    let until_unix_ms = Some(made_at_unix_ms);
+    let restored = match when.map(|when| Earlier {
+        when,
+        until_unix_ms,
+    }) {
+        None if only.is_empty() => extract(client, made_at_unix_ms, options)
+            .await
+            .map(|it| (it, None)),
+        earlier => client.restore_copy(options, (earlier, only), &|_| {}).await,
+    };
+    match restored {
+        Ok((report, located)) => {
+            if let Some(warning) = located.as_ref().and_then(Located::warning) {
+                context.output.warn(&warning);
+            }
+            Ok(WorkerRow {
+                at_unix_ms: located.as_ref().map(|it| it.unix_ms),
+                inexact: located.and_then(|it| it.inexact),
+                ..WorkerRow::of(&worker, &report)
+            })
+        }
+        Err(error) => Err(or_what_is_there(client, error).await),
+    }
+}
+
 async fn extract(
     client: &Client,
-    source: &Source,
+    made_at_unix_ms: u64,
     options: RestoreOptions,
 ) -> Result<RestoreReport, ClientError> {
     let _restoring = Progress::spinner(format!("restoring {}", options.worker));
-    let made_at_unix_ms = source.manifest().made_at_unix_ms;
     client.restore_from_backup(options, made_at_unix_ms).await
 }
 
@@ -178,11 +234,11 @@ async fn try_worker(
     to: &Path,
 ) -> Result<WorkerRow, Failure> {
     let mut options = options(worker, to.to_owned());
-    let mut restored = extract(client, source, options.clone()).await;
+    let mut restored = extract(client, source.manifest().made_at_unix_ms, options.clone()).await;
     // A legacy worker with several applications, or a part of one, needs a choice. Its journals can be replayed without it.
     if let Err(ClientError::Refused { .. }) = restored {
         options.native = true;
-        restored = extract(client, source, options).await;
+        restored = extract(client, source.manifest().made_at_unix_ms, options).await;
     }
     match restored {
         Ok(mut report) => {

@@ -9,13 +9,13 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    client::{Client, Floor},
+    client::{Client, ClientError, Floor},
     console::{
         Column, Context, Exit, Failure, Progress,
         arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
         cannot, fields, moment, or_dash, table,
     },
-    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
+    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, RestorePoint, WorkerRef},
     env::fs,
     pb,
 };
@@ -87,7 +87,9 @@ Examples:
         after_help = "\
 Examples:
   dos-cluster checkpoint await wordcount 0:42 --timeout 1m
-  dos-cluster checkpoint await --job wordcount 42"
+  dos-cluster checkpoint await --job wordcount 42
+
+Exit code 4 if a rollback has discarded the checkpoint."
     )]
     Await {
         #[command(flatten)]
@@ -302,9 +304,9 @@ async fn commit(
 ) -> Result<Exit, Failure> {
     let client = context.client()?;
     let committed = client
-        .commit_checkpoint(worker, epoch, id, offsets.clone())
+        .commit_with_warning(worker, epoch, id, offsets.clone())
         .await;
-    let log_index = committed.map_err(|error| {
+    let (log_index, warning) = committed.map_err(|error| {
         let failure = Failure::from(error);
         if failure.exit == Exit::Timeout {
             let step =
@@ -313,6 +315,10 @@ async fn commit(
         }
         failure
     })?;
+    if let Some(warning) = warning {
+        context.output.warn(&format!("warning: {warning}"));
+    }
+
     let covered = |(journal, offset): (JournalName, Offset)| Covered {
         journal: journal.to_string(),
         offset: offset.0,
@@ -373,24 +379,42 @@ async fn line(context: &Context, job: &JobName, floor: FloorArguments) -> Result
     Ok(Exit::Done)
 }
 
-/// Warns after one worker has gone back to the recovery line, if its job has other workers.
-pub(super) async fn warn_of_moving_line(
-    context: &Context,
+/// Whether a worker is about to go back to the recovery line without the rest of its job.
+pub(super) async fn goes_back_alone(
     client: &Client,
     worker: &WorkerRef,
-    line: CheckpointId,
-) {
-    let job = &worker.job;
+    point: RestorePoint,
+) -> bool {
+    let is_alone = async {
+        if client
+            .line(&worker.job, Floor::Linearizable)
+            .await?
+            .workers
+            .len()
+            < 2
+        {
+            return Ok(false);
+        }
+        let rollback = client
+            .job_details(&worker.job)
+            .await?
+            .rollback
+            .unwrap_or_default();
+        Ok::<_, ClientError>(
+            !rollback
+                .waiting_workers
+                .contains(&worker.worker.to_string()),
+        )
+    };
     // Without an answer, the job may have other workers.
-    let answer = client.line(job, Floor::Linearizable).await;
-    if answer.is_ok_and(|it| it.workers.len() < 2) {
-        return;
-    }
+    point == RestorePoint::Line && Box::pin(is_alone).await.unwrap_or(true)
+}
 
+pub(super) fn warn_of_moving_line(context: &Context, worker: &WorkerRef, line: CheckpointId) {
     context.output.warn(&format!(
-        "warning: only {worker} has gone back to checkpoint {line}, and its next checkpoint can move the \
-         recovery line. If the workers of job {job} depend on each other, restore the others with \
-         `--at {line}` before any worker resumes, or use `restore --all`"
+        "warning: {worker} has gone back alone, and its next checkpoint can move the recovery line. If \
+         the job's workers depend on each other, restore all with `--at {line}` before any resumes, or \
+         run `dos-cluster job rollback` first"
     ));
 }
 

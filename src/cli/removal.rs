@@ -17,7 +17,7 @@ use crate::{
 pub(super) struct RemovalArguments {
     /// Remove the bytes at once, and not when the job's --keep-for is over
     #[arg(long)]
-    now: bool,
+    pub(super) now: bool,
     /// Do not ask
     #[arg(long, short)]
     yes: bool,

@@ -13,9 +13,9 @@ use crate::{
         Client, Floor,
         history::{POSITION, When},
     },
-    codec::wire::checkpoint_id_to_pb,
+    codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     console::{Failure, arguments},
-    domain::{RestorePoint, WorkerRef, history::is_bookmark_name},
+    domain::{JobName, RestorePoint, WorkerRef, history::is_bookmark_name},
     env::time,
 };
 
@@ -222,6 +222,28 @@ pub(super) fn at(text: &str) -> Result<At, String> {
     }
 }
 
+/// The checkpoint of a savepoint, if that is meant.
+pub(super) async fn saved_checkpoint(
+    client: &Client,
+    job: &JobName,
+    when: &When,
+) -> Result<Option<RestorePoint>, Failure> {
+    let When::Bookmark(name) = when else {
+        return Ok(None);
+    };
+    let savepoints = match Box::pin(client.job_details(job)).await {
+        // The caller has better words for an unknown job.
+        Err(error) if error.rejected().is_some() => return Ok(None),
+        details => details?.savepoints,
+    };
+    let found = savepoints
+        .into_iter()
+        .find(|it| it.name == *name && !it.is_lost);
+    Ok(found
+        .and_then(|it| checkpoint_id_from_pb(it.checkpoint).ok())
+        .map(RestorePoint::Checkpoint))
+}
+
 impl At {
     /// The restore point, and the time if it is one. Only a worker of `run` has times; one that has such a checkpoint, too, gets that
     /// unless `doubts`.
@@ -251,7 +273,10 @@ impl At {
                 )
             }
             Self::Point(point) | Self::Either(point, _) => return Ok((point, None)),
-            Self::Time(when) => (None, when),
+            Self::Time(when) => match saved_checkpoint(client, &worker.job, &when).await? {
+                Some(point) => return Ok((point, None)),
+                None => (None, when),
+            },
         };
         match point {
             None => Ok((RestorePoint::Latest, Some(when))),

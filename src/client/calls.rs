@@ -12,7 +12,7 @@ use crate::{
     domain::{
         Addresses, BeginFold, CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName,
         JournalRef, Offset, OpenWorker, PruneJournal, RemoveWorker, RestorePoint, Retention,
-        SetRetention, TakenOver, Takeover, Truncate, WorkerRef,
+        SetRetention, TakenOver, Takeover, Truncate, WorkerRef, checkpoint::DISCARDED,
     },
     env::time::{self, Instant},
     pb::{
@@ -325,6 +325,21 @@ impl Client {
         id: CheckpointId,
         offsets: BTreeMap<JournalName, Offset>,
     ) -> Result<u64, ClientError> {
+        let (log_index, warning) = self.commit_with_warning(worker, epoch, id, offsets).await?;
+        if let Some(warning) = warning {
+            tracing::warn!("{warning}");
+        }
+        Ok(log_index)
+    }
+
+    /// The same, but the caller shows the server's warning.
+    pub(crate) async fn commit_with_warning(
+        &self,
+        worker: &WorkerRef,
+        epoch: Epoch,
+        id: CheckpointId,
+        offsets: BTreeMap<JournalName, Offset>,
+    ) -> Result<(u64, Option<String>), ClientError> {
         let commit = pb::CommitCheckpoint::from(CommitCheckpoint {
             worker: worker.clone(),
             epoch,
@@ -333,8 +348,19 @@ impl Client {
             at_unix_ms: time::unix_millis(),
         });
         let plan = self.plan(format!("commit checkpoint {id} of worker {worker}"), true);
-        let (committed, _) = unary!(self, plan, CheckpointsClient.commit(commit))?;
-        Ok(committed.log_index)
+        let attempt = |call: NodeCall| {
+            let request = call.request(commit.clone());
+            async move {
+                let answer = stub!(CheckpointsClient, call.channel)
+                    .commit(request)
+                    .await?;
+                let warning = answer.metadata().get_bin(wire::metadata::WARNING);
+                let warning =
+                    warning.and_then(|it| String::from_utf8(it.to_bytes().ok()?.into()).ok());
+                Ok((answer.get_ref().log_index, warning))
+            }
+        };
+        Ok(self.call(plan, attempt).await?.0)
     }
 
     /// Returns the job's recovery line, the newest checkpoint that all its workers have made durable; and each worker's newest
@@ -355,7 +381,7 @@ impl Client {
     /// names the late workers.
     ///
     /// # Errors
-    /// As any call.
+    /// `Failed` without effect if a rollback has discarded the checkpoint; or as any call.
     pub async fn await_line(
         &self,
         job: &JobName,
@@ -363,20 +389,36 @@ impl Client {
         timeout: Duration,
     ) -> Result<pb::AwaitLineResponse, ClientError> {
         let deadline = time::deadline(timeout);
+        let what = format!("wait for checkpoint {id} of job {job}");
+        let failed = |reason| ClientError::Failed {
+            what: what.clone(),
+            reason,
+            effect: Effect::None,
+        };
+        let mut discarded_at = None;
         loop {
-            let slice = AWAIT_SLICE.min(deadline.saturating_duration_since(Instant::now()));
+            // The first call does not wait, so that no rollback is missed if its server is lost.
+            let most = discarded_at.map_or(Duration::ZERO, |_| AWAIT_SLICE);
+            let slice = most.min(deadline.saturating_duration_since(Instant::now()));
             let request = pb::AwaitLineRequest {
                 job: job.to_string(),
                 id: Some(wire::checkpoint_id_to_pb(id)),
                 timeout_ms: u64::try_from(slice.as_millis()).unwrap_or(u64::MAX),
             };
-            let plan = self.plan(format!("wait for checkpoint {id} of job {job}"), true);
+            let plan = self.plan_read(what.clone(), Floor::Linearizable);
             let plan = Plan {
                 timeout: plan.timeout + slice,
                 attempt_timeout: plan.attempt_timeout + slice,
                 ..plan
             };
-            let (answer, _) = unary!(self, plan, CheckpointsClient.await_line(request))?;
+            let answer = match unary!(self, plan, CheckpointsClient.await_line(request)) {
+                // A wait has no effect, even if the answer to an earlier attempt was lost.
+                Err(ClientError::Failed { reason, .. }) => return Err(failed(reason)),
+                answer => answer?.0,
+            };
+            if answer.discarded_at > *discarded_at.get_or_insert(answer.discarded_at) {
+                return Err(failed(DISCARDED.into()));
+            }
             if answer.reached || Instant::now() >= deadline {
                 return Ok(answer);
             }

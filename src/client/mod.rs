@@ -34,6 +34,7 @@ mod files;
 #[cfg_attr(sim, allow(unused, reason = "the simulation has no commands"))]
 pub(crate) mod history;
 mod identity;
+pub(crate) mod jobs;
 mod journaled_dir;
 mod leader;
 pub(crate) mod lease;
@@ -73,6 +74,7 @@ pub use error::{ClientError, Effect, ErrorKind, Tried};
 #[cfg(feature = "cli")]
 pub(crate) use files::{sync_each, sync_tree_on};
 pub use identity::{IDENTITY_FILE, WorkerIdentity};
+pub use jobs::RollbackOptions;
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
 
 pub use leader::DEFAULT_PORT;

@@ -464,6 +464,16 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "change-job",
+            Command::ChangeJob(crate::domain::ChangeJob {
+                job: "j".parse().unwrap(),
+                by: "b".into(),
+                at_unix_ms: 3,
+                id: 0,
+                step: pb::change_job::Step::AddSavepoint("s".into()),
+            }),
+        ),
+        (
             "note-deploy",
             Command::NoteDeploy(crate::domain::NoteDeploy {
                 worker: worker(),

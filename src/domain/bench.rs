@@ -33,6 +33,7 @@ impl Bench {
             for worker in workers.filter(|worker| self.state.leases.contains_key(&worker.id)) {
                 anew.exempt(worker);
             }
+            anew.recorded = job.checkpoints.recorded;
             assert_eq!(job.checkpoints, anew, "{command:?}");
         }
         if answer.is_err() {

@@ -7,6 +7,10 @@ use super::{
     offset::Offset,
 };
 
+/// Why a wait for a checkpoint has failed.
+pub(crate) const DISCARDED: &str =
+    "a rollback has discarded that checkpoint; do not publish its results";
+
 /// A checkpoint's id: ordered by rollback epoch, then number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct CheckpointId {

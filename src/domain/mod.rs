@@ -11,6 +11,7 @@ mod deprecated;
 pub mod endpoint;
 pub(crate) mod history;
 pub mod ids;
+pub(crate) mod job;
 pub mod journal;
 pub(crate) mod lease;
 pub mod legacy;

@@ -1,4 +1,5 @@
 //! The recovery line of a job: the newest checkpoint that every worker of its roster has made durable.
+//! A checkpoint that was complete before a worker joined stays the line until the next is complete.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +34,8 @@ pub struct JobCheckpoints {
     shared: BTreeSet<CheckpointId>,
     /// The workers with a lease, which do not count.
     exempt: BTreeSet<WorkerId>,
+    /// The newest checkpoint that an [earlier roster](super::job::Roster) has completed.
+    pub(super) recorded: Option<CheckpointId>,
 }
 
 impl JobCheckpoints {
@@ -125,10 +128,28 @@ impl JobCheckpoints {
         }
     }
 
-    /// The recovery line; `None` while the workers have no checkpoint in common.
+    /// The recovery line; `None` while no checkpoint is complete.
     #[must_use]
     pub fn line(&self) -> Option<Line> {
-        self.shared.last().map(|id| Line { id: *id })
+        let newest = self.shared.last().copied().max(self.recorded);
+        newest.filter(|_| self.has_workers()).map(|id| Line { id })
+    }
+
+    pub(super) fn has_workers(&self) -> bool {
+        self.workers > 0
+    }
+
+    /// Whether all workers of the present roster have a checkpoint.
+    pub(super) fn is_shared(&self, id: CheckpointId) -> bool {
+        self.shared.contains(&id)
+    }
+
+    /// The first and the last checkpoint that were completed after the recorded one.
+    pub(super) fn unrecorded(&self) -> Option<(CheckpointId, CheckpointId)> {
+        let mut later = self
+            .shared
+            .range((self.recorded.map_or(Unbounded, Excluded), Unbounded));
+        Some((*later.next()?, *self.shared.last()?))
     }
 
     /// Since when the line waits for a worker. That is when it fell behind, unless the others are so far ahead that they have

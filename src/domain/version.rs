@@ -38,8 +38,11 @@ impl ClusterVersion {
     pub const DEPLOYS: Self = Self(13);
     /// Volumes can have extended attributes, and holders [report](super::ReportUsage) a program that uses no file.
     pub const XATTRS: Self = Self(14);
+    /// Jobs [are rolled back as a whole](super::ChangeJob), have savepoints, and keep their recovery
+    /// line when workers join or leave.
+    pub const JOBS: Self = Self(15);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::XATTRS;
+    pub const NEWEST: Self = Self::JOBS;
 }
 
 impl Default for ClusterVersion {

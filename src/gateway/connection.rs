@@ -185,7 +185,7 @@ impl Connection {
             Request::Sync { name } => commands::sync(self, &name).await?,
             Request::Delete { name } => return commands::delete(self, &name).await,
             Request::Get { name, offset, size } => {
-                commands::get(self, &name, &offset, &size).await?;
+                Box::pin(commands::get(self, &name, &offset, &size)).await?;
             }
             Request::Append { name, offset } => {
                 let opened = append::begin(self, name, offset).await?;

@@ -190,5 +190,12 @@ pub(super) fn summary(report: &Report, found: &mut Finding) {
             archive.location,
             span(uploads.lag_ms / 1000)
         ));
+        if uploads.left_out_workers > 0 {
+            found.fact(format!(
+                "the archive leaves out {}: {}",
+                counted(uploads.left_out_workers, "worker"),
+                uploads.left_out_jobs.join(", ")
+            ));
+        }
     }
 }

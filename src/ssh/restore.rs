@@ -45,6 +45,12 @@ pub(crate) struct RestoreFlags {
     /// Give a worker whose latest state cannot be read the nearest earlier one, instead of leaving it out
     #[arg(long, requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     nearest: bool,
+    /// Restore the state of this time or savepoint, as `backup restore --at` does; give a time with its zone
+    #[arg(long, value_name = "latest|TIME|NAME", requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
+    at: Option<String>,
+    /// Give all workers of a job the same moment, even if one worker's lag or damage costs the others more than one interval
+    #[arg(long, requires = "restore", conflicts_with_all = ["at", "upgrade", "nodes"])]
+    consistent: bool,
     /// Make the lost servers stop if they come back, and find a new server at the address of one of them
     #[arg(long, requires = "restore", conflicts_with_all = ["drill", "upgrade", "nodes"])]
     retire_old_cluster: bool,
@@ -54,6 +60,13 @@ impl RestoreFlags {
     /// The flags that `backup restore` gets.
     fn choices(&self) -> Vec<String> {
         let mut flags = Vec::from_iter(self.cluster.map(|id| format!("--cluster={id}")));
+        // systemd would expand a variable.
+        flags.extend(
+            self.at
+                .iter()
+                .map(|it| format!("--at={}", it.replace('$', "$$"))),
+        );
+        flags.extend(self.consistent.then(|| "--consistent".into()));
         flags.extend(self.nearest.then(|| "--nearest".into()));
         flags.extend(
             self.retire_old_cluster

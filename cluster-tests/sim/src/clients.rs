@@ -26,6 +26,7 @@ const FILE_MIX: FileMix = FileMix {
 /// Adds a host for each worker. It works from when the cluster is formed until the run drains.
 pub fn add(sim: &mut Sim<'_>, plan: &Plan, recorder: &Shared) {
     let load = Load::new(recorder.clone(), JOB, plan.seed, plan.mix);
+    crate::jobs::add(sim, &load, recorder);
     crate::leases::add(sim, &load, recorder);
     crate::rewinds::add(sim, &load, recorder);
     for name in WORKERS.into_iter().chain([FILE_WORKER]) {

@@ -157,6 +157,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
         sum.restores += report.restores;
         sum.folds += report.folds;
         sum.rewinds += report.rewinds;
+        sum.rollbacks += report.rollbacks;
         sum.thaws += report.thaws;
         sum.failovers += report.failovers;
         sum.elections += report.elections;
@@ -169,7 +170,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
     let failed = ran.iter().filter(|(_, result)| is_failure(result)).count();
     println!(
         "{} seeds, {failed} with violations; {} simulated s, {} acknowledged appends, {} refused or unanswered, {} reads, \
-         {} checkpoints, {} takeovers, {} restores, {} folds, {} rewinds, {} thaws, {} failovers, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
+         {} checkpoints, {} takeovers, {} restores, {} folds, {} rewinds, {} rollbacks, {} thaws, {} failovers, {} elections, {} snapshots, slowest recovery {} ms; faults: {:?}",
         ran.len(),
         sum.simulated_millis / 1000,
         sum.acknowledged,
@@ -181,6 +182,7 @@ fn sum_up(arguments: &Arguments, ran: &[Ran]) -> ExitCode {
         sum.restores,
         sum.folds,
         sum.rewinds,
+        sum.rollbacks,
         sum.thaws,
         sum.failovers,
         sum.elections,
@@ -220,6 +222,7 @@ fn missing(sum: &Report, seeds: usize) -> Vec<String> {
         ("restores", sum.restores),
         ("folds", sum.folds),
         ("rewinds", sum.rewinds),
+        ("rollbacks", sum.rollbacks),
         ("thaws", sum.thaws),
         ("failovers", sum.failovers),
         ("elections", sum.elections),
@@ -277,6 +280,7 @@ mod tests {
             restores: 1,
             folds: 1,
             rewinds: 1,
+            rollbacks: 1,
             thaws: 1,
             failovers: 1,
             elections: 1,

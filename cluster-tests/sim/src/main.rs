@@ -5,6 +5,7 @@ mod clients;
 mod disk;
 mod fleet;
 mod images;
+mod jobs;
 mod leases;
 mod links;
 mod log;

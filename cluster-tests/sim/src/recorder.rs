@@ -39,6 +39,8 @@ pub struct Report {
     pub restores: u64,
     pub folds: u64,
     pub rewinds: u64,
+    /// Of whole jobs.
+    pub rollbacks: u64,
     /// Programs that went on after their lease had run out, and that were replaced.
     pub thaws: u64,
     pub failovers: u64,

@@ -339,6 +339,17 @@ async fn every_command_answers_in_json() {
         (&"job/w2".into(), &true.into()),
         "{removed}"
     );
+    let saved = told.done("job bookmark", &["job", "saved"], b"").await;
+    for (verb, flags) in [
+        ("rollback", &["job"][..]),
+        ("rewind", &["job", "--at=saved", "--yes"]),
+    ] {
+        let done = told.done(&format!("job {verb}"), flags, b"").await;
+        assert_eq!(
+            (&done["checkpoint"], &done["rollback_epoch"]),
+            (&saved["checkpoint"], &1.into())
+        );
+    }
     let removed = told.done("job rm", &["job", "--now", "--yes"], b"").await;
     assert_eq!(
         removed["workers"],

@@ -390,8 +390,14 @@ async fn an_interrupted_restore_of_a_removed_job_is_finished_by_the_next() {
     };
     assert_eq!(restored().await, "job/a 0:2, job/b 0:2, job/c 0:2");
 
-    phase("a worker that is retired afterwards stays out");
+    phase(
+        "a worker that is retired afterwards stays out, once a checkpoint is complete without it",
+    );
     done(&["worker", "rm", "job/c", "--yes"]).await;
-    assert_eq!(restored().await, "job/a 0:2, job/b 0:2");
+    for worker in ["job/a", "job/b"] {
+        let epoch = done(&["worker", "open", worker]).await.stdout;
+        done(&["checkpoint", "commit", worker, "3", "--epoch", epoch.trim()]).await;
+    }
+    assert_eq!(restored().await, "job/a 0:3, job/b 0:3");
     cluster.finish().await;
 }

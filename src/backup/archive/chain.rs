@@ -74,10 +74,11 @@ impl ChainId {
     }
 }
 
+/// With another kind of id, this is the chain of a [job](super::job).
 #[derive(Clone)]
-pub(super) struct Chain {
+pub(super) struct Chain<Id = ChainId> {
     pub(super) archive: Archive,
-    pub(super) id: ChainId,
+    pub(super) id: Id,
     pub(super) notes: Vec<String>,
 }
 
@@ -150,8 +151,8 @@ pub(crate) struct Reach {
     pub(crate) is_cold: bool,
 }
 
-impl Chain {
-    pub(super) fn new(archive: &Archive, id: ChainId) -> Self {
+impl<Id: fmt::Display> Chain<Id> {
+    pub(super) fn new(archive: &Archive, id: Id) -> Self {
         Self {
             archive: archive.clone(),
             id,
@@ -265,7 +266,9 @@ impl Chain {
         }
         Err(self.damage(folder, name, flaw))
     }
+}
 
+impl Chain {
     pub(super) async fn segment(&self, segment: Segment) -> Result<(Header, Bytes), Error> {
         let name = segment.to_string();
         let content = self

@@ -1,4 +1,4 @@
-//! The continuous archive of the workers of `run`. `docs/archive_format.md` has its layout.
+//! The continuous archive. `docs/archive_format.md` has its layout.
 //!
 //! ```text
 //! format    names and headers                     chain     the objects of one journal
@@ -9,6 +9,7 @@
 //! upload    the leader's work                     prune     removes what no kept state needs
 //! listing   which objects a state lacks           extent    the lists that bases are
 //! map       which files some records change       partial   restores only some paths
+//! job       settings, checkpoints and cuts; all other files are about the workers of `run`
 //! ```
 
 mod chain;
@@ -17,6 +18,7 @@ mod dates;
 mod extent;
 mod format;
 mod index;
+mod job;
 mod listing;
 mod locate;
 mod map;
@@ -42,8 +44,11 @@ use super::{Error, Key, Kind, Place, Unreadable, s3::Folder, sealing};
 use crate::domain::WorkerRef;
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
+pub(crate) use job::{ArchivedJob, Cuts, JobState};
+use job::{JobChain, JobChainId};
 pub(crate) use restore::Found;
 pub(crate) use search::{Fallback, Search};
+pub(crate) use survey::Survey;
 
 /// Requests of a command that are under way at a time. With the size of a part this bounds its memory.
 const READS_MAX: usize = 8;
@@ -96,26 +101,48 @@ impl Archive {
             .await
     }
 
-    fn id_of(&self, worker: &WorkerRef) -> String {
-        sealing::name_of(self.0.key.as_ref(), worker.to_string().as_bytes()).to_string()[..32]
-            .into()
+    fn hash_of(&self, data: &[u8]) -> String {
+        sealing::name_of(self.0.key.as_ref(), data).to_string()[..32].into()
+    }
+
+    /// Of a worker or a job.
+    fn id_of(&self, name: &impl ToString) -> String {
+        self.hash_of(name.to_string().as_bytes())
     }
 
     /// The chains of all workers, or of one.
     async fn chains(&self, worker: Option<&WorkerRef>) -> Result<Vec<Chain>, Error> {
         let start = worker.map(|it| self.id_of(it)).unwrap_or_default();
-        let mut chains = BTreeMap::new();
-        for name in self.0.folder.folders(&start).await? {
-            chains.extend(ChainId::parse(&name).map(|id| (name, Chain::new(self, id))));
-        }
-        for object in self.0.folder.list(Folder::Notes, &start, |_| false).await? {
+        Ok(self.all_chains(&start).await?.0)
+    }
+
+    /// The chains of workers and of jobs whose folders' names begin with `start`.
+    async fn all_chains(&self, start: &str) -> Result<(Vec<Chain>, Vec<JobChain>), Error> {
+        let folders = self.0.folder.folders(start).await?;
+        let mut folders: BTreeMap<_, _> = folders.into_iter().map(|it| (it, Vec::new())).collect();
+        for object in self.0.folder.list(Folder::Notes, start, |_| false).await? {
             if let Some((name, note)) = object.name.split_once('.')
-                && let Some(chain) = chains.get_mut(name)
+                && let Some(notes) = folders.get_mut(name)
             {
-                chain.notes.push(note.into());
+                notes.push(note.into());
             }
         }
-        Ok(chains.into_values().collect())
+
+        let (mut workers, mut jobs) = (Vec::new(), Vec::new());
+        for (name, notes) in folders {
+            if let Some(id) = ChainId::parse(&name) {
+                workers.push(Chain {
+                    notes,
+                    ..Chain::new(self, id)
+                });
+            } else if let Some(id) = JobChainId::parse(&name) {
+                jobs.push(Chain {
+                    notes,
+                    ..Chain::new(self, id)
+                });
+            }
+        }
+        Ok((workers, jobs))
     }
 
     /// The chains that can be read, by worker and age, after the object that hides each of the others.

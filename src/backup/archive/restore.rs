@@ -14,7 +14,7 @@ use futures::{
 };
 
 use super::{
-    Archive, Fallback, READS_MAX, Search,
+    Archive, Fallback, JobState, READS_MAX, Search,
     chain::{COLD, Chain, DAMAGED},
     extent::Extent,
     format::{Base, Header, Mark},
@@ -262,12 +262,16 @@ impl Archive {
     /// Makes the data directory of a new cluster's first node, which has these states and follows the cluster `from`.
     pub(crate) async fn restore_cluster(
         &self,
-        states: &[Found],
+        (states, jobs): (&[&Found], &[&JobState]),
         data_dir: &Path,
         from: ClusterId,
         old: OldCluster,
     ) -> Result<(ClusterId, NodeId), Error> {
-        let (total, mut done) = (states.iter().map(Found::bytes).sum(), 0);
+        let sizes = states
+            .iter()
+            .map(|it| it.bytes())
+            .chain(jobs.iter().map(|it| it.bytes()));
+        let (total, mut done) = (sizes.sum(), 0);
         let mut image = NewImage::begin(from, data_dir, total).await?;
         let progress = Progress::bytes(total, format!("reading {self}"));
         for found in states {
@@ -292,6 +296,21 @@ impl Archive {
             while let Some((at, data)) = pieces.try_next().await? {
                 done += data.len() as u64;
                 image.append(&revived, at, data).await?;
+                progress.set(done);
+            }
+        }
+
+        // The newest manifest has the cluster's defaults, and so comes last.
+        let mut jobs = jobs.to_vec();
+        jobs.sort_by_key(|it| (it.cluster() == from, it.name.number));
+        for job in jobs {
+            let journals = image.add_job(job.export.clone()).await?;
+            let mut parts = job.download();
+            while let Some((id, at, data)) = parts.try_next().await? {
+                done += data.len() as u64;
+                if let Some(journal) = journals.get(&id) {
+                    image.append(journal, at, data).await?;
+                }
                 progress.set(done);
             }
         }

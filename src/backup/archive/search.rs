@@ -16,7 +16,7 @@ use crate::{
     backup::{Error, Unreadable},
     client::history::{SKEW_MS_MAX, When, exact_time},
     console::Failure,
-    domain::{ClusterId, WorkerRef, token::EPOCHS_SKIPPED},
+    domain::{ClusterId, JobName, WorkerRef, token::EPOCHS_SKIPPED},
     env::time,
 };
 
@@ -35,7 +35,7 @@ pub(crate) enum Fallback {
 }
 
 #[derive(Debug, Clone)]
-enum Request {
+pub(super) enum Request {
     Latest,
     Time(Time),
     Position(u64),
@@ -48,9 +48,11 @@ pub(crate) struct Search {
     /// Those of the whole history, the oldest first.
     clusters: Vec<ClusterId>,
     worker: Option<WorkerRef>,
-    when: Option<When>,
-    request: Request,
-    fallback: Fallback,
+    pub(super) when: Option<When>,
+    pub(super) request: Request,
+    pub(super) fallback: Fallback,
+    /// Whether earlier states get their headers too.
+    needs_headers: bool,
     /// After a failed download, a state's objects are read once before it is offered.
     checks: bool,
 }
@@ -75,6 +77,7 @@ impl Search {
             request: Request::Latest,
             fallback: Fallback::Fail,
             checks: false,
+            needs_headers: false,
         }
     }
 
@@ -101,6 +104,18 @@ impl Search {
             }
         }
         Ok(self)
+    }
+
+    /// For a new cluster, which needs the worker's epoch.
+    pub(crate) fn with_headers(self) -> Self {
+        Self {
+            needs_headers: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn job(&self) -> Option<&JobName> {
+        self.worker.as_ref().map(|it| &it.job)
     }
 
     /// The worker's name, or else the folder of its newest chain.
@@ -415,8 +430,8 @@ impl Search {
         index: Arc<Index>,
         mark: Mark,
     ) -> Result<Option<Found>, Error> {
-        // Only a new cluster needs the header, and that is made of latest states.
-        let mut header = (!matches!(self.request, Request::Latest)).then(Header::default);
+        let needs_header = self.needs_headers || matches!(self.request, Request::Latest);
+        let mut header = (!needs_header).then(Header::default);
         let reaching = index
             .segments
             .iter()

@@ -8,6 +8,7 @@ use super::{
     Archive, READS_MAX, Search,
     chain::{Chain, HEADS_MAX, REMOVED, SAW},
     choice::{self, ClusterFacts, Origin},
+    job::{ArchivedJob, JobChain, JobHead, job_heads},
     reader::Reader,
 };
 use crate::{
@@ -21,21 +22,15 @@ use crate::{
 pub(crate) struct Survey {
     /// In the order of their names.
     pub(crate) workers: Vec<Search>,
+    pub(crate) jobs: Vec<ArchivedJob>,
+    /// Whether the archive has other workers of `run` than the one that was asked for.
+    pub(crate) has_others: bool,
     pub(crate) newest_cluster: Option<ClusterId>,
     /// How many workers only other clusters than the chosen one have.
     pub(crate) elsewhere: u64,
 }
 
 impl Archive {
-    pub(crate) async fn worker(
-        &self,
-        worker: &WorkerRef,
-        cluster: Option<ClusterId>,
-    ) -> Result<Search, Error> {
-        let found = self.survey(Some(worker), cluster).await?.workers.pop();
-        found.ok_or_else(|| self.lacks(&format!("worker {worker}")))
-    }
-
     /// Finds all workers, or one. Without a `cluster`, all clusters must follow each other.
     pub(crate) async fn survey(
         &self,
@@ -44,24 +39,41 @@ impl Archive {
     ) -> Result<Survey, Error> {
         let wanted = worker.map(|it| self.id_of(it));
         let is_wanted = |chain: &Chain| wanted.as_ref().is_none_or(|it| *it == chain.id.worker);
-        let mut chains = self.chains(None).await?;
+        let (mut chains, mut jobs) = self.all_chains("").await?;
+        let has_others = !chains.iter().all(is_wanted);
         let live: BTreeSet<_> = chains
             .iter()
             .filter(|it| !it.has_note(REMOVED) && cluster.is_some_and(|id| it.id.cluster != id))
             .map(|it| it.id.worker.clone())
             .collect();
         chains.retain(|it| cluster.is_none_or(|id| it.id.cluster == id));
+        let other_jobs = jobs.extract_if(.., |it| cluster.is_some_and(|id| it.id.cluster != id));
+        let mut other_jobs: Vec<_> = other_jobs.collect();
+        other_jobs
+            .retain(|other| worker.is_none() && jobs.iter().all(|it| it.id.job != other.id.job));
+
         // Any worker can show that two clusters went on.
-        if chains.is_sorted_by(|a, b| a.id.cluster == b.id.cluster) {
+        let is_wanted_job =
+            |it: &JobChain| worker.is_none_or(|name| self.id_of(&name.job) == it.id.job);
+        let of_jobs = jobs.iter().map(|it| it.id.cluster);
+        if chains
+            .iter()
+            .map(|it| it.id.cluster)
+            .chain(of_jobs)
+            .is_sorted_by(|a, b| a == b)
+        {
             chains.retain(is_wanted);
+            jobs.retain(is_wanted_job);
         }
+        let mut heads = job_heads(jobs).await?;
         let readers: Vec<_> = stream::iter(chains)
             .map(Reader::open)
             .buffered(READS_MAX)
             .try_collect()
             .await?;
         let mut readers: Vec<_> = readers.into_iter().flatten().collect();
-        let clusters = self.succession(&mut readers).await?;
+        let clusters = self.succession(&mut readers, &heads).await?;
+        heads.retain(|it| is_wanted_job(&it.chain));
 
         let mut by_worker = BTreeMap::<_, Vec<_>>::new();
         for reader in readers.into_iter().filter(|it| is_wanted(&it.chain)) {
@@ -86,17 +98,33 @@ impl Archive {
         Ok(Survey {
             workers,
             newest_cluster: clusters.last().copied(),
-            elsewhere,
+            elsewhere: elsewhere + workers_in(other_jobs).await?,
+            has_others,
+            jobs: by_job(heads, &clusters),
         })
     }
 
     /// The clusters of these chains, the oldest first.
-    async fn succession(&self, readers: &mut [Reader]) -> Result<Vec<ClusterId>, Error> {
-        if readers.is_sorted_by(|a, b| a.chain.id.cluster == b.chain.id.cluster) {
-            return Ok(Vec::from_iter(
-                readers.first().map(|it| it.chain.id.cluster),
-            ));
+    async fn succession(
+        &self,
+        readers: &mut [Reader],
+        jobs: &[JobHead],
+    ) -> Result<Vec<ClusterId>, Error> {
+        // The settings of a job are no history of their own.
+        let is_history = |it: &&JobHead| {
+            it.readable()
+                .is_none_or(|it| it.has_workers() || it.is_removed())
+        };
+        let of_jobs = jobs.iter().filter(is_history).map(|it| it.chain.id.cluster);
+        let all: BTreeSet<_> = readers
+            .iter()
+            .map(|it| it.chain.id.cluster)
+            .chain(of_jobs)
+            .collect();
+        if all.len() < 2 {
+            return Ok(Vec::from_iter(all));
         }
+
         // The newest objects are the least likely to be cold.
         readers.sort_by_key(|it| (it.chain.id.cluster, std::cmp::Reverse(it.facts().last_ms)));
         let mut clusters = Vec::new();
@@ -112,6 +140,10 @@ impl Archive {
                     .collect(),
             });
         }
+        for head in jobs.iter().filter(is_history) {
+            add_job(&mut clusters, head);
+        }
+
         clusters.sort_by_key(|it| it.origin.map(|it| it.restored_ms));
         choice::succession(&clusters).ok_or_else(|| {
             let message =
@@ -124,11 +156,73 @@ impl Archive {
         })
     }
 
-    pub(super) fn lacks(&self, what: &str) -> Error {
-        Failure::refused(format!("{self} has no {what}"))
-            .try_next(command("list", self))
-            .into()
+    pub(crate) fn lacks(&self, what: &str) -> Error {
+        Error::Absent(
+            Failure::refused(format!("{self} has no {what}")).try_next(command("list", self)),
+        )
     }
+}
+
+/// Adds the facts that a job's chain shows about its cluster.
+fn add_job(clusters: &mut Vec<ClusterFacts>, head: &JobHead) {
+    let id = head.chain.id.cluster;
+    let nth = clusters
+        .iter()
+        .position(|it| it.id == id)
+        .unwrap_or(clusters.len());
+    if nth == clusters.len() {
+        clusters.push(ClusterFacts {
+            id,
+            origin: None,
+            last_ms: 0,
+            saw: Vec::new(),
+        });
+    }
+
+    let facts = &mut clusters[nth];
+    facts.last_ms = facts.last_ms.max(head.newest.unix_ms);
+    if let Some(state) = head.readable() {
+        let era = state.export.first_epoch.era();
+        let restored_ms = if era > 0 { state.manifest.since_ms } else { 0 };
+        let origin = facts.origin.get_or_insert(Origin { era, restored_ms });
+        origin.restored_ms = origin.restored_ms.min(restored_ms);
+        facts.saw.extend(
+            state
+                .manifest
+                .saw
+                .iter()
+                .flat_map(|it| it.parse::<ClusterId>()),
+        );
+    }
+}
+
+/// Groups the chains of these clusters, which have the oldest first.
+fn by_job(mut heads: Vec<JobHead>, clusters: &[ClusterId]) -> Vec<ArchivedJob> {
+    heads.retain(|it| clusters.is_empty() || clusters.contains(&it.chain.id.cluster));
+    heads.sort_by_key(|it| {
+        clusters
+            .iter()
+            .rev()
+            .position(|id| *id == it.chain.id.cluster)
+    });
+    let mut jobs = BTreeMap::<_, Vec<_>>::new();
+    for head in heads {
+        jobs.entry(head.chain.id.job.clone())
+            .or_default()
+            .push(head);
+    }
+    jobs.into_values()
+        .map(|heads| ArchivedJob { heads })
+        .collect()
+}
+
+async fn workers_in(jobs: Vec<JobChain>) -> Result<u64, Error> {
+    let heads = job_heads(jobs).await?;
+    let workers = heads
+        .iter()
+        .filter_map(JobHead::readable)
+        .flat_map(|it| &it.export.workers);
+    Ok(workers.map(|it| &it.name).collect::<BTreeSet<_>>().len() as u64)
 }
 
 fn describe(cluster: &ClusterFacts) -> String {

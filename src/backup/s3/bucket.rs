@@ -60,6 +60,7 @@ pub(in crate::backup) enum Folder {
     Bases,
     Parts,
     Notes,
+    Manifests,
 }
 
 impl Folder {
@@ -73,6 +74,7 @@ impl Folder {
             Self::Bases => "bases",
             Self::Parts => "parts",
             Self::Notes => "notes",
+            Self::Manifests => "manifests",
         }
     }
 }
@@ -194,9 +196,11 @@ impl Bucket {
 
     fn time_for(&self, folder: Folder) -> Duration {
         match folder {
-            Folder::Backups | Folder::Data | Folder::Segments | Folder::Parts => {
-                self.timeout * TRANSFER_TIMEOUTS
-            }
+            Folder::Backups
+            | Folder::Data
+            | Folder::Segments
+            | Folder::Parts
+            | Folder::Manifests => self.timeout * TRANSFER_TIMEOUTS,
             Folder::Checks | Folder::Locks | Folder::Bases | Folder::Notes => self.timeout,
         }
     }

@@ -6,20 +6,18 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::{
-    one_worker::Wanted,
+    one_worker::OneWorker,
     summary::{self, Restored},
 };
 use crate::{
     backup::{
         Error,
-        archive::{Archive, Fallback, Found, Search},
-        command,
+        archive::{Archive, Cuts, Fallback, Found, Search, Survey},
         workers::{self, WorkerRow},
     },
-    client::history::exact_time,
+    client::history::{When, cut_warning, exact_time},
     console::{Column, Context, Failure, Progress, counted, fields, or_dash, table},
     domain::ClusterId,
-    node::backup::OldCluster,
 };
 
 pub(super) struct Commands<'a> {
@@ -55,16 +53,16 @@ struct Period {
     to_unix_ms: u64,
 }
 
-async fn avoid(search: &mut Search, error: Error) -> Result<Found, Error> {
+pub(super) async fn avoid(search: &mut Search, error: Error) -> Result<Found, Error> {
     let _looking = Progress::spinner(format!("looking for other objects of {}", search.name()));
     search.avoid(error).await
 }
 
 /// The row of a worker whose own objects are at fault, and which does not hold up the others. Any other error ends the command.
-fn failed(search: &Search, error: Error) -> Result<WorkerRow, Failure> {
+pub(super) fn failed(worker: String, error: Error) -> Result<WorkerRow, Failure> {
     let is_own = matches!(
         error,
-        Error::Unreadable(_) | Error::Unfinished { .. } | Error::BadRecords(_)
+        Error::Unreadable(_) | Error::Unfinished { .. } | Error::BadRecords(_) | Error::Absent(_)
     );
     let failure = Failure::from(error);
     if !is_own {
@@ -75,14 +73,14 @@ fn failed(search: &Search, error: Error) -> Result<WorkerRow, Failure> {
         .iter()
         .fold(failure.message, |text, step| format!("{text}; try: {step}"));
     Ok(WorkerRow {
-        worker: search.name(),
+        worker,
         problem: Some(problem),
         ..WorkerRow::default()
     })
 }
 
 impl Commands<'_> {
-    fn row(&self, found: &Found, files: u64) -> WorkerRow {
+    pub(super) fn row(&self, found: &Found, files: u64) -> WorkerRow {
         if let Some(why) = &found.inexact {
             let warning = format!(
                 "warning: {} may have had later files than those of {}: {why}",
@@ -106,7 +104,11 @@ impl Commands<'_> {
         }
     }
 
-    fn show(&self, workers: Vec<WorkerRow>, restored: Option<Restored>) -> Result<(), Failure> {
+    pub(super) fn show(
+        &self,
+        workers: Vec<WorkerRow>,
+        restored: Option<Restored>,
+    ) -> Result<(), Failure> {
         let summary = Summary {
             archive: self.archive.to_string(),
             downloaded_bytes: self.archive.downloaded_bytes(),
@@ -131,16 +133,57 @@ impl Commands<'_> {
         summary::require_whole(&summary.workers)
     }
 
-    pub(super) async fn restore_worker(&self, wanted: Wanted) -> Result<(), Failure> {
-        workers::require_empty(&wanted.to)?;
-        let finding = Progress::spinner(format!("looking for {}", wanted.worker));
-        let mut search = self.archive.worker(&wanted.worker, self.cluster).await?;
-        let mut found = search.find(wanted.when, self.fallback).await?;
+    pub(super) async fn restore_worker(
+        &self,
+        flags: OneWorker,
+        scratch: &Path,
+    ) -> Result<(), Failure> {
+        let (worker, to) = flags.worker_and_directory()?;
+        workers::require_empty(&to)?;
+        let finding = Progress::spinner(format!("looking for {worker}"));
+        let mut survey = self.archive.survey(Some(&worker), self.cluster).await?;
+        let (search, job) = (survey.workers.pop(), survey.jobs.pop());
+
+        if let Some(job) = job
+            .as_ref()
+            .filter(|_| search.as_ref().is_none_or(Search::is_removed))
+        {
+            let state = match flags.time() {
+                Some(at) => job.at(at).await,
+                None => job.latest(),
+            };
+            match state {
+                Ok(state) if state.has(&worker) => {
+                    drop(finding);
+                    let row =
+                        flags.restore_archived(self.context, (&self.archive, &state, scratch));
+                    return self.show(vec![Box::pin(row).await?], None);
+                }
+                Err(error) if search.is_none() => return Err(error.into()),
+                _ => {}
+            }
+        }
+
+        let mut search = search.ok_or_else(|| self.archive.lacks(&format!("worker {worker}")))?;
+        let wanted = flags.of_archive()?;
+        let mut found = search.find(wanted.when.clone(), self.fallback).await?;
+        if let (Some(When::At(at)), None, true) = (wanted.when, &found.inexact, survey.has_others) {
+            let cuts = Cuts::of(job.as_ref());
+            let aligned =
+                cuts.align_one((&self.archive, self.cluster), (&mut search, &mut found), at);
+            // The objects of other workers must not keep this one from being restored.
+            let doubt = Box::pin(aligned)
+                .await
+                .map_or_else(|it| Some(it.to_string()), |it| it.map(String::from));
+            if let Some(why) = doubt {
+                finding.aside(|| self.context.output.warn(&cut_warning(&why)));
+            }
+        }
         drop(finding);
         loop {
             let progress = Progress::bytes(found.bytes(), format!("restoring {}", found.worker));
             let restored = found
-                .restore(wanted.to.clone(), &wanted.only, |done| progress.set(done))
+                .restore(to.clone(), &wanted.only, |done| progress.set(done))
                 .await;
             drop(progress);
             match restored {
@@ -151,7 +194,7 @@ impl Commands<'_> {
     }
 
     /// The workers that were not removed, and the newest cluster of their history.
-    async fn live_workers(&self) -> Result<(Vec<Search>, ClusterId), Failure> {
+    pub(super) async fn live_workers(&self) -> Result<(Survey, ClusterId), Failure> {
         let output = &self.context.output;
         let mut survey = self.archive.survey(None, self.cluster).await?;
         for removed in survey.workers.extract_if(.., |it| it.is_removed()) {
@@ -160,79 +203,44 @@ impl Commands<'_> {
                 removed.name()
             ));
         }
-        let Some(newest) = survey.newest_cluster.filter(|_| !survey.workers.is_empty()) else {
-            return Err(Failure::refused(format!("{} has no workers", self.archive))
-                .try_next(command("list", &self.archive)));
-        };
+        let newest = survey.newest_cluster.ok_or_else(|| self.no_workers())?;
         if survey.elsewhere > 0 {
             output.warn(&format!("warning: this leaves out {} that only other clusters have archived; `backup list` shows all", counted(survey.elsewhere, "worker")));
         }
-        Ok((survey.workers, newest))
+        Ok((survey, newest))
     }
 
-    pub(super) async fn restore_cluster(
-        &self,
-        data_dir: &Path,
-        old: OldCluster,
-    ) -> Result<(), Failure> {
-        let (workers, from) = self.live_workers().await?;
-        let mut searches = Vec::new();
-        let mut states = Vec::new();
-        let mut left_out = Vec::new();
-        for mut search in workers {
-            match search.find(None, self.fallback).await {
-                Ok(found) => {
-                    states.push(found);
-                    searches.push(search);
-                }
-                Err(error) => left_out.push(failed(&search, error)?),
-            }
-        }
-        // After an unreadable object the directory is made anew, with other objects of that worker or without it.
-        while !states.is_empty() {
-            let error = match self
-                .archive
-                .restore_cluster(&states, data_dir, from, old)
-                .await
-            {
-                Ok(new) => {
-                    let rows = states.iter().map(|it| self.row(it, 0)).chain(left_out);
-                    return self.show(
-                        rows.collect(),
-                        Some(Restored::new(data_dir, from, new, old)),
-                    );
-                }
-                Err(error) => error,
-            };
-            let Some(nth) = searches.iter().position(|it| it.owns(&error)) else {
-                return Err(error.into());
-            };
-            match avoid(&mut searches[nth], error).await {
-                Ok(found) => states[nth] = found,
-                Err(error) => {
-                    states.remove(nth);
-                    left_out.push(failed(&searches.remove(nth), error)?);
-                }
-            }
-        }
-        self.show(left_out, None)
+    pub(super) fn no_workers(&self) -> Failure {
+        self.archive.lacks("workers").into()
     }
 
     pub(super) async fn verify(&self, scratch: &Path) -> Result<(), Failure> {
         let mut rows = Vec::new();
-        for mut search in self.live_workers().await?.0 {
+        let (survey, _) = self.live_workers().await?;
+        for mut search in survey.workers {
             let progress = Progress::spinner(format!("restoring {}", search.name()));
             let verified = search.verify(scratch).await;
             drop(progress);
             rows.push(match verified {
                 Ok((found, files)) => self.row(&found, files),
-                Err(error) => failed(&search, error)?,
+                Err(error) => failed(search.name(), error)?,
             });
+        }
+        for job in survey.jobs {
+            let _progress = Progress::spinner(format!("reading {}", job.name()));
+            match job.verify().await {
+                Ok(state) => rows.extend(state.rows()),
+                Err(error) => rows.push(failed(job.name(), error)?),
+            }
+        }
+
+        if rows.is_empty() {
+            return Err(self.no_workers());
         }
         self.show(rows, None)
     }
 
-    pub(super) async fn list(&self) -> Result<(), Failure> {
+    async fn worker_chains(&self) -> Result<Vec<ChainRow>, Failure> {
         let (mut chains, output) = (Vec::new(), &self.context.output);
         for head in self.archive.heads().await? {
             let head = match head {
@@ -267,8 +275,32 @@ impl Commands<'_> {
                 bookmarks: reach.bookmarks,
             });
         }
+        Ok(chains)
+    }
+
+    pub(super) async fn list(&self) -> Result<(), Failure> {
+        let chains = self.worker_chains().await?;
+        let jobs = self
+            .archive
+            .list_jobs()
+            .await?
+            .into_iter()
+            .map(|it| ChainRow {
+                worker: it.job,
+                cluster_id: it.cluster.to_string(),
+                folder: it.folder,
+                condition: it.condition,
+                periods: vec![Period {
+                    from_unix_ms: it.period.0,
+                    to_unix_ms: it.period.1,
+                }],
+                bookmarks: it.savepoints,
+            });
+        let jobs: Vec<_> = jobs.collect();
+
         let rows = chains
             .iter()
+            .chain(&jobs)
             .flat_map(|chain| (0..chain.periods.len().max(1)).map(move |nth| (chain, nth)));
         let columns: &[Column<(&ChainRow, usize)>] = &[
             ("worker", |(it, _)| it.worker.clone()),
@@ -288,8 +320,9 @@ impl Commands<'_> {
                 }
             }),
         ];
-        output.show(&serde_json::json!({ "chains": chains }), |_| {
-            table(&rows.collect::<Vec<_>>(), columns)
-        })
+        self.context.output.show(
+            &serde_json::json!({ "chains": chains, "jobs": jobs }),
+            |_| table(&rows.collect::<Vec<_>>(), columns),
+        )
     }
 }

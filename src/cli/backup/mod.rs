@@ -1,6 +1,7 @@
 //! `dos-cluster backup`: copies of a whole cluster, for the day when no machine is left.
 
 mod archive;
+mod disaster;
 mod one_worker;
 mod prune;
 mod summary;
@@ -12,6 +13,7 @@ use clap::{
     builder::{PathBufValueParser, TypedValueParser},
 };
 
+use super::when::{self, At};
 use crate::{
     backup::{
         Key, Kind, Location, Place, Source,
@@ -138,6 +140,13 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         from: Which,
         #[command(flatten)]
         worker: Box<one_worker::OneWorker>,
+        /// State to restore: the newest, the job's recovery line, a checkpoint, a time, a bookmark or a savepoint [default: latest;
+        /// for a cluster from an archive, the newest moment that all workers of a job have]
+        #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
+        at: Option<At>,
+        /// Give all workers of a job the same moment, even if one worker's lag or damage costs the others more than one interval
+        #[arg(long, conflicts_with_all = ["at", "to"])]
+        consistent: bool,
         /// Data directory to make: new, empty, or that of a stopped server that was never admitted
         #[arg(long, value_name = "DIR", value_parser = local_path())]
         data_dir: Option<PathBuf>,
@@ -336,7 +345,9 @@ impl Verb {
             },
             Verb::Restore {
                 from,
-                worker,
+                mut worker,
+                at,
+                consistent,
                 data_dir,
                 retire_old_cluster,
                 nearest,
@@ -344,9 +355,19 @@ impl Verb {
                 let from = Which { nearest, ..from };
                 match data_dir {
                     Some(dir) => {
-                        Box::pin(restore_cluster(&opener, from, &dir, retire_old_cluster)).await?
+                        Box::pin(restore_cluster(
+                            &opener,
+                            from,
+                            &dir,
+                            retire_old_cluster,
+                            (at, consistent),
+                        ))
+                        .await?
                     }
-                    None => until_signal(Box::pin(restore_worker(&opener, from, *worker))).await?,
+                    None => {
+                        worker.at = at;
+                        until_signal(Box::pin(restore_worker(&opener, from, *worker))).await?
+                    }
                 }
             }
         }
@@ -371,7 +392,9 @@ async fn restore_worker(
     worker: one_worker::OneWorker,
 ) -> Result<(), Failure> {
     match from.find(opener).await? {
-        (Found::Archive(archive), _) => archive.restore_worker(worker.of_archive()?).await,
+        (Found::Archive(archive), scratch) => {
+            Box::pin(archive.restore_worker(worker, &scratch)).await
+        }
         (Found::Backup(source), scratch) => {
             let mut summary = Summary::of(&source);
             summary.workers = Some(vec![
@@ -387,6 +410,7 @@ async fn restore_cluster(
     from: Which,
     data_dir: &Path,
     retires: bool,
+    (at, consistent): (Option<At>, bool),
 ) -> Result<(), Failure> {
     let (is_named, old) = (
         from.backup.is_some(),
@@ -397,7 +421,16 @@ async fn restore_cluster(
         },
     );
     let source = match from.find(opener).await?.0 {
-        Found::Archive(archive) => return archive.restore_cluster(data_dir, old).await,
+        Found::Archive(archive) => {
+            return archive
+                .restore_cluster(data_dir, old, disaster::Goal::of(at, consistent)?)
+                .await;
+        }
+        Found::Backup(_) if at.is_some() => {
+            return Err(Failure::usage(
+                "--at cannot be used with --data-dir: a full backup has one moment",
+            ));
+        }
         Found::Backup(source) => *source,
     };
     if let (Source::Bucket(bucket, _), false) = (&source, is_named) {

@@ -7,18 +7,17 @@ use clap::Args;
 use crate::{
     backup::{
         Source,
+        archive::{Archive, JobState},
         workers::{self, WorkerRow},
     },
-    cli::{
-        restore::utf8_rule,
-        when::{self, At},
-    },
+    cli::{restore::utf8_rule, when::At},
     client::{Client, history::When, restore::RestoreOptions},
     console::{
         Context, Failure,
         arguments::{self, PathRule},
     },
     domain::{JobName, RestorePoint, WorkerName, WorkerRef},
+    env::time,
 };
 
 /// The worker to restore.
@@ -37,9 +36,9 @@ pub(super) struct OneWorker {
     /// Directory for its files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: Option<PathBuf>,
-    /// State to restore: everything in the backup, the job's recovery line, a checkpoint, or a time or bookmark of a worker of `run` [default: latest]
-    #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
-    at: Option<At>,
+    /// A whole cluster takes this flag too, so it is not of this group.
+    #[arg(skip)]
+    pub(super) at: Option<At>,
     /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
     #[arg(long, value_parser = arguments::inner_path())]
     path: Vec<PathBuf>,
@@ -56,14 +55,12 @@ pub(super) struct OneWorker {
 
 /// What an archive is asked for.
 pub(super) struct Wanted {
-    pub(super) worker: WorkerRef,
-    pub(super) to: PathBuf,
     pub(super) when: Option<When>,
     pub(super) only: Vec<PathBuf>,
 }
 
 impl OneWorker {
-    fn worker_and_directory(&self) -> Result<(WorkerRef, PathBuf), Failure> {
+    pub(super) fn worker_and_directory(&self) -> Result<(WorkerRef, PathBuf), Failure> {
         let of_flags = self
             .job
             .clone()
@@ -77,10 +74,9 @@ impl OneWorker {
     }
 
     pub(super) fn of_archive(self) -> Result<Wanted, Failure> {
-        let (worker, to) = self.worker_and_directory()?;
         if !self.map.is_empty() || self.prefix.is_some() {
             return Err(Failure::usage(
-                "--map and --prefix are for full backups: an archive has only workers of `run`",
+                "--map and --prefix are not for workers of `run`",
             ));
         }
         let when = match self.at {
@@ -88,16 +84,36 @@ impl OneWorker {
             Some(At::Time(when) | At::Either(_, when)) => Some(when),
             Some(At::Point(_)) => {
                 return Err(Failure::usage(
-                    "an archive has no checkpoints: give --at a time or a bookmark",
+                    "an archive has no checkpoints of a worker of `run`: give --at a time or a bookmark",
                 ));
             }
         };
         Ok(Wanted {
-            worker,
-            to,
             when,
             only: self.path,
         })
+    }
+
+    /// The time that `--at` names, unless it may be a checkpoint.
+    pub(super) fn time(&self) -> Option<u64> {
+        match self.at {
+            Some(At::Time(When::At(at))) => Some(at),
+            Some(At::Time(When::Ago(ago))) => {
+                Some(time::unix_millis().saturating_sub(time::millis(ago)))
+            }
+            _ => None,
+        }
+    }
+
+    fn options(&self) -> Result<(WorkerRef, RestoreOptions), Failure> {
+        let (worker, to) = self.worker_and_directory()?;
+        let options = RestoreOptions {
+            map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
+            prefix: self.prefix.clone(),
+            native: self.native,
+            ..workers::options(&worker, to)
+        };
+        Ok((worker, options))
     }
 
     pub(super) async fn restore(
@@ -106,14 +122,20 @@ impl OneWorker {
         source: &Source,
         scratch: &Path,
     ) -> Result<WorkerRow, Failure> {
-        let (worker, to) = self.worker_and_directory()?;
-        let options = RestoreOptions {
-            map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
-            prefix: self.prefix,
-            native: self.native,
-            ..workers::options(&worker, to)
-        };
+        let (worker, options) = self.options()?;
         let resolve = async |client: &Client| At::resolve(self.at, client, &worker, false).await;
         workers::restore_one(context, (source, scratch), (options, &self.path), resolve).await
+    }
+
+    /// Restores a worker from the state of its job. A time has chosen that state already.
+    pub(super) async fn restore_archived(
+        self,
+        context: &Context,
+        from: (&Archive, &JobState, &Path),
+    ) -> Result<WorkerRow, Failure> {
+        let (worker, options) = self.options()?;
+        let at = self.at.clone().filter(|_| self.time().is_none());
+        let resolve = async |client: &Client| At::resolve(at, client, &worker, false).await;
+        workers::restore_archived(context, from, (options, &self.path), resolve).await
     }
 }

@@ -69,6 +69,22 @@ pub(super) async fn prune(
         return show(context, journal, checkpoints);
     };
 
+    let savepoints = client.job_details(&owner.job).await?.savepoints;
+    let wanted = Some(crate::codec::wire::checkpoint_id_to_pb(needed_by));
+    if let Some(it) = savepoints
+        .iter()
+        .find(|it| it.checkpoint == wanted && !it.is_lost)
+    {
+        return Err(Failure::refused(format!(
+            "cannot prune journal {journal}: savepoint {} needs it",
+            it.name
+        ))
+        .try_next(format!(
+            "dos-cluster job bookmark {} --rm {}",
+            owner.job, it.name
+        )));
+    }
+
     let message = format!(
         "cannot prune journal {journal}: checkpoint {needed_by} covers it, and the recovery line has \
          not passed that checkpoint"

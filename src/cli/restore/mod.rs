@@ -1,5 +1,6 @@
 //! `dos-cluster restore`: restores a worker's files from the cluster.
 
+mod job;
 mod legacy;
 mod plan;
 
@@ -13,27 +14,30 @@ use legacy::Legacy;
 
 use super::when::{self, At};
 use crate::{
-    cli::{checkpoint::warn_of_moving_line, worker_name::Named},
+    cli::{
+        checkpoint::{goes_back_alone, warn_of_moving_line},
+        worker_name::Named,
+    },
     client::{
-        Client, Floor,
+        Client,
         history::exact_time,
         mirror_dir,
         replay::Refusal,
         restore::{
-            Earlier, JobRestoreOptions, RefusalReason, RefusedPath, RestoreOptions, RestorePhase,
-            RestoreProgress, RestoreReport, of_job, refusal,
+            Earlier, RefusalReason, RefusedPath, RestoreOptions, RestorePhase, RestoreProgress,
+            RestoreReport, refusal,
         },
     },
     console::{
         Column, Context, Exit, Failure, Progress,
-        arguments::{self, PathRule, worker_name},
+        arguments::{self, PathRule},
         counted,
         exit::or_what_is_there,
         fields, or_dash,
         output::{plain, whoami},
         table,
     },
-    domain::{Addresses, JobName, JournalKind, RestorePoint, WorkerName, WorkerRef},
+    domain::{Addresses, JournalKind, RestorePoint, WorkerName, WorkerRef},
     env::sync::Mutex,
     pb,
 };
@@ -63,9 +67,8 @@ checkpoints included, is gone for good. Exit code 6 if anything does not verify;
 holds, such as an unknown --worker or --prefix; 1 if files in the directory are in the way, or the disk is too small. Until the
 old incarnation is fenced, a failure leaves it running.
 
-With --all, every worker of the job is fenced and cut at the job's recovery line before the first one is restored. Stop all of them
-before that. Workers that have a directory for themselves get DIR/WORKER. Those that `worker rm` has retired are left out, unless
-`job rm` has removed the whole job.
+With --all, the job is first rolled back as by `job rollback`. Then the workers that the checkpoint consists of are restored. Stop
+all workers before that. Those that have a directory for themselves get DIR/WORKER.
 
 A worker counts as a legacy one if it has journals P.journal and P.evlog.journal, where P is APP-WORKER. Its files are put into the
 directory under their own names. Other workers may share that directory: only files of this worker are replaced, and only with
@@ -81,6 +84,9 @@ pub(super) struct Restore {
     /// Restore all workers of the job
     #[arg(long, conflicts_with_all = ["control", "data"])]
     all: bool,
+    /// With --all: if the job has never completed a checkpoint, empty all its journals
+    #[arg(long, conflicts_with_all = ["name", "worker", "at", "dry_run"])]
+    allow_empty: bool,
     /// Directory for the files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: PathBuf,
@@ -176,47 +182,14 @@ struct Torn {
     cut: bool,
 }
 
-/// The result of `--all`.
-#[derive(Debug, Serialize)]
-struct JobSummary {
-    job: String,
-    workers: Vec<Summary>,
-}
-
 impl Restore {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
-        let (is_dry, by) = (self.dry_run, whoami("dos-cluster restore"));
-        let Some(worker) = self.named.worker_if_any().map(|it| it.worker) else {
-            let options = self.job_options(by)?;
-            say_left_out(context, &client, &options.job).await;
-            if is_dry {
-                return match client.plan_restore_job(options).await {
-                    Ok(planned) => plan::show_job(context, planned),
-                    Err(error) => Err(or_what_is_there(&client, error).await),
-                };
-            }
-            let (job, drawn) = (options.job.to_string(), Drawn::new(&options.job));
-            let restored = client
-                .restore_job(options, &|progress| drawn.draw(progress))
-                .await;
-            drop(drawn);
-            let restored = match restored {
-                Ok(restored) => restored,
-                Err(error) => return Err(or_what_is_there(&client, error).await),
-            };
-            let mut workers = Vec::new();
-            for (worker, report) in restored {
-                workers.push(Summary::of(&worker, report)?);
-            }
-            let summary = JobSummary { job, workers };
-            context.output.show(&summary, |summary| {
-                let workers: Vec<_> = summary.workers.iter().map(text).collect();
-                workers.join("\n\n")
-            })?;
-            return verdict(context, &summary.workers);
-        };
-        Box::pin(self.one(context, &client, worker, by)).await
+        let by = whoami("dos-cluster restore");
+        match self.named.worker_if_any() {
+            Some(it) => Box::pin(self.one(context, &client, it.worker, by)).await,
+            None => Box::pin(self.whole_job(context, &client, by)).await,
+        }
     }
 
     async fn one(
@@ -242,6 +215,7 @@ impl Restore {
                 Err(error) => Err(or_what_is_there(client, error).await),
             };
         }
+        let is_alone = !is_copy && goes_back_alone(client, &worker, point).await;
         let drawn = Drawn::new(&worker);
         let draw = |progress| drawn.draw(progress);
         let earlier = when.map(|when| Earlier {
@@ -260,8 +234,8 @@ impl Restore {
         if let Some(warning) = located.as_ref().and_then(|it| it.warning()) {
             context.output.warn(&warning);
         }
-        if let (RestorePoint::Line, Some(line), false) = (point, report.checkpoint, is_copy) {
-            Box::pin(warn_of_moving_line(context, client, &worker, line)).await;
+        if let Some(line) = report.checkpoint.filter(|_| is_alone) {
+            warn_of_moving_line(context, &worker, line);
         }
         let summary = Summary {
             at_unix_ms: located.map(|it| it.unix_ms),
@@ -303,21 +277,6 @@ impl Restore {
             ..RestoreOptions::new(worker.clone(), self.to, by)
         })
     }
-
-    fn job_options(self, by: String) -> Result<JobRestoreOptions, Failure> {
-        let mut options = JobRestoreOptions::new(self.named.job(), self.to, by);
-        options.point = match self.at {
-            Some(At::Point(point) | At::Either(point, _)) => point,
-            Some(At::Time(_)) => return Err(needs_copy()),
-            None => options.point,
-        };
-        options.from = self.from;
-        options.force = self.force;
-        options.map = self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?;
-        options.prefix = self.prefix;
-        options.native = self.native;
-        Ok(options)
-    }
 }
 
 fn needs_copy() -> Failure {
@@ -339,29 +298,6 @@ async fn say_if_it_runs_again(context: &Context, client: &Client, worker: &Worke
     let holder = lease.holder.iter().filter(|holder| holder.guarded);
     if let Some(runner) = holder.chain(&lease.standbys).next() {
         context.output.talk(&format!("note: {} has --standby, so it starts the program again unless it is stopped; --copy gives the files without a restart", plain(&runner.host)));
-    }
-}
-
-/// Names the workers that a restore of their whole job leaves out.
-async fn say_left_out(context: &Context, client: &Client, job: &JobName) {
-    let listed = client.list_workers(Some(job), Floor::Linearizable).await;
-    let Ok(listed) = listed else {
-        return; // the restore itself will say why
-    };
-    for stat in listed.workers.iter().filter(|stat| stat.lease.is_some()) {
-        let worker = worker_name(stat.worker.as_ref());
-        context.output.talk(&format!("note: {worker} is left out, because `dos-cluster run` restores it; `restore --worker` gives its files"));
-    }
-    let (_, retired) = of_job(listed.workers);
-    if let Some(first) = retired.first() {
-        context.output.talk(&format!(
-            "note: {} left out, such as {}; `restore --worker` brings one back",
-            match retired.len() {
-                1 => "1 retired worker is".to_owned(),
-                many => format!("{many} retired workers are"),
-            },
-            worker_name(first.worker.as_ref())
-        ));
     }
 }
 

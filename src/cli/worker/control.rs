@@ -21,7 +21,7 @@ use crate::{
 const REACTS_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
-pub(super) struct Control {
+pub(in crate::cli) struct Control {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]
     worker: WorkerRef,
@@ -45,6 +45,24 @@ struct Controlled {
 }
 
 impl Control {
+    /// For a caller that limits its waits by itself.
+    pub(in crate::cli) fn of(worker: &WorkerRef) -> Self {
+        Self {
+            worker: worker.clone(),
+            wait: Duration::MAX,
+        }
+    }
+
+    /// Waits until a program serves that was `stopped`, unless it stays so or no host waits for it.
+    pub(in crate::cli) async fn await_start(
+        &self,
+        client: &Client,
+        stopped: pb::WorkerStat,
+    ) -> Result<(), Failure> {
+        let before = stopped.lease.unwrap_or_default();
+        serving::await_restart(client, &self.worker, stopped.epoch, before.revision).await
+    }
+
     pub(super) async fn run(self, context: &Context, action: Action) -> Result<Exit, Failure> {
         let (client, worker) = (context.client()?, &self.worker);
         let verb = match action {
@@ -180,7 +198,11 @@ impl Control {
     }
 
     /// Waits until the holder has released its lease. Frees that of a lost one.
-    async fn await_stop(&self, context: &Context, client: &Client) -> Result<(), Failure> {
+    pub(in crate::cli) async fn await_stop(
+        &self,
+        context: &Context,
+        client: &Client,
+    ) -> Result<(), Failure> {
         let progress = Progress::spinner("stopping the program");
         let (mut silence, mut doubt_from) = (
             HolderSilence::default(),

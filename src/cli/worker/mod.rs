@@ -28,7 +28,8 @@ use crate::{
     domain::{Epoch, JobName, RestorePoint, WorkerRef},
     pb,
 };
-use control::{Action, Control};
+use control::Action;
+pub(super) use control::Control;
 
 /// Show, stop, rewind, switch over, take over or remove workers
 #[derive(Debug, Args)]
@@ -246,6 +247,7 @@ async fn takeover(
     let client = context.client()?;
     let point = options.point;
     client.refuse_lone_cut(worker, point).await?;
+    let is_alone = super::checkpoint::goes_back_alone(&client, worker, point).await;
     let progress = Progress::spinner(format!("take {worker} over"));
     let taken = client.takeover_with(worker, options).await;
     drop(progress);
@@ -263,8 +265,8 @@ async fn takeover(
             return Err(failure.try_next(step));
         }
     };
-    if let (RestorePoint::Line, Some(line)) = (point, taken.checkpoint) {
-        super::checkpoint::warn_of_moving_line(context, &client, worker, line).await;
+    if let Some(line) = taken.checkpoint.filter(|_| is_alone) {
+        super::checkpoint::warn_of_moving_line(context, worker, line);
     }
 
     let taken = TakenOver {
@@ -338,6 +340,18 @@ async fn rm(
     );
     ask(context, &format!("worker {worker}"), &name, &lost, removal).await?;
     let (_, kept_until) = remove(&client, stat, removal).await?;
+    // The removal is done, whether or not this answers.
+    if let Ok(job) = client.job_details(&worker.job).await
+        && job
+            .needed_retired_workers
+            .contains(&worker.worker.to_string())
+    {
+        context.output.talk(&format!(
+            "note: the recovery line or a savepoint includes {worker}. Its bytes stay at least as long, \
+             and a rollback to that state brings the worker back"
+        ));
+    }
+
     let removed = Removed {
         worker: name,
         kept_until_unix_ms: kept_until.filter(|until| *until != u64::MAX),

@@ -51,6 +51,8 @@ pub(crate) struct Located {
     pub(crate) unix_ms: u64,
     /// Set if the worker may have had later files at the time that was asked for: why, and the nearest states.
     pub(crate) inexact: Option<String>,
+    /// Why the same time may give another moment for the other workers of the job.
+    pub(crate) cut_doubt: Option<String>,
     pub(in crate::client) offset: Offset,
     /// The offset means these files only as long as the journal was cut this often.
     pub(in crate::client) cuts: u64,
@@ -62,7 +64,12 @@ impl Located {
         self.inexact
             .as_ref()
             .map(|why| format!("warning: the copy is earlier than {}: {why}", self.asked))
+            .or_else(|| self.cut_doubt.as_deref().map(cut_warning))
     }
+}
+
+pub(crate) fn cut_warning(why: &str) -> String {
+    format!("warning: the same --at may give another moment for the job's other workers: {why}")
 }
 
 impl Client {
@@ -152,6 +159,7 @@ impl Client {
             asked: when.clone(),
             unix_ms,
             inexact: None,
+            cut_doubt: None,
             offset,
             cuts: found.cuts,
         })
@@ -257,6 +265,7 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
         asked: When::At(asked),
         unix_ms: before.unix_ms,
         inexact,
+        cut_doubt: Some(found.cut_doubt.clone()).filter(|it| !it.is_empty()),
         offset,
         cuts: found.cuts,
     })

@@ -9,7 +9,7 @@ mod simulated;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub(crate) use changes::NameChange;
-pub(crate) use locate::{Located, POSITION, SKEW_MS_MAX, When};
+pub(crate) use locate::{Located, POSITION, SKEW_MS_MAX, When, cut_warning};
 
 use super::{
     Client, ClientError, ErrorKind,
@@ -83,7 +83,18 @@ impl Client {
         to: &Located,
         by: String,
     ) -> Result<u64, ClientError> {
-        let (id, to_unix_ms) = (rng::u64(), to.unix_ms);
+        self.begin_rewind_as(rng::u64(), worker, to, by).await
+    }
+
+    /// The same with a given number, which the rewinds of a whole job share.
+    pub(crate) async fn begin_rewind_as(
+        &self,
+        id: u64,
+        worker: &WorkerRef,
+        to: &Located,
+        by: String,
+    ) -> Result<u64, ClientError> {
+        let to_unix_ms = to.unix_ms;
         self.begin_fold(BeginFold {
             journal: worker.journal(format::journal_name()),
             epoch: None,

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::{
+    listed::PlannedJournal,
     native::Native,
     options::{OnProgress, Restore, RestoreOptions},
     pipeline::Checked,
@@ -17,10 +18,10 @@ use super::{
     volume::Volume,
 };
 use crate::{
-    client::{Client, ClientError, Floor},
+    client::{Client, ClientError, Floor, RollbackOptions},
     codec::wire,
     domain::{
-        CheckpointId, JobName, Rejected, RestorePoint, TakenOver, WorkerName, WorkerRef,
+        CheckpointId, Epoch, JobName, Offset, Rejected, RestorePoint, WorkerName, WorkerRef,
         limits::LATE_WORKERS_NAMED_MAX,
     },
     env::tls::Role,
@@ -52,6 +53,8 @@ pub struct JobRestoreOptions {
     pub native: bool,
     /// As in [`RestoreOptions::by`].
     pub by: String,
+    /// As in [`RollbackOptions::allow_empty`].
+    pub allow_empty: bool,
 }
 
 impl JobRestoreOptions {
@@ -68,7 +71,33 @@ impl JobRestoreOptions {
             prefix: None,
             native: false,
             by: by.into(),
+            allow_empty: false,
         }
+    }
+
+    fn rollback(&self) -> RollbackOptions {
+        RollbackOptions {
+            checkpoint: match self.point {
+                RestorePoint::Checkpoint(id) => Some(id),
+                RestorePoint::Line | RestorePoint::Latest => None,
+            },
+            allow_empty: self.allow_empty,
+            by: self.by.clone(),
+            ..RollbackOptions::default()
+        }
+    }
+
+    /// Takes the checkpoint of a rollback as the restore point, and returns its workers.
+    fn follow(&mut self, rollback: &pb::RollBackResponse) -> Vec<WorkerRef> {
+        let checkpoint = wire::checkpoint_id_from_pb(rollback.checkpoint);
+        self.point = checkpoint.map_or(RestorePoint::Latest, RestorePoint::Checkpoint);
+        let names = rollback.workers.iter().flat_map(|it| WorkerName::new(it));
+        names
+            .map(|worker| WorkerRef {
+                job: self.job.clone(),
+                worker,
+            })
+            .collect()
     }
 
     /// The options for one of the workers.
@@ -87,38 +116,133 @@ impl JobRestoreOptions {
 
 impl Client {
     /// Restores all workers of a job, so that they continue from one consistent state. Stop all of them first. Once nothing speaks
-    /// against any of the restores, it takes every worker over, and then restores one after the other, as [`Client::restore`] does.
-    /// Retired workers are left out, unless the whole job was removed.
+    /// against any of the restores, it [rolls the job back](Client::roll_back_job). Then it restores the
+    /// workers that the checkpoint consists of, one after the other, as [`Client::restore`] does.
     ///
     /// # Errors
     /// As [`Client::restore`]. Once the first worker is taken over, the error is `AfterTakeover`, and the whole restore must be
     /// repeated, with `force` if some workers are in place.
     pub async fn restore_job(
         &self,
-        mut options: JobRestoreOptions,
+        options: JobRestoreOptions,
         on_progress: OnProgress<'_>,
     ) -> Result<Vec<(WorkerRef, RestoreReport)>, ClientError> {
-        let workers = self.workers_of(&mut options).await?;
-        let mut checked = Vec::new();
-        for worker in &workers {
-            let (options, found) = self.find_of_job(worker, &options).await?;
+        Ok(Box::pin(self.roll_back_and_restore(options, on_progress))
+            .await?
+            .0)
+    }
+
+    /// The same, which also returns the rollback.
+    pub(crate) async fn roll_back_and_restore(
+        &self,
+        mut options: JobRestoreOptions,
+        on_progress: OnProgress<'_>,
+    ) -> Result<
+        (
+            Vec<(WorkerRef, RestoreReport)>,
+            Option<pb::RollBackResponse>,
+        ),
+        ClientError,
+    > {
+        let asked = options.rollback();
+        let (mut workers, mut rollback) = self.choose_workers(&mut options).await?;
+        let mut checked = self.check_all(&workers, &options, on_progress).await?;
+
+        // The worker and the epoch that a later failure names as fenced.
+        let mut fenced = None;
+        let after = |fenced: &Option<(WorkerRef, Epoch)>, error| match fenced {
+            Some((worker, epoch)) => takeover::after(worker, *epoch, error),
+            None => error,
+        };
+        if let Some(planned) = &mut rollback {
+            let done = self.roll_back_job(&options.job, asked).await?;
+            workers = options.follow(&done);
+            if let Some(first) = workers.first() {
+                fenced = Some((first.clone(), takeover::current(self, first).await?.0));
+            }
+            // Workers that still ran may have moved the line since the checks.
+            if (done.checkpoint, &done.workers) != (planned.checkpoint, &planned.workers) {
+                checked.clear();
+                let again = self.check_all(&workers, &options, on_progress).await;
+                checked = again.map_err(|error| after(&fenced, error))?;
+            }
+            *planned = done;
+        }
+
+        let mut taken = Vec::new();
+        for (worker, (one, tails)) in workers.iter().zip(&checked) {
+            let mut now = one
+                .take_over()
+                .await
+                .map_err(|error| after(&fenced, error))?;
+            // The report also names the bytes that the rollback has cut off.
+            for before in tails {
+                if now
+                    .journals
+                    .get(&before.name)
+                    .is_some_and(|it| it.2.0 < before.bytes)
+                {
+                    now.cut
+                        .entry(before.name.clone())
+                        .or_insert(Offset(before.bytes));
+                }
+            }
+            fenced = Some((worker.clone(), now.epoch));
+            taken.push((worker.clone(), now));
+        }
+
+        let mut reports = Vec::new();
+        for ((one, _), (worker, taken)) in checked.into_iter().zip(taken) {
+            reports.push((worker, Box::pin(one.finish(taken)).await?));
+        }
+        Ok((reports, rollback))
+    }
+
+    /// Checks that all workers can be restored. Returns each with its journals as they are now.
+    async fn check_all<'a>(
+        &'a self,
+        workers: &[WorkerRef],
+        options: &JobRestoreOptions,
+        on_progress: OnProgress<'a>,
+    ) -> Result<Vec<(Checked<'a>, Vec<PlannedJournal>)>, ClientError> {
+        let (mut checked, mut journals) = (Vec::new(), Vec::new());
+        for worker in workers {
+            let (options, found) = self.find_of_job(worker, options).await?;
             let restore = Restore::new(self, options, on_progress).await?;
+            journals.push(found.journals.clone());
             checked.push(Checked::new(restore, found).await?);
         }
         Checked::try_out(self, &checked).await?;
-        let mut taken = Vec::new();
-        for (worker, one) in workers.iter().zip(&checked) {
-            let now = one.take_over().await.map_err(|error| match taken.last() {
-                Some((last, TakenOver { epoch, .. })) => takeover::after(last, *epoch, error),
-                None => error,
-            })?;
-            taken.push((worker.clone(), now));
+        Ok(checked.into_iter().zip(journals).collect())
+    }
+
+    /// Chooses the workers and the checkpoint, and plans the rollback. There is none for the latest
+    /// bytes, for a removed job, and in a cluster before 0.5.0: the takeovers then do the cutting.
+    async fn choose_workers(
+        &self,
+        options: &mut JobRestoreOptions,
+    ) -> Result<(Vec<WorkerRef>, Option<pb::RollBackResponse>), ClientError> {
+        let (workers, is_removed) = self.workers_of(options).await?;
+        if is_removed
+            || workers.is_empty()
+            || options.point == RestorePoint::Latest
+            || self.is_for_one_worker()
+            || !self.can_roll_back(&options.job).await?
+        {
+            return Ok((workers, None));
         }
-        let mut reports = Vec::new();
-        for (one, (worker, taken)) in checked.into_iter().zip(taken) {
-            reports.push((worker, Box::pin(one.finish(taken)).await?));
-        }
-        Ok(reports)
+        let dry = RollbackOptions {
+            dry_run: true,
+            ..options.rollback()
+        };
+        let planned = self.roll_back_job(&options.job, dry).await?;
+        Ok((options.follow(&planned), Some(planned)))
+    }
+
+    /// Such a certificate can restore a job of one worker, but not roll it back.
+    fn is_for_one_worker(&self) -> bool {
+        let own = self.dialer().credentials.as_ref();
+        own.is_some_and(|it| matches!(it.in_use().subject.role, Role::Writer(_, Some(_))))
     }
 
     /// Plans what [`Client::restore_job`] would do with these options, and changes nothing, as [`Client::plan_restore`] does.
@@ -130,7 +254,7 @@ impl Client {
         mut options: JobRestoreOptions,
     ) -> Result<Vec<(WorkerRef, RestorePlan)>, ClientError> {
         let mut plans = Vec::new();
-        for worker in self.workers_of(&mut options).await? {
+        for worker in self.choose_workers(&mut options).await?.0 {
             let (options, found) = self.find_of_job(&worker, &options).await?;
             plans.push((worker, self.plan_found(&options, found).await?));
         }
@@ -154,12 +278,12 @@ impl Client {
         Ok((options, found))
     }
 
-    /// The workers that a restore of a job brings back. A job that was removed has no recovery line: then they go on from the newest
+    /// The workers of a job, and whether it was removed. A job that was removed has no recovery line: then they go on from the newest
     /// checkpoint that they have in common.
     async fn workers_of(
         &self,
         options: &mut JobRestoreOptions,
-    ) -> Result<Vec<WorkerRef>, ClientError> {
+    ) -> Result<(Vec<WorkerRef>, bool), ClientError> {
         let job = &options.job;
         let listed = self.list_workers(Some(job), Floor::Linearizable).await?;
         let (mut workers, _) = of_job(listed.workers);
@@ -190,7 +314,7 @@ impl Client {
             let common = self.newest_of_all(job, &workers).await?;
             options.point = RestorePoint::Checkpoint(common);
         }
-        Ok(workers)
+        Ok((workers, is_removed))
     }
 
     /// The newest checkpoint that all of these workers have.

@@ -80,7 +80,7 @@ impl pb::checkpoints_server::Checkpoints for Node {
         let line = shared.state.job_checkpoints(&job).map_err(rejected)?.line();
         Ok(Response::new(pb::AwaitLineResponse {
             reached: line.is_some_and(|line| line.id >= id),
-            late: Vec::new(),
+            ..pb::AwaitLineResponse::default()
         }))
     }
 }

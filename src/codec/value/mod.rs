@@ -26,7 +26,7 @@ use super::{
     },
 };
 #[cfg(feature = "server")]
-use crate::domain::state::ClusterRecord;
+use crate::domain::{JobName, State, job::Recovery, state::ClusterRecord};
 use crate::{
     domain::{
         Checkpoint, ClusterVersion, Epoch, FencingToken, JobId, JobRecord, Journal, JournalId,
@@ -246,6 +246,40 @@ pub(crate) fn encode_cluster_record(id: JobId, record: &ClusterRecord) -> Vec<u8
 pub(crate) fn decode_cluster_record(raw: Bytes) -> Result<(JobId, ClusterRecord), CodecError> {
     let stored: pb::StoredClusterRecord = parse("cluster record", raw)?;
     Ok((JobId(stored.id), required("cluster record", stored.record)?))
+}
+
+/// The record that is stored under a job's number, of whichever kind; `None` if there is none.
+#[cfg(feature = "server")]
+pub(crate) fn encode_under_job_key(state: &State, id: JobId) -> Option<Vec<u8>> {
+    if let Some(record) = state.cluster_record(id) {
+        return Some(encode_cluster_record(id, record));
+    }
+    let Some((job, recovery)) = state.recovery_record(id) else {
+        return Some(encode_bounded_job(
+            state.job_record(id)?,
+            state.keep_bytes_in(id),
+        ));
+    };
+    let stored = pb::StoredJobRecovery {
+        id: id.0,
+        job: job.to_string(),
+        recovery: Some(recovery.clone().into()),
+    };
+    Some(seal(&stored.encode_to_vec()))
+}
+
+#[cfg(feature = "server")]
+pub(crate) fn decode_recovery(raw: Bytes) -> Result<(JobId, JobName, Recovery), CodecError> {
+    let stored: pb::StoredJobRecovery = parse(JOB, raw)?;
+    let job = stored
+        .job
+        .parse()
+        .map_err(|e| CodecError::damaged(JOB, e))?;
+    Ok((
+        JobId(stored.id),
+        job,
+        required("recovery", stored.recovery)?.try_into()?,
+    ))
 }
 
 /// A checkpoint's record.

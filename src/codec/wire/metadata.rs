@@ -12,6 +12,8 @@ pub(crate) const MAKES_ROOM: &str = "dos-makes-room";
 pub(crate) const FOLLOWS_LEADER: &str = "dos-follows-leader";
 /// The client ends a backup because its image is corrupt, so the member scrubs its data.
 pub(crate) const FOUND_CORRUPTION: &str = "dos-found-corruption";
+/// In an answer: a warning for people, in UTF-8.
+pub(crate) const WARNING: &str = "dos-warning-bin";
 
 pub(crate) fn put(call: &mut MetadataMap, key: &'static str, offset: Option<Offset>) {
     if let Some(offset) = offset {

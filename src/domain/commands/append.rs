@@ -91,7 +91,8 @@ impl State {
         }
         for journal in touched.journals {
             changes.push(Change::Journal(journal));
-            self.mark(journal, batch.at_unix_ms, changes);
+            let unix_ms = self.date_in_job(journal, batch.at_unix_ms, changes);
+            self.mark(journal, unix_ms, changes);
         }
         answers
     }

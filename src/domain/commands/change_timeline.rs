@@ -105,7 +105,11 @@ impl State {
     }
 
     /// Refuses one more bookmark of a kind.
-    pub(super) fn check_bookmarks(&self, id: JournalId, is_undo: bool) -> Result<(), Rejected> {
+    pub(in crate::domain) fn check_bookmarks(
+        &self,
+        id: JournalId,
+        is_undo: bool,
+    ) -> Result<(), Rejected> {
         let (what, most) = if is_undo {
             (what::UNDOS, UNDOS_MAX)
         } else {

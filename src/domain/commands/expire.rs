@@ -21,7 +21,7 @@ impl State {
     #[must_use]
     pub fn has_expired(&self, worker: &Worker, now_unix_ms: u64) -> bool {
         let retention = self.retention(&worker.name.job);
-        retention.ends_for(worker, now_unix_ms)
+        retention.ends_for(worker, now_unix_ms) && !self.is_needed(worker)
             || !self.expired_checkpoints(worker, now_unix_ms).is_empty()
             || !self.passed_parts(worker).is_empty()
     }
@@ -36,7 +36,7 @@ impl State {
                 continue;
             };
             let retention = self.retention(&worker.name.job);
-            if retention.ends_for(worker, expire.at_unix_ms) {
+            if retention.ends_for(worker, expire.at_unix_ms) && !self.is_needed(worker) {
                 self.drop_worker(*id, changes);
             } else {
                 self.expire_checkpoints(*id, expire.at_unix_ms, changes);

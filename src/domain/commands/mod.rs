@@ -7,6 +7,7 @@ mod allocate_node;
 mod announce_member;
 mod append;
 mod begin_fold;
+mod change_job;
 mod change_lease;
 mod change_leases;
 mod change_timeline;
@@ -44,6 +45,7 @@ use prost::Message;
 
 pub use append::{Append, AppendBatch, Appended, answers_from_pb, answers_to_pb};
 pub use begin_fold::BeginFold;
+pub use change_job::ChangeJob;
 pub use change_lease::ChangeLease;
 pub use change_leases::ChangeLeases;
 pub use change_timeline::ChangeTimeline;
@@ -200,6 +202,8 @@ commands! { |state, log_index, it, changes|
     NoteDeploy(NoteDeploy) since DEPLOYS => state.note_deploy(it, changes);
     /// Whether a program under `run` uses its files.
     ReportUsage(ReportUsage) since XATTRS => state.report_usage(it, changes);
+    /// Rolls a job back, or changes its savepoints.
+    ChangeJob(ChangeJob) since JOBS => state.change_job(log_index, it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -216,6 +220,7 @@ impl Command {
             | Self::TendHistory(TendHistory { at_unix_ms, .. })
             | Self::ChangeTimeline(ChangeTimeline { at_unix_ms, .. })
             | Self::ControlProgram(ControlProgram { at_unix_ms, .. })
+            | Self::ChangeJob(ChangeJob { at_unix_ms, .. })
             | Self::ReportCopy(ReportCopy { at_unix_ms, .. })
             | Self::ChangeLeases(ChangeLeases { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),

@@ -39,6 +39,9 @@ impl State {
                 worker.fence(held)?;
             }
             let (id, epoch) = (worker.id, worker.epoch);
+            if open.epoch.is_none() {
+                self.reset_if_left_out(id, changes);
+            }
             let created = self.rejoin(id, changes);
             return Ok(Outcome::WorkerOpened { epoch, created });
         }
@@ -53,6 +56,8 @@ impl State {
                 count_max: WORKERS_MAX as u64,
             });
         }
+
+        self.record_roster(&open.worker.job, changes);
         let id = WorkerId(self.counters.next_worker);
         self.counters.next_worker += 1;
         let epoch = self.counters.first_epoch;

@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// Removes a journal, unless a checkpoint covers bytes of it that is the recovery line of the job or newer. Before there is a line, any
-/// checkpoint counts.
+/// checkpoint counts. That of a savepoint always counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PruneJournal {
     /// The journal.
@@ -28,7 +28,8 @@ impl State {
         let line = self.job_checkpoints(&prune.journal.owner.job)?.line();
         let line = line.map(|line| line.id);
         let needs = |checkpoint: &&Checkpoint| {
-            Some(checkpoint.id) >= line && checkpoint.covered(journal) > Offset::ZERO
+            (Some(checkpoint.id) >= line || self.is_pinned(worker, checkpoint.id))
+                && checkpoint.covered(journal) > Offset::ZERO
         };
         if let Some(checkpoint) = worker.checkpoints.values().find(needs) {
             let needed_by = Some(checkpoint.id);

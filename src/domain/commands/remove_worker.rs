@@ -39,15 +39,12 @@ impl State {
             return Ok(Outcome::WorkerRemoved { kept_until: None });
         }
         if worker.is_in_roster() {
-            let (worker, of_job) = self.checkpoints_mut(id);
-            of_job.remove_worker(worker);
-            worker.retired_at_unix_ms = Some(remove.at_unix_ms);
             let by = TakeoverInfo {
                 by: bounded(&remove.by),
                 at_unix_ms: remove.at_unix_ms,
                 log_index,
             };
-            self.fence_worker(id, by, changes);
+            self.retire(id, by, changes);
         }
         let since = self.workers[&id].retired_at_unix_ms;
         let retention = self.retention(&remove.worker.job);
@@ -57,12 +54,24 @@ impl State {
         })
     }
 
-    /// Brings a retired worker back into the roster; does nothing for others. Returns whether it was retired.
-    pub(super) fn rejoin(&mut self, id: WorkerId, changes: &mut Vec<Change>) -> bool {
-        let (worker, of_job) = self.checkpoints_mut(id);
-        let was_retired = worker.retired_at_unix_ms.take().is_some();
+    /// Takes a worker out of the roster, and fences it.
+    pub(in crate::domain) fn retire(
+        &mut self,
+        id: WorkerId,
+        by: TakeoverInfo,
+        changes: &mut Vec<Change>,
+    ) {
+        self.leave_roster(id, changes);
+        self.worker_mut(id).retired_at_unix_ms = Some(by.at_unix_ms);
+        self.fence_worker(id, by, changes);
+    }
+
+    /// Notes that a worker is in use, which brings a retired one back. Returns whether it was retired.
+    pub(in crate::domain) fn rejoin(&mut self, id: WorkerId, changes: &mut Vec<Change>) -> bool {
+        self.note_active(id, changes);
+        let was_retired = !self.workers[&id].is_in_roster();
         if was_retired {
-            of_job.add_worker(worker);
+            self.return_to_roster(id, changes);
             changes.push(Change::Worker(id));
         }
         was_retired
@@ -70,10 +79,9 @@ impl State {
 
     /// Removes a worker with its journals and checkpoints; and its job, if it was the last.
     pub(super) fn drop_worker(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
-        let (worker, of_job) = self.checkpoints_mut(id);
-        if worker.is_in_roster() {
-            of_job.remove_worker(worker);
-        }
+        self.leave_roster(id, changes);
+        let (_, of_job) = self.checkpoints_mut(id);
+        let line = of_job.line().map(|it| it.id);
         of_job.forget(id);
         self.leases.remove(&id);
         let Some(worker) = self.workers.remove(&id) else {
@@ -82,8 +90,13 @@ impl State {
         for journal in worker.journals.values() {
             self.drop_journal(*journal, changes);
         }
-        let checkpoints = worker.checkpoints.keys();
-        changes.extend(checkpoints.map(|checkpoint| Change::Checkpoint(id, *checkpoint)));
+        let checkpoints: Vec<_> = worker.checkpoints.keys().copied().collect();
+        self.note_dropped((&worker.name.job, id), &checkpoints, line, changes);
+        changes.extend(
+            checkpoints
+                .iter()
+                .map(|checkpoint| Change::Checkpoint(id, *checkpoint)),
+        );
         changes.push(Change::Worker(id));
         // A new worker of this name must not get an epoch that an old incarnation may still hold.
         let next = Epoch(worker.epoch.0 + 1);
@@ -94,9 +107,9 @@ impl State {
             job.workers.remove(&worker.name.worker);
             job.endpoint_changes -= generation;
             if job.workers.is_empty() {
-                let record = job.record;
+                let records = [job.record, job.recovery];
                 self.jobs.remove(&worker.name.job);
-                if let Some(record) = record {
+                for record in records.into_iter().flatten() {
                     self.drop_job_record(record, changes);
                 }
             }
@@ -154,7 +167,8 @@ pub(super) mod tests {
         let again = bench.apply(&remove_worker("j/b", false));
         assert_eq!(again, (Ok(removed), vec![]), "the time is not prolonged");
         bench.take_over("j/b", RestorePoint::Latest);
-        assert_eq!(line(&bench), Some(1));
+        bench.accept(&commit("j/a", 1, 4, &[]));
+        assert_eq!(line(&bench), Some(3), "3 was complete, and 4 needs b");
     }
 
     #[test]
@@ -165,7 +179,8 @@ pub(super) mod tests {
         bench.accept(&set_endpoint("j/b", None, 1));
         let changes_seen = bench.state.endpoint_changes(&"j".parse().unwrap());
         let removed = Outcome::WorkerRemoved { kept_until: None };
-        let (answer, changes) = bench.apply(&remove_worker("j/b", true));
+        let (answer, mut changes) = bench.apply(&remove_worker("j/b", true));
+        changes.retain(|it| !matches!(it, Change::Job(_)));
         assert_eq!(answer, Ok(removed));
         let id = WorkerId(2);
         let expected = [

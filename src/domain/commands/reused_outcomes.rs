@@ -9,6 +9,9 @@ impl Outcome {
     /// The answer of a command that only stores something: a revocation, the time of a backup, a host's report.
     pub(crate) const RECORDED: Self = Self::Expired;
 
+    /// The answer to a change of a job that is refused for a reason that [`Rejected`] lacks.
+    pub(crate) const JOB_UNCHANGED: Self = Self::WritersClosed;
+
     /// The answer to a change of a lease: the worker's epoch, and whether the runner holds the lease now.
     pub(crate) fn lease(epoch: Epoch, holds: bool) -> Self {
         Self::WorkerOpened {

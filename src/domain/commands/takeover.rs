@@ -78,7 +78,9 @@ impl State {
         let before = self.tails(id);
         let point = self.checkpoint_at(worker, takeover.point)?.cloned();
         if let Some(point) = &point {
+            let newest = worker.newest_checkpoint().map(|it| it.id);
             self.roll_back(id, point, changes);
+            self.note_lone_rollback(id, (point.id, newest), log_index, changes);
         } else {
             self.cut_to_restart(id, changes);
         }
@@ -91,8 +93,11 @@ impl State {
             at_unix_ms: takeover.at_unix_ms,
             log_index,
         };
-        let journals = self.fence_worker(id, info, changes);
+        let mut journals = self.fence_worker(id, info, changes);
         let worker = &self.workers[&id];
+        if let Some(point) = &point {
+            journals.retain(|_, (journal, ..)| !self.is_only_saved(worker, *journal, point));
+        }
         Ok(Outcome::TakenOver(TakenOver {
             epoch: worker.epoch,
             endpoint: worker.endpoint.clone(),
@@ -165,8 +170,14 @@ impl State {
 
     /// Cuts every journal back to what `point` covers. Drops checkpoints that are later, or that need bytes which are cut off. If
     /// `point` was recognised in legacy journals, this affects only their family.
-    fn roll_back(&mut self, id: WorkerId, point: &Checkpoint, changes: &mut Vec<Change>) {
-        let scope = self.scope(id, point);
+    pub(in crate::domain) fn roll_back(
+        &mut self,
+        id: WorkerId,
+        point: &Checkpoint,
+        changes: &mut Vec<Change>,
+    ) {
+        let mut scope = self.scope(id, point);
+        scope.retain(|journal| !self.is_only_saved(&self.workers[&id], *journal, point));
         let loses = |kept: &Checkpoint| {
             let mut scope = scope.iter();
             scope.any(|journal| kept.covered(*journal) > point.covered(*journal))
@@ -189,7 +200,7 @@ impl State {
     }
 
     /// Raises a worker's epoch, which fences its incarnation, and with it every writer of its journals; returns the journals' tails.
-    pub(super) fn fence_worker(
+    pub(in crate::domain) fn fence_worker(
         &mut self,
         owner: WorkerId,
         by: TakeoverInfo,

@@ -10,7 +10,7 @@ const HOUR_MS: u64 = 60 * MINUTE_MS;
 /// From each age on, only the last mark of each such period stays.
 const THINNED: [(u64, u64); 2] = [(30 * 24 * HOUR_MS, HOUR_MS), (HOUR_MS, MINUTE_MS)];
 /// A date that is less far before the last mark comes from another member's clock. One that is further, from a clock that was set back.
-const SKEW_MS_MAX: u64 = 5 * SECOND_MS;
+pub(crate) const SKEW_MS_MAX: u64 = 5 * SECOND_MS;
 
 /// By this time the journal had reached this offset, which may be within a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,13 @@ impl Mark {
 pub(crate) struct Marks(VecDeque<Mark>);
 
 impl Marks {
+    /// The period that one mark of this age stands for.
+    #[cfg(feature = "server")]
+    pub(crate) fn step_ms(age_ms: u64) -> u64 {
+        let thinned = THINNED.iter().find(|(from, _)| age_ms >= *from);
+        thinned.map_or(SECOND_MS, |(_, length)| *length)
+    }
+
     pub(crate) fn first(&self) -> Option<&Mark> {
         self.0.front()
     }

@@ -30,7 +30,7 @@ use std::iter::once;
 pub(crate) use bounds::FOLD_BYTES_MIN;
 pub(crate) use item::Item;
 pub(in crate::domain) use item::changed;
-pub(crate) use marks::{Mark, Marks};
+pub(crate) use marks::{Mark, Marks, SKEW_MS_MAX};
 pub(crate) use ranges::{List, RangeSet, StoredRange};
 #[cfg(feature = "cli")]
 pub(crate) use revive::Revived;
@@ -215,7 +215,6 @@ impl State {
     }
 
     /// The journal and the history of a worker of `run`.
-    #[cfg(feature = "server")]
     pub(crate) fn volume_of(&self, worker: &super::Worker) -> Option<(&Journal, &History)> {
         self.leases.get(&worker.id)?;
         let mut journals = worker.journals.iter();

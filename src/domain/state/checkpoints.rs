@@ -64,15 +64,18 @@ impl State {
         let ages = self.version() < ClusterVersion::AGREED_TIME;
         let now_unix_ms = if ages { checkpoint.at_unix_ms } else { 0 };
         let (worker, of_job) = self.checkpoints_mut(owner);
+        let (id, line) = (checkpoint.id, of_job.line().map(|it| it.id));
         of_job.add(owner, &checkpoint);
-        changes.push(Change::Checkpoint(owner, checkpoint.id));
-        worker.checkpoints.insert(checkpoint.id, checkpoint);
+        changes.push(Change::Checkpoint(owner, id));
+        worker.checkpoints.insert(id, checkpoint);
+        self.note_checkpoint(owner, id, line, changes);
+
         self.expire_checkpoints(owner, now_unix_ms, changes);
-        let (worker, of_job) = self.checkpoints_mut(owner);
+        let worker = &self.workers[&owner];
         if worker.checkpoints.len() > CHECKPOINTS_PER_WORKER_MAX {
-            let line = of_job.line().map(|line| line.id);
-            let mut droppable = worker.checkpoints.keys().filter(|id| Some(**id) != line);
-            let oldest = droppable.next().copied();
+            let line = self.line_id(&worker.name.job);
+            let is_kept = |id| Some(id) == line || self.is_pinned(worker, id);
+            let oldest = worker.checkpoints.keys().copied().find(|id| !is_kept(*id));
             self.drop_checkpoints(owner, oldest, changes);
         }
     }
@@ -87,7 +90,8 @@ impl State {
             .and_then(JobCheckpoints::line);
         line.map_or_else(Vec::new, |line| {
             let retention = self.retention(job);
-            retention.expired(worker, line.id, now_unix_ms).collect()
+            let expired = retention.expired(worker, line.id, now_unix_ms);
+            expired.filter(|id| !self.is_pinned(worker, *id)).collect()
         })
     }
 
@@ -110,13 +114,20 @@ impl State {
         changes: &mut Vec<Change>,
     ) {
         let (worker, of_job) = self.checkpoints_mut(owner);
-        for id in dropped {
+        let line = of_job.line().map(|it| it.id);
+        let dropped = Vec::from_iter(dropped);
+        for &id in &dropped {
             if let Some(checkpoint) = worker.checkpoints.remove(&id) {
                 if worker.is_in_roster() {
                     of_job.remove(owner, &checkpoint);
                 }
                 changes.push(Change::Checkpoint(owner, id));
             }
+        }
+
+        if !dropped.is_empty() {
+            let job = worker.name.job.clone();
+            self.note_dropped((&job, owner), &dropped, line, changes);
         }
     }
 }

@@ -6,7 +6,7 @@ mod cluster_records;
 mod counters;
 mod members;
 #[cfg(test)]
-mod tests;
+pub(in crate::domain) mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ pub use counters::Counters;
 use super::{
     Checkpoint, ClusterVersion, JobId, JobName, JobRecord, Journal, JournalId, JournalRef, Member,
     NodeId, Rejected, Retention, Worker, WorkerId, WorkerName, WorkerRef, history::History,
-    lease::Lease, recovery_line::JobCheckpoints,
+    job::Recovery, lease::Lease, recovery_line::JobCheckpoints,
 };
 
 /// Everything that is replicated, except the journals' bytes.
@@ -36,6 +36,7 @@ pub struct State {
     pub(in crate::domain) histories: BTreeMap<JournalId, History>,
     /// The bounds of old history that were set, by the job's record: [`Retention`] is frozen.
     pub(in crate::domain) keep_bytes: BTreeMap<JobId, u64>,
+    pub(in crate::domain) recoveries: BTreeMap<JobId, (JobName, Recovery)>,
     cluster_records: BTreeMap<JobId, ClusterRecord>,
     /// The serial numbers in `cluster_records`.
     revoked: BTreeSet<String>,
@@ -50,6 +51,8 @@ pub(in crate::domain) struct Job {
     pub(in crate::domain) endpoint_changes: u64,
     /// The job's own record; `None`: the defaults count.
     pub(in crate::domain) record: Option<JobId>,
+    /// The number of its [`Recovery`] record.
+    pub(in crate::domain) recovery: Option<JobId>,
 }
 
 impl State {
@@ -286,6 +289,7 @@ impl State {
     pub(in crate::domain) fn drop_job_record(&mut self, record: JobId, changes: &mut Vec<Change>) {
         self.job_records.remove(&record);
         self.keep_bytes.remove(&record);
+        self.recoveries.remove(&record);
         changes.push(Change::Job(record));
     }
 

@@ -4,7 +4,8 @@ use super::{Wire, endpoints::*, names::*};
 use crate::{
     domain::{
         Addresses, CheckpointId, Epoch, FencingToken, JobName, JournalId, JournalKind, JournalName,
-        JournalRef, NodeId, Offset, TakeoverInfo, WorkerName, WorkerRef, Writer, rejected::what,
+        JournalRef, NodeId, Offset, TakeoverInfo, WorkerId, WorkerName, WorkerRef, Writer, job,
+        rejected::what,
     },
     pb,
 };
@@ -65,6 +66,13 @@ fields! { |it|
     pb::Copies = pb::Copies: it.clone(), Ok(it);
     Epoch = u64: it.0, Ok(Self(it));
     JournalId = u64: it.0, Ok(Self(it));
+    WorkerId = u64: it.0, Ok(Self(it));
+    CheckpointId = pb::CheckpointId: checkpoint_id_to_pb(*it), checkpoint_id_from_pb(Some(it));
+    job::Roster = pb::StoredRoster: it.clone().into(), it.try_into();
+    job::Discard = pb::StoredDiscard: it.clone().into(), it.try_into();
+    job::Rollback = pb::StoredRollback: it.clone().into(), it.try_into();
+    job::Savepoint = pb::StoredSavepoint: it.clone().into(), it.try_into();
+    job::JobRewind = pb::StoredJobRewind: it.clone().into(), it.try_into();
     NodeId = u64: it.0, Ok(Self(it));
     Offset = u64: it.0, Ok(Self(it));
     Writer = u64: it.0, Ok(Self(it));

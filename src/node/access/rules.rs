@@ -100,6 +100,10 @@ rules! {
     "Checkpoints/AwaitLine" => View, |r: AwaitLineRequest| job(&r.job, None);
 
     "Jobs/List" | "Jobs/Scan" => View, |r: ListJobsRequest, own| job(&r.job, own);
+    "Jobs/Stat" => View, |r: JobDetailsRequest| job(&r.job, None);
+    "Jobs/RollBack" => Write audited, |r: RollBackRequest| Object { is_routine: r.dry_run, ..job(&r.job, None) };
+    "Jobs/Change" => Write audited, |r: ChangeJob| job_change(r);
+    "Jobs/SetArchive" => Admin audited, |r: ChangeJob| other(&r.job);
     "Jobs/SetRetention" => Admin audited, |r: SetRetention| other(r.job());
     "Jobs/SetKeepBytes" => Admin audited, |r: SetKeepBytes| other(r.job());
     "Jobs/ResetRetention" => Admin audited, |r: ResetRetention| other(&r.job);
@@ -149,6 +153,7 @@ impl Need {
             Self::View if job.is_empty() => "viewer, writer or admin",
             Self::View => &format!("viewer, writer of {job} or admin"),
             Self::Write if job.is_empty() => "writer or admin",
+            Self::Write if worker.is_empty() => &format!("writer of {job} or admin"),
             Self::Write => &format!("writer of {job}/{worker} or admin"),
             Self::Backup => "backup or admin",
             Self::Admin => "admin",
@@ -227,6 +232,16 @@ fn bookmark(request: &pb::ChangeTimeline) -> Option<Object> {
         Some(Change::AddBookmark(it)) => object.and(format!(" adds {:.64}", it.name)),
         Some(Change::RemoveBookmark(it)) => object.and(format!(" removes {:.64}", it.name)),
         _ => object,
+    })
+}
+
+fn job_change(request: &pb::ChangeJob) -> Object {
+    use pb::change_job::Step;
+    job(&request.job, None).and(match &request.step {
+        Some(Step::AddSavepoint(name)) => format!(" adds {name:.64}"),
+        Some(Step::RemoveSavepoint(name)) => format!(" removes {name:.64}"),
+        Some(Step::Rewind(step)) => format!(" step {step} of a rewind"),
+        _ => String::new(),
     })
 }
 

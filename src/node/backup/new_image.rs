@@ -1,12 +1,15 @@
 //! Makes a new cluster's data directory of workers that come from an archive.
 
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{BackupError, FileEntry, Manifest, OldCluster, Restoring, STATE_BYTES};
 use crate::{
-    domain::{Change, ClusterId, Journal, NodeId, Offset, State, history::Revived},
+    domain::{
+        Change, ClusterId, Journal, JournalId, NodeId, Offset, State, history::Revived,
+        job::JobExport,
+    },
     env::task,
     raft::mark_of_image,
     storage::{
@@ -63,6 +66,16 @@ impl NewImage {
         let mut changes = Vec::new();
         let journal = self.state.revive(worker, &mut changes);
         self.write(changes).await.map(|()| journal)
+    }
+
+    /// Adds a job after its workers of `run`. Returns its journals by their old numbers.
+    pub(crate) async fn add_job(
+        &mut self,
+        job: JobExport,
+    ) -> Result<BTreeMap<JournalId, Journal>, BackupError> {
+        let mut changes = Vec::new();
+        let journals = self.state.import_job(job, &mut changes);
+        self.write(changes).await.map(|()| journals)
     }
 
     /// Stores bytes of a journal's base, or of its records.

@@ -144,7 +144,7 @@ settings! {
     /// How much a scrub reads in a second, at most
     SCRUB_RATE = "scrub_rate" "BYTES" => scrub_rate: u64 = "16MiB",
         "1MiB to 1TiB, such as 64MiB", |text| value::bytes(text, MIB..=TIB);
-    /// Where the changes of all workers of `run` are archived: s3://BUCKET/PREFIX with the usual AWS_* variables, or a directory that all servers share
+    /// Where the changes of all workers are archived: s3://BUCKET/PREFIX with the usual AWS_* variables, or a directory that all servers share
     ARCHIVE = "archive" "TARGET" => archive: Option<PathBuf> = unset,
         "a bucket or a path, such as s3://backups/archive", |text| value::path(text).map(Some);
     /// Key of `backup keygen` that encrypts the archive; the same on all servers

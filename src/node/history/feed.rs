@@ -130,6 +130,10 @@ impl Volumes {
             .await
     }
 
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        look(&self.keeper.view().read())
+    }
+
     pub(crate) fn with<T>(
         &self,
         id: JournalId,

@@ -74,6 +74,7 @@ pub(in crate::node) fn locate(
     now: u64,
 ) -> Option<pb::LocateResponse> {
     let (journal, history) = state.volume_of(worker)?;
+    let (unix_ms, cut_doubt) = state.cut_time(worker, unix_ms, now);
     let kept_from = history.kept_from(journal).0;
     let is_misdated = |position, date| {
         let state = pb::Moment {
@@ -109,13 +110,6 @@ pub(in crate::node) fn locate(
             (unix_ms, whole.map_or(it.position, |it| it.own_from))
         });
     let found = named.or(mark.map(|it| (it.unix_ms, it.offset.0)));
-    let begins = [kept_from]
-        .into_iter()
-        .chain(history.gaps(journal).map(|it| it.to.0));
-    let ends = history
-        .gaps(journal)
-        .map(|it| it.from.0)
-        .chain([journal.tail.0]);
     Some(pb::LocateResponse {
         unix_ms: found.map(|it| it.0),
         offset: found.map_or(0, |it| it.1),
@@ -133,14 +127,25 @@ pub(in crate::node) fn locate(
                     next.map_or(journal.tail, |it| it.offset),
                 )),
         doubt: doubt.into(),
+        cut_doubt: cut_doubt.unwrap_or_default().into(),
         misdated: kept_positions(&history.timeline, is_misdated),
         timeline: state.has_bookmarks().then(|| history.timeline.clone()),
-        spans: begins
-            .zip(ends)
-            .map(|(from, to)| pb::Span { from, to })
-            .collect(),
+        spans: spans(journal, history),
         ..pb::LocateResponse::default()
     })
+}
+
+/// The positions that have their records.
+fn spans(journal: &Journal, history: &History) -> Vec<pb::Span> {
+    let gaps = || history.gaps(journal);
+    let begins = [history.kept_from(journal).0]
+        .into_iter()
+        .chain(gaps().map(|it| it.to.0));
+    let ends = gaps().map(|it| it.from.0).chain([journal.tail.0]);
+    begins
+        .zip(ends)
+        .map(|(from, to)| pb::Span { from, to })
+        .collect()
 }
 
 /// The positions of the bookmarks and whole states that are chosen by their position and date.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use super::{
     convert::{checkpoint_stat, worker_checkpoint},
@@ -17,8 +17,10 @@ use super::{
     reads::{self, ServedFrom},
 };
 use crate::{
-    codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb, job_from_pb},
-    domain::{CheckpointId, JobName, State, Worker},
+    codec::wire::{
+        checkpoint_id_from_pb, checkpoint_id_to_pb, job_from_pb, metadata::WARNING, worker_from_pb,
+    },
+    domain::{CheckpointId, JobName, State, Worker, checkpoint::DISCARDED, job::Verdict},
     env::time::{self, Instant},
     node::{
         context::{ActiveNode, NodeContext},
@@ -63,16 +65,21 @@ impl Checkpoints {
 }
 
 /// The recovery line of a job, for those that wait for it.
-#[derive(Debug, Default)]
-struct RecoveryLine(Option<CheckpointId>);
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct RecoveryLine {
+    id: Option<CheckpointId>,
+    last_discard: Option<(u64, Option<CheckpointId>)>,
+}
 
 impl Followed for RecoveryLine {
     const LOOK_EVERY: Duration = Duration::from_millis(5);
 
     fn follow(&mut self, state: &State, _: u64, job: &JobName) -> bool {
-        let made = state.job_checkpoints(job).ok();
-        let line = made.and_then(|made| Some(made.line()?.id));
-        std::mem::replace(&mut self.0, line) != line
+        let now = Self {
+            id: state.line_id(job),
+            last_discard: state.last_discard(job),
+        };
+        std::mem::replace(self, now) != now
     }
 }
 
@@ -145,7 +152,13 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         &self,
         request: Request<pb::CommitCheckpoint>,
     ) -> Result<Response<pb::CheckpointCommitted>, Status> {
-        propose!(&self.context, request, CommitCheckpoint => CheckpointCommitted)
+        let warning = self.warning_for(request.get_ref());
+        let mut answer = propose!(&self.context, request, CommitCheckpoint => CheckpointCommitted)?;
+        if let Some(warning) = warning {
+            let value = MetadataValue::from_bytes(warning.as_bytes());
+            answer.metadata_mut().insert_bin(WARNING, value);
+        }
+        Ok(answer)
     }
 
     async fn list(
@@ -173,7 +186,9 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let made = view.read().job_checkpoints(&job).map(|made| made.line());
         let line = made.map_err(NodeError::from)?;
+        let cluster_version = view.read().version().0;
         Ok(Response::new(pb::LineResponse {
+            cluster_version,
             line: line.map(|line| checkpoint_id_to_pb(line.id)),
             workers: workers_that(&view, &job, |_| true)?.whole().await?,
             applied_index: served.applied_index,
@@ -195,40 +210,79 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         // What was acknowledged before this call counts, even if the call does not wait.
         let first = Instant::now() + self.context.config.request_timeout;
         reads::reach(&active, None, first).await?;
-        let mut reached = self.reaches(&active, &job, id, until).await?;
-
-        let mut late = Vec::new();
-        if !reached {
-            let view = active.router.group().view();
-            late = late_for(view, &job, id).await?;
-            // The line may have moved since. But nobody is late in a job without workers, either.
-            reached = late.is_empty() && view.read().line(&job).is_ok_and(|line| line.id >= id);
-        }
-        Ok(Response::new(pb::AwaitLineResponse { reached, late }))
+        Ok(Response::new(
+            self.await_verdict(&active, &job, id, until).await?,
+        ))
     }
 }
 
 impl Checkpoints {
-    /// Waits until the job's recovery line is at checkpoint `id` or a newer one; false when it is not in time.
-    async fn reaches(
+    /// Warns of a checkpoint that would join another worker's checkpoint from an earlier run.
+    fn warning_for(&self, commit: &pb::CommitCheckpoint) -> Option<String> {
+        let worker = worker_from_pb(commit.worker.clone()).ok()?;
+        let id = checkpoint_id_from_pb(commit.id).ok()?;
+        let active = self.context.active().ok()?;
+        let state = active.router.group().view().read();
+        let other = &state.holder_from_earlier_run(&worker, id)?.name;
+        Some(format!(
+            "checkpoint {id} mixes two runs: {other} made it before {worker} went back alone. If \
+             they depend on each other, use `dos-cluster job rollback` with an earlier --at"
+        ))
+    }
+
+    /// Waits until the job's recovery line includes checkpoint `id`, or never will.
+    async fn await_verdict(
         &self,
         active: &ActiveNode,
         job: &JobName,
         id: CheckpointId,
         until: Instant,
-    ) -> Result<bool, NodeError> {
+    ) -> Result<pb::AwaitLineResponse, NodeError> {
         let view = active.router.group().view();
         view.read().job_checkpoints(job)?;
+        let discarded_at = view.read().discarded_at(job, id);
+        let is_confirmed = || is_confirmed(&view.read(), job, id, discarded_at);
+
         let mut line = self.lines.watch(view, job);
         let mut stopping = self.context.stopping.subscribe();
-        let reached = line.wait_for(|line| line.0 >= Some(id));
-        tokio::select! {
-            reached = time::timeout_at(until, reached) => match reached {
-                Ok(Ok(_)) => Ok(true),
-                Ok(Err(_)) => Err(NodeError::Stopping),
-                Err(_) => Ok(false),
-            },
-            _ = stopping.wait_for(|stopping| *stopping) => Err(NodeError::Stopping),
+        while !is_confirmed()? && Instant::now() < until {
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => return Err(NodeError::Stopping),
+                changed = line.changed() => changed.map_err(|_| NodeError::Stopping)?,
+                () = time::sleep_until(until) => {}
+            }
         }
+
+        let late = match is_confirmed()? {
+            true => Vec::new(),
+            false => late_for(view, job, id).await?,
+        };
+        // The line may have moved while the list was made.
+        Ok(pb::AwaitLineResponse {
+            reached: late.is_empty() && is_confirmed()?,
+            late,
+            discarded_at,
+        })
     }
+}
+
+/// `discarded_at` is from the beginning of the wait. After a later rollback, the id means another
+/// checkpoint than the caller's.
+fn is_confirmed(
+    state: &State,
+    job: &JobName,
+    id: CheckpointId,
+    discarded_at: u64,
+) -> Result<bool, NodeError> {
+    let why = match state.verdict(job, id) {
+        _ if state.discarded_at(job, id) > discarded_at => DISCARDED,
+        Verdict::Pending => return Ok(false),
+        Verdict::Confirmed => return Ok(true),
+        Verdict::Discarded => DISCARDED,
+        Verdict::Unknown => {
+            "the job was rolled back since, and the cluster does not know whether that discarded this checkpoint"
+        }
+    };
+    Err(NodeError::Refused(why.into()))
 }

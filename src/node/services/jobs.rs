@@ -5,15 +5,16 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::{
+    job_changes,
     lists::{List, Parts, Scope},
     propose::propose,
     reads::{self},
 };
 use crate::{
-    codec::wire::checkpoint_id_to_pb,
+    codec::wire::{checkpoint_id_to_pb, job_from_pb},
     domain::{State, Worker},
-    node::context::NodeContext,
-    pb,
+    node::{context::NodeContext, status::NodeError},
+    pb::{self, change_job::Step},
 };
 
 /// The service.
@@ -76,6 +77,7 @@ fn begin(state: &State, worker: &Worker) -> pb::JobStat {
         retention: Some(state.retention(name).into()),
         own_retention: state.has_own_retention(name),
         keep_bytes: state.keep_bytes(Some(name)),
+        archives_run_only: state.recovery(name).archives_run_only,
         ..pb::JobStat::default()
     }
 }
@@ -112,6 +114,50 @@ impl pb::jobs_server::Jobs for Jobs {
         Ok(Response::new(
             list.parts(move |jobs| pb::ListJobsResponse { jobs, ..empty }),
         ))
+    }
+
+    async fn roll_back(
+        &self,
+        request: Request<pb::RollBackRequest>,
+    ) -> Result<Response<pb::RollBackResponse>, Status> {
+        job_changes::roll_back(&self.context, request)
+            .await
+            .map(Response::new)
+    }
+
+    async fn stat(
+        &self,
+        request: Request<pb::JobDetailsRequest>,
+    ) -> Result<Response<pb::JobDetailsResponse>, Status> {
+        let job = job_from_pb(&request.get_ref().job).map_err(NodeError::from)?;
+        let (view, _) = reads::view(&self.context, request.metadata(), None).await?;
+        let details = job_changes::details(&view.read(), &job)?;
+        Ok(Response::new(details))
+    }
+
+    async fn change(
+        &self,
+        request: Request<pb::ChangeJob>,
+    ) -> Result<Response<pb::JobDetailsResponse>, Status> {
+        let takes = |it: &Step| {
+            matches!(
+                it,
+                Step::AddSavepoint(_) | Step::RemoveSavepoint(_) | Step::Rewind(_)
+            )
+        };
+        job_changes::change(&self.context, request, takes)
+            .await
+            .map(Response::new)
+    }
+
+    async fn set_archive(
+        &self,
+        request: Request<pb::ChangeJob>,
+    ) -> Result<Response<pb::JobDetailsResponse>, Status> {
+        let takes = |it: &Step| matches!(it, Step::ArchiveRunOnly(_));
+        job_changes::change(&self.context, request, takes)
+            .await
+            .map(Response::new)
     }
 
     async fn reset_retention(

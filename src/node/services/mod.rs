@@ -7,6 +7,7 @@ mod cluster;
 mod convert;
 mod endpoints;
 mod forward;
+mod job_changes;
 mod job_watch;
 mod jobs;
 mod journal_reads;

@@ -66,8 +66,11 @@ pub(super) async fn decide_until<A>(
     Ok(Response::new(answer))
 }
 
-/// Refuses a command that would destroy the files of a worker of `run`.
+/// Refuses a command that would destroy the files of a worker of `run`, or a savepoint.
 pub(super) fn refuse_harm(active: &ActiveNode, command: &Command) -> Result<(), NodeError> {
-    let harm = active.router.group().view().read().harm_to_run(command);
+    let state = active.router.group().view().read();
+    let harm = state
+        .harm_to_run(command)
+        .or_else(|| state.harm_to_savepoints(command));
     harm.map_or(Ok(()), |why| Err(NodeError::Refused(why)))
 }

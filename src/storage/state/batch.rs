@@ -127,13 +127,9 @@ impl StateBatch {
                         worker.checkpoints.get(&id).map(value::encode_checkpoint)
                     }),
                 },
-                Change::Job(id) => batch.record(Key::Job(id), || match state.cluster_record(id) {
-                    Some(record) => Some(value::encode_cluster_record(id, record)),
-                    None => Some(value::encode_bounded_job(
-                        state.job_record(id)?,
-                        state.keep_bytes_in(id),
-                    )),
-                }),
+                Change::Job(id) => {
+                    batch.record(Key::Job(id), || value::encode_under_job_key(state, id))
+                }
                 Change::Member(node) => batch.record(Key::Member(node), || {
                     state.member(node).map(value::encode_member)
                 }),

@@ -15,9 +15,10 @@ use crate::{
         value,
     },
     domain::{
-        Checkpoint, JobId, JobRecord, Journal, JournalId, Member, Offset, OffsetRange, State,
-        Worker, WorkerId,
+        Checkpoint, JobId, JobName, JobRecord, Journal, JournalId, Member, Offset, OffsetRange,
+        State, Worker, WorkerId,
         history::{HistoryRecord, Item, RangeSet, StoredRange},
+        job::Recovery,
         lease::Lease,
         state::{ClusterRecord, Counters},
     },
@@ -244,6 +245,7 @@ pub(super) struct Loader {
     jobs: Vec<JobRecord>,
     leases: Vec<(WorkerId, Lease)>,
     of_cluster: Vec<(JobId, ClusterRecord)>,
+    recoveries: Vec<(JobId, JobName, Recovery)>,
     keep_bytes: Vec<(JobId, Option<u64>)>,
     of_histories: Vec<(Item, HistoryRecord)>,
 }
@@ -303,19 +305,7 @@ impl Loader {
                 self.members.push(member);
                 found
             }
-            Key::Job(id) if id >= ClusterRecord::BACKUPS => {
-                let (id, record) = value::decode_cluster_record(raw)?;
-                self.of_cluster.push((id, record));
-                Key::Job(id)
-            }
-            Key::Job(_) => {
-                let job = value::decode_job(raw.clone())?;
-                self.keep_bytes
-                    .push((job.id, value::decode_keep_bytes(raw)?));
-                let found = Key::Job(job.id);
-                self.jobs.push(job);
-                found
-            }
+            Key::Job(id) => Key::Job(self.take_under_job_key(id, raw)?),
             Key::Meta(MetaItem::Counters) => {
                 self.counters = Some(value::decode_counters(raw)?);
                 key
@@ -335,6 +325,25 @@ impl Loader {
         } else {
             let why = format!("{found:?} stored under {key:?}");
             Err(CodecError::damaged("record", why))
+        }
+    }
+
+    /// Three kinds of records share these keys. Returns the number that the record itself has.
+    fn take_under_job_key(&mut self, key: JobId, raw: Bytes) -> Result<JobId, CodecError> {
+        if key >= ClusterRecord::BACKUPS {
+            let (id, record) = value::decode_cluster_record(raw)?;
+            self.of_cluster.push((id, record));
+            Ok(id)
+        } else if key >= Recovery::FIRST {
+            let (id, job, recovery) = value::decode_recovery(raw)?;
+            self.recoveries.push((id, job, recovery));
+            Ok(id)
+        } else {
+            let job = value::decode_job(raw.clone())?;
+            let id = job.id;
+            self.keep_bytes.push((id, value::decode_keep_bytes(raw)?));
+            self.jobs.push(job);
+            Ok(id)
         }
     }
 
@@ -367,6 +376,9 @@ impl Loader {
         );
         for (worker, lease) in self.leases {
             state.put_lease(worker, lease);
+        }
+        for (id, job, recovery) in self.recoveries {
+            state.put_recovery(id, job, recovery);
         }
         for (id, bytes) in self.keep_bytes {
             state.put_keep_bytes(id, bytes);

@@ -104,9 +104,9 @@ pub(super) async fn run(
         )?,
         Some(key),
     );
-    archive
-        .worker(&one.worker, None)
-        .await?
+    let found = archive.survey(Some(&one.worker), None).await?.workers.pop();
+    found
+        .ok_or_else(|| archive.lacks("worker"))?
         .verify(&scratch.0)
         .await?;
     let goal = 3.0 * float(BLOCKS << 16) / MIB + 128.0;

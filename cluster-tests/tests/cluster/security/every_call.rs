@@ -244,7 +244,7 @@ async fn callers(cluster: &TestCluster) -> Vec<(&'static str, Caller, Vec<&'stat
         (
             "the job's",
             issued("job", "writer --job orders"),
-            vec![ANY_ROLE, LISTS, WRITES],
+            vec![ANY_ROLE, LISTS, WRITES, "Jobs/RollBack Jobs/Change"],
             false,
         ),
         (

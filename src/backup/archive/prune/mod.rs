@@ -1,5 +1,6 @@
 //! Removes the objects of an archive that no kept state needs. [`plan`] decides which those are.
 
+mod jobs;
 mod plan;
 
 use std::time::Duration;
@@ -102,7 +103,7 @@ struct Run {
 impl Archive {
     /// Prunes each chain by itself, so that a new, empty cluster does not push out the states of a lost one.
     pub(crate) async fn prune(&self, rules: Rules) -> Result<Pruned, Error> {
-        let chains = self.chains(None).await?;
+        let (chains, jobs) = self.all_chains("").await?;
         let workers = chains.chunk_by(|a, b| a.id.worker == b.id.worker).map(open);
         let workers: Vec<_> = stream::iter(workers).buffered(READS_MAX).collect().await;
         let now_ms = time::unix_millis();
@@ -128,6 +129,13 @@ impl Archive {
         };
         for worker in workers {
             run.prune_worker(worker).await;
+        }
+        for job in jobs {
+            if let Err(error) = Box::pin(run.prune_job(&job)).await {
+                run.pruned
+                    .failures
+                    .push(Failure::from(error).after("this chain of a job was not pruned"));
+            }
         }
         if !rules.dry_run
             && run.pruned.failures.is_empty()

@@ -1,4 +1,4 @@
-//! Uploads the journals of `run` while this member leads. It reads them from the member's store, so nothing queues for the bucket, and
+//! Uploads all journals while this member leads. It reads them from the member's store, so nothing queues for the bucket, and
 //! a new leader asks the bucket where to go on.
 //!
 //! ```text
@@ -6,10 +6,14 @@
 //! plan       decides what is uploaded; pure                segment    makes the next segment
 //! transfer   moves bytes, within a bound on memory         progress   how far an uploader is
 //! prefix     finds second writers, and a missing prune     witness    finds servers with another archive
-//! receipt    remembers that there was an archive
+//! receipt    remembers that there was an archive          jobs       finds the jobs that have changed
+//! job_uploader   writes a job's manifests                  job_parts  uploads the bytes that they list
 //! ```
 
 mod base;
+mod job_parts;
+mod job_uploader;
+mod jobs;
 mod plan;
 mod prefix;
 mod progress;
@@ -32,6 +36,7 @@ use super::{
     Archive,
     chain::{Chain, REMOVED, SAW},
     format::Gap,
+    job::JobChain,
 };
 use crate::{
     backup::{Error, Key, Kind, Location, Place},
@@ -152,6 +157,7 @@ pub(crate) fn start(
                     limits: Limits::default(),
                     chains: watch::Sender::new(None),
                     problem: Mutex::default(),
+                    unsettled: Mutex::default(),
                 };
                 Arc::new(shared).lead(&feed).await;
                 feed.report(|stat| stat.uploads = None);
@@ -173,12 +179,15 @@ struct Shared {
     chains: watch::Sender<Option<Listed>>,
     /// Why the bucket cannot be used.
     problem: Mutex<Option<String>>,
+    /// The unfinished last records of the journals of `run`, which no segment will have.
+    unsettled: Mutex<BTreeMap<JournalId, std::ops::Range<u64>>>,
 }
 
 /// A listing of all chains.
 struct Listed {
     began: Instant,
     chains: Vec<Chain>,
+    jobs: Vec<JobChain>,
 }
 
 /// The task of a [`ChainUploader`], which ends when this is dropped.
@@ -211,6 +220,7 @@ impl Upload {
 impl Shared {
     async fn lead(self: Arc<Self>, feed: &ArchiveFeed) {
         let mut all = BTreeMap::<JournalId, Upload>::new();
+        let (mut jobs, mut stamped_at) = (jobs::JobUploads::default(), None);
         let mut problem = String::new();
         let mut watchers = JoinSet::new();
         watchers.spawn(self.clone().watch_bucket());
@@ -225,7 +235,7 @@ impl Shared {
             }
             // After an election, the workers that write get the first turns.
             stamps.sort_by_key(|(_, stamp)| std::cmp::Reverse(stamp.changed_ms));
-            let mut held_marks = BTreeMap::new();
+            let (mut held_marks, mut unsettled) = (BTreeMap::new(), BTreeMap::new());
             for (id, stamp) in stamps {
                 let upload = all
                     .entry(id)
@@ -235,13 +245,23 @@ impl Shared {
                     .send_if_modified(|known| std::mem::replace(known, stamp) != stamp);
                 let mut progress = upload.progress.lock();
                 progress.release_if_behind(&stamp, self.pace.upload);
+                unsettled.extend(progress.unsettled().map(|it| (id, it)));
                 held_marks.extend(progress.held.as_ref().map(|it| (id, it.marks_from)));
             }
             self.volumes.hold_marks(held_marks);
-            let uploads = pb::ArchiveUploadStat {
+
+            let has_settled =
+                std::mem::replace(&mut *self.unsettled.lock(), unsettled.clone()) != unsettled;
+            if stamped_at.replace(applied_index) != Some(applied_index) || has_settled {
+                jobs.stamp_all(&self).await;
+            }
+            jobs.update(&self);
+
+            let mut uploads = pb::ArchiveUploadStat {
                 applied_index,
                 ..self.summary(&all)
             };
+            jobs.add_to(&mut uploads, self.volumes.now());
             self.receipt
                 .raise(self.volumes.cluster(), JournalId(uploads.archived_journal))
                 .await;
@@ -328,8 +348,10 @@ impl Shared {
             self.chains
                 .send_replace(listed.as_ref().ok().map(|it| Listed {
                     began,
-                    chains: it.clone(),
+                    chains: it.0.clone(),
+                    jobs: it.1.clone(),
                 }));
+            let listed = listed.map(|it| it.0);
             // The first chain of a restored cluster is awaited, because it gets the notes about the other clusters.
             let is_foreign = |it: &Chain| it.id.cluster != self.volumes.cluster();
             let is_new = listed
@@ -382,13 +404,13 @@ impl Shared {
         }
     }
 
-    async fn list_chains(&self) -> Result<Vec<Chain>, Error> {
+    async fn list_chains(&self) -> Result<(Vec<Chain>, Vec<JobChain>), Error> {
         self.archive
             .0
             .place
             .kind(self.archive.0.key.as_ref(), Some(Kind::Archive))
             .await?;
-        self.archive.chains(None).await
+        self.archive.all_chains("").await
     }
 
     /// Notes which workers were removed, so that no restore of the cluster brings them back.

@@ -34,6 +34,12 @@ pub(super) struct Held {
 }
 
 impl Progress {
+    /// The bytes at the journal's end that the last complete upload has left out.
+    pub(super) fn unsettled(&self) -> Option<std::ops::Range<u64>> {
+        let uploaded = self.newest.as_ref().map_or(0, |it| it.segment.to);
+        Some(uploaded..self.complete?.tail).filter(|it| !it.is_empty())
+    }
+
     pub(super) fn lag_ms(&mut self, stamp: &Stamp, now: u64) -> Option<u64> {
         (self.complete.as_ref() != Some(stamp))
             .then(|| now.saturating_sub(*self.behind_since_ms.get_or_insert(now)))

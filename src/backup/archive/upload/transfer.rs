@@ -36,7 +36,7 @@ const CHECKS_MAX: usize = 8;
 
 pub(super) struct Limits {
     bytes: Semaphore,
-    parts: Semaphore,
+    pub(super) parts: Semaphore,
     pub(super) checks: Semaphore,
     /// Reading and compressing take one core at most.
     pub(super) core: Semaphore,

@@ -7,7 +7,7 @@ mod model;
 mod random;
 mod runs;
 mod steps;
-mod store;
+pub(in crate::domain) mod store;
 
 use bytes::Bytes;
 

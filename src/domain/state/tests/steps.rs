@@ -414,7 +414,8 @@ pub(super) enum Entry {
 
 fn raise(nodes: &[u64]) -> Command {
     Command::RaiseVersion(RaiseVersion {
-        to: ClusterVersion::NEWEST,
+        // The rosters of version 15 have their own model, in `domain::job`.
+        to: ClusterVersion::XATTRS,
         members: nodes.iter().copied().map(NodeId).collect(),
         skip_epochs: 0,
     })

@@ -1,19 +1,23 @@
 //! What a store holds that is written by following the changes only.
 
 use super::*;
-use crate::{codec::value, domain::history::Item};
+use crate::{
+    codec::value,
+    domain::{history::Item, job::Recovery},
+};
 
 type Record = Vec<u8>;
 
 #[derive(Debug, Default)]
-pub(super) struct Store {
+pub(in crate::domain) struct Store {
     workers: BTreeMap<WorkerId, Record>,
     journals: BTreeMap<JournalId, Record>,
     checkpoints: BTreeMap<(WorkerId, CheckpointId), Record>,
     histories: BTreeMap<(WorkerId, CheckpointId), Record>,
     members: BTreeMap<NodeId, Record>,
+    recoveries: BTreeMap<JobId, Record>,
     jobs: BTreeMap<JobId, Record>,
-    pub(super) bytes: BTreeMap<JournalId, Vec<u8>>,
+    pub(in crate::domain) bytes: BTreeMap<JournalId, Vec<u8>>,
 }
 
 /// Writes the record when there is one, else deletes it.
@@ -34,7 +38,7 @@ fn all<'a, K, T: 'a>(
 }
 
 impl Store {
-    pub(super) fn follow(&mut self, state: &State, change: Change) {
+    pub(in crate::domain) fn follow(&mut self, state: &State, change: Change) {
         match change {
             Change::Worker(id) => {
                 let encode = |worker| value::encode_leased_worker(worker, state.lease(id));
@@ -66,8 +70,12 @@ impl Store {
                 put(&mut self.members, node, record);
             }
             Change::Job(id) => {
-                let encode = |job| value::encode_bounded_job(job, state.keep_bytes_in(id));
-                put(&mut self.jobs, id, state.job_record(id).map(encode));
+                let records = if id >= Recovery::FIRST {
+                    &mut self.recoveries
+                } else {
+                    &mut self.jobs
+                };
+                put(records, id, value::encode_under_job_key(state, id));
             }
             Change::Chunk { journal, at, data } => {
                 let bytes = self.bytes.entry(journal).or_default();
@@ -86,7 +94,7 @@ impl Store {
         }
     }
 
-    pub(super) fn load(&self, counters: Counters) -> State {
+    pub(in crate::domain) fn load(&self, counters: Counters) -> State {
         let workers = self.checkpoints.keys().map(|(worker, _)| *worker);
         let checkpoints = workers.zip(all(&self.checkpoints, value::decode_checkpoint));
         let counters = value::decode_counters(value::encode_counters(counters).into()).unwrap();
@@ -113,6 +121,9 @@ impl Store {
             .zip(all(&self.jobs, value::decode_keep_bytes))
         {
             state.put_keep_bytes(*id, bytes);
+        }
+        for (id, job, recovery) in all(&self.recoveries, value::decode_recovery) {
+            state.put_recovery(id, job, recovery);
         }
         let records = self.histories.iter().map(|((worker, id), raw)| {
             value::history::decode(Item::of_key(*worker, *id).unwrap(), raw.clone().into()).unwrap()

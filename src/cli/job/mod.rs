@@ -1,4 +1,8 @@
-//! `dos-cluster job`: jobs, and how long they keep what is not needed any more.
+//! `dos-cluster job`: lists and removes jobs, and changes their settings.
+
+mod bookmark;
+mod rewind;
+pub(super) mod rollback;
 
 use std::time::Duration;
 
@@ -18,12 +22,14 @@ use crate::{
     pb,
 };
 
-/// List or remove jobs, and set how much history they keep
+/// Show, bookmark, roll back or remove jobs, and set what they keep
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster job list
   dos-cluster job set wordcount --keep-checkpoints 10 --keep-for 24h
+  dos-cluster job bookmark wordcount before-upgrade
+  dos-cluster job rollback wordcount
   dos-cluster job rm wordcount")]
 pub(super) struct Job {
     #[command(subcommand)]
@@ -47,7 +53,7 @@ enum Verb {
         floor: FloorArguments,
     },
     /// Set how much of its history a job keeps, and for how long
-    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults"])))]
+    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults", "archive"])))]
     #[command(after_help = "\
 Examples:
   dos-cluster job set wordcount --keep-checkpoints 10 --keep-for 24h
@@ -77,7 +83,13 @@ bytes of a worker that `worker rm` has retired stay as long as --keep-for says."
         /// Most old history of each worker of `run`, such as 20GiB; or `auto`: 1 GiB, or twice the largest size of its files
         #[arg(long, value_name = "SIZE", value_parser = keep_bytes)]
         keep_bytes: Option<KeepBytes>,
+        /// Which of its workers the servers' --archive gets
+        #[arg(long, value_enum, conflicts_with = "defaults")]
+        archive: Option<Archived>,
     },
+    Rollback(rollback::Rollback),
+    Bookmark(bookmark::Bookmark),
+    Rewind(rewind::Rewind),
     /// Remove a job with all its workers
     ///
     /// Fences the workers. Their bytes stay as long as the job keeps them, unless --now is given.
@@ -91,6 +103,16 @@ Examples:
         #[command(flatten)]
         removal: RemovalArguments,
     },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Archived {
+    All,
+    RunOnly,
+}
+
+fn archived(run_only: bool) -> &'static str {
+    if run_only { "run-only" } else { "all" }
 }
 
 /// Parses how long something is kept, to milliseconds.
@@ -146,6 +168,7 @@ struct JobRow {
     keep_bytes: Option<u64>,
     /// Whether these are the cluster's defaults.
     keeps_defaults: bool,
+    archive: &'static str,
 }
 
 const COLUMNS: &[Column<JobRow>] = &[
@@ -172,6 +195,7 @@ impl JobRow {
             keep_for_ms: Some(retention.time_ms).filter(|time| *time != Retention::ALL.time_ms),
             keep_bytes: stat.keep_bytes,
             keeps_defaults: !stat.own_retention,
+            archive: archived(stat.archives_run_only),
         }
     }
 
@@ -212,8 +236,27 @@ impl Job {
                 keep_checkpoints,
                 keep_for,
                 keep_bytes,
+                archive,
             } => {
                 let client = context.client()?;
+                if let Some((job, archive)) = job.as_ref().zip(archive) {
+                    let run_only = archive == Archived::RunOnly;
+                    client.archive_run_only(job, run_only).await?;
+                    // The job keeps following the default retention.
+                    if !use_defaults
+                        && keep_checkpoints.is_none()
+                        && keep_for.is_none()
+                        && keep_bytes.is_none()
+                    {
+                        let archive = archived(run_only);
+                        let set = serde_json::json!({ "job": job.as_str(), "archive": archive });
+                        context
+                            .output
+                            .show(&set, |_| format!("job {job} archives: {archive}"))?;
+                        return Ok(Exit::Done);
+                    }
+                }
+
                 // First, because a cluster that is not upgraded yet refuses it.
                 if let Some(KeepBytes(bytes)) = keep_bytes {
                     client.set_keep_bytes(job.as_ref(), bytes).await?;
@@ -233,6 +276,9 @@ impl Job {
                 };
                 show_set(context, job.as_ref(), retention, keep_bytes)
             }
+            Verb::Rollback(it) => Box::pin(it.run(context)).await,
+            Verb::Bookmark(it) => Box::pin(it.run(context)).await,
+            Verb::Rewind(it) => Box::pin(it.run(context)).await,
             Verb::Rm { job, removal } => rm(context, &job, &removal).await,
         }
     }
@@ -269,6 +315,7 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             ("journals", row.journals.to_string()),
             ("bytes", row.bytes.to_string()),
             ("line", or_dash(row.line.as_ref())),
+            ("archive", row.archive.into()),
             (
                 "keeps",
                 format!(
@@ -326,11 +373,23 @@ fn show_set(
 async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Result<Exit, Failure> {
     let client = context.client()?;
     let workers = client.list_workers(Some(job), Floor::Linearizable).await?;
-    let workers = workers.workers;
+    let mut workers = workers.workers;
     let bytes: u64 = workers.iter().map(|worker| worker.bytes).sum();
     let workers_there = counted(workers.len() as u64, "worker");
     let lost = format!("{workers_there} with {}", HumanBytes(bytes));
     ask(context, &format!("job {job}"), job.as_str(), &lost, removal).await?;
+
+    if removal.now {
+        for savepoint in client.job_details(job).await?.savepoints {
+            client.remove_savepoint(job, &savepoint.name).await?;
+        }
+    }
+    // The slowest worker goes last. Its removal would complete checkpoints that it has not made.
+    let newest = |it: &pb::WorkerStat| {
+        it.newest_checkpoint
+            .map(|id| (id.rollback_epoch, id.number))
+    };
+    workers.sort_by_key(|it| std::cmp::Reverse(newest(it)));
     let progress = Progress::spinner(format!("remove job {job}"));
     let (mut removed, mut kept_until) = (Vec::new(), None);
     for stat in &workers {
@@ -339,6 +398,8 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
         kept_until = kept_until.max(until);
     }
     drop(progress);
+
+    removed.sort();
     let removed = Removed {
         job: job.to_string(),
         workers: removed,

@@ -1,0 +1,211 @@
+//! Jobs whose workers make checkpoints: their rollbacks, and their way back from the archive.
+
+use dos_cluster::client::{Floor, FoldOptions, JournaledDir, JournaledDirOptions};
+use dos_cluster_tests::{ClusterOptions, TestCluster, eventually, pattern, phase, wait::check};
+
+use super::{
+    archive::{caught_up, restore_cluster, start},
+    site::{Host, WITHIN, is_possible},
+};
+
+/// `make ID WORKER...` appends the id to each worker's journal, and makes that checkpoint. `all`
+/// restores the job, and prints the last line of each worker.
+const SHELL: &str = r#"
+make() { id=$1; shift; for w; do
+    e=$($BIN worker open j/$w); echo $id | $BIN journal append j/$w/log --epoch $e; $BIN checkpoint commit j/$w $id --epoch $e
+done >/dev/null; }
+all() { rm -rf out; $BIN restore --job j --all --to out "$@" >/dev/null; echo $(tail -qn1 out/*/log); }
+"#;
+
+async fn sh(host: &Host, script: &str) -> String {
+    host.sh(&format!("{SHELL}{script}")).await.trim().into()
+}
+
+async fn site() -> Option<(TestCluster, Host)> {
+    if !is_possible() {
+        return None;
+    }
+    let cluster = start(ClusterOptions::new(1), None).await;
+    let host = Host::new(&cluster, 1);
+    host.sh("$BIN worker open j/a; $BIN worker open j/b").await;
+    Some((cluster, host))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_is_rolled_back_as_a_whole_and_no_discarded_checkpoint_is_confirmed() {
+    let Some((cluster, host)) = site().await else {
+        return;
+    };
+    phase("a crash before the first complete checkpoint");
+    host.fails(&format!("{SHELL}make 1 a; all"), 4, &["--allow-empty"])
+        .await;
+    assert_eq!(sh(&host, "all --allow-empty").await, "");
+
+    phase("a crash while the job grows, and one while it shrinks");
+    assert_eq!(
+        sh(&host, "make 1:1 a b; make 1:2 c a; all").await,
+        "1:1 1:1"
+    );
+    assert_eq!(
+        sh(
+            &host,
+            "make 2:2 c b a; $BIN worker rm j/c --yes >&2; all; cat out/c/log"
+        )
+        .await,
+        "2:2 2:2 2:2\n2:2"
+    );
+    host.sh("$BIN checkpoint await j 1:1").await;
+    host.fails("$BIN checkpoint await j 1:2", 4, &["discarded"])
+        .await;
+
+    phase("the hosts ask at once");
+    let asked = "make 3:3 a; for w in a b c; do { $BIN job rollback j --worker $w -o json | jq -c '[.checkpoint, .rollback_epoch]'
+        $BIN restore j/$w --at line --to $w.new 2>&1 >/dev/null; } & done; wait";
+    assert_eq!(sh(&host, asked).await, [r#"["2:2",4]"#; 3].join("\n"));
+
+    phase("a worker goes back alone");
+    let alone = format!("{SHELL}make 4:3 a; $BIN worker takeover j/b --at line; make 4:3 b");
+    host.fails(&alone, 0, &["has gone back alone", "mixes two runs"])
+        .await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
+    let Some((mut cluster, host)) = site().await else {
+        return;
+    };
+    cluster.allow("so its bytes are uploaded anew");
+    sh(&host, "make 1 a b; $BIN job bookmark j saved; $BIN job set j --keep-checkpoints 0; make 2 a b; make 333 a
+        head -c 5M /dev/urandom | $BIN journal append other/w/large; echo kept | $BIN journal append other/w/small
+        $BIN worker open gone/w; $BIN worker open scratch/w; $BIN job set scratch --archive run-only").await;
+    let (client, name) = (cluster.client(), "files/w".parse().unwrap());
+    let files = cluster.dir().join("files");
+    let dir = JournaledDir::open(&client, &name, &files, JournaledDirOptions::default())
+        .await
+        .unwrap();
+    dir.write_at("stays", 0, &pattern(0, 0, 1000)).unwrap();
+    assert_eq!(caught_up(&cluster).await.workers, 5);
+    host.sh("$BIN status 2>&1 | grep 'leaves out 1 worker: job scratch'")
+        .await;
+
+    phase("other bytes replace the archived ones");
+    sh(
+        &host,
+        "all; make 1:3 a b; $BIN journal rm other/w/large; $BIN job rm gone --now --yes",
+    )
+    .await;
+    let mut soon = FoldOptions::default();
+    soon.bytes_min = 200_000;
+    dir.fold_when(soon);
+    let mut round = 0;
+    eventually("the journal is compacted", WITHIN, async || {
+        round += 1;
+        dir.write_at("changes", 0, &pattern(round, 0, 30_000))
+            .unwrap();
+        let stat = client
+            .stat(&crate::journal("files/w/w.journal"), Floor::Linearizable)
+            .await;
+        check(stat.unwrap().stat.unwrap().folded.is_some(), String::new)
+    })
+    .await;
+    dir.close().await.unwrap();
+    caught_up(&cluster).await;
+
+    phase("a prune keeps the latest state");
+    host.sh("find archive -type f -exec touch -d '1 hour ago' {} +; echo more | $BIN journal append other/w/small").await;
+    caught_up(&cluster).await;
+    host.sh("sh a prune --keep-within 1m; sh a verify; test -z \"$(find archive -size +2M)\"")
+        .await;
+
+    phase("corrupt objects are uploaded again");
+    host.fails(
+        "truncate -s -1 archive/*/job-*/parts/*; sh a verify",
+        6,
+        &["damaged"],
+    )
+    .await;
+    host.sh("until sh a verify; do sleep 0.5; done").await;
+
+    phase("two disasters in a row");
+    assert_eq!(
+        sh(
+            &host,
+            "sh a restore j/a --at saved --to one >&2; cat one/log"
+        )
+        .await,
+        "1"
+    );
+    for (line, next) in [("1:3", "2:4"), ("2:4", "3:5")] {
+        caught_up(&cluster).await;
+        let said = restore_cluster(&mut cluster, &host).await;
+        assert!(!said.contains("warning"), "{said}");
+        assert_eq!(
+            sh(&host, &format!("all; make {next} a b")).await,
+            format!("{line} {line}")
+        );
+    }
+    host.fails("$BIN checkpoint await j 0:333", 4, &["discarded"])
+        .await;
+    assert_eq!(
+        sh(&host, "$BIN job rewind j --at saved --yes >&2; all").await,
+        "1 1"
+    );
+    let jobs = "$BIN job list -o json | jq -c '[.jobs[] | .job, .keep_checkpoints]'";
+    assert_eq!(sh(&host, jobs).await, r#"["files",10,"j",0,"other",10]"#);
+    host.sh("$BIN restore files/w --to back; cmp files/stays back/stays; cmp files/changes back/changes").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_counts_of_both_demos_are_exact_after_the_loss_of_all_servers() {
+    let Some((mut cluster, host)) = site().await else {
+        return;
+    };
+    let count = |share: u64, input: &str| {
+        format!(
+            "$BIN demo-worker --worker w{share} --dir counts/w{share} --input {input} --share {share} --of 2 --checkpoint-lines 100 --lines-per-second 0"
+        )
+    };
+    let server = cluster.nodes[0].legacy_address().to_owned();
+    let crew =
+        |last: u64| format!("python3 $PROGRAMS/legacy_crew.py {server} /srv/legacy results {last}");
+
+    phase("the first worker is ahead of the second");
+    host.sh("seq 2000 | awk '{ print \"a\" $1 % 7, \"b\" $1 * $1 % 101 }' >text; mkdir counts /srv/legacy
+        head -n1200 text | head -c-1 >more; head -n800 text | head -c-1 >less").await;
+    host.sh(&format!("{}; {}", count(1, "less"), count(0, "more")))
+        .await;
+    let mut legacy = host.start(&crew(3));
+    legacy.says("counted from 0").await;
+    host.sh("until [ $($BIN checkpoint list wallaroo | grep -c ' 0:3 ') = 2 ]; do sleep 0.1; done")
+        .await;
+    drop(legacy);
+    caught_up(&cluster).await;
+
+    phase("all servers and all workers are lost");
+    restore_cluster(&mut cluster, &host).await;
+    host.sh("rm -r counts /srv/legacy; $BIN restore --job wordcount --all --to counts; $BIN restore --job wallaroo --all --to /srv/legacy").await;
+    for share in [0, 1] {
+        let said = host.sh(&count(share, "text")).await;
+        assert!(
+            said.lines().next().unwrap().ends_with("\"line\":400}"),
+            "{said}"
+        );
+    }
+    let counted = "for w in counts/*; do od -An -v -tu8 -w8 $w/counts | paste $w/words -; done | awk '{ n[$1] += $2 } END { for (w in n) print w, n[w] }' | sort";
+    let expected = "tr ' ' '\\n' <text | sort | uniq -c | awk '{ print $2, $1 }' | sort";
+    assert_eq!(host.sh(counted).await, host.sh(expected).await);
+
+    let mut legacy = host.start(&crew(6));
+    legacy.says("counted from 3").await;
+    host.sh("$BIN checkpoint await wallaroo 1:6 --timeout 1m")
+        .await;
+    drop(legacy);
+    assert_eq!(
+        host.sh("awk '$2 == ++count[$1] { exact++ } END { print exact, NR }' results")
+            .await,
+        "2400 2400\n"
+    );
+    cluster.finish().await;
+}

@@ -1,0 +1,220 @@
+//! Finds a consistent cut across a job's workers of `run`, whose chains are uploaded apart.
+//!
+//! There are two kinds of cuts: the offsets in a manifest, and the end of a second by which all
+//! chains are complete. Only a manifest shows whether a chain has ended because its worker is idle.
+
+use super::{ArchivedJob, JobState};
+use crate::{
+    backup::{
+        Error,
+        archive::{Archive, Fallback, Found, Search, format::Mark},
+    },
+    client::history::{When, exact_time},
+    domain::{ClusterId, job::SECOND_MS},
+};
+
+/// Beyond the interval, a cut may cost the rest of a second and the time of an upload.
+const SLACK_MS: u64 = 3000;
+const NO_MANIFEST: &str = "the archive does not show whether they were idle or behind, as with uploads before release 0.5.0";
+
+/// The newest manifests of a job that have a cut, the newest first.
+pub(crate) struct Cuts<'a>(Vec<&'a JobState>);
+
+fn second_before(unix_ms: u64) -> u64 {
+    unix_ms - unix_ms % SECOND_MS
+}
+
+impl JobState {
+    /// Where a worker's journal ended; 0 if it did not exist yet. `None` in another cluster.
+    fn end_of(&self, found: &Found) -> Option<u64> {
+        let id = &found.chain.id;
+        let listed = self
+            .manifest
+            .volumes
+            .iter()
+            .find(|it| it.journal == id.journal.0);
+        (id.cluster == self.cluster()).then(|| listed.map_or(0, |it| it.offset))
+    }
+
+    fn is_reached(&self, found: &Found, end: Mark) -> bool {
+        self.end_of(found).is_some_and(|it| it <= end.offset)
+    }
+}
+
+impl<'a> Cuts<'a> {
+    pub(crate) fn of(job: Option<&'a ArchivedJob>) -> Self {
+        let recent = job
+            .into_iter()
+            .flat_map(|it| it.heads[0].recent.iter().flatten());
+        Self(
+            recent
+                .filter(|it| !it.manifest.volumes.is_empty())
+                .collect(),
+        )
+    }
+
+    /// The time before which a worker's state at `end` has all its changes.
+    fn complete_until(&self, found: &Found, end: Mark) -> u64 {
+        let reached = self.0.iter().filter(|it| it.is_reached(found, end));
+        reached.map(|it| it.unix_ms()).fold(end.unix_ms, u64::max)
+    }
+
+    /// Why the job's other workers may not be at the same moment as a state that a time has found.
+    pub(crate) fn doubt(&self, found: &Found, at: u64) -> Option<&'static str> {
+        let end = found
+            .index
+            .segments
+            .last()
+            .map_or(found.mark, |it| it.end());
+        let is_complete = at < self.complete_until(found, end);
+        match self.0.first().and_then(|it| it.end_of(found)) {
+            None => (!is_complete).then_some(NO_MANIFEST),
+            Some(cut) => (found.mark.offset > cut || !is_complete && end.offset < cut)
+                .then_some("their uploads end at about that time; give an earlier one"),
+        }
+    }
+
+    /// Says so if the job had another worker than these.
+    fn lacking(&self, workers: &[(Search, Found)]) -> Option<String> {
+        let is_there = |name: &str| workers.iter().any(|(search, _)| search.name() == name);
+        let mut listed = self.0.first()?.manifest.volumes.iter();
+        let lacking = listed.find(|it| it.offset > 0 && !is_there(&it.worker))?;
+        Some(format!("{} is not restored", lacking.worker))
+    }
+
+    /// The newest manifest that all states have reached, unless the cut at this `second` is newer.
+    fn reached_by(&self, states: &[&Found], second: u64) -> Option<&'a JobState> {
+        let mut cuts = self.0.iter().copied();
+        let cut = cuts.find(|cut| states.iter().all(|it| cut.is_reached(it, it.mark)))?;
+        let is_latest = states
+            .iter()
+            .all(|it| cut.end_of(it) == Some(it.mark.offset));
+        (is_latest || cut.unix_ms() >= second).then_some(cut)
+    }
+
+    /// Moves the workers' latest states back to their newest cut. Otherwise leaves them as they
+    /// are, and returns why. Only `at_any_cost` does it give up more than one interval of changes.
+    pub(crate) async fn align(
+        &self,
+        workers: &mut [(Search, Found)],
+        at_any_cost: bool,
+    ) -> Result<Option<String>, Error> {
+        let lacking = self.lacking(workers);
+        let mut workers: Vec<_> = workers
+            .iter_mut()
+            .filter(|it| it.1.header.retired_ms.is_none())
+            .collect();
+        let untils = workers
+            .iter()
+            .map(|(_, it)| (self.complete_until(it, it.mark), it.worker.clone()));
+        let Some((until, slowest)) = untils.min().filter(|_| workers.len() > 1) else {
+            return Ok(lacking);
+        };
+
+        let second = second_before(until.saturating_sub(1));
+        let states: Vec<_> = workers.iter().map(|it| &it.1).collect();
+        let manifest = self.reached_by(&states, second);
+        let cut_ms = manifest.map_or(second, |it| it.unix_ms());
+        let choice = |why: &str| {
+            let time = exact_time(cut_ms);
+            Some(format!(
+                "{why}. Each has its latest state; with --consistent all go back to {time}"
+            ))
+        };
+        if self.0.is_empty() && !at_any_cost {
+            return Ok(choice(NO_MANIFEST));
+        }
+
+        let newest_ms = workers.iter().map(|it| it.1.unix_ms()).fold(0, u64::max);
+        let every_ms = self.0.first().map_or(0, |it| it.manifest.every_ms);
+        let owed_ms = newest_ms.saturating_sub(every_ms).saturating_sub(SLACK_MS);
+        let mut moves = Vec::new();
+        for (nth, (search, latest)) in workers.iter_mut().map(|it| &mut **it).enumerate() {
+            let when = match manifest.and_then(|it| it.end_of(latest)) {
+                Some(offset) if offset < latest.mark.offset => When::Position(offset),
+                None if latest.unix_ms() > second => When::At(second),
+                _ => continue,
+            };
+            let Some(earlier) = search
+                .peek(when.clone())
+                .await?
+                .filter(|it| it.inexact.is_none())
+            else {
+                let time = exact_time(cut_ms);
+                return Ok(Some(format!(
+                    "{slowest} is archived until {time}, and {} has no state of that time",
+                    latest.worker
+                )));
+            };
+            if !at_any_cost
+                && cut_ms < owed_ms
+                && search
+                    .peek(When::At(owed_ms))
+                    .await?
+                    .is_none_or(|it| it.mark.offset > earlier.mark.offset)
+            {
+                let lag_s = (newest_ms - cut_ms) / SECOND_MS;
+                return Ok(choice(&format!(
+                    "the state of {slowest} is {lag_s} s behind"
+                )));
+            }
+            moves.push((nth, when));
+        }
+
+        for (nth, when) in moves {
+            let (search, found) = &mut *workers[nth];
+            *found = search.find(Some(when), search.fallback).await?;
+        }
+        Ok(lacking)
+    }
+
+    /// Makes the state that a time has found for one worker part of the job's cut at that time.
+    /// Otherwise returns why it may not be. The servers do the same, in `State::cut_time`.
+    pub(crate) async fn align_one(
+        &self,
+        (archive, cluster): (&Archive, Option<ClusterId>),
+        (search, found): (&mut Search, &mut Found),
+        at: u64,
+    ) -> Result<Option<&'static str>, Error> {
+        let second = second_before(at);
+        let doubt = self.doubt(found, at);
+        if found.unix_ms() <= second && doubt.is_none() || doubt.is_some() && !self.0.is_empty() {
+            return Ok(doubt);
+        }
+        let mut all = archive.survey(None, cluster).await?.workers;
+        all.retain(|it| it.job() == Some(&found.worker.job));
+        if all.len() < 2 || doubt.is_some() {
+            return Ok(doubt.filter(|_| all.len() > 1));
+        }
+
+        // A later mark of the same second hides where its worker was at that time.
+        let mut is_hidden = false;
+        for other in &mut all {
+            let later = other.peek(When::At(second + SECOND_MS)).await?;
+            is_hidden |= later.is_some_and(|it| it.unix_ms() > at);
+        }
+        if !is_hidden {
+            return Ok(None);
+        }
+        if found.unix_ms() == at || search.peek(When::At(second)).await?.is_none() {
+            return Ok(Some(
+                "a worker has written later in the same second; give a whole second",
+            ));
+        }
+        *found = search.find(Some(When::At(second)), search.fallback).await?;
+        Ok(None)
+    }
+}
+
+impl Search {
+    /// Finds another state, if the archive has it, and leaves the present request as it is.
+    async fn peek(&mut self, when: When) -> Result<Option<Found>, Error> {
+        let before = (self.when.clone(), self.request.clone(), self.fallback);
+        let found = self.find(Some(when), Fallback::Fail).await;
+        (self.when, self.request, self.fallback) = before;
+        match found {
+            Err(error) if error.is_unreadable() || error.is_absence() => Ok(None),
+            found => found.map(|it| (it.mark.offset > 0).then_some(it)),
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! The chain of a job: its settings, its workers with checkpoints, and the cuts across its workers
+//! of `run`.
+
+mod cut;
+pub(super) mod manifest;
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream, stream::BoxStream};
+use prost::Message;
+
+use super::{
+    READS_MAX,
+    chain::{Chain, DAMAGED},
+};
+use crate::{
+    backup::{Error, Unreadable, error::Flaw, s3::Folder, workers::WorkerRow},
+    domain::{ClusterId, JobName, JournalId, Offset, State, WorkerRef, job::JobExport},
+};
+pub(crate) use cut::Cuts;
+use manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestName, Part};
+
+/// So many of the newest manifests are read, for a cut that all workers' chains have reached.
+const RECENT: usize = 3;
+
+/// The name of a job's folder. Releases before 0.5.0 ignore it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct JobChainId {
+    /// A hash of the job's name.
+    pub(super) job: String,
+    pub(super) cluster: ClusterId,
+}
+
+impl fmt::Display for JobChainId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "job-{}-{}", self.job, self.cluster)
+    }
+}
+
+impl JobChainId {
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let (job, cluster) = name.strip_prefix("job-")?.split_once('-')?;
+        let id = Self {
+            job: job.into(),
+            cluster: cluster.parse().ok()?,
+        };
+        (job.len() == 32 && id.to_string() == name).then_some(id)
+    }
+}
+
+pub(super) type JobChain = Chain<JobChainId>;
+
+impl JobChain {
+    /// The names of the manifests, from the newest back to the one that `is_last`.
+    pub(super) async fn manifests(
+        &self,
+        mut is_last: impl FnMut(ManifestName) -> bool + Send,
+    ) -> Result<Vec<ManifestName>, Error> {
+        let is_last = |name: &str| ManifestName::parse(name).is_some_and(&mut is_last);
+        let objects = self.place().list(Folder::Manifests, "", is_last).await?;
+        Ok(objects
+            .iter()
+            .filter_map(|it| ManifestName::parse(&it.name))
+            .collect())
+    }
+
+    pub(super) async fn state(&self, name: ManifestName) -> Result<JobState, Error> {
+        let object = name.to_string();
+        let content = self
+            .read(Folder::Manifests, &object, MANIFEST_BYTES_MAX)
+            .await?;
+        let decoded = Manifest::decode(content)
+            .ok()
+            .and_then(|it| Some((it.export()?, it)));
+        let (export, manifest) =
+            decoded.ok_or_else(|| self.damage(Folder::Manifests, &object, Flaw::Malformed))?;
+        Ok(JobState {
+            chain: self.clone(),
+            name,
+            manifest,
+            export,
+        })
+    }
+
+    /// `None` if the chain has no manifest yet.
+    pub(super) async fn job_head(self) -> Result<Option<JobHead>, Error> {
+        let mut seen = 0;
+        let names = self.manifests(|_| {
+            seen += 1;
+            seen == RECENT
+        });
+        let names = names.await?;
+
+        let mut recent = Vec::new();
+        for name in names.iter().take(RECENT) {
+            let state = Error::split(self.state(*name).await)?;
+            let is_enough = state
+                .as_ref()
+                .is_ok_and(|it| it.manifest.volumes.is_empty());
+            recent.push(state);
+            if is_enough {
+                break;
+            }
+        }
+        Ok(names.first().map(|newest| JobHead {
+            chain: self,
+            newest: *newest,
+            recent,
+        }))
+    }
+
+    pub(super) async fn part(&self, part: &Part) -> Result<Bytes, Error> {
+        let data = self.read(Folder::Parts, &part.name(), part.bytes).await?;
+        if data.len() as u64 != part.bytes {
+            return Err(self.damage(Folder::Parts, &part.name(), Flaw::Malformed));
+        }
+        Ok(data)
+    }
+
+    /// Whether a check has found this object unreadable.
+    pub(super) fn is_damaged(&self, object: &str) -> bool {
+        self.has_note(&format!("{DAMAGED}-{object}"))
+    }
+}
+
+/// A job's chain with its newest manifests.
+pub(super) struct JobHead {
+    pub(super) chain: JobChain,
+    pub(super) newest: ManifestName,
+    /// At least one, the newest first.
+    pub(super) recent: Vec<Result<JobState, Unreadable>>,
+}
+
+impl JobHead {
+    pub(super) fn readable(&self) -> Option<&JobState> {
+        self.recent.iter().flatten().next()
+    }
+}
+
+/// A job as one manifest has it.
+#[derive(Clone)]
+pub(crate) struct JobState {
+    pub(super) chain: JobChain,
+    pub(super) name: ManifestName,
+    pub(super) manifest: Manifest,
+    pub(super) export: JobExport,
+}
+
+impl JobState {
+    pub(crate) fn unix_ms(&self) -> u64 {
+        self.name.unix_ms
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.chain.id.cluster
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.manifest.is_removed
+    }
+
+    pub(crate) fn has_workers(&self) -> bool {
+        !self.export.workers.is_empty()
+    }
+
+    pub(crate) fn has(&self, worker: &WorkerRef) -> bool {
+        self.export.workers.iter().any(|it| it.name == *worker)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.manifest.parts().flatten().map(|it| it.bytes).sum()
+    }
+
+    /// The job as a new cluster would have it.
+    fn imported(&self) -> State {
+        let mut state = State::default();
+        state.import_job(self.export.clone(), &mut Vec::new());
+        state
+    }
+
+    /// A row for each worker, with the job's recovery line.
+    pub(crate) fn rows(&self) -> Vec<WorkerRow> {
+        let state = self.imported();
+        let line = state.line_id(&self.export.job);
+        let rows = state.workers().map(|worker| WorkerRow {
+            worker: worker.name.to_string(),
+            checkpoint: line
+                .filter(|it| worker.checkpoints.contains_key(it))
+                .map(|it| it.to_string()),
+            at_unix_ms: Some(self.unix_ms()),
+            bytes: state.kept_bytes(worker),
+            ..WorkerRow::default()
+        });
+        rows.collect()
+    }
+
+    /// The bytes of all journals, each in order.
+    pub(super) fn download(&self) -> BoxStream<'static, Result<(JournalId, Offset, Bytes), Error>> {
+        let journals = self.export.journals.iter().zip(self.manifest.parts());
+        let parts =
+            journals.flat_map(|(journal, parts)| parts.iter().map(|it| (journal.id, it.clone())));
+        let chain = self.chain.clone();
+        let downloads = stream::iter(parts.collect::<Vec<_>>()).map(move |(journal, part)| {
+            let chain = chain.clone();
+            async move { Ok((journal, Offset(part.from), chain.part(&part).await?)) }
+        });
+        downloads.buffered(READS_MAX).boxed()
+    }
+}
+
+/// The chains of one job.
+pub(crate) struct ArchivedJob {
+    /// At least one, that of the newest cluster first.
+    pub(super) heads: Vec<JobHead>,
+}
+
+/// A job's chain, for `backup list`.
+pub(crate) struct JobListing {
+    pub(crate) job: String,
+    pub(crate) cluster: ClusterId,
+    pub(crate) folder: String,
+    pub(crate) condition: &'static str,
+    pub(crate) period: (u64, u64),
+    pub(crate) savepoints: Vec<String>,
+}
+
+impl ArchivedJob {
+    /// `None` if no recent manifest can be read.
+    pub(crate) fn job(&self) -> Option<&JobName> {
+        self.heads
+            .iter()
+            .find_map(|it| Some(&it.readable()?.export.job))
+    }
+
+    /// Stands for the job's workers in a table.
+    pub(crate) fn name(&self) -> String {
+        self.job().map_or_else(
+            || self.heads[0].chain.id.to_string(),
+            |it| format!("{it}/*"),
+        )
+    }
+
+    pub(crate) fn latest(&self) -> Result<JobState, Error> {
+        self.heads[0].recent[0].clone().map_err(Error::Unreadable)
+    }
+
+    /// The newest state that is not after a time.
+    pub(crate) async fn at(&self, unix_ms: u64) -> Result<JobState, Error> {
+        let found = self
+            .newest_of(&self.heads, |_, it| it.unix_ms <= unix_ms)
+            .await?;
+        let time = crate::client::history::exact_time(unix_ms);
+        let archive = &self.heads[0].chain.archive;
+        found.ok_or_else(|| archive.lacks(&format!("state of {} at {time}", self.name())))
+    }
+
+    pub(crate) fn owns(&self, object: &Unreadable) -> bool {
+        self.heads.iter().any(|it| it.chain.owns(object))
+    }
+
+    /// The newest state from before an unreadable object was uploaded.
+    pub(crate) async fn before(&self, object: &Unreadable) -> Result<Option<JobState>, Error> {
+        let manifest = ManifestName::parse(&object.name).map(|it| it.number);
+        let first = manifest.or(Part::number_in(&object.name)).unwrap_or(0);
+        let own = self.heads.iter().position(|it| it.chain.owns(object));
+        let heads = &self.heads[own.unwrap_or(self.heads.len())..];
+        self.newest_of(heads, |chain, it| !chain.owns(object) || it.number < first)
+            .await
+    }
+
+    async fn newest_of(
+        &self,
+        heads: &[JobHead],
+        is_wanted: impl Fn(&JobChain, ManifestName) -> bool + Sync,
+    ) -> Result<Option<JobState>, Error> {
+        for JobHead { chain, .. } in heads {
+            let names = chain.manifests(|it| is_wanted(chain, it)).await?;
+            if let Some(name) = names.into_iter().find(|it| is_wanted(chain, *it)) {
+                return chain.state(name).await.map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads every byte of the latest state. Each unreadable object is noted in the archive, so
+    /// that the leader uploads its bytes again.
+    pub(crate) async fn verify(&self) -> Result<JobState, Error> {
+        let JobHead { chain, recent, .. } = &self.heads[0];
+        let mut unreadable = Vec::from_iter(recent[0].as_ref().err().cloned());
+        let parts: Vec<_> = recent[0]
+            .iter()
+            .flat_map(|it| it.manifest.parts().flatten())
+            .cloned()
+            .collect();
+        let reads =
+            stream::iter(parts).map(|it| async move { Error::split(chain.part(&it).await) });
+        let mut reads = reads.buffered(READS_MAX).boxed();
+        while let Some(read) = reads.try_next().await? {
+            unreadable.extend(read.err());
+        }
+
+        let mut advice =
+            "again in an hour: a running cluster will upload those bytes anew".to_owned();
+        for object in &unreadable {
+            if let Err(error) = chain.note(&format!("{DAMAGED}-{}", object.name)).await {
+                advice = format!(
+                    "again with the right to write, so that a running cluster learns of it ({error})"
+                );
+                break;
+            }
+        }
+        match unreadable.into_iter().next() {
+            Some(first) => Err(Error::Unreadable(Unreadable {
+                advice: Some(advice),
+                ..first
+            })),
+            None => self.latest(),
+        }
+    }
+}
+
+impl super::Archive {
+    /// The chains of the jobs that have more than workers of `run`.
+    pub(crate) async fn list_jobs(&self) -> Result<Vec<JobListing>, Error> {
+        let mut listed = Vec::new();
+        for head in job_heads(self.all_chains("job-").await?.1).await? {
+            let (chain, state) = (&head.chain, head.readable().map(JobState::imported));
+            let condition = match &head.recent[0] {
+                Err(object) if object.is_cold() => "cold",
+                Err(_) => "damaged",
+                Ok(it) if it.is_removed() => "removed",
+                Ok(it) if !it.has_workers() => continue,
+                Ok(it)
+                    if it
+                        .manifest
+                        .parts()
+                        .flatten()
+                        .any(|it| chain.is_damaged(&it.name())) =>
+                {
+                    "damaged"
+                }
+                Ok(_) => "complete",
+            };
+            let oldest = chain
+                .manifests(|_| false)
+                .await?
+                .pop()
+                .unwrap_or(head.newest);
+            let savepoints = state
+                .iter()
+                .zip(head.readable())
+                .flat_map(|(state, it)| state.savepoints(&it.export.job));
+            listed.push(JobListing {
+                cluster: chain.id.cluster,
+                folder: chain.id.to_string(),
+                condition,
+                period: (oldest.unix_ms, head.newest.unix_ms),
+                savepoints: savepoints.map(|it| it.name.clone()).collect(),
+                job: ArchivedJob { heads: vec![head] }.name(),
+            });
+        }
+        Ok(listed)
+    }
+
+    /// Verifies the `nth` job of a cluster, counted in a circle. Returns whether it has workers.
+    pub(crate) async fn verify_any_job(&self, cluster: &str, nth: usize) -> Result<bool, Error> {
+        let mut chains = self.all_chains("job-").await?.1;
+        chains.retain(|it| it.id.cluster.to_string() == cluster);
+        let chosen = nth
+            .checked_rem(chains.len())
+            .map(|nth| chains.swap_remove(nth));
+        let heads = job_heads(Vec::from_iter(chosen)).await?;
+        Ok(!heads.is_empty() && ArchivedJob { heads }.verify().await?.has_workers())
+    }
+}
+
+pub(super) async fn job_heads(chains: Vec<JobChain>) -> Result<Vec<JobHead>, Error> {
+    let heads = stream::iter(chains)
+        .map(JobChain::job_head)
+        .buffered(READS_MAX);
+    Ok(heads
+        .try_collect::<Vec<_>>()
+        .await?
+        .into_iter()
+        .flatten()
+        .collect())
+}

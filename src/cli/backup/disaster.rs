@@ -1,0 +1,323 @@
+//! `backup restore --data-dir` on an archive: chooses the state of each job, and makes a new cluster.
+
+use std::{collections::BTreeMap, path::Path};
+
+use super::{
+    archive::{Commands, avoid, failed},
+    summary::Restored,
+};
+use crate::{
+    backup::{
+        Error,
+        archive::{ArchivedJob, Cuts, Fallback, Found, JobState, Search},
+        workers::WorkerRow,
+    },
+    cli::when::At,
+    client::history::{SKEW_MS_MAX, When, exact_time},
+    console::Failure,
+    domain::{ClusterId, RestorePoint, job::SECOND_MS},
+    env::time,
+    node::backup::OldCluster,
+};
+
+/// Which state of each job is wanted.
+pub(super) enum Goal {
+    /// The newest that all its workers have, unless that costs more than one interval.
+    Cut {
+        at_any_cost: bool,
+    },
+    /// The newest of each worker.
+    Latest,
+    Time(u64),
+    /// Jobs without this savepoint get their newest cut.
+    Savepoint(String),
+}
+
+impl Goal {
+    pub(super) fn of(at: Option<At>, consistent: bool) -> Result<Self, Failure> {
+        let now = time::unix_millis();
+        match at {
+            None => Ok(Self::Cut {
+                at_any_cost: consistent,
+            }),
+            Some(At::Point(RestorePoint::Latest)) => Ok(Self::Latest),
+            Some(At::Time(When::At(at)) | At::Either(_, When::At(at))) => {
+                match at > now + SKEW_MS_MAX {
+                    true => Err(Failure::refused(format!(
+                        "{} is in the future",
+                        exact_time(at)
+                    ))),
+                    false => Ok(Self::Time(at)),
+                }
+            }
+            Some(At::Time(When::Ago(ago))) => Ok(Self::Time(now.saturating_sub(time::millis(ago)))),
+            Some(At::Time(When::Bookmark(name))) => Ok(Self::Savepoint(name)),
+            Some(_) => Err(Failure::usage(
+                "--at of a whole cluster is latest, a time or a savepoint",
+            )
+            .try_next("no --at, and then `dos-cluster job rollback --at ID` in the new cluster")),
+        }
+    }
+}
+
+/// The choice for one job.
+#[derive(Default)]
+struct Job {
+    archived: Option<ArchivedJob>,
+    state: Option<JobState>,
+    /// Why that state is not the one that was asked for.
+    inexact: Option<String>,
+    volumes: Vec<(Search, Found)>,
+    /// Whether the volumes have their latest states or a cut, and not those of an `--at`.
+    is_aligned: bool,
+    /// Why the volumes may be at different moments.
+    doubt: Option<String>,
+}
+
+struct Disaster<'a> {
+    commands: &'a Commands<'a>,
+    goal: Goal,
+    left_out: Vec<WorkerRow>,
+}
+
+impl Commands<'_> {
+    pub(super) async fn restore_cluster(
+        &self,
+        data_dir: &Path,
+        old: OldCluster,
+        goal: Goal,
+    ) -> Result<(), Failure> {
+        let (survey, from) = self.live_workers().await?;
+        let mut found = BTreeMap::<_, (Option<ArchivedJob>, Vec<Search>)>::new();
+        for search in survey.workers {
+            let name = search
+                .job()
+                .map_or_else(|| search.name(), ToString::to_string);
+            found.entry(name).or_default().1.push(search.with_headers());
+        }
+        for job in survey.jobs {
+            let name = job.job().map_or_else(|| job.name(), ToString::to_string);
+            found.entry(name).or_default().0 = Some(job);
+        }
+
+        let mut disaster = Disaster {
+            commands: self,
+            goal,
+            left_out: Vec::new(),
+        };
+        let mut jobs = BTreeMap::new();
+        for (name, (archived, searches)) in found {
+            jobs.insert(name, Box::pin(disaster.choose(archived, searches)).await?);
+        }
+        if let Goal::Savepoint(name) = &disaster.goal
+            && jobs.values().all(|it| it.is_aligned)
+        {
+            return Err(Failure::refused(format!("no worker of `run` in {} has savepoint {name}", self.archive))
+                .try_next("no --at, and then `dos-cluster job rewind`: jobs with checkpoints keep their savepoints"));
+        }
+
+        // After an unreadable object the directory is made anew, with other objects or without their worker.
+        loop {
+            let volumes: Vec<_> = jobs
+                .values()
+                .flat_map(|it| &it.volumes)
+                .map(|it| &it.1)
+                .collect();
+            let states: Vec<_> = jobs.values().flat_map(|it| &it.state).collect();
+            if volumes.is_empty() && !states.iter().any(|it| it.has_workers()) {
+                return match disaster.left_out.is_empty() {
+                    true => Err(self.no_workers()),
+                    false => self.show(disaster.left_out, None),
+                };
+            }
+            match self
+                .archive
+                .restore_cluster((&volumes, &states), data_dir, from, old)
+                .await
+            {
+                Ok(new) => {
+                    let rows = jobs
+                        .iter()
+                        .flat_map(|(name, job)| self.rows_of(name, job, from));
+                    let rows = rows.chain(disaster.left_out).collect();
+                    return self.show(rows, Some(Restored::new(data_dir, from, new, old)));
+                }
+                Err(error) => Box::pin(disaster.avoid(&mut jobs, error)).await?,
+            }
+        }
+    }
+
+    /// Also prints the job's warnings.
+    fn rows_of(&self, name: &str, job: &Job, newest: ClusterId) -> Vec<WorkerRow> {
+        let output = &self.context.output;
+        if let Some(why) = &job.doubt {
+            output.warn(&format!(
+                "warning: the workers of job {name} may be at different moments: {why}"
+            ));
+        }
+        let mut rows: Vec<_> = job.volumes.iter().map(|it| self.row(&it.1, 0)).collect();
+        let Some(state) = &job.state else {
+            return rows;
+        };
+
+        if state.is_removed() && rows.is_empty() {
+            output.talk(&format!("note: job {name} was removed, and is left out"));
+        }
+        let is_older = state.cluster() != newest && state.has_workers();
+        let older = is_older.then(|| format!("it comes from an earlier cluster than {newest}"));
+        let inexact = job.inexact.clone().or(older);
+        if let Some(why) = &inexact {
+            let time = exact_time(state.unix_ms());
+            output.warn(&format!(
+                "warning: job {name} may have had a later state than that of {time}: {why}"
+            ));
+        }
+        rows.extend(state.rows().into_iter().map(|it| WorkerRow {
+            inexact: inexact.clone(),
+            ..it
+        }));
+        rows
+    }
+}
+
+impl Disaster<'_> {
+    async fn choose(
+        &mut self,
+        archived: Option<ArchivedJob>,
+        mut searches: Vec<Search>,
+    ) -> Result<Job, Failure> {
+        let mut job = Job {
+            archived,
+            ..Job::default()
+        };
+        if let Some(archived) = &job.archived {
+            let state = match self.goal {
+                Goal::Time(at) => match (archived.at(at).await, archived.latest()) {
+                    // Later settings are better than none.
+                    (Err(error), Ok(latest)) if error.is_absence() && !latest.has_workers() => {
+                        Ok(latest)
+                    }
+                    (state, _) => state,
+                },
+                _ => archived.latest(),
+            };
+            self.take_state(&mut job, state).await?;
+        }
+
+        let has_several = searches.len() > 1;
+        let when = match &self.goal {
+            Goal::Time(at) if has_several => Some(When::At(at - at % SECOND_MS)),
+            Goal::Time(at) => Some(When::At(*at)),
+            Goal::Savepoint(name) if has_bookmark(&mut searches, name).await? => {
+                Some(When::Bookmark(name.clone()))
+            }
+            _ => None,
+        };
+        for mut search in searches {
+            match search.find(when.clone(), self.commands.fallback).await {
+                Ok(found) => job.volumes.push((search, found)),
+                Err(error) => self.left_out.push(failed(search.name(), error)?),
+            }
+        }
+
+        let mut states = job.volumes.iter().map(|it| &it.1);
+        job.doubt = match when {
+            Some(When::At(at)) if has_several => {
+                let cuts = Cuts::of(job.archived.as_ref());
+                states.find_map(|it| cuts.doubt(it, at)).map(String::from)
+            }
+            Some(When::Bookmark(_)) if !states.is_sorted_by(|a, b| a.unix_ms() == b.unix_ms()) => {
+                Some("their bookmarks were made one by one, and not by `job bookmark`".into())
+            }
+            _ => None,
+        };
+        job.is_aligned = when.is_none();
+        self.align(&mut job).await?;
+        Ok(job)
+    }
+
+    async fn align(&self, job: &mut Job) -> Result<(), Error> {
+        if matches!(self.goal, Goal::Latest) {
+            job.doubt = (job.volumes.len() > 1).then(|| "each has its latest state".into());
+        } else if job.is_aligned {
+            let at_any_cost = matches!(self.goal, Goal::Cut { at_any_cost: true });
+            let cuts = Cuts::of(job.archived.as_ref());
+            job.doubt = Box::pin(cuts.align(&mut job.volumes, at_any_cost)).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a job's state. If that cannot be read, takes an earlier one or leaves the job out.
+    async fn take_state(
+        &mut self,
+        job: &mut Job,
+        mut state: Result<JobState, Error>,
+    ) -> Result<(), Failure> {
+        let Some(archived) = &job.archived else {
+            return Ok(());
+        };
+        let takes_nearest = self.commands.fallback == Fallback::TakeNearest;
+        while takes_nearest
+            && let Err(Error::Unreadable(object)) = &state
+            && let Some(earlier) = archived.before(object).await.transpose()
+        {
+            job.inexact = Some(object.to_string());
+            state = earlier;
+        }
+
+        job.state = None;
+        match state {
+            Ok(state) => job.state = Some(state),
+            Err(Error::Unreadable(mut object)) if !takes_nearest => {
+                object.advice = Some("--nearest, for an earlier state without that object".into());
+                self.left_out
+                    .push(failed(archived.name(), Error::Unreadable(object))?);
+            }
+            Err(error) => self.left_out.push(failed(archived.name(), error)?),
+        }
+        Ok(())
+    }
+
+    /// Changes the choice of the job whose object is unreadable. Any other error is returned.
+    async fn avoid(
+        &mut self,
+        jobs: &mut BTreeMap<String, Job>,
+        error: Error,
+    ) -> Result<(), Failure> {
+        for job in jobs.values_mut() {
+            if matches!((&job.archived, &error), (Some(it), Error::Unreadable(object)) if it.owns(object))
+            {
+                return self.take_state(job, Err(error)).await;
+            }
+            if let Some(nth) = job.volumes.iter().position(|it| it.0.owns(&error)) {
+                match avoid(&mut job.volumes[nth].0, error).await {
+                    Ok(found) => job.volumes[nth].1 = found,
+                    Err(error) => {
+                        self.left_out
+                            .push(failed(job.volumes.remove(nth).0.name(), error)?);
+                        return Ok(());
+                    }
+                }
+                if job.volumes[nth].1.inexact.is_some() {
+                    self.align(job).await?;
+                }
+                return Ok(());
+            }
+        }
+        Err(error.into())
+    }
+}
+
+async fn has_bookmark(searches: &mut [Search], name: &str) -> Result<bool, Error> {
+    for search in searches {
+        match search
+            .find(Some(When::Bookmark(name.into())), Fallback::Fail)
+            .await
+        {
+            Err(error) if error.is_absence() => {}
+            Err(error) if !error.is_unreadable() => return Err(error),
+            _ => return Ok(true),
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,315 @@
+//! `dos-cluster job rewind`. The cluster keeps [the programs stopped](crate::domain::job) until all
+//! workers are rewound, so this command may be interrupted and repeated.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+
+use super::rollback;
+use crate::{
+    cli::{
+        confirm::confirm,
+        when::{self, At},
+        worker::Control,
+    },
+    client::{
+        Client, Effect, Floor, RollbackOptions,
+        history::{Located, When},
+        jobs::find_savepoint,
+    },
+    codec::wire::worker_from_pb,
+    console::{
+        Context, Exit, Failure, Progress, arguments::positive_duration, fields, output::whoami,
+    },
+    domain::{JobName, WorkerRef},
+    env::{rng, time},
+    pb::{self, RewindStep},
+    quote::quoted,
+};
+
+/// Return all workers of a job to a savepoint, or to one earlier moment
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  dos-cluster job rewind orders --at before-upgrade
+  dos-cluster job rewind shop --at '10m ago' --yes
+
+With workers of `run`, all programs stop, get their earlier files, and start again. The command
+prints how to undo that. If it is interrupted, the programs stay stopped until it is repeated.
+
+With workers that make checkpoints, this is `job rollback`. That cannot be undone.")]
+pub(super) struct Rewind {
+    /// The job
+    job: JobName,
+    /// A savepoint; or a time for workers of `run`, and a checkpoint for others
+    #[arg(long, value_name = "NAME|TIME|ID", value_parser = when::at)]
+    at: At,
+    /// How long to wait until the programs have stopped, and until they serve again
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "10m")]
+    wait: Duration,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Rewound {
+    job: String,
+    workers: Vec<String>,
+    /// The command that brings the replaced files back.
+    undo: String,
+}
+
+/// One attempt to rewind the workers of `run`.
+struct Attempt<'a> {
+    flags: &'a Rewind,
+    context: &'a Context,
+    client: Client,
+    workers: Vec<WorkerRef>,
+    id: u64,
+}
+
+impl Rewind {
+    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let client = context.client()?;
+        let mut listed = client
+            .list_workers(Some(&self.job), Floor::Linearizable)
+            .await?
+            .workers;
+        listed.retain(|it| it.lease.is_some() && it.retired_at_unix_ms.is_none());
+        if listed.is_empty() {
+            return self.roll_back(context, &client).await;
+        }
+
+        let workers = listed
+            .into_iter()
+            .flat_map(|it| worker_from_pb(it.worker))
+            .collect();
+        let attempt = Attempt {
+            flags: &self,
+            context,
+            client,
+            workers,
+            id: rng::u64(),
+        };
+        Box::pin(attempt.run()).await
+    }
+
+    async fn roll_back(&self, context: &Context, client: &Client) -> Result<Exit, Failure> {
+        let (job, options) = (&self.job, rollback::options_for(self.at.clone())?);
+        rollback::roll_back(
+            client,
+            job,
+            RollbackOptions {
+                dry_run: true,
+                ..options.clone()
+            },
+        )
+        .await?;
+        self.ask(
+            context,
+            &format!("Fence all workers of job {job}, and delete their later writes for good"),
+        )
+        .await?;
+        rollback::show(
+            context,
+            job,
+            rollback::roll_back(client, job, options).await?,
+        )
+    }
+
+    async fn ask(&self, context: &Context, question: &str) -> Result<(), Failure> {
+        match self.yes {
+            true => Ok(()),
+            false => confirm(context, question, &[self.job.as_str()]).await,
+        }
+    }
+
+    fn command(&self, at: &str) -> String {
+        let job = quoted(self.job.as_str());
+        match self.job.as_str().starts_with('-') {
+            true => format!("dos-cluster job rewind --at {at} -- {job}"),
+            false => format!("dos-cluster job rewind {job} --at {at}"),
+        }
+    }
+}
+
+impl Attempt<'_> {
+    async fn run(&self) -> Result<Exit, Failure> {
+        let job = &self.flags.job;
+        let when = self.choose().await?;
+        let question =
+            format!("Stop all programs of job {job}, and start them on their files of {when}");
+        self.flags.ask(self.context, &question).await?;
+
+        let again = format!(
+            "{}, to finish the rewind",
+            self.flags.command(&when.to_string())
+        );
+        let stopping = self
+            .step(RewindStep::Stop)
+            .await
+            .map_err(|it| match it.effect {
+                Some(Effect::Unknown) => it.try_next(again.clone()),
+                _ => it,
+            })?;
+        let undo = self.flags.command(stopping.rewind_undo());
+        let note =
+            "note: the programs are being stopped; if this command is interrupted, repeat it";
+        self.context.output.talk(note);
+
+        let rewound = self.rewind_all(&when).await;
+        let stopped = match (rewound, self.step(RewindStep::Start).await) {
+            (Ok(stopped), Ok(_)) => stopped,
+            (Err(failure), Ok(_)) => return Err(failure.after("the programs are started again")),
+            (Err(failure), Err(_)) | (Ok(_), Err(failure)) => {
+                let failure = Failure {
+                    effect: Some(Effect::Unknown),
+                    ..failure
+                };
+                let failure = failure
+                    .after("the programs may still be stopped")
+                    .try_next(again);
+                return Err(failure.try_next(format!("{undo}, to undo it")));
+            }
+        };
+
+        let workers = self.workers.iter().map(ToString::to_string).collect();
+        let rewound = Rewound {
+            job: job.to_string(),
+            workers,
+            undo,
+        };
+        self.context.output.show(&rewound, |it| {
+            fields(&[
+                ("rewound", it.workers.join(" ")),
+                ("to undo it", it.undo.clone()),
+            ])
+        })?;
+        for (worker, stat) in self.workers.iter().zip(stopped) {
+            let control = Control::of(worker);
+            let serves = self
+                .within(worker, "serve", control.await_start(&self.client, stat))
+                .await;
+            serves.map_err(|failure| Failure {
+                message: format!("job {job} is rewound, but {}", failure.message),
+                effect: Some(Effect::Unknown),
+                ..failure.try_next(rewound.undo.clone())
+            })?;
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Checks that all workers have the state, and returns it in a form that means the same later.
+    async fn choose(&self) -> Result<When, Failure> {
+        let when = match &self.flags.at {
+            At::Point(_) | At::Time(When::Position(_)) => {
+                return Err(Failure::usage(
+                    "workers of `run` go back together to a savepoint or a time",
+                ));
+            }
+            At::Time(when) | At::Either(_, when) => when,
+        };
+        if let When::Bookmark(name) = when {
+            let what = format!("rewind job {}", self.flags.job);
+            let savepoint =
+                find_savepoint(self.client.job_details(&self.flags.job).await?, name, &what)?;
+            if savepoint.is_lost || savepoint.workers != self.workers.len() as u64 {
+                let message = format!(
+                    "cannot {what}: its workers are not those of savepoint {name}, or one has lost its bookmark"
+                );
+                return Err(Failure::refused(message)
+                    .try_next("dos-cluster worker rm, for a worker that was added since; a new `run` brings a removed one back")
+                    .try_next(format!("dos-cluster worker rewind JOB/WORKER --at {name}, for single workers")));
+            }
+        }
+
+        let when = self
+            .client
+            .locate(&self.workers[0], when, None)
+            .await?
+            .asked;
+        self.locate_all(&when).await?;
+        Ok(when)
+    }
+
+    async fn locate_all(&self, when: &When) -> Result<Vec<Located>, Failure> {
+        let mut all = Vec::new();
+        for worker in &self.workers {
+            let located = self.client.locate(worker, when, None).await?;
+            if let Some(why) = located.inexact.as_ref().or(located.cut_doubt.as_ref()) {
+                return Err(Failure::refused(format!(
+                    "cannot rewind worker {worker} to {when}: {why}"
+                )));
+            }
+            all.push(located);
+        }
+        Ok(all)
+    }
+
+    /// Returns the workers as they are just before their programs start again.
+    async fn rewind_all(&self, when: &When) -> Result<Vec<pb::WorkerStat>, Failure> {
+        for worker in &self.workers {
+            let control = Control::of(worker);
+            self.within(
+                worker,
+                "stop",
+                control.await_stop(self.context, &self.client),
+            )
+            .await?;
+        }
+
+        // The second step checks that no other rewind has begun while the states were looked up.
+        self.step(RewindStep::Save).await?;
+        let located = self.locate_all(when).await?;
+        self.step(RewindStep::Save).await?;
+        for (worker, to) in self.workers.iter().zip(&located) {
+            self.client
+                .begin_rewind_as(self.id, worker, to, by())
+                .await?;
+        }
+
+        for worker in &self.workers {
+            let progress = Progress::byte_counter(format!("rewind {worker}"));
+            self.client
+                .await_rewind(worker, self.id, |bytes| progress.set(bytes))
+                .await?;
+        }
+        let mut stopped = Vec::new();
+        for worker in &self.workers {
+            stopped.push(self.client.stat_worker(worker).await?.unwrap_or_default());
+        }
+        Ok(stopped)
+    }
+
+    async fn step(&self, step: RewindStep) -> Result<pb::JobDetailsResponse, Failure> {
+        Ok(self
+            .client
+            .step_rewind(&self.flags.job, self.id, step, by())
+            .await?)
+    }
+
+    async fn within(
+        &self,
+        worker: &WorkerRef,
+        verb: &str,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let wait = humantime::format_duration(self.flags.wait);
+        let late = |_| {
+            Err(Failure::new(
+                Exit::Timeout,
+                format!("the program does not {verb} after {wait}"),
+            ))
+        };
+        let done = time::timeout(self.flags.wait, Box::pin(work))
+            .await
+            .unwrap_or_else(late);
+        done.map_err(|failure| failure.before(&format!("worker {worker}")))
+    }
+}
+
+fn by() -> String {
+    whoami("dos-cluster job rewind")
+}

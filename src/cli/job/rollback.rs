@@ -1,0 +1,183 @@
+//! `dos-cluster job rollback`.
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    cli::when::{self, At},
+    client::{Client, ClientError, RollbackOptions, history::When},
+    console::{
+        Context, Exit, Failure, arguments::checkpoint_name, counted, exit::or_what_is_there,
+        fields, output::whoami,
+    },
+    domain::{JobName, Rejected, RestorePoint, WorkerName},
+    pb,
+    quote::quoted,
+};
+
+/// Fence all workers of a job at one checkpoint; each host then restores its own worker
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  dos-cluster job rollback wordcount
+  dos-cluster job rollback wordcount --worker w1 --allow-empty -o json
+
+Prints the checkpoint, and the rollback epoch for the ids of the next checkpoints. Everything after
+that checkpoint is gone for good. Until a worker is restored, a repeated command changes nothing.
+If every host runs this before it starts its worker, give --worker: then all get the same rollback.")]
+pub(super) struct Rollback {
+    /// The job
+    job: JobName,
+    /// The recovery line, a checkpoint or a savepoint
+    #[arg(long, value_name = "line|ID|NAME", value_parser = when::at, default_value = "line")]
+    at: At,
+    /// The worker that asks; if it was not restored since the last rollback, nothing changes
+    #[arg(long)]
+    worker: Option<WorkerName>,
+    /// The rollback epoch that has failed; if a rollback has ended it already, nothing changes
+    #[arg(long, value_name = "EPOCH", conflicts_with = "worker")]
+    failed_epoch: Option<u64>,
+    /// If the job has never completed a checkpoint, empty all its journals
+    #[arg(long)]
+    allow_empty: bool,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct RolledBack {
+    job: String,
+    /// `null`: the job's beginning.
+    checkpoint: Option<String>,
+    rollback_epoch: u64,
+    workers: Vec<String>,
+    retired_workers: Vec<String>,
+    returned_workers: Vec<String>,
+    done: bool,
+}
+
+impl Rollback {
+    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let options = RollbackOptions {
+            allow_empty: self.allow_empty,
+            failed_rollback_epoch: self.failed_epoch,
+            worker: self.worker,
+            dry_run: self.dry_run,
+            ..options_for(self.at)?
+        };
+        let done = roll_back(&context.client()?, &self.job, options).await?;
+        show(context, &self.job, done)
+    }
+}
+
+pub(super) fn options_for(at: At) -> Result<RollbackOptions, Failure> {
+    let mut options = RollbackOptions {
+        by: whoami("dos-cluster job rollback"),
+        ..RollbackOptions::default()
+    };
+    match at {
+        At::Point(RestorePoint::Line) => {}
+        At::Point(RestorePoint::Checkpoint(id)) | At::Either(RestorePoint::Checkpoint(id), _) => {
+            options.checkpoint = Some(id);
+        }
+        At::Time(When::Bookmark(name)) => options.savepoint = Some(name),
+        _ => {
+            let message = "workers with checkpoints go back to `line`, a checkpoint or a savepoint";
+            return Err(Failure::usage(message));
+        }
+    }
+    Ok(options)
+}
+
+pub(super) async fn roll_back(
+    client: &Client,
+    job: &JobName,
+    options: RollbackOptions,
+) -> Result<pb::RollBackResponse, Failure> {
+    match client.roll_back_job(job, options).await {
+        Ok(done) => Ok(done),
+        Err(error) => Err(explain(client, error).await),
+    }
+}
+
+/// Adds the way on to the refusal of a rollback.
+pub(in crate::cli) async fn explain(client: &Client, error: ClientError) -> Failure {
+    match error.rejected() {
+        Some(Rejected::NoRecoveryLine { late, .. }) if !late.is_empty() => Failure::from(error)
+            .try_next("dos-cluster worker rm JOB/WORKER, if one of those does not belong to the job")
+            .try_next("the same with --allow-empty, to start from the beginning; that empties all journals of the job"),
+        _ => or_what_is_there(client, error).await,
+    }
+}
+
+/// Warns if a rollback has changed which workers the job has.
+pub(in crate::cli) fn warn_of_rescaling(context: &Context, rollback: &pb::RollBackResponse) {
+    let warn = |text: String| context.output.warn(&format!("warning: {text}"));
+    if !rollback.retired_workers.is_empty() {
+        warn(format!(
+            "the rollback removes the workers that joined after the checkpoint: {}. `worker open` adds \
+             one again without its later writes, and `restore --worker` with them",
+            rollback.retired_workers.join(", ")
+        ));
+    }
+    if !rollback.returned_workers.is_empty() {
+        warn(format!(
+            "the rollback brings back the workers that were removed after the checkpoint: {}. The \
+             recovery line waits for them until `worker rm` removes them again",
+            rollback.returned_workers.join(", ")
+        ));
+    }
+    if rollback.deleted_workers > 0 {
+        warn(format!(
+            "the checkpoint lacks the state of {}",
+            counted(rollback.deleted_workers, "deleted worker")
+        ));
+    }
+}
+
+pub(super) fn show(
+    context: &Context,
+    job: &JobName,
+    done: pb::RollBackResponse,
+) -> Result<Exit, Failure> {
+    warn_of_rescaling(context, &done);
+    let shown = RolledBack {
+        job: job.to_string(),
+        checkpoint: done.checkpoint.map(checkpoint_name),
+        rollback_epoch: done.rollback_epoch,
+        workers: done.workers,
+        retired_workers: done.retired_workers,
+        returned_workers: done.returned_workers,
+        done: done.is_done,
+    };
+    context.output.show(&shown, |it| {
+        fields(&[
+            (
+                if it.done {
+                    "rolled back"
+                } else {
+                    "would roll back"
+                },
+                it.job.clone(),
+            ),
+            (
+                "checkpoint",
+                it.checkpoint
+                    .clone()
+                    .unwrap_or("none: the beginning".into()),
+            ),
+            ("rollback epoch", it.rollback_epoch.to_string()),
+            ("workers", it.workers.join(" ")),
+        ])
+    })?;
+
+    if shown.done {
+        context.output.talk(&format!(
+            "next, on each worker's host: dos-cluster restore --job={} --worker WORKER --at {} --to DIR",
+            quoted(job.as_str()),
+            shown.checkpoint.as_deref().unwrap_or("latest")
+        ));
+    }
+    Ok(Exit::Done)
+}

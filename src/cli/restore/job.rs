@@ -1,0 +1,122 @@
+//! `dos-cluster restore --all`.
+
+use serde::Serialize;
+
+use super::{Drawn, Restore, Summary, needs_copy, plan, text, utf8_rule, verdict};
+use crate::{
+    cli::{
+        job::rollback::{explain, warn_of_rescaling},
+        when::{At, saved_checkpoint},
+    },
+    client::{
+        Client, Floor,
+        restore::{JobRestoreOptions, of_job},
+    },
+    codec::wire::worker_to_pb,
+    console::{Context, Exit, Failure, arguments::worker_name},
+    domain::{JobName, WorkerRef},
+};
+
+#[derive(Debug, Serialize)]
+struct JobSummary {
+    job: String,
+    /// For the ids of the next checkpoints; `null` if the workers were taken over one by one.
+    rollback_epoch: Option<u64>,
+    workers: Vec<Summary>,
+}
+
+impl Restore {
+    pub(super) async fn whole_job(
+        self,
+        context: &Context,
+        client: &Client,
+        by: String,
+    ) -> Result<Exit, Failure> {
+        let (is_dry, job) = (self.dry_run, self.named.job());
+        let options = self.job_options(client, by).await?;
+        if is_dry {
+            let planned = match Box::pin(client.plan_restore_job(options)).await {
+                Ok(planned) => planned,
+                Err(error) => return Err(explain(client, error).await),
+            };
+            let names: Vec<_> = planned.iter().map(|it| it.0.clone()).collect();
+            say_left_out(context, client, &job, &names).await;
+            return plan::show_job(context, planned);
+        }
+
+        let drawn = Drawn::new(&job);
+        let restored = Box::pin(client.roll_back_and_restore(options, &|it| drawn.draw(it))).await;
+        drop(drawn);
+        let (restored, rollback) = match restored {
+            Ok(restored) => restored,
+            Err(error) => return Err(explain(client, error).await),
+        };
+
+        say_left_out(context, client, &job, &[]).await;
+        if let Some(rollback) = &rollback {
+            warn_of_rescaling(context, rollback);
+        }
+        let workers = restored
+            .into_iter()
+            .map(|(worker, report)| Summary::of(&worker, report));
+        let summary = JobSummary {
+            job: job.to_string(),
+            rollback_epoch: rollback.map(|it| it.rollback_epoch),
+            workers: workers.collect::<Result<_, _>>()?,
+        };
+        context.output.show(&summary, |summary| {
+            let next = summary
+                .rollback_epoch
+                .map(|it| format!("the next checkpoints have rollback epoch {it}"));
+            let parts: Vec<_> = summary.workers.iter().map(text).chain(next).collect();
+            parts.join("\n\n")
+        })?;
+        verdict(context, &summary.workers)
+    }
+
+    async fn job_options(self, client: &Client, by: String) -> Result<JobRestoreOptions, Failure> {
+        let mut options = JobRestoreOptions::new(self.named.job(), self.to, by);
+        options.point = match self.at {
+            Some(At::Point(point) | At::Either(point, _)) => point,
+            Some(At::Time(when)) => saved_checkpoint(client, &options.job, &when)
+                .await?
+                .ok_or_else(needs_copy)?,
+            None => options.point,
+        };
+        options.from = self.from;
+        options.force = self.force;
+        options.map = self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?;
+        options.prefix = self.prefix;
+        options.native = self.native;
+        options.allow_empty = self.allow_empty;
+        Ok(options)
+    }
+}
+
+/// Names the workers that a restore of their whole job leaves out.
+async fn say_left_out(context: &Context, client: &Client, job: &JobName, restored: &[WorkerRef]) {
+    let listed = client.list_workers(Some(job), Floor::Linearizable).await;
+    let Ok(listed) = listed else {
+        return; // the restore is done, and these are only notes
+    };
+    for stat in listed.workers.iter().filter(|stat| stat.lease.is_some()) {
+        let worker = worker_name(stat.worker.as_ref());
+        context.output.talk(&format!("note: {worker} is left out, because `dos-cluster run` restores it; `restore --worker` gives its files"));
+    }
+    let (_, mut retired) = of_job(listed.workers);
+    retired.retain(|it| {
+        !restored
+            .iter()
+            .any(|name| it.worker == Some(worker_to_pb(name)))
+    });
+    if let Some(first) = retired.first() {
+        context.output.talk(&format!(
+            "note: {} left out, such as {}; `restore --worker` brings one back",
+            match retired.len() {
+                1 => "1 retired worker is".to_owned(),
+                many => format!("{many} retired workers are"),
+            },
+            worker_name(first.worker.as_ref())
+        ));
+    }
+}

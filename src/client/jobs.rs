@@ -1,0 +1,199 @@
+//! Calls about a job as a whole: its rollbacks and savepoints.
+
+use super::{
+    Client, ClientError, Floor,
+    call::{NodeCall, stub},
+    calls::unary,
+};
+use crate::{
+    codec::wire::checkpoint_id_to_pb,
+    domain::{CheckpointId, ClusterVersion, JobName, WorkerName},
+    env::rng,
+    pb::{self, change_job::Step, jobs_client::JobsClient},
+};
+
+/// Options of [`Client::roll_back_job`]. Without a checkpoint or a savepoint, the job goes back to
+/// its recovery line.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct RollbackOptions {
+    /// Go back to this checkpoint.
+    pub checkpoint: Option<CheckpointId>,
+    /// Go back to the savepoint of this name.
+    pub savepoint: Option<String>,
+    /// If the job has never completed a checkpoint, empty all its journals instead of refusing.
+    pub allow_empty: bool,
+    /// The rollback epoch that has failed. If a rollback has ended it already, nothing changes.
+    pub failed_rollback_epoch: Option<u64>,
+    /// The worker that asks. If it was not restored since the last rollback, nothing changes.
+    pub worker: Option<WorkerName>,
+    /// Only tell what would happen.
+    pub dry_run: bool,
+    /// Who rolls the job back, as free text. The fenced workers are told.
+    pub by: String,
+}
+
+impl Client {
+    /// Fences all workers of a job at one checkpoint, with one replicated command. Returns that
+    /// checkpoint, its workers, and the rollback epoch for the next checkpoints. Each host then
+    /// [restores](Client::restore) its own worker at that checkpoint.
+    ///
+    /// Until a worker resumes, all callers get the same rollback. A caller that sets
+    /// [`RollbackOptions::worker`] also gets it after the other workers have resumed.
+    ///
+    /// # Errors
+    /// `Rejected` with `NoRecoveryLine` or `UnknownCheckpoint`; `Failed` without effect if a
+    /// savepoint is in the way, or a server is older than 0.5.0; or as any call.
+    pub async fn roll_back_job(
+        &self,
+        job: &JobName,
+        options: RollbackOptions,
+    ) -> Result<pb::RollBackResponse, ClientError> {
+        let mut target = pb::RollbackTarget {
+            checkpoint: options.checkpoint.map(checkpoint_id_to_pb),
+            savepoint: options.savepoint,
+            allow_empty: options.allow_empty,
+            failed_rollback_epoch: options.failed_rollback_epoch,
+            worker: options.worker.map(|it| it.to_string()),
+        };
+        let request = |target, dry_run| pb::RollBackRequest {
+            job: job.to_string(),
+            target: Some(target),
+            by: options.by.clone(),
+            dry_run,
+        };
+        let planned = self.send_rollback(request(target.clone(), true)).await?;
+        if options.dry_run || planned.is_done {
+            return Ok(planned);
+        }
+
+        // With the epoch in it, an attempt that arrives late does not end the next run.
+        target
+            .failed_rollback_epoch
+            .get_or_insert(planned.rollback_epoch.saturating_sub(1));
+        self.send_rollback(request(target, false)).await
+    }
+
+    async fn send_rollback(
+        &self,
+        request: pb::RollBackRequest,
+    ) -> Result<pb::RollBackResponse, ClientError> {
+        let plan = self.plan(format!("roll back job {}", request.job), true);
+        Ok(unary!(self, plan, JobsClient.roll_back(request))?.0)
+    }
+
+    /// Returns a job's savepoints and its last rollback. A cluster before 0.5.0 has neither.
+    ///
+    /// # Errors
+    /// `Rejected` with `UnknownJob`; or as any call.
+    pub async fn job_details(&self, job: &JobName) -> Result<pb::JobDetailsResponse, ClientError> {
+        if !self.can_roll_back(job).await? {
+            return Ok(pb::JobDetailsResponse::default());
+        }
+        let plan = self.plan_read(format!("read job {job}"), Floor::Linearizable);
+        let request = pb::JobDetailsRequest {
+            job: job.to_string(),
+        };
+        Ok(unary!(self, plan, JobsClient.stat(request))?.0)
+    }
+
+    /// Whether all servers know the calls of this file.
+    pub(super) async fn can_roll_back(&self, job: &JobName) -> Result<bool, ClientError> {
+        let version = self.line(job, Floor::Linearizable).await?.cluster_version;
+        Ok(ClusterVersion(version) >= ClusterVersion::JOBS)
+    }
+
+    /// Names the job's recovery line, or the files that all its workers of `run` have now. The
+    /// cluster keeps that state until the savepoint is removed.
+    ///
+    /// # Errors
+    /// `Rejected` with `NoRecoveryLine`; `Failed` without effect if the name is taken, or the job
+    /// has both kinds of workers; or as any call.
+    pub async fn add_savepoint(
+        &self,
+        job: &JobName,
+        name: &str,
+    ) -> Result<pb::SavepointStat, ClientError> {
+        let what = format!("bookmark job {job} as {name}");
+        let step = Step::AddSavepoint(name.into());
+        let details = self
+            .change_job(&what, change(job, rng::u64(), step))
+            .await?;
+        find_savepoint(details, name, &what)
+    }
+
+    /// Removes a savepoint, and returns it.
+    ///
+    /// # Errors
+    /// `Refused` if there is none of that name; or as any call.
+    pub async fn remove_savepoint(
+        &self,
+        job: &JobName,
+        name: &str,
+    ) -> Result<pb::SavepointStat, ClientError> {
+        let what = format!("remove savepoint {name} of job {job}");
+        let old = find_savepoint(self.job_details(job).await?, name, &what)?;
+        self.change_job(
+            &what,
+            change(job, old.id, Step::RemoveSavepoint(name.into())),
+        )
+        .await?;
+        Ok(old)
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) async fn step_rewind(
+        &self,
+        job: &JobName,
+        id: u64,
+        step: pb::RewindStep,
+        by: String,
+    ) -> Result<pb::JobDetailsResponse, ClientError> {
+        let request = pb::ChangeJob {
+            by,
+            ..change(job, id, Step::Rewind(step.into()))
+        };
+        self.change_job(&format!("rewind job {job}"), request).await
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) async fn archive_run_only(
+        &self,
+        job: &JobName,
+        only: bool,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan(format!("set what is archived of job {job}"), true);
+        let request = change(job, 0, Step::ArchiveRunOnly(only));
+        unary!(self, plan, JobsClient.set_archive(request)).map(drop)
+    }
+
+    async fn change_job(
+        &self,
+        what: &str,
+        request: pb::ChangeJob,
+    ) -> Result<pb::JobDetailsResponse, ClientError> {
+        let plan = self.plan(what, true);
+        Ok(unary!(self, plan, JobsClient.change(request))?.0)
+    }
+}
+
+fn change(job: &JobName, id: u64, step: Step) -> pb::ChangeJob {
+    pb::ChangeJob {
+        job: job.to_string(),
+        id,
+        step: Some(step),
+        ..pb::ChangeJob::default()
+    }
+}
+
+pub(crate) fn find_savepoint(
+    details: pb::JobDetailsResponse,
+    name: &str,
+    what: &str,
+) -> Result<pb::SavepointStat, ClientError> {
+    let found = details.savepoints.into_iter().find(|it| it.name == name);
+    found.ok_or_else(|| ClientError::Refused {
+        what: what.into(),
+        why: format!("the job has no savepoint {name}; `dos-cluster job bookmark --list` shows its savepoints"),
+    })
+}

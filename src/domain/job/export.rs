@@ -1,0 +1,206 @@
+//! A job's records without its workers of `run`, as the archive keeps them.
+
+use std::collections::BTreeMap;
+
+use super::{Recovery, sorted};
+use crate::domain::{
+    Change, ClusterVersion, Epoch, JobId, JobName, JobRecord, Journal, JournalId, JournalKind,
+    Retention, State, Worker, WorkerId, Writer,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct JobExport {
+    pub(crate) job: JobName,
+    /// With their checkpoints.
+    pub(crate) workers: Vec<Worker>,
+    /// Without the nameless journals of their bases.
+    pub(crate) journals: Vec<Journal>,
+    pub(crate) recovery: Recovery,
+    /// The job's own retention with its bound of old history, and the cluster's defaults.
+    pub(crate) retention: Option<(Retention, Option<u64>)>,
+    pub(crate) defaults: Option<(Retention, Option<u64>)>,
+    /// Two counters of the cluster, below which nothing may be given out again.
+    pub(crate) first_epoch: Epoch,
+    pub(crate) last_deleted_writer: Writer,
+}
+
+impl Recovery {
+    fn worker_lists(&mut self) -> Vec<&mut Vec<WorkerId>> {
+        let mut lists = vec![&mut self.left_out];
+        lists.extend(self.rosters.iter_mut().map(|it| &mut it.workers));
+        lists.extend(self.discards.iter_mut().map(|it| &mut it.workers));
+        lists.extend(self.savepoints.iter_mut().map(|it| &mut it.workers));
+        if let Some(it) = &mut self.rollback {
+            lists.extend([
+                &mut it.workers,
+                &mut it.waiting,
+                &mut it.retired,
+                &mut it.returned,
+            ]);
+        }
+        lists
+    }
+}
+
+impl State {
+    /// The first job after this name.
+    pub(crate) fn job_after(&self, last: Option<&JobName>) -> Option<&JobName> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let mut later = self
+            .jobs
+            .range::<JobName, _>((last.map_or(Unbounded, Excluded), Unbounded));
+        later.next().map(|(name, _)| name)
+    }
+
+    /// A job's native, Wallaroo and mirrored workers.
+    pub(crate) fn journaled_workers(&self, job: &JobName) -> impl Iterator<Item = &Worker> {
+        self.workers_of(job)
+            .filter(|it| !self.leases.contains_key(&it.id))
+    }
+
+    /// The job's records without any worker.
+    pub(crate) fn export_settings(&self, job: &JobName) -> JobExport {
+        let mut recovery = self.recovery(job).clone();
+        if recovery.archives_run_only {
+            recovery = Recovery {
+                archives_run_only: true,
+                ..Recovery::default()
+            };
+        }
+        // A new cluster has no bookmarks of `run`.
+        recovery.savepoints.retain(|it| it.checkpoint.is_some());
+        recovery.rewind = None;
+        recovery.appended_unix_s = 0;
+
+        let setting = |id| Some((self.job_record(id)?.retention, self.keep_bytes_in(id)));
+        JobExport {
+            job: job.clone(),
+            workers: Vec::new(),
+            journals: Vec::new(),
+            recovery,
+            retention: self.jobs.get(job).and_then(|it| setting(it.record?)),
+            defaults: setting(JobId::DEFAULTS),
+            first_epoch: self.counters.first_epoch,
+            last_deleted_writer: self.counters.last_deleted_writer,
+        }
+    }
+
+    pub(crate) fn export_job(&self, job: &JobName) -> JobExport {
+        let mut export = self.export_settings(job);
+        if !export.recovery.archives_run_only {
+            export.workers = self.journaled_workers(job).cloned().collect();
+            let ids = export.workers.iter().flat_map(|it| it.journals.values());
+            export.journals = ids
+                .map(|id| Journal {
+                    writer_open: false,
+                    ..self.journals[id].clone()
+                })
+                .collect();
+        }
+        export
+    }
+
+    /// Adds a job to the first state of a new cluster, after its workers of `run`. Everything gets
+    /// new numbers. Returns the journals by their old numbers; the caller stores their bytes.
+    pub(crate) fn import_job(
+        &mut self,
+        mut it: JobExport,
+        changes: &mut Vec<Change>,
+    ) -> BTreeMap<JournalId, Journal> {
+        let counters = &mut self.counters;
+        counters.version = ClusterVersion::NEWEST;
+        counters.first_epoch = counters.first_epoch.max(it.first_epoch);
+        counters.last_deleted_writer = counters.last_deleted_writer.max(it.last_deleted_writer);
+
+        // A worker may have become one of `run` after the export.
+        it.workers
+            .retain(|worker| self.worker(&worker.name).is_err());
+        let listed = it
+            .recovery
+            .worker_lists()
+            .into_iter()
+            .flat_map(|it| it.clone());
+        let old = sorted(listed.chain(it.workers.iter().map(|it| it.id)));
+        let new: BTreeMap<_, _> = old
+            .into_iter()
+            .zip((self.counters.next_worker..).map(WorkerId))
+            .collect();
+        self.counters.next_worker += new.len() as u64;
+
+        let archived: BTreeMap<_, _> = it.journals.into_iter().map(|it| (it.id, it)).collect();
+        let mut journals = BTreeMap::new();
+        for mut worker in it.workers {
+            worker.id = new[&worker.id];
+            for id in worker.journals.values_mut() {
+                let journal = self.import_journal(&archived[id], worker.id, changes);
+                journals.insert(std::mem::replace(id, journal.id), journal);
+            }
+
+            // The old log's indexes mean nothing here.
+            worker.succession.log_index = 0;
+            for checkpoint in worker.checkpoints.values_mut() {
+                let offsets = checkpoint.offsets.iter();
+                checkpoint.offsets = offsets.map(|(id, end)| (journals[id].id, *end)).collect();
+                checkpoint.log_index = 0;
+                changes.push(Change::Checkpoint(worker.id, checkpoint.id));
+            }
+            changes.push(Change::Worker(worker.id));
+            self.register(worker);
+        }
+
+        for worker in it.recovery.worker_lists().into_iter().flatten() {
+            *worker = new[worker];
+        }
+        for discard in &mut it.recovery.discards {
+            discard.log_index = 0;
+        }
+        // Workers may have resumed in the lost cluster, so the next rollback must fence them.
+        if let Some(rollback) = &mut it.recovery.rollback {
+            rollback.waiting.clear();
+        }
+        self.change_recovery(&it.job, changes, |recovery| *recovery = it.recovery);
+
+        let own = self.workers_of(&it.job).map(|it| JobId(it.id.0)).min();
+        let settings = [
+            (own, Some(it.job), it.retention),
+            (Some(JobId::DEFAULTS), None, it.defaults),
+        ];
+        for (id, job, setting) in settings {
+            if let Some((id, (retention, keep_bytes))) = id.zip(setting) {
+                self.put_job_record(JobRecord { id, job, retention });
+                self.put_keep_bytes(id, keep_bytes);
+                changes.push(Change::Job(id));
+            }
+        }
+        journals
+    }
+
+    fn import_journal(
+        &mut self,
+        old: &Journal,
+        owner: WorkerId,
+        changes: &mut Vec<Change>,
+    ) -> Journal {
+        let id = JournalId(self.counters.next_journal);
+        let base = JournalId(id.0 + 1);
+        self.counters.next_journal += 2;
+
+        let mut journal = Journal {
+            id,
+            owner,
+            ..old.clone()
+        };
+        if let Some(fold) = &mut journal.fold {
+            fold.base = base;
+            self.put_journal(Journal {
+                base_of: Some(id),
+                tail: fold.base_end,
+                scan: None,
+                ..Journal::empty(base, owner, (old.name.clone(), JournalKind::Ops), old.token)
+            });
+        }
+        self.put_journal(journal.clone());
+        changes.extend([id, base].map(Change::Journal));
+        journal
+    }
+}

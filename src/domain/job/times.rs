@@ -1,0 +1,87 @@
+//! Makes one time mean one log position for all of a job's workers of `run`.
+//!
+//! A history keeps one mark for each second: the worker's last append in it. The seconds of a job's
+//! appends never decrease along the log, so the end of each second is a consistent cut. A time
+//! within a second is one only if no worker has appended later in that second.
+
+use crate::domain::{Change, JournalId, State, history::SKEW_MS_MAX};
+
+pub(crate) const SECOND_MS: u64 = 1000;
+
+impl State {
+    /// Dates an append no earlier than the second of its job's previous one. The members that
+    /// forward appends date them, and their clocks differ.
+    pub(in crate::domain) fn date_in_job(
+        &mut self,
+        journal: JournalId,
+        unix_ms: u64,
+        changes: &mut Vec<Change>,
+    ) -> u64 {
+        let Some(journal) = self.journals.get(&journal).filter(|it| self.is_volume(it)) else {
+            return unix_ms;
+        };
+        let job = &self.workers[&journal.owner].name.job;
+        let last = self.recovery(job).appended_unix_s;
+        let own = unix_ms.div_ceil(SECOND_MS);
+        if own == last || self.jobs[job].workers.len() < 2 {
+            return unix_ms;
+        }
+
+        // A larger step back is a wrong clock, which the worker's history notes.
+        if own < last && last - own <= SKEW_MS_MAX / SECOND_MS {
+            return (last - 1) * SECOND_MS + 1;
+        }
+        self.change_recovery(&job.clone(), changes, |it| it.appended_unix_s = own);
+        unix_ms
+    }
+
+    /// Returns the time of the job's newest consistent cut up to `asked`. Where the worker cannot
+    /// have that cut, returns `asked` and the reason.
+    #[cfg(feature = "server")]
+    pub(crate) fn cut_time(
+        &self,
+        worker: &crate::domain::Worker,
+        asked: u64,
+        now: u64,
+    ) -> (u64, Option<&'static str>) {
+        let volumes = || {
+            self.workers_of(&worker.name.job)
+                .filter_map(|it| self.volume_of(it))
+        };
+        let Some((_, own)) = self
+            .volume_of(worker)
+            .filter(|_| volumes().nth(1).is_some())
+        else {
+            return (asked, None);
+        };
+        let step = crate::domain::history::Marks::step_ms(now.saturating_sub(asked));
+        let begin = asked - asked % step;
+        let hides_appends = |marks: &crate::domain::history::Marks| {
+            marks
+                .at(begin.saturating_add(step))
+                .is_some_and(|it| it.unix_ms > asked)
+        };
+        if begin == asked || !volumes().any(|(_, it)| hides_appends(&it.marks)) {
+            return (asked, None);
+        }
+
+        // Commands print the time of a state, and that time must keep finding the state.
+        let names_a_state = own.marks.at(asked).is_some_and(|it| it.unix_ms == asked)
+            || own.timeline.bookmarks.iter().any(|it| it.unix_ms == asked);
+        if step > SECOND_MS {
+            (
+                asked,
+                Some(
+                    "the history of that time is thinned; give a whole minute, or after 30 days a whole hour",
+                ),
+            )
+        } else if names_a_state || own.marks.at(begin).is_none() {
+            (
+                asked,
+                Some("a worker has written later in the same second; give a whole second"),
+            )
+        } else {
+            (begin, None)
+        }
+    }
+}

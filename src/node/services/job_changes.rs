@@ -1,0 +1,151 @@
+//! The calls of `dos.v1.Jobs` that roll a job back, and that change and show its savepoints.
+
+use tonic::{Request, Status, metadata::MetadataMap};
+
+use super::{deadline, propose::decide_until, reads};
+use crate::{
+    codec::wire::checkpoint_id_to_pb,
+    domain::{
+        ChangeJob, Command, JobName, State, WorkerId,
+        job::{Refusal, Rollback},
+    },
+    node::{context::NodeContext, history, status::NodeError},
+    pb::{self, change_job::Step},
+    raft::StateView,
+};
+
+impl From<Refusal> for NodeError {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Rejected(rejected) => Self::Rejected(rejected),
+            Refusal::Other(why) => Self::Refused(why),
+        }
+    }
+}
+
+pub(super) async fn roll_back(
+    context: &NodeContext,
+    request: Request<pb::RollBackRequest>,
+) -> Result<pb::RollBackResponse, Status> {
+    let (call, _, request) = request.into_parts();
+    let mut target = request.target.unwrap_or_default();
+    let command = ChangeJob::try_from(pb::ChangeJob {
+        job: request.job,
+        by: request.by,
+        step: Some(Step::RollBack(target.clone())),
+        ..pb::ChangeJob::default()
+    });
+    let command = command.map_err(NodeError::from)?;
+    let job = command.job.clone();
+    let plan = |state: &State, target: &pb::RollbackTarget| {
+        Ok::<_, NodeError>(rollback_stat(
+            state,
+            &job,
+            &state.plan_rollback(&job, target)?,
+        ))
+    };
+
+    let (view, _) = reads::view(context, &call, None).await?;
+    let planned = plan(&view.read(), &target)?;
+    if request.dry_run || planned.is_done {
+        return Ok(planned);
+    }
+
+    // With the epoch in it, a command that is applied late does not end the next run.
+    target
+        .failed_rollback_epoch
+        .get_or_insert(planned.rollback_epoch - 1);
+    let step = Step::RollBack(target.clone());
+    let view = apply(context, &call, ChangeJob { step, ..command }).await?;
+    Ok(plan(&view.read(), &target)?)
+}
+
+/// Has a step decided, if it `is_of_call`. The calls need different roles.
+pub(super) async fn change(
+    context: &NodeContext,
+    request: Request<pb::ChangeJob>,
+    is_of_call: fn(&Step) -> bool,
+) -> Result<pb::JobDetailsResponse, Status> {
+    let (call, _, request) = request.into_parts();
+    let command = ChangeJob::try_from(request).map_err(NodeError::from)?;
+    if !is_of_call(&command.step) {
+        return Err(NodeError::Refused("this call does not take that step".into()).into());
+    }
+    let stop = Step::Rewind(pb::RewindStep::Stop.into());
+    if matches!(command.step, Step::AddSavepoint(_)) || command.step == stop {
+        history::check_not_full(&*context.active()?).map_err(NodeError::Refused)?;
+    }
+
+    let job = command.job.clone();
+    let view = apply(context, &call, command).await?;
+    Ok(details(&view.read(), &job)?)
+}
+
+/// Has a step decided, and returns a state that includes it.
+async fn apply(
+    context: &NodeContext,
+    call: &MetadataMap,
+    it: ChangeJob,
+) -> Result<StateView, Status> {
+    let until = deadline(call, context.config.request_timeout);
+    let command = Command::ChangeJob(it.clone());
+    let decided = decide_until(context, command, until, |it| Some(it.into_recorded())).await?;
+
+    // The error of a read would claim that the call has had no effect.
+    let read = reads::view(context, call, None).await;
+    let (view, _) = read.map_err(|error| NodeError::LeaderLost {
+        why: error.to_string(),
+    })?;
+    if decided.into_inner().is_some() {
+        return Ok(view);
+    }
+    let refusal = view.read().refusal_of(&it);
+    let changed = || Refusal::Other("the job was being changed; try again".into());
+    Err(NodeError::from(refusal.unwrap_or_else(changed)).into())
+}
+
+pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResponse, NodeError> {
+    let needed = state
+        .job(job)?
+        .filter(|it| !it.is_in_roster() && state.is_needed(it));
+    let savepoints = state.savepoints(job).map(|it| {
+        let lacks = |id: &WorkerId| it.checkpoint.is_none() && state.bookmarked(it, *id).is_none();
+        pb::SavepointStat {
+            name: it.name.clone(),
+            id: it.id,
+            unix_ms: it.unix_ms,
+            checkpoint: it.checkpoint.map(checkpoint_id_to_pb),
+            workers: it.workers.len() as u64,
+            is_lost: it.is_lost || it.workers.iter().any(lacks),
+        }
+    });
+    let recovery = state.recovery(job);
+    Ok(pb::JobDetailsResponse {
+        savepoints: savepoints.collect(),
+        rollback: recovery
+            .rollback
+            .as_ref()
+            .map(|it| rollback_stat(state, job, it)),
+        rewind_undo: recovery.rewind.as_ref().map(|it| it.undo.clone()),
+        needed_retired_workers: needed.map(|it| it.name.worker.to_string()).collect(),
+    })
+}
+
+fn rollback_stat(state: &State, job: &JobName, it: &Rollback) -> pb::RollBackResponse {
+    let names = |ids: &[WorkerId]| {
+        let workers = ids.iter().filter_map(|id| state.worker_by_id(*id));
+        let mut names: Vec<_> = workers.map(|it| it.name.worker.to_string()).collect();
+        names.sort();
+        names
+    };
+    pb::RollBackResponse {
+        checkpoint: it.checkpoint.map(checkpoint_id_to_pb),
+        rollback_epoch: it.rollback_epoch,
+        workers: names(&it.workers),
+        waiting_workers: names(&it.waiting),
+        retired_workers: names(&it.retired),
+        returned_workers: names(&it.returned),
+        deleted_workers: it.deleted,
+        is_done: state.recovery(job).rollback.as_ref() == Some(it),
+    }
+}
