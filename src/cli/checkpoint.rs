@@ -454,6 +454,9 @@ async fn await_line(context: &Context, job: &JobName, id: CheckpointId) -> Resul
         true => "the job has no worker that makes checkpoints".to_owned(),
         false => format!("these workers lack it: {}", late.join(", ")),
     };
-    let message = format!("checkpoint {id} of job {job} is not reached after {after}: {why}");
+    let mut message = format!("checkpoint {id} of job {job} is not reached after {after}: {why}");
+    if answer.discarded_at > 0 {
+        message += "; a rollback has discarded an earlier checkpoint with this id";
+    }
     Err(Failure::new(Exit::Timeout, message).try_next("the same with a longer --timeout"))
 }

@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// Whether all servers know the calls of this file.
-    pub(super) async fn can_roll_back(&self, job: &JobName) -> Result<bool, ClientError> {
+    pub(crate) async fn can_roll_back(&self, job: &JobName) -> Result<bool, ClientError> {
         let version = self.line(job, Floor::Linearizable).await?.cluster_version;
         Ok(ClusterVersion(version) >= ClusterVersion::JOBS)
     }
@@ -164,7 +164,18 @@ impl Client {
     ) -> Result<(), ClientError> {
         let plan = self.plan(format!("set what is archived of job {job}"), true);
         let request = change(job, 0, Step::ArchiveRunOnly(only));
-        unary!(self, plan, JobsClient.set_archive(request)).map(drop)
+        unary!(self, plan, JobsClient.administer(request)).map(drop)
+    }
+
+    /// Retires all workers. It is not repeated, because the job may have been restored by then.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn retire_job(&self, job: &JobName, by: String) -> Result<(), ClientError> {
+        let plan = self.plan(format!("remove job {job}"), false);
+        let request = pb::ChangeJob {
+            by,
+            ..change(job, 0, Step::Retire(true))
+        };
+        unary!(self, plan, JobsClient.administer(request)).map(drop)
     }
 
     async fn change_job(

@@ -135,6 +135,12 @@ impl JobCheckpoints {
         newest.filter(|_| self.has_workers()).map(|id| Line { id })
     }
 
+    /// The newest checkpoint of any worker.
+    #[cfg(feature = "server")]
+    pub(super) fn newest(&self) -> Option<CheckpointId> {
+        self.holders.keys().next_back().copied()
+    }
+
     pub(super) fn has_workers(&self) -> bool {
         self.workers > 0
     }

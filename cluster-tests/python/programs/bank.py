@@ -15,11 +15,16 @@ OPENING_BALANCE = 1000
 
 def move(seed: int, directories: list[str]) -> None:
     dice = random.Random(seed)
-    ledgers = [os.open(f"{it}/ledger", os.O_CREAT | os.O_WRONLY | os.O_APPEND) for it in directories]
+    ledgers = [
+        os.open(f"{it}/ledger", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+        for it in directories
+    ]
     number = 0
     while not select.select([sys.stdin], [], [], dice.uniform(0, 0.03))[0]:
         amount = dice.randint(1, 99)
-        for ledger, change in zip(dice.sample(ledgers, 2), [-amount, amount], strict=True):
+        for ledger, change in zip(
+            dice.sample(ledgers, 2), [-amount, amount], strict=True
+        ):
             os.write(ledger, f"{number} {change}\n".encode())
             os.fsync(ledger)
             number += 1
@@ -28,14 +33,21 @@ def move(seed: int, directories: list[str]) -> None:
 
 
 def check(directories: list[str]) -> None:
-    lines = [line.split() for it in directories for line in Path(it, "ledger").read_text().splitlines()]
+    lines = [
+        line.split()
+        for it in directories
+        for line in Path(it, "ledger").read_text().splitlines()
+    ]
     entries = sorted((int(number), int(change)) for number, change in lines)
     if [number for number, _ in entries] != list(range(len(entries))):
         sys.exit("these ledgers never existed together")
 
     # The last transfer may be debited, and not yet credited.
     settled = entries[: len(entries) // 2 * 2]
-    print(OPENING_BALANCE * len(directories) + sum(change for _, change in settled), len(entries))
+    print(
+        OPENING_BALANCE * len(directories) + sum(change for _, change in settled),
+        len(entries),
+    )
 
 
 if sys.argv[1] == "move":

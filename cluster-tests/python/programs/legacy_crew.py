@@ -17,7 +17,9 @@ def start(name: str) -> subprocess.Popen[str]:
     flags = f"--app count --name {name} --workers w1,w2 --my-control 127.0.0.1:1 --my-data 127.0.0.1:2"
     places = ["--resilience-dir", directory, "--resilience-dos-server", server]
     command = [os.environ["BIN"], "demo-legacy-worker", *flags.split(), *places]
-    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+    return subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
 
 
 def ask(worker: subprocess.Popen[str], order: dict[str, Any] | None) -> Any:
@@ -39,7 +41,10 @@ if rollback:
 
 with open(results, "a") as sink:
     for done in range(started["complete"], int(last)):
-        items = {"from": done * ITEMS_PER_CHECKPOINT, "to": (done + 1) * ITEMS_PER_CHECKPOINT}
+        items = {
+            "from": done * ITEMS_PER_CHECKPOINT,
+            "to": (done + 1) * ITEMS_PER_CHECKPOINT,
+        }
         for fed in ask_all({"do": "feed", **items}):
             sink.writelines(f"{it['key']} {it['number']}\n" for it in fed["emissions"])
         checkpoint = ask(workers[0], {"do": "begin", "rollback": rollback})["id"]

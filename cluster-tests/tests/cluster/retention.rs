@@ -217,7 +217,8 @@ async fn a_worker_that_is_removed_no_longer_holds_the_line_back_and_can_return()
     let restore = ["restore", "--job", "job", "--worker", "b", "--to"];
     done(&cluster, &[&restore[..], &[to.to_str().unwrap()]].concat()).await;
     assert_eq!(std::fs::read(to.join("log")).unwrap(), b"0123456789");
-    assert_eq!(line().await, "0:1");
+    commit(&cluster, "job/a", 4..=4).await;
+    assert_eq!(line().await, "0:3", "3 was confirmed, and 4 needs both");
 
     phase("removed at once, it is gone on every node, and stays so over a restart");
     let removed = done(&cluster, &["worker", "rm", "job/b", "--now", "--yes"]).await;

@@ -156,7 +156,7 @@ async fn a_worker_that_goes_back_to_the_line_without_the_others_gets_a_warning()
     ] {
         let said = dos(&cluster, command).await.done().stderr;
         assert_eq!(
-            said.contains("restore the others with `--at 0:1`"),
+            said.contains("restore all with `--at 0:1`"),
             warns,
             "{command}: {said}"
         );

@@ -138,6 +138,11 @@ impl Found {
         self.mark.unix_ms
     }
 
+    /// Forgets a removal of the worker after this time, or a new cluster would let it expire.
+    pub(crate) fn forget_removal_after(&mut self, unix_ms: u64) {
+        self.header.retired_ms.take_if(|at| *at >= unix_ms);
+    }
+
     /// Of its base and its records.
     pub(crate) fn bytes(&self) -> u64 {
         let base = self.base();

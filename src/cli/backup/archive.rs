@@ -194,14 +194,18 @@ impl Commands<'_> {
     }
 
     /// The workers that were not removed, and the newest cluster of their history.
-    pub(super) async fn live_workers(&self) -> Result<(Survey, ClusterId), Failure> {
+    pub(super) async fn live_workers(
+        &self,
+        is_earlier: bool,
+    ) -> Result<(Survey, ClusterId), Failure> {
         let output = &self.context.output;
         let mut survey = self.archive.survey(None, self.cluster).await?;
         for removed in survey.workers.extract_if(.., |it| it.is_removed()) {
-            output.talk(&format!(
-                "note: {} was removed, and is left out",
-                removed.name()
-            ));
+            let fact = format!("{} was removed, and is left out", removed.name());
+            match is_earlier {
+                true => output.warn(&format!("warning: {fact}, even if its job had it then; `backup restore --to` gives its files")),
+                false => output.talk(&format!("note: {fact}")),
+            }
         }
         let newest = survey.newest_cluster.ok_or_else(|| self.no_workers())?;
         if survey.elsewhere > 0 {
@@ -216,7 +220,7 @@ impl Commands<'_> {
 
     pub(super) async fn verify(&self, scratch: &Path) -> Result<(), Failure> {
         let mut rows = Vec::new();
-        let (survey, _) = self.live_workers().await?;
+        let (survey, _) = self.live_workers(false).await?;
         for mut search in survey.workers {
             let progress = Progress::spinner(format!("restoring {}", search.name()));
             let verified = search.verify(scratch).await;

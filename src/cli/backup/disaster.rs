@@ -87,7 +87,8 @@ impl Commands<'_> {
         old: OldCluster,
         goal: Goal,
     ) -> Result<(), Failure> {
-        let (survey, from) = self.live_workers().await?;
+        let is_earlier = matches!(goal, Goal::Time(_) | Goal::Savepoint(_));
+        let (survey, from) = self.live_workers(is_earlier).await?;
         let mut found = BTreeMap::<_, (Option<ArchivedJob>, Vec<Search>)>::new();
         for search in survey.workers {
             let name = search
@@ -109,15 +110,14 @@ impl Commands<'_> {
         for (name, (archived, searches)) in found {
             jobs.insert(name, Box::pin(disaster.choose(archived, searches)).await?);
         }
-        if let Goal::Savepoint(name) = &disaster.goal
-            && jobs.values().all(|it| it.is_aligned)
-        {
-            return Err(Failure::refused(format!("no worker of `run` in {} has savepoint {name}", self.archive))
-                .try_next("no --at, and then `dos-cluster job rewind`: jobs with checkpoints keep their savepoints"));
+        if let Goal::Savepoint(name) = &disaster.goal {
+            self.check_savepoint(&jobs, name)?;
         }
 
         // After an unreadable object the directory is made anew, with other objects or without their worker.
         loop {
+            jobs.values_mut()
+                .for_each(|it| disaster.forget_removals(it));
             let volumes: Vec<_> = jobs
                 .values()
                 .flat_map(|it| &it.volumes)
@@ -145,6 +145,23 @@ impl Commands<'_> {
                 Err(error) => Box::pin(disaster.avoid(&mut jobs, error)).await?,
             }
         }
+    }
+
+    /// Refuses a savepoint that no job has, and warns of the jobs that must still be rewound to it.
+    fn check_savepoint(&self, jobs: &BTreeMap<String, Job>, savepoint: &str) -> Result<(), Error> {
+        let mut is_known = jobs.values().any(|it| !it.is_aligned);
+        for (name, job) in jobs {
+            if job.state.iter().any(|it| it.has_savepoint(savepoint)) {
+                is_known = true;
+                self.context.output.warn(&format!(
+                    "warning: job {name} makes checkpoints, and so gets its latest state with all savepoints; \
+                     in the new cluster, run `dos-cluster job rewind {name} --at {savepoint}`"
+                ));
+            }
+        }
+        is_known
+            .then_some(())
+            .ok_or_else(|| self.archive.lacks(&format!("savepoint {savepoint}")))
     }
 
     /// Also prints the job's warnings.
@@ -234,6 +251,16 @@ impl Disaster<'_> {
         job.is_aligned = when.is_none();
         self.align(&mut job).await?;
         Ok(job)
+    }
+
+    /// Workers that were retired after the state that `--at` names belong to their job again.
+    fn forget_removals(&self, job: &mut Job) {
+        for (_, found) in job.volumes.iter_mut().filter(|_| !job.is_aligned) {
+            found.forget_removal_after(match self.goal {
+                Goal::Time(at) => at,
+                _ => found.unix_ms(),
+            });
+        }
     }
 
     async fn align(&self, job: &mut Job) -> Result<(), Error> {

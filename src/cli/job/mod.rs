@@ -17,6 +17,7 @@ use crate::{
         Column, Context, Exit, Failure, Progress,
         arguments::{self, FloorArguments, checkpoint_name},
         counted, fields, or_dash,
+        output::whoami,
     },
     domain::{JobName, Retention},
     pb,
@@ -384,12 +385,23 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
             client.remove_savepoint(job, &savepoint.name).await?;
         }
     }
-    // The slowest worker goes last. Its removal would complete checkpoints that it has not made.
-    let newest = |it: &pb::WorkerStat| {
-        it.newest_checkpoint
-            .map(|id| (id.rollback_epoch, id.number))
+
+    // Removed one by one, the last workers would complete checkpoints that the others lack. If a
+    // worker was taken over during the question, its single removal below is refused instead.
+    let list = async || {
+        Ok::<_, Failure>(
+            client
+                .list_workers(Some(job), Floor::Linearizable)
+                .await?
+                .workers,
+        )
     };
-    workers.sort_by_key(|it| std::cmp::Reverse(newest(it)));
+    let epochs = |all: &[pb::WorkerStat]| Vec::from_iter(all.iter().map(|it| it.epoch));
+    if client.can_roll_back(job).await? && epochs(&list().await?) == epochs(&workers) {
+        client.retire_job(job, whoami("dos-cluster job rm")).await?;
+        workers = list().await?;
+    }
+
     let progress = Progress::spinner(format!("remove job {job}"));
     let (mut removed, mut kept_until) = (Vec::new(), None);
     for stat in &workers {
@@ -399,7 +411,6 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
     }
     drop(progress);
 
-    removed.sort();
     let removed = Removed {
         job: job.to_string(),
         workers: removed,

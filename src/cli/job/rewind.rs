@@ -20,7 +20,10 @@ use crate::{
     },
     codec::wire::worker_from_pb,
     console::{
-        Context, Exit, Failure, Progress, arguments::positive_duration, fields, output::whoami,
+        Context, Exit, Failure, Progress,
+        arguments::{positive_duration, worker_name},
+        fields,
+        output::whoami,
     },
     domain::{JobName, WorkerRef},
     env::{rng, time},
@@ -211,26 +214,54 @@ impl Attempt<'_> {
             }
             At::Time(when) | At::Either(_, when) => when,
         };
-        if let When::Bookmark(name) = when {
-            let what = format!("rewind job {}", self.flags.job);
-            let savepoint =
-                find_savepoint(self.client.job_details(&self.flags.job).await?, name, &what)?;
-            if savepoint.is_lost || savepoint.workers != self.workers.len() as u64 {
-                let message = format!(
-                    "cannot {what}: its workers are not those of savepoint {name}, or one has lost its bookmark"
-                );
-                return Err(Failure::refused(message)
-                    .try_next("dos-cluster worker rm, for a worker that was added since; a new `run` brings a removed one back")
-                    .try_next(format!("dos-cluster worker rewind JOB/WORKER --at {name}, for single workers")));
+        let job = &self.flags.job;
+        let what = format!("rewind job {job}");
+        let savepoint = match when {
+            When::Bookmark(name) => Some(find_savepoint(
+                self.client.job_details(job).await?,
+                name,
+                &what,
+            )?),
+            _ => None,
+        };
+        let located = async {
+            let when = self
+                .client
+                .locate(&self.workers[0], when, None)
+                .await?
+                .asked;
+            self.locate_all(&when).await.map(|_| when)
+        };
+        let when = located
+            .await
+            .map_err(|it| it.try_next("dos-cluster worker rm, if that worker was added since"))?;
+
+        let since_ms = match when {
+            When::At(unix_ms) => unix_ms,
+            _ => savepoint.as_ref().map_or(0, |it| it.unix_ms),
+        };
+        for stat in self
+            .client
+            .list_workers(Some(job), Floor::Linearizable)
+            .await?
+            .workers
+        {
+            if stat.lease.is_some() && stat.retired_at_unix_ms > Some(since_ms) {
+                let worker = worker_name(stat.worker.as_ref());
+                self.context.output.warn(&format!(
+                    "warning: {worker} was removed since then, and is not rewound"
+                ));
             }
         }
-
-        let when = self
-            .client
-            .locate(&self.workers[0], when, None)
-            .await?
-            .asked;
-        self.locate_all(&when).await?;
+        if savepoint.is_some_and(|it| it.is_lost || it.workers != self.workers.len() as u64) {
+            return Err(Failure::refused(format!(
+                "cannot {what}: it no longer has all workers of savepoint {when}"
+            ))
+            .try_next("a new `run` of each removed worker, which brings it back")
+            .try_next(format!(
+                "dos-cluster worker rewind JOB/WORKER --at {when}, for single workers"
+            )));
+        }
         Ok(when)
     }
 

@@ -12,9 +12,10 @@ use crate::{
         Client, Floor,
         restore::{JobRestoreOptions, of_job},
     },
-    codec::wire::worker_to_pb,
+    codec::wire::{checkpoint_id_to_pb, worker_to_pb},
     console::{Context, Exit, Failure, arguments::worker_name},
     domain::{JobName, WorkerRef},
+    pb,
 };
 
 #[derive(Debug, Serialize)]
@@ -52,7 +53,17 @@ impl Restore {
             Err(error) => return Err(explain(client, error).await),
         };
 
-        say_left_out(context, client, &job, &[]).await;
+        let retired = say_left_out(context, client, &job, &[]).await;
+        let checkpoint = restored.first().and_then(|it| it.1.checkpoint);
+        if let Some(id) = checkpoint.filter(|_| rollback.is_none()) {
+            for stat in retired
+                .iter()
+                .filter(|it| it.newest_checkpoint == Some(checkpoint_id_to_pb(id)))
+            {
+                let worker = worker_name(stat.worker.as_ref());
+                context.output.warn(&format!("warning: {worker} was removed at checkpoint {id}, and is not restored; the job may need its state"));
+            }
+        }
         if let Some(rollback) = &rollback {
             warn_of_rescaling(context, rollback);
         }
@@ -93,11 +104,16 @@ impl Restore {
     }
 }
 
-/// Names the workers that a restore of their whole job leaves out.
-async fn say_left_out(context: &Context, client: &Client, job: &JobName, restored: &[WorkerRef]) {
+/// Names the workers that a restore of their whole job leaves out, and returns the retired ones.
+async fn say_left_out(
+    context: &Context,
+    client: &Client,
+    job: &JobName,
+    restored: &[WorkerRef],
+) -> Vec<pb::WorkerStat> {
     let listed = client.list_workers(Some(job), Floor::Linearizable).await;
     let Ok(listed) = listed else {
-        return; // the restore is done, and these are only notes
+        return Vec::new(); // the restore is done, and these are only notes
     };
     for stat in listed.workers.iter().filter(|stat| stat.lease.is_some()) {
         let worker = worker_name(stat.worker.as_ref());
@@ -119,4 +135,5 @@ async fn say_left_out(context: &Context, client: &Client, job: &JobName, restore
             worker_name(first.worker.as_ref())
         ));
     }
+    retired
 }

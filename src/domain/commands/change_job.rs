@@ -1,4 +1,4 @@
-//! Changes a [job as a whole](crate::domain::job). Each step is safe to repeat.
+//! Changes a [job as a whole](crate::domain::job).
 
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
@@ -30,6 +30,7 @@ enum Plan {
     Stop(JobRewind),
     Start(JobRewind),
     ArchiveRunOnly(bool),
+    Retire,
 }
 
 impl State {
@@ -53,6 +54,7 @@ impl State {
 
         match plan {
             None => {}
+            Some(Plan::Retire) => self.retire_job(job, by, changes),
             Some(Plan::RollBack(plan)) => self.roll_back_job(job, plan, by, changes),
             Some(Plan::Add(new)) => self.add_savepoint(job, new, changes),
             Some(Plan::Remove(old)) => self.remove_savepoint(job, &old, changes),
@@ -96,6 +98,7 @@ impl State {
                     return Err(Refusal::Other("a rewind has no such step".into()));
                 }
             },
+            Step::Retire(retires) => retires.then_some(Plan::Retire),
             Step::ArchiveRunOnly(only) => Some(Plan::ArchiveRunOnly(*only)),
         })
     }

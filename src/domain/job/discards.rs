@@ -201,20 +201,47 @@ impl State {
         last.map(|it| (it.log_index, it.resumed_at))
     }
 
-    /// Another worker that made checkpoint `id` before this one went back alone. Together their
-    /// checkpoints would mix two runs.
-    pub(crate) fn holder_from_earlier_run(
+    /// Warns of a new checkpoint that does not fit those of the job's other workers.
+    pub(crate) fn commit_warning(
         &self,
-        worker: &crate::domain::WorkerRef,
+        name: &crate::domain::WorkerRef,
         id: CheckpointId,
-    ) -> Option<&crate::domain::Worker> {
-        let own = self.worker(worker).ok()?.id;
-        let mut discards = self.recovery(&worker.job).discards.iter();
-        let lone = discards.rfind(|it| has(&it.workers, own) && it.is_shortened_by(own, id))?;
-        self.roster_of(&worker.job).find(|other| {
+    ) -> Option<String> {
+        let (job, worker) = (&name.job, self.worker(name).ok()?);
+        let (recovery, line) = (self.recovery(job), self.line_id(job));
+        if self.line_waits_for(worker) && self.moves_line_back(worker, id) {
+            return Some(format!(
+                "the recovery line goes back from {} to {id}, because {name} has joined late; open all \
+                 workers before the job's first checkpoint",
+                line?
+            ));
+        }
+
+        let newest = self.jobs[job]
+            .checkpoints
+            .newest()
+            .filter(|it| Some(*it) > line);
+        if let Some(other) = newest.filter(|it| it.rollback_epoch != id.rollback_epoch)
+            && recovery.rollback.iter().any(|it| it.checkpoint == line)
+        {
+            return Some(format!(
+                "checkpoint {id} has another rollback epoch than the job's {other}, so the recovery \
+                 line cannot move; run `dos-cluster job rollback` again"
+            ));
+        }
+
+        let mut discards = recovery.discards.iter();
+        let lone = discards
+            .rfind(|it| has(&it.workers, worker.id) && it.is_shortened_by(worker.id, id))?;
+        let other = self.roster_of(job).find(|other| {
             let made = other.checkpoints.get(&id);
             made.is_some_and(|it| it.log_index < lone.log_index)
-        })
+        })?;
+        Some(format!(
+            "checkpoint {id} mixes two runs: {} made it before {name} went back alone. If they \
+             depend on each other, use `dos-cluster job rollback` with an earlier --at",
+            other.name
+        ))
     }
 }
 

@@ -6,6 +6,7 @@ use super::{Discard, Refusal, has, sorted};
 use crate::{
     domain::{
         Change, CheckpointId, JobName, Offset, Rejected, State, TakeoverInfo, Worker, WorkerId,
+        token::EPOCHS_SKIPPED,
         wire::{checkpoint_id_from_pb, message},
     },
     pb,
@@ -44,6 +45,11 @@ impl State {
         let named = self.named_checkpoint(job, target)?;
         let failed = target.failed_rollback_epoch;
         if let Some(last) = last.filter(|it| failed.is_some_and(|own| own < it.rollback_epoch)) {
+            // A restore at that rollback's checkpoint would now discard confirmed ones.
+            if self.line_id(job) > last.checkpoint && last.waiting != last.workers {
+                let why = "that epoch was rolled back already, and the job has completed a checkpoint since";
+                return Err(Refusal::Other(why.into()));
+            }
             if named.is_some() && named != last.checkpoint {
                 let why = "another rollback came first, and went to another checkpoint";
                 return Err(Refusal::Other(why.into()));
@@ -76,7 +82,9 @@ impl State {
             .chain(failed)
             .chain(last.map(|it| it.rollback_epoch))
             .max();
-        let rollback_epoch = used.unwrap_or(0).checked_add(1);
+        // A cluster that was lost may have given rollback epochs that this one does not know of.
+        let skipped = self.counters.first_epoch.era() * EPOCHS_SKIPPED;
+        let rollback_epoch = used.unwrap_or(0).max(skipped).checked_add(1);
         let kept = all.iter().filter_map(|it| self.workers.get(it));
         let workers = sorted(kept.clone().map(|it| it.id));
         Ok(Rollback {

@@ -5,7 +5,7 @@
 
 use super::{Recovery, has, insert, sorted};
 use crate::{
-    domain::{Change, CheckpointId, JobName, State, Worker, WorkerId, wire::message},
+    domain::{Change, CheckpointId, JobName, State, TakeoverInfo, Worker, WorkerId, wire::message},
     pb,
 };
 
@@ -124,11 +124,56 @@ impl State {
             self.note_line_moved(job, line, changes);
         } else {
             self.change_recovery(job, changes, |it| {
-                it.rosters.clear();
                 it.is_removed = true;
                 it.has_lost_line |= line.is_some();
             });
         }
+    }
+
+    /// Retires all workers, and ends the recovery line: a new job may take the name.
+    pub(in crate::domain) fn retire_job(
+        &mut self,
+        job: &JobName,
+        by: &TakeoverInfo,
+        changes: &mut Vec<Change>,
+    ) {
+        let had_line = self.line_id(job).is_some();
+        for id in sorted(
+            self.workers_of(job)
+                .filter(|it| it.is_in_roster())
+                .map(|it| it.id),
+        ) {
+            let (worker, of_job) = self.checkpoints_mut(id);
+            of_job.remove_worker(worker);
+            worker.retired_at_unix_ms = Some(by.at_unix_ms);
+            self.fence_worker(id, by.clone(), changes);
+        }
+        self.change_recovery(job, changes, |it| {
+            it.rosters.clear();
+            it.is_removed = true;
+            it.has_lost_line |= had_line;
+        });
+    }
+
+    /// Whether a worker's checkpoint completes an older one than the line. A new worker that does
+    /// so has been part of the job all along, and has only registered late. A returning one has not.
+    pub(super) fn moves_line_back(&self, worker: &Worker, id: CheckpointId) -> bool {
+        let job = &worker.name.job;
+        let Some(line) = self.recovery(job).rosters.last().filter(|it| id < it.last) else {
+            return false;
+        };
+        let made = line
+            .workers
+            .iter()
+            .filter_map(|it| self.workers.get(it)?.checkpoints.get(&line.last));
+        let completed_at = made.map(|it| it.log_index).max();
+        worker
+            .checkpoints
+            .values()
+            .all(|it| Some(it.log_index) > completed_at)
+            && self
+                .roster_of(job)
+                .all(|it| it.id == worker.id || it.checkpoints.contains_key(&id))
     }
 
     /// Follows a worker's new checkpoint. `line` is the recovery line from before.
@@ -147,10 +192,9 @@ impl State {
             self.change_recovery(job, changes, |it| it.is_removed = false);
         }
 
-        // A worker that makes an older checkpoint has been part of the job all along, and has
-        // only registered late. The newer checkpoints lack it.
-        let made = &self.jobs[job].checkpoints;
-        if Some(id) < made.recorded && made.is_shared(id) {
+        if self.jobs[job].checkpoints.is_shared(id)
+            && self.moves_line_back(&self.workers[&worker], id)
+        {
             self.shorten_rosters(job, id, changes);
         }
 

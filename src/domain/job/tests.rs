@@ -414,6 +414,50 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
     );
 }
 
+#[test]
+fn a_returning_worker_neither_moves_the_line_back_nor_loses_its_old_state() {
+    let mut it = Job::at(&["a", "b"], 2);
+    it.retire("b");
+    for id in ["3", "4"] {
+        it.all_make(&["a"], id);
+    }
+    it.all_make(&["b"], "3");
+    assert_eq!(it.verdict("4"), Verdict::Confirmed);
+    it.expire();
+    it.roll_back(|_| {});
+    it.open("b");
+    assert_eq!(it.bench.tail("j/b/log"), 3);
+}
+
+#[test]
+fn the_line_outlasts_the_replacement_of_all_workers_but_not_the_jobs_removal() {
+    let mut it = Job::at(&["a"], 2);
+    it.retire("a");
+    it.open("b");
+    assert_eq!(it.roll_back(|_| {}).unwrap().returned, [it.worker("a").id]);
+
+    it.all_make(&["b"], "1:3");
+    assert!(it.change(0, Step::Retire(true)));
+    it.open("c");
+    assert_eq!(it.bench.state.line_id(&job()), None);
+}
+
+#[test]
+fn a_rollback_epoch_is_never_given_for_two_runs() {
+    let mut it = Job::at(&["a"], 2);
+    it.roll_back(|_| {});
+    it.all_make(&["a"], "1:3");
+    assert_eq!(it.roll_back(|it| it.failed_rollback_epoch = Some(0)), None);
+
+    let restored = RaiseVersion {
+        to: ClusterVersion::NEWEST,
+        members: Vec::new(),
+        skip_epochs: crate::domain::token::EPOCHS_SKIPPED,
+    };
+    it.accept(&Command::RaiseVersion(restored));
+    assert_eq!(it.roll_back(|_| {}).unwrap().rollback_epoch, 1_000_001);
+}
+
 fn two_programs() -> Job {
     let mut it = Job::at(&[], 0);
     for name in ["a", "b"] {

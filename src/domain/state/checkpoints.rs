@@ -91,7 +91,12 @@ impl State {
         line.map_or_else(Vec::new, |line| {
             let retention = self.retention(job);
             let expired = retention.expired(worker, line.id, now_unix_ms);
-            expired.filter(|id| !self.is_pinned(worker, *id)).collect()
+            // A rollback returns a worker that lacks the line to its last checkpoint before it.
+            let last = worker.checkpoints.range(..=line.id).next_back();
+            let last = last.map(|it| *it.0).filter(|_| self.has_job_recovery());
+            expired
+                .filter(|id| Some(*id) != last && !self.is_pinned(worker, *id))
+                .collect()
         })
     }
 

@@ -103,7 +103,7 @@ rules! {
     "Jobs/Stat" => View, |r: JobDetailsRequest| job(&r.job, None);
     "Jobs/RollBack" => Write audited, |r: RollBackRequest| Object { is_routine: r.dry_run, ..job(&r.job, None) };
     "Jobs/Change" => Write audited, |r: ChangeJob| job_change(r);
-    "Jobs/SetArchive" => Admin audited, |r: ChangeJob| other(&r.job);
+    "Jobs/Administer" => Admin audited, |r: ChangeJob| job_change(r);
     "Jobs/SetRetention" => Admin audited, |r: SetRetention| other(r.job());
     "Jobs/SetKeepBytes" => Admin audited, |r: SetKeepBytes| other(r.job());
     "Jobs/ResetRetention" => Admin audited, |r: ResetRetention| other(&r.job);
@@ -241,6 +241,7 @@ fn job_change(request: &pb::ChangeJob) -> Object {
         Some(Step::AddSavepoint(name)) => format!(" adds {name:.64}"),
         Some(Step::RemoveSavepoint(name)) => format!(" removes {name:.64}"),
         Some(Step::Rewind(step)) => format!(" step {step} of a rewind"),
+        Some(Step::Retire(true)) => " is removed".into(),
         _ => String::new(),
     })
 }

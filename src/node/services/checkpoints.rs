@@ -67,6 +67,7 @@ impl Checkpoints {
 /// The recovery line of a job, for those that wait for it.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct RecoveryLine {
+    is_known: bool,
     id: Option<CheckpointId>,
     last_discard: Option<(u64, Option<CheckpointId>)>,
 }
@@ -76,6 +77,7 @@ impl Followed for RecoveryLine {
 
     fn follow(&mut self, state: &State, _: u64, job: &JobName) -> bool {
         let now = Self {
+            is_known: state.job_checkpoints(job).is_ok(),
             id: state.line_id(job),
             last_discard: state.last_discard(job),
         };
@@ -217,17 +219,12 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
 }
 
 impl Checkpoints {
-    /// Warns of a checkpoint that would join another worker's checkpoint from an earlier run.
     fn warning_for(&self, commit: &pb::CommitCheckpoint) -> Option<String> {
         let worker = worker_from_pb(commit.worker.clone()).ok()?;
         let id = checkpoint_id_from_pb(commit.id).ok()?;
         let active = self.context.active().ok()?;
         let state = active.router.group().view().read();
-        let other = &state.holder_from_earlier_run(&worker, id)?.name;
-        Some(format!(
-            "checkpoint {id} mixes two runs: {other} made it before {worker} went back alone. If \
-             they depend on each other, use `dos-cluster job rollback` with an earlier --at"
-        ))
+        state.commit_warning(&worker, id)
     }
 
     /// Waits until the job's recovery line includes checkpoint `id`, or never will.
@@ -239,7 +236,6 @@ impl Checkpoints {
         until: Instant,
     ) -> Result<pb::AwaitLineResponse, NodeError> {
         let view = active.router.group().view();
-        view.read().job_checkpoints(job)?;
         let discarded_at = view.read().discarded_at(job, id);
         let is_confirmed = || is_confirmed(&view.read(), job, id, discarded_at);
 
@@ -275,6 +271,7 @@ fn is_confirmed(
     id: CheckpointId,
     discarded_at: u64,
 ) -> Result<bool, NodeError> {
+    state.job_checkpoints(job)?;
     let why = match state.verdict(job, id) {
         _ if state.discarded_at(job, id) > discarded_at => DISCARDED,
         Verdict::Pending => return Ok(false),

@@ -150,11 +150,11 @@ impl pb::jobs_server::Jobs for Jobs {
             .map(Response::new)
     }
 
-    async fn set_archive(
+    async fn administer(
         &self,
         request: Request<pb::ChangeJob>,
     ) -> Result<Response<pb::JobDetailsResponse>, Status> {
-        let takes = |it: &Step| matches!(it, Step::ArchiveRunOnly(_));
+        let takes = |it: &Step| matches!(it, Step::ArchiveRunOnly(_) | Step::Retire(_));
         job_changes::change(&self.context, request, takes)
             .await
             .map(Response::new)

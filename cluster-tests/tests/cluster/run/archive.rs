@@ -332,7 +332,8 @@ async fn a_busy_worker_costs_one_request_in_an_interval_and_an_idle_one_none() {
     .await;
     let host = Host::new(&cluster, 1);
     let idle = host.hold("", "echo >f; sync .", "").await;
-    let mut busy = host.start("$BIN run shop/busy --dir /srv/b -- sh -c 'while :; do date >>/srv/b/f; sync /srv/b; echo wrote; sleep 0.05; done'");
+    // A job of several workers would add one manifest in each interval.
+    let mut busy = host.start("$BIN run other/busy --dir /srv/b -- sh -c 'while :; do date >>/srv/b/f; sync /srv/b; echo wrote; sleep 0.05; done'");
     busy.says("wrote").await;
     // The first check of each chain ends with its parts. After a slow first upload, the next ones follow at once.
     s3.sees(2, "parts%2F").await;

@@ -179,6 +179,12 @@ impl JobState {
         state
     }
 
+    pub(crate) fn has_savepoint(&self, name: &str) -> bool {
+        self.imported()
+            .savepoints(&self.export.job)
+            .any(|it| it.name == name)
+    }
+
     /// A row for each worker, with the job's recovery line.
     pub(crate) fn rows(&self) -> Vec<WorkerRow> {
         let state = self.imported();

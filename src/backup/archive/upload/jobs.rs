@@ -58,7 +58,7 @@ impl Shared {
     /// Where the journals of a job's workers of `run` end, if it has several.
     pub(super) fn volume_ends(&self, state: &State, job: &JobName) -> Vec<VolumeEnd> {
         let unsettled = self.unsettled.lock();
-        let ends = state.programs_of(job).filter_map(|worker| {
+        let ends = state.job(job).into_iter().flatten().filter_map(|worker| {
             let (journal, _) = state.volume_of(worker)?;
             let torn = unsettled
                 .get(&journal.id)
