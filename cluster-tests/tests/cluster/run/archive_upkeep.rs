@@ -91,9 +91,11 @@ async fn a_directory_that_a_follower_does_not_share_is_found() {
     }
     cluster.init().await;
     let host = Host::new(&cluster, 1);
-    host.sh("$RUN -- true").await;
-    caught_up(&cluster).await;
-    finds(&cluster, "archive_unshared", true).await;
+    for worker in ["$BIN worker open stream/w1", "$RUN -- true"] {
+        host.sh(worker).await;
+        caught_up(&cluster).await;
+        finds(&cluster, "archive_unshared", true).await;
+    }
     let shared = format!("machine{}/archive", cluster.leader().await);
     host.sh(&format!("for it in machine?/archive; do [ $it = {shared} ] || {{ rm -r $it; ln -s ../{shared} $it; }}; done")).await;
     finds(&cluster, "archive_unshared", false).await;

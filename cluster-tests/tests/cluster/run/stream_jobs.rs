@@ -1,7 +1,9 @@
 //! Jobs whose workers make checkpoints: their rollbacks, and their way back from the archive.
 
 use dos_cluster::client::{Floor, FoldOptions, JournaledDir, JournaledDirOptions};
-use dos_cluster_tests::{ClusterOptions, TestCluster, eventually, pattern, phase, wait::check};
+use dos_cluster_tests::{
+    ClusterOptions, TestCluster, eventually, pattern, phase, s3::S3, wait::check,
+};
 
 use super::{
     archive::{caught_up, restore_cluster, start},
@@ -159,9 +161,11 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_counts_of_both_demos_are_exact_after_the_loss_of_all_servers() {
-    let Some((mut cluster, host)) = site().await else {
+    let (true, Some(s3)) = (is_possible(), S3::start().await) else {
         return;
     };
+    let mut cluster = start(ClusterOptions::new(1), Some(&s3)).await;
+    let host = Host::new(&cluster, 1);
     let count = |share: u64, input: &str| {
         format!(
             "$BIN demo-worker --worker w{share} --dir counts/w{share} --input {input} --share {share} --of 2 --checkpoint-lines 100 --lines-per-second 0"

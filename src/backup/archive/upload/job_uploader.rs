@@ -143,6 +143,7 @@ impl JobUploader {
     async fn resume(&mut self) -> Result<(), Stop> {
         let _turn = self.shared.limits.checks.acquire().await;
         let head = self.chain.clone().job_head().await?;
+        head.iter().for_each(|it| self.publish(it.newest));
         let state = head.as_ref().and_then(|it| it.readable());
         self.number = self
             .number
@@ -203,6 +204,7 @@ impl JobUploader {
         let is_same = |last: &Manifest| *last == manifest || last.is_removed && manifest.is_removed;
         if self.is_last_hidden || !self.last.as_ref().is_some_and(is_same) {
             self.put(name, &manifest).await?;
+            self.publish(name);
             (self.last, self.is_last_hidden) = (Some(manifest), false);
         }
         Ok(self.finish(stamp, name.unix_ms))
@@ -225,12 +227,15 @@ impl JobUploader {
         Ok(self.chain.put(Folder::Manifests, &name, sealed).await?)
     }
 
+    fn publish(&self, newest: ManifestName) {
+        self.progress.lock().newest = format!("{}/manifests/{newest}", self.chain.id);
+    }
+
     fn finish(&self, stamp: JobStamp, as_of_ms: u64) -> JobStamp {
-        *self.progress.lock() = JobProgress {
-            complete: Some(stamp.clone()),
-            behind_since_ms: stamp.job.as_ref().map(|_| as_of_ms),
-            problem: None,
-        };
+        let mut progress = self.progress.lock();
+        progress.complete = Some(stamp.clone());
+        progress.behind_since_ms = stamp.job.as_ref().map(|_| as_of_ms);
+        progress.problem = None;
         stamp
     }
 }

@@ -39,6 +39,8 @@ pub(super) struct JobProgress {
     pub(super) complete: Option<JobStamp>,
     pub(super) behind_since_ms: Option<u64>,
     pub(super) problem: Option<String>,
+    /// The name of the newest manifest, which the followers look for.
+    pub(super) newest: String,
 }
 
 struct JobUpload {
@@ -215,6 +217,9 @@ impl JobUploads {
                 .filter(|_| stat.problem.is_empty())
             {
                 stat.problem = format!("{}: {problem}", name(&stamp));
+            }
+            if stat.newest_object.is_empty() {
+                stat.newest_object.clone_from(&progress.newest);
             }
             if progress.complete.as_ref() == Some(&stamp) {
                 progress.behind_since_ms = None;

@@ -8,6 +8,7 @@ use crate::{
         Archive,
         chain::{Chain, ChainId},
         format::Segment,
+        job::{JobChainId, manifest::ManifestName},
     },
     client::Client,
     console::nodes::ask_all,
@@ -38,14 +39,30 @@ impl Witness {
             segment: Segment::parse(segment)?,
         })
     }
+}
 
-    /// Fails with the reason unless the archive has this segment, or a later one: this one may have been pruned.
-    async fn find(&self, archive: &Archive) -> Result<(), String> {
-        match Chain::new(archive, self.chain.clone()).newest().await {
-            Ok(newest) if newest.iter().any(|it| it.0 >= self.segment) => Ok(()),
-            Ok(_) => Err(format!("its own {archive} lacks them")),
-            Err(error) => Err(explain(&error.for_server())),
+/// Fails with the reason unless the archive has this segment or manifest, or a later one: this one
+/// may have been pruned.
+async fn find(archive: &Archive, name: &str) -> Result<(), String> {
+    let manifest = name.split_once("/manifests/");
+    let manifest =
+        manifest.and_then(|(id, name)| JobChainId::parse(id).zip(ManifestName::parse(name)));
+    let is_there = match (Witness::parse(name), manifest) {
+        (Some(Witness { chain, segment }), _) => {
+            let newest = Chain::new(archive, chain).newest().await;
+            newest.map(|it| it.iter().any(|it| it.0 >= segment))
         }
+        (_, Some((id, name))) => {
+            let newest = Chain::new(archive, id).manifests(|_| true).await;
+            newest.map(|it| it.iter().any(|it| it.number >= name.number))
+        }
+        // A later release may name other objects.
+        _ => Ok(true),
+    };
+    match is_there {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(format!("its own {archive} lacks them")),
+        Err(error) => Err(explain(&error.for_server())),
     }
 }
 
@@ -57,7 +74,7 @@ pub(super) async fn watch(
     client: Client,
     receipt: Arc<Receipt>,
 ) {
-    let mut missed = None::<Witness>;
+    let mut missed = None::<String>;
     let mut due = Instant::now();
     loop {
         time::sleep(pace.witness).await;
@@ -65,23 +82,25 @@ pub(super) async fn watch(
             .await
             .unwrap_or_default();
         let mut why = None;
-        match Witness::parse(&uploads.newest_object) {
+        if let Some(newest) = Witness::parse(&uploads.newest_object) {
+            receipt
+                .raise(newest.chain.cluster, JournalId(uploads.archived_journal))
+                .await;
+        }
+        match Some(uploads.newest_object).filter(|it| !it.is_empty()) {
             None => missed = None,
             Some(newest) => {
-                receipt
-                    .raise(newest.chain.cluster, JournalId(uploads.archived_journal))
-                    .await;
                 if Instant::now() < due {
                     continue;
                 }
                 let earlier = missed.take();
-                if newest.find(&archive).await.is_ok() {
+                if find(&archive, &newest).await.is_ok() {
                     due = Instant::now() + pace.survey.saturating_sub(pace.witness);
                 } else {
                     missed = Some(newest);
                     // A network file system shows new names late, so only the miss of an earlier round counts.
                     if let Some(earlier) = earlier {
-                        why = earlier.find(&archive).await.err();
+                        why = find(&archive, &earlier).await.err();
                     }
                 }
             }
