@@ -136,7 +136,8 @@ async fn an_idle_volume_is_folded_in_steps_that_leave_room_for_commits() {
     let cluster = server_that_never_fills().await;
     let a = Host::new(&cluster, 1);
     change(&a, &uploads(64)).await;
-    leave_free(&cluster, 230 * MIB);
+    // The fold and the rewrite of its segments together copy the 32 MiB that stay.
+    leave_free(&cluster, 240 * MIB);
 
     let sum = change(&a, "rm upload*[02468]").await;
     shows(&cluster, "the removed half is freed", |it| {
