@@ -176,8 +176,9 @@ MORE_RECIPES = test(/^run::recipes::(etcd|git|mosquitto|prometheus|redis|nginx_l
 recipes: build runner programs
 	@$(TEST) --test cluster -E '$(MORE_RECIPES)'
 
-# Tests that keep both cores busy for a minute or more.
+# Tests that keep both cores busy for long.
 HEAVY = test(/^(backup::buckets::no_wrong|bounded::many_fast|bench::the_cost_of_a_history|legacy_protocol::a_listing_is_never)/) | \
+	test(/^(bench::what_grows|legacy_edges::a_catch_up_of|many::a_list_longer|monitoring::page::the_page_follows|run::command::m1_)/) | \
 	test(/^run::(mishaps::each_restore|moments::.*_from_the_archive|operator::after_any_command|sizes::a_server_without_room)/)
 heavy: build runner programs
 	@$(TEST) --test cluster -E '$(HEAVY)'
