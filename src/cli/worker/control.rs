@@ -8,7 +8,7 @@ use crate::{
     client::{Client, Effect, Silences, lease::HolderSilence},
     console::{
         Context, Exit, Failure, Progress, arguments::positive_duration, fields, or_dash,
-        output::whoami,
+        output::whoami, signals::until_signal,
     },
     domain::{ControlProgram, WorkerRef},
     env::time::{self, Duration, Instant},
@@ -101,7 +101,7 @@ impl Control {
             )
             .await
         };
-        let followed = time::timeout(self.wait, followed)
+        let followed = time::timeout(self.wait, until_signal(Box::pin(followed)))
             .await
             .unwrap_or_else(|_| {
                 Err(Failure::new(
@@ -113,7 +113,12 @@ impl Control {
                 ))
             });
         followed.map_err(|failure| Failure {
-            message: format!("worker {worker} is told to {verb}, but {}", failure.message),
+            message: match failure.exit {
+                Exit::Interrupted => {
+                    format!("interrupted, but the {verb} of worker {worker} goes on")
+                }
+                _ => format!("worker {worker} is told to {verb}, but {}", failure.message),
+            },
             effect: Some(Effect::Unknown),
             ..failure
                 .try_next(format!(

@@ -1,5 +1,7 @@
 //! `dos-cluster worker rewind`.
 
+use std::fmt::Display;
+
 use clap::Args;
 use serde::Serialize;
 
@@ -15,8 +17,9 @@ use crate::{
     },
     console::{
         Context, Exit, Failure, Progress, arguments::positive_duration, fields, output::whoami,
+        signals::Signals,
     },
-    domain::{RestorePoint, WorkerRef},
+    domain::{RestorePoint, WorkerRef, history::UNDO},
     env::time::{self, Duration},
     pb,
     quote::quoted,
@@ -33,7 +36,7 @@ The program goes on while its host fetches what differs. Then it is killed, and 
 files that it had get a bookmark, and the command prints how to get them back. To look first, use `dos-cluster restore --copy`.
 
 With a live holder, exit code 0 means that the program serves again. Exit code 4 means that nothing was stopped: the state is not kept
-exactly, a disk lacks the space, or the rewind is not confirmed.")]
+exactly or is corrupt, a disk lacks the space, or the rewind is not confirmed. Ctrl-C ends only the wait, and prints the undo.")]
 pub(super) struct Rewind {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]
@@ -64,11 +67,8 @@ impl Rewind {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (client, worker, name) = (context.client()?, &self.worker, self.worker.to_string());
         let to = self.choose(context, &client).await?;
-        let before = client
-            .stat_worker(worker)
-            .await?
-            .and_then(|it| it.lease)
-            .unwrap_or_default();
+        let stat = client.stat_worker(worker).await?.unwrap_or_default();
+        let before = stat.lease.unwrap_or_default();
         let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
         let argument = format!("{end_of_flags}{}", quoted(&name));
         let goes_on = |failure: Failure| Failure {
@@ -77,30 +77,37 @@ impl Rewind {
                 "dos-cluster worker show {argument}, because the servers may still carry it out"
             ))
         };
-        let done = rewind(&client, worker, &to).await;
+        let undo = |at: &dyn Display| match end_of_flags {
+            "" => format!("dos-cluster worker rewind {argument} --at {at}"),
+            _ => format!("dos-cluster worker rewind --at {at} {argument}"),
+        };
+
+        let mut signals = Signals::install()?;
+        let done = tokio::select! {
+            done = rewind(&client, worker, &to) => done,
+            () = signals.next() => {
+                let message = format!("interrupted, but the rewind of worker {worker} goes on");
+                let expected = undo(&format!("{UNDO}{}", stat.epoch + 1));
+                return Err(goes_on(Failure::new(Exit::Interrupted, message))
+                    .try_next(format!("{expected}, to undo it once it is done"))
+                    .try_next(format!("dos-cluster worker bookmark --list {argument}, if a failover has changed that name")));
+            }
+        };
         let (done, undo_at) = done.map_err(|error| match error.kind() {
             ErrorKind::Rejected => error.into(),
             _ => goes_on(error.into()),
         })?;
-        let restarted = time::timeout(
-            self.wait,
-            await_restart(&client, worker, done.epoch, before.revision),
-        )
-        .await;
-        let late = || {
-            Failure::new(
-                Exit::Timeout,
-                format!(
-                    "the program does not serve after {}",
-                    humantime::format_duration(self.wait)
-                ),
-            )
+
+        let restarted = tokio::select! {
+            restarted = await_restart(&client, worker, done.epoch, before.revision) => restarted,
+            () = time::sleep_until(time::deadline(self.wait)) => {
+                let wait = humantime::format_duration(self.wait);
+                Err(Failure::new(Exit::Timeout, format!("the program does not serve after {wait}")))
+            }
+            () = signals.next() => Err(Failure::new(Exit::Interrupted, "the wait for its program was interrupted")),
         };
         let rewound = Rewound {
-            undo: match end_of_flags {
-                "" => format!("dos-cluster worker rewind {argument} --at {undo_at}"),
-                _ => format!("dos-cluster worker rewind --at {undo_at} {argument}"),
-            },
+            undo: undo(&undo_at),
             worker: name,
             epoch: done.epoch,
             at_unix_ms: done.to_unix_ms,
@@ -113,15 +120,13 @@ impl Rewind {
                 ("to undo it", rewound.undo.clone()),
             ])
         })?;
-        restarted
-            .unwrap_or_else(|_| Err(late()))
-            .map_err(|failure| Failure {
-                message: format!("worker {worker} is rewound, but {}", failure.message),
-                effect: Some(Effect::Unknown),
-                ..failure
-                    .try_next("read the output of `run` on its hosts")
-                    .try_next(rewound.undo)
-            })?;
+        restarted.map_err(|failure| Failure {
+            message: format!("worker {worker} is rewound, but {}", failure.message),
+            effect: Some(Effect::Unknown),
+            ..failure
+                .try_next("read the output of `run` on its hosts")
+                .try_next(rewound.undo)
+        })?;
         Ok(Exit::Done)
     }
 

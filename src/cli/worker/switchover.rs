@@ -6,7 +6,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    console::{Context, Exit, Failure, Progress, arguments::positive_duration, fields},
+    console::{
+        Context, Exit, Failure, Progress, arguments::positive_duration, fields, signals::Signals,
+    },
     domain::WorkerRef,
     env::time::{self, Instant},
     operations,
@@ -52,13 +54,27 @@ impl Switchover {
             client: &client,
             worker: &self.worker,
         };
-        let (step, from, to) = switchover.begin(stat.lease, self.to.as_deref()).await?;
+        let mut signals = Signals::install()?;
+        let interrupted = || {
+            switchover.unfinished(
+                Exit::Interrupted,
+                "interrupted, but a switchover that has begun goes on".into(),
+            )
+        };
+        let (step, from, to) = tokio::select! {
+            begun = switchover.begin(stat.lease, self.to.as_deref()) => begun?,
+            () = signals.next() => return Err(interrupted()),
+        };
+
         let progress = Progress::spinner(format!("moving the program to {}", to.host));
         let began = Instant::now();
-        let moved = time::timeout(self.wait, switchover.await_serving(step, &to.host)).await;
+        let moved = tokio::select! {
+            moved = time::timeout(self.wait, switchover.await_serving(step, &to.host)) => moved,
+            () = signals.next() => return Err(interrupted()),
+        };
         moved.unwrap_or_else(|_| {
             let message = format!(
-                "the program does not serve on {} after {}",
+                "the program does not serve on {} after {}; the switchover goes on",
                 to.host,
                 humantime::format_duration(self.wait)
             );

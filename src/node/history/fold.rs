@@ -191,6 +191,7 @@ impl Fold {
             None => self.copy_whole().await?,
         };
         if let Some(rewind) = &self.pending.rewind {
+            Box::pin(self.read_returning_bytes()).await?;
             self.is_waiting.store(true, Relaxed);
             self.await_holder(rewind.id).await?;
         } else if !self.is_state {
@@ -207,7 +208,7 @@ impl Fold {
     }
 
     /// Indexes the journal up to an offset.
-    async fn walk(&self, to: Offset, stops: Vec<Offset>) -> Result<Box<Walk>, End> {
+    pub(super) async fn walk(&self, to: Offset, stops: Vec<Offset>) -> Result<Box<Walk>, End> {
         let walk = self.keeper.begin_walk(&self.view, stops);
         let mut walk = self
             .keeper

@@ -6,8 +6,11 @@ use super::{
     space,
 };
 use crate::{
-    codec::ops::fold::Usage,
-    domain::{ByteSize, JournalId},
+    codec::ops::fold::{Bounds, Extract, Source, Usage},
+    domain::{
+        ByteSize, Journal, JournalId, Offset,
+        history::{RangeSet, StoredRange},
+    },
     env::time::{self, Duration, Instant},
     pb,
 };
@@ -24,6 +27,87 @@ const NEXT_REPORT_WITHIN: Duration = Duration::from_secs(10);
 const PROGRESS_WITHIN: Duration = Duration::from_mins(2);
 
 impl Fold {
+    /// Reads the stored bytes that a rewind brings back into use. Nobody may have read them for
+    /// long, so corruption must show while the program still runs.
+    pub(super) async fn read_returning_bytes(&self) -> Result<(), End> {
+        // A whole copy has read everything.
+        let Some(choice) = &self.choice else {
+            return Ok(());
+        };
+        let keeper = &self.keeper;
+        let present = keeper
+            .view()
+            .read()
+            .journal_by_id(self.view.id)
+            .cloned()
+            .ok_or(End::Left)?;
+        let _reading = keeper.context.readers.enter(&present);
+        let mut in_use = RangeSet::default();
+        match self
+            .read_difference(Offset(choice.position), &present)
+            .await
+        {
+            // The present state may be the corrupt one, and the rewind its cure. Then all is read.
+            Err(End::Unreadable(_) | End::Failed(_)) => {}
+            read => {
+                read?;
+                in_use.add(keeper.view().read().layout(&present).base.ranges());
+                in_use.add([StoredRange::new(
+                    present.id,
+                    present.own_from(),
+                    present.tail,
+                )]);
+            }
+        }
+        self.read_pieces(&choice.kept, &in_use).await
+    }
+
+    /// Reads the ranges of the files at a position that differ from the `present` ones.
+    async fn read_difference(&self, position: Offset, present: &Journal) -> Result<(), End> {
+        let keeper = &self.keeper;
+        let old = keeper.begin_walk(present, Vec::new());
+        let old = keeper
+            .walk(present, old, present.tail, || self.stored().is_ok())
+            .await?;
+        let new = self.walk(position, Vec::new()).await?;
+        let request = pb::ReadFilesRequest::default();
+        let mut extract = Box::new(Extract::new(&request, &new, Some(&old), Bounds::PATCH));
+        loop {
+            self.stored()?;
+            let parts;
+            (extract, parts) = keeper
+                .read_beside(&self.view, Some(present), extract, |it, stored| {
+                    it.step(stored)
+                })
+                .await;
+            if parts?.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Reads the `kept` pieces as a restore would, but for the bytes that are `in_use` already.
+    async fn read_pieces(&self, kept: &[pb::Span], in_use: &RangeSet) -> Result<(), End> {
+        let layout = self.keeper.view().read().layout(&self.view);
+        for mut rest in kept.iter().map(|it| it.offsets()) {
+            while rest.from < rest.to {
+                self.stored()?;
+                let place = layout.find(rest).ok_or(End::Left)?;
+                rest.from.0 += match in_use.next(place.holder, place.from) {
+                    Some(used) if used.from == place.from => used.bytes().min(place.bytes()),
+                    _ => {
+                        let ((), read) = self
+                            .keeper
+                            .read(&self.view, (), move |(), it| it.records(rest))
+                            .await;
+                        read?.iter().map(|it| it.len() as u64).sum()
+                    }
+                };
+            }
+        }
+        Ok(())
+    }
+
     /// Waits while a live holder fetches what a rewind changes.
     pub(super) async fn await_holder(&self, rewind: u64) -> Result<(), End> {
         let mut until = time::deadline(FIRST_REPORT_WITHIN);

@@ -209,6 +209,25 @@ async fn the_program_runs_while_a_rewind_is_fetched_and_what_is_left_is_shown() 
     running.says(PREFETCHED).await;
     assert_eq!(sum(&a).await, good);
     shows(&cluster, "nothing is left", |it| it["repairs"][0].is_null()).await;
+
+    phase("Ctrl-C prints the undo of the rewind that goes on");
+    a.sh("rm /srv/shop/upload*; sync /srv/shop").await;
+    let replaced = sum(&a).await;
+    a.receive_at("4mbit");
+    let mut command = a.start("$BIN worker rewind shop/db --at good --yes");
+    is_fetching().await;
+    command.signal(rustix::process::Signal::INT);
+    assert_eq!(command.exits().await.code(), Some(130));
+    a.receive_at("1gbit");
+    running.says_again("holding", 3).await;
+    let said = command.said();
+    let undo = said
+        .split([' ', ','])
+        .find(|it| it.starts_with("undo-"))
+        .expect(&said);
+    a.sh(&format!("$BIN worker rewind shop/db --at {undo} --yes"))
+        .await;
+    assert_eq!(sum(&a).await, replaced);
     drop(running);
     cluster.finish().await;
 }
