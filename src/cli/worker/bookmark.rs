@@ -1,12 +1,13 @@
 //! `dos-cluster worker bookmark`.
 
 use clap::Args;
+use indicatif::HumanBytes;
 use serde::Serialize;
 
 use crate::{
     cli::when,
     client::history::{When, exact_time},
-    console::{Column, Context, Exit, Failure, fields, table},
+    console::{Column, Context, Exit, Failure, fields, or_dash, table},
     domain::{WorkerRef, history::UNDO},
     pb,
 };
@@ -30,7 +31,7 @@ pub(super) struct Bookmark {
     /// The name: letters, digits, '.', '_' and '-'
     #[arg(value_parser = when::bookmark, required_unless_present = "list")]
     name: Option<String>,
-    /// Show the bookmarks
+    /// Show the bookmarks, and about how much space removing each would free
     #[arg(long, conflicts_with_all = ["name", "rm"])]
     list: bool,
     /// Remove the bookmark
@@ -48,6 +49,9 @@ pub(super) struct Row {
     undo: bool,
     /// Whether it lasts for the job's `--keep-for`.
     expires: bool,
+    /// About what its removal frees on each server. Only `--list` has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    frees_bytes: Option<u64>,
 }
 
 impl From<pb::Bookmark> for Row {
@@ -58,6 +62,7 @@ impl From<pb::Bookmark> for Row {
             position: When::Position(it.position).to_string(),
             undo: it.is_undo,
             expires: it.is_undo || it.expires,
+            frees_bytes: None,
         }
     }
 }
@@ -79,9 +84,7 @@ impl Bookmark {
             }
             Some(name) => ("bookmark", client.add_bookmark(worker, name, false).await?),
             None => {
-                let (timeline, _) = client
-                    .timeline(worker, &format!("list the bookmarks of worker {worker}"))
-                    .await?;
+                let bookmarks = client.list_bookmarks(worker).await?;
                 let columns: &[Column<Row>] = &[
                     ("name", |it| it.name.clone()),
                     ("as of", |it| exact_time(it.at_unix_ms)),
@@ -93,9 +96,18 @@ impl Bookmark {
                         }
                         .into()
                     }),
+                    ("removal frees", |it| {
+                        or_dash(it.frees_bytes.map(HumanBytes))
+                    }),
                 ];
                 let listed = Listed {
-                    bookmarks: timeline.bookmarks.into_iter().map(Row::from).collect(),
+                    bookmarks: bookmarks
+                        .into_iter()
+                        .map(|(it, frees_bytes)| Row {
+                            frees_bytes,
+                            ..it.into()
+                        })
+                        .collect(),
                 };
                 context
                     .output

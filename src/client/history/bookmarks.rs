@@ -21,6 +21,22 @@ fn request(worker: &WorkerRef, change: Change) -> pb::ChangeTimeline {
     }
 }
 
+fn with_timeline(
+    mut found: pb::LocateResponse,
+    what: &str,
+) -> Result<(pb::Timeline, pb::LocateResponse), ClientError> {
+    let why = if found.history.is_some() {
+        NO_TIMELINE
+    } else {
+        NO_HISTORY
+    };
+    let timeline = found.timeline.take().ok_or_else(|| ClientError::Refused {
+        what: what.into(),
+        why: why.into(),
+    })?;
+    Ok((timeline, found))
+}
+
 impl Client {
     /// A worker's history with its timeline; refuses to do `what` if it has none.
     pub(crate) async fn timeline(
@@ -28,17 +44,24 @@ impl Client {
         worker: &WorkerRef,
         what: &str,
     ) -> Result<(pb::Timeline, pb::LocateResponse), ClientError> {
-        let mut found = self.ask_for(worker, 0).await?;
-        let why = if found.history.is_some() {
-            NO_TIMELINE
-        } else {
-            NO_HISTORY
-        };
-        let timeline = found.timeline.take().ok_or_else(|| ClientError::Refused {
-            what: what.into(),
-            why: why.into(),
-        })?;
-        Ok((timeline, found))
+        with_timeline(self.ask_for(worker, 0).await?, what)
+    }
+
+    /// The bookmarks, each with about the bytes that its removal frees, if the servers count them.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn list_bookmarks(
+        &self,
+        worker: &WorkerRef,
+    ) -> Result<Vec<(Bookmark, Option<u64>)>, ClientError> {
+        let found = self.ask_for(worker, u64::MAX).await?;
+        let (timeline, found) =
+            with_timeline(found, &format!("list the bookmarks of worker {worker}"))?;
+        let mut bytes = found.exclusive_bytes.into_iter();
+        Ok(timeline
+            .bookmarks
+            .into_iter()
+            .map(|it| (it, bytes.next()))
+            .collect())
     }
 
     /// Names what is durable now. A bookmark that `expires` lasts for the job's retention.

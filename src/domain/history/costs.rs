@@ -103,6 +103,44 @@ impl History {
         pinned
     }
 
+    /// For each bookmark, the bytes that neither the present files nor another bookmark need.
+    #[cfg(feature = "server")]
+    pub(crate) fn exclusive_bytes(&self, journal: &Journal) -> Vec<u64> {
+        let mut present = RangeSet::default();
+        self.shared
+            .add_to(&mut present, journal.id, journal.fold, journal.tail);
+        let bookmarks = &self.timeline.bookmarks;
+        let sets = bookmarks
+            .iter()
+            .map(|it| self.bookmarked_bytes(journal, |at| at.0 == it.position));
+        let mut edges = Vec::new();
+        for (user, set) in sets.chain([present]).enumerate() {
+            edges.extend(
+                set.ranges()
+                    .flat_map(|it| [(it.holder, it.from, user), (it.holder, it.to, user)]),
+            );
+        }
+        edges.sort_unstable();
+
+        // Between two edges of ranges, the same users need all bytes.
+        let mut exclusive = vec![0; bookmarks.len()];
+        let (mut users, mut last) = (std::collections::BTreeSet::<usize>::new(), Offset::ZERO);
+        for (_, at, user) in edges {
+            if let Some(bytes) = users
+                .first()
+                .filter(|_| users.len() == 1)
+                .and_then(|it| exclusive.get_mut(*it))
+            {
+                *bytes += at.since(last);
+            }
+            if !users.remove(&user) {
+                users.insert(user);
+            }
+            last = at;
+        }
+        exclusive
+    }
+
     /// The bytes that make the files of the bookmarks at the chosen positions.
     fn bookmarked_bytes(&self, journal: &Journal, is_chosen: impl Fn(Offset) -> bool) -> RangeSet {
         let mut bytes = RangeSet::default();

@@ -74,6 +74,7 @@ pub(in crate::node) fn locate(
     now: u64,
 ) -> Option<pb::LocateResponse> {
     let (journal, history) = state.volume_of(worker)?;
+    let exclusive_bytes = (unix_ms == u64::MAX).then(|| history.exclusive_bytes(journal));
     let (unix_ms, cut_doubt) = state.cut_time(worker, unix_ms, now);
     let kept_from = history.kept_from(journal).0;
     let is_misdated = |position, date| {
@@ -127,6 +128,7 @@ pub(in crate::node) fn locate(
                     next.map_or(journal.tail, |it| it.offset),
                 )),
         doubt: doubt.into(),
+        exclusive_bytes: exclusive_bytes.unwrap_or_default(),
         cut_doubt: cut_doubt.unwrap_or_default().into(),
         misdated: kept_positions(&history.timeline, is_misdated),
         timeline: state.has_bookmarks().then(|| history.timeline.clone()),
