@@ -26,6 +26,19 @@ pub(crate) use super::room::{inodes, name_shortage, take_quota_hit, taken_only_b
 #[cfg(feature = "server")]
 pub use super::room::{is_full, set_aside, taken_by_all, with_room};
 
+/// The errors of a read that meets corruption. A bad sector gives `EIO`, and so does a wrong
+/// checksum on Btrfs and ZFS. ext4 and XFS give the others for corrupt metadata.
+#[cfg(feature = "server")]
+pub(crate) const CORRUPT_READS: [rustix::io::Errno; 3] = {
+    use rustix::io::Errno;
+    [Errno::IO, Errno::BADMSG, Errno::UCLEAN]
+};
+
+#[cfg(feature = "server")]
+pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
+    rustix::io::Errno::from_io_error(error).is_some_and(|code| CORRUPT_READS.contains(&code))
+}
+
 /// Resolves all links in a path; a simulated disk has none.
 pub fn canonicalize(path: &Path) -> io::Result<std::path::PathBuf> {
     #[cfg(not(sim))]

@@ -110,7 +110,6 @@ impl<'a> Candidate<'a> {
         loop {
             let facts = self.gather(host.refuse_foreign(heard.worker.clone())?, is_news);
             let wait = match chance::decide(&facts) {
-                Chance::Now => return Ok(()),
                 Chance::Held => {
                     return Err(host.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
                 }
@@ -119,6 +118,9 @@ impl<'a> Candidate<'a> {
             };
             if let Some(stat) = &heard.worker {
                 self.revive(stat).await?;
+            }
+            if wait == Chance::Now {
+                return Ok(());
             }
             self.tell(wait);
             if facts.holder.is_some_and(|it| it.silent_for >= DOUBT_AFTER) {
@@ -145,7 +147,7 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Brings back a worker that was removed before this process began. A takeover does that too, but may come after its data has expired.
+    /// Brings back a worker that was removed before this process began. A later removal keeps it from taking over.
     async fn revive(&mut self, stat: &pb::WorkerStat) -> Result<(), ClientError> {
         if stat.retired_at_unix_ms.is_none() || self.has_revived {
             return Ok(());

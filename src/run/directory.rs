@@ -166,6 +166,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
             "choose another directory",
         ));
     }
+    let content = Content::copy_to(to);
     fs::create_private_dir_all(to).map_err(failed)?;
     if !fs::list_content(to).map_err(failed)?.is_empty() {
         return Err(ClientError::unusable(
@@ -178,7 +179,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     let files = format::export(
         &volume,
         &fs::canonicalize(to).map_err(failed)?,
-        Content::Copy,
+        content,
         &[],
     )
     .inspect_err(|_| {

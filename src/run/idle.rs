@@ -153,7 +153,7 @@ impl IdleHost {
         let held = Candidate::new(&self.run, &self.host, Some(disk.clone()), None)
             .acquire()
             .await?;
-        let promoted = Box::pin(self.copy().promote(&|_| {})).await?;
+        let promoted = Box::pin(self.copy().promote(held.runner(), &|_| {})).await?;
         held.bind_to(promoted.epoch);
         let mut volume = Volume::load(
             &self.run.dir.join(VOLUME_DIR),

@@ -224,6 +224,11 @@ impl Held {
         }
     }
 
+    /// The id by which the lease names this process.
+    pub(super) fn runner(&self) -> u64 {
+        self.claim.runner.id
+    }
+
     pub(super) fn epoch(&self) -> Epoch {
         self.conditions.epoch.get().copied().unwrap_or_default()
     }

@@ -239,16 +239,11 @@ pub(crate) fn disk_failed(error: &(dyn Error + 'static)) -> bool {
     })
 }
 
-/// The errors of a read that meets corruption. A bad sector gives `EIO`, and so does a wrong
-/// checksum on Btrfs and ZFS. ext4 and XFS give the others for corrupt metadata.
-pub(super) const CORRUPT_READS: [Errno; 3] = [Errno::IO, Errno::BADMSG, Errno::UCLEAN];
-
 /// Whether a failed read means that the stored bytes are corrupt or missing, and not that the
 /// process lacks memory, descriptors or permissions.
 pub(crate) fn is_corrupt_read(error: &io::Error) -> bool {
     use io::ErrorKind::{NotFound, UnexpectedEof};
-    matches!(error.kind(), NotFound | UnexpectedEof)
-        || Errno::from_io_error(error).is_some_and(|code| CORRUPT_READS.contains(&code))
+    matches!(error.kind(), NotFound | UnexpectedEof) || fs::is_bad_sector(error)
 }
 
 impl From<StorageError> for io::Error {

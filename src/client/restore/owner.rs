@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    client::{ClientError, files::sync_dir},
+    client::{ClientError, files::sync_dir, volume::format::copy_permissions},
     env::fs,
 };
 
@@ -71,11 +71,28 @@ impl Owner {
         fs::give_to(path, self.user, self.group)
     }
 
-    /// Gives a path the same mode.
-    pub(super) fn give_mode(self, path: &Path) -> Result<(), ClientError> {
-        let given = fs::set_mode(path, self.mode);
-        given.map_err(|e| ClientError::local("change the mode of", path, e))
+    /// Gives a path this group if the mode singles the group out. Another group would gain access.
+    pub(super) fn give_group(self, path: &Path) -> Result<(), ClientError> {
+        if self.mode >> 3 & 7 == self.mode & 7 {
+            return Ok(());
+        }
+        let given = Self {
+            group: self.group,
+            ..Self::of(path)?
+        }
+        .try_give(path);
+        given.map_err(|e| ClientError::local("change the group of", path, e))
     }
+}
+
+/// As [`copy_permissions`].
+pub(super) fn give_permissions(
+    old: &Path,
+    new: &Path,
+    keeps_acls: bool,
+) -> Result<(), ClientError> {
+    copy_permissions(old, new, keeps_acls)
+        .map_err(|e| ClientError::local("change the mode of", new, e))
 }
 
 /// Directories that a restore has created for its target. Whatever is empty of them is removed again, unless they are kept.

@@ -72,7 +72,7 @@ impl<'a> Checked<'a> {
 
     pub(super) async fn take_over(&self) -> Result<TakenOver, ClientError> {
         self.restore.report(RestorePhase::TakingOver, 0, 0);
-        takeover::take_over(self.restore.client, &self.restore.options).await
+        takeover::take_over(self.restore.client, &self.restore.options, None).await
     }
 
     /// Does everything that follows the takeover.

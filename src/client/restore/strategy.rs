@@ -166,8 +166,10 @@ impl Strategy {
     ) -> Result<Self, ClientError> {
         let native = |plain| Native::new(options, listed, plain);
         let volume = |only: &[PathBuf]| {
+            let mut native = native(None)?;
+            native.target.takes_force = only.is_empty();
             Ok(Self::Volume(Volume {
-                native: native(None)?,
+                native,
                 only: only.into(),
             }))
         };

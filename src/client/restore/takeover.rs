@@ -4,11 +4,14 @@
 use super::{
     super::{Client, ClientError, Effect, Floor, TakeoverOptions},
     options::RestoreOptions,
+    plan::rejected,
     suggest::suggest_known,
 };
 use crate::{
     codec::wire,
-    domain::{Epoch, JournalRef, Offset, Rejected, RestorePoint, TakenOver, WorkerRef},
+    domain::{
+        Epoch, JournalRef, Offset, Rejected, RestorePoint, TakenOver, TakeoverInfo, WorkerRef,
+    },
     pb,
 };
 
@@ -18,12 +21,16 @@ const TAKEOVERS_MAX: u32 = 4;
 /// Takes the worker over. When an answer is lost, the worker's epoch shows whether the takeover was carried out. It is then done
 /// again from there, because its answer is needed, and one more epoch harms nobody else. If that fails, the error names the
 /// takeover that was carried out.
+///
+/// A `runner` of `run` takes over only from an epoch in which it has held the lease. Its successor
+/// raises the epoch before it starts the program, so the servers then refuse a late takeover.
 pub(in crate::client) async fn take_over(
     client: &Client,
     options: &RestoreOptions,
+    runner: Option<u64>,
 ) -> Result<TakenOver, ClientError> {
     let (worker, by) = (&options.worker, &options.by);
-    let (mut epoch, _) = current(client, worker).await?;
+    let (mut epoch, _) = current_for(client, worker, runner).await?;
     let mut unanswered = None;
     let mut attempts = 0;
     let error = loop {
@@ -38,11 +45,14 @@ pub(in crate::client) async fn take_over(
             Err(error) => error,
         };
         attempts += 1;
-        if error.effect() == Effect::None || attempts >= TAKEOVERS_MAX {
+        // The takeover of the previous holder may have arrived just before this one.
+        let is_overtaken =
+            runner.is_some() && matches!(error.rejected(), Some(Rejected::EpochFenced { .. }));
+        if error.effect() == Effect::None && !is_overtaken || attempts >= TAKEOVERS_MAX {
             break error;
         }
-        match current(client, worker).await {
-            Ok((now, _)) if now == epoch => {}
+        match current_for(client, worker, runner).await {
+            Ok((now, _)) if now == epoch || is_overtaken => epoch = now,
             Ok((now, successor)) if successor == *by => {
                 epoch = now;
                 unanswered = Some(now);
@@ -71,6 +81,15 @@ pub(super) async fn current(
     client: &Client,
     worker: &WorkerRef,
 ) -> Result<(Epoch, String), ClientError> {
+    current_for(client, worker, None).await
+}
+
+/// The same, but fails with `EpochFenced` for a `runner` that has lost the lease or the worker.
+pub(in crate::client) async fn current_for(
+    client: &Client,
+    worker: &WorkerRef,
+    runner: Option<u64>,
+) -> Result<(Epoch, String), ClientError> {
     let listed = client.list_workers(Some(&worker.job), Floor::Linearizable);
     let listed = match listed.await {
         Ok(listed) => listed,
@@ -90,6 +109,19 @@ pub(super) async fn current(
         };
         return Err(suggest_known(client, worker, error).await);
     };
+
+    let holder = stat.lease.and_then(|it| it.holder).unwrap_or_default();
+    if runner.is_some_and(|it| it != holder.id || stat.retired_at_unix_ms.is_some()) {
+        return Err(rejected(Rejected::EpochFenced {
+            worker: worker.clone(),
+            held: Epoch(0),
+            current: Epoch(stat.epoch),
+            succession: TakeoverInfo {
+                by: holder.host,
+                ..TakeoverInfo::default()
+            },
+        }));
+    }
     let by = stat.succession.map(|succession| succession.by);
     Ok((Epoch(stat.epoch), by.unwrap_or_default()))
 }

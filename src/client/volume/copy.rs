@@ -14,7 +14,7 @@ use crate::{
         },
         volume::{
             format::{self, Tree},
-            local::{Examined, LastTurn, LocalVolume, VolumeJournal},
+            local::{Examined, LastTurn, LocalVolume, VolumeJournal, damage_in},
         },
     },
     domain::{Epoch, JournalRef, Offset, TakenOver},
@@ -230,8 +230,10 @@ impl VolumeCopy {
     }
 
     /// Takes the worker over, and opens the copy with everything that is durable. Neither syncs nor reads the files.
+    /// Fences nobody once the `runner` has lost its lease.
     pub(crate) async fn promote(
         &mut self,
+        runner: u64,
         on_progress: OnProgress<'_>,
     ) -> Result<Promoted, ClientError> {
         let (client, options, journal) =
@@ -245,9 +247,9 @@ impl VolumeCopy {
         // IMPORTANT: before the takeover. What is known may be of a cluster that was restored since.
         self.catch_up(None).await?;
         self.repair(on_progress).await?;
-        self.send_if_ahead().await?;
-        let mut taken = takeover::take_over(&client, &options).await?;
-        let mut known = None;
+        self.send_if_ahead(runner).await?;
+        let mut taken = takeover::take_over(&client, &options, Some(runner)).await?;
+        let (mut known, mut checksums) = (None, None);
         match (
             self.catch_up(None).await?,
             self.known.take().map(|it| it.volume),
@@ -261,21 +263,26 @@ impl VolumeCopy {
                     takeover::cut(&client, &mut taken, &journal, end, &options.by).await?;
                 }
                 replica.mark(taken.epoch, Some(taken.epoch)).await?;
+                checksums = replica.checksums.take();
                 known = replica.into_known();
             }
             _ => Box::pin(self.restore(Some(&mut taken), on_progress)).await?,
         }
-        let (end, mut tree) = known.unzip();
+        let (end, tree) = known.unzip();
         let open = |end| VolumeJournal::open(&client, &options.worker, &options.to, end);
         let opened = match open(end).await {
-            Err(ClientError::LocalState { why, .. }) => {
-                self.give_up(format!("its journal is damaged: {why}"))?;
+            Err(error) => {
+                self.give_up(format!("its journal is damaged: {}", damage_in(error)?))?;
                 Box::pin(self.restore(Some(&mut taken), on_progress)).await?;
-                tree = None;
+                checksums = None;
                 open(None).await?
             }
-            opened => opened?,
+            Ok(opened) => opened,
         };
+
+        // Tables that were read without the checksums must be read again.
+        let tree = tree.filter(|_| checksums.is_some());
+        Box::pin(opened.expect_tables(checksums)).await?;
 
         Provenance::learn_journal(&client, &journal, &options.to).await?;
         Ok(Promoted {
@@ -286,12 +293,13 @@ impl VolumeCopy {
     }
 
     /// Sends what the cluster lacks. If that went back, tells the other hosts which of their copies it has now.
-    async fn send_if_ahead(&mut self) -> Result<(), ClientError> {
+    async fn send_if_ahead(&mut self, runner: u64) -> Result<(), ClientError> {
         let volume = self.options.to.clone();
         let known = self.examine().await?;
         let (former, mut continued) = (known.former, known.backup);
         match known.volume {
             LocalVolume::Ahead => {
+                takeover::current_for(&self.client, &self.options.worker, Some(runner)).await?;
                 if let Some(position) = former {
                     LocalVolume::note_sent(&volume, position)?;
                 }

@@ -5,6 +5,7 @@
 
 mod convert;
 mod modes;
+mod unanswered;
 mod xattrs;
 
 use std::{
@@ -42,6 +43,7 @@ use crate::{
 };
 use convert::{attributes, entry, file_type, number, timespec, typed};
 use modes::NewFile;
+pub(super) use unanswered::Unanswered;
 pub(super) use xattrs::XattrRequests;
 
 const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
@@ -63,6 +65,7 @@ pub(super) struct Requests {
     pub(super) rhythm: Mutex<Rhythm>,
     pub(super) xattrs: XattrRequests,
     pub(super) usage: Arc<Usage>,
+    pub(super) unanswered: Unanswered,
 }
 
 /// Answers with the error, or with `$ok`.
@@ -131,6 +134,23 @@ impl Requests {
         FileHandle(handle)
     }
 
+    /// Hides the coming change of an inode's length or links, until its request is answered.
+    fn hide(
+        &self,
+        volume: &Volume,
+        inode: Option<usize>,
+    ) -> io::Result<Option<unanswered::Hidden>> {
+        inode
+            .map(|it| Ok(self.unanswered.hide(volume.stat(it)?)))
+            .transpose()
+    }
+
+    fn forget_attributes(&self, inode: INodeNo) {
+        if let Some(kernel) = self.live.intake.kernel.get() {
+            kernel.forget_attributes(number(inode));
+        }
+    }
+
     /// Changes the names in `parent`. If that is a commit, it waits and fails like an `fsync`.
     fn change_names<T: Send + 'static>(
         &self,
@@ -191,7 +211,7 @@ impl Filesystem for Requests {
                     number: 0,
                     ..volume.stat(number(parent))?
                 }),
-                found => volume.hold(found?),
+                found => Ok(self.unanswered.shown(volume.hold(found?)?)),
             });
         answer!(reply, found, stat => entry(reply, &stat));
     }
@@ -205,7 +225,9 @@ impl Filesystem for Requests {
     }
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let found = self.live.with(|volume| volume.stat(number(inode)));
+        let found = self
+            .live
+            .with(|volume| Ok(self.unanswered.shown(volume.stat(number(inode))?)));
         answer!(reply, found, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
     }
 
@@ -229,12 +251,15 @@ impl Filesystem for Requests {
         reply: ReplyAttr,
     ) {
         let number = number(inode);
-        // Before a write or an `fallocate`, the kernel has the set-id bits dropped by a request that names no change.
+        // `chown(-1, -1)` names no change, and the kernel has not checked who calls it. The same
+        // request comes before a write or an `fallocate`, which drop the set-id bits themselves.
         let is_empty =
             mode.or(user).or(group).is_none() && size.is_none() && accessed.or(modified).is_none();
         let set = |volume: &mut Volume| {
-            if drops_set_ids || is_empty && !modes::keeps_set_ids(request) {
+            if drops_set_ids {
                 modes::drop_set_ids(volume, request, number)?;
+            } else if is_empty && request.uid() == Some(volume.inode(number)?.user) {
+                modes::drop_set_ids_of_user(volume, request, number)?;
             }
             if let Some(size) = size {
                 volume.set_len(number, size)?;
@@ -371,15 +396,16 @@ impl Filesystem for Requests {
         let unlink = |volume: &mut Volume| {
             let inode = volume.lookup(number(parent), name)?;
             let is_commit = volume.is_commit(inode, request.pid(), false);
+            let hidden = self.hide(volume, is_commit.then_some(inode))?;
             volume.unlink(number(parent), name)?;
             let commit = is_commit.then(|| {
                 volume.announce_removal(inode);
                 let entry = (number(parent), name.into());
                 (volume.journal().send(), Undo::Unlink { inode, entry })
             });
-            Ok(((), commit))
+            Ok((hidden, commit))
         };
-        let answer = |removed| answer!(reply, removed, () => reply.ok());
+        let answer = |removed: io::Result<_>| answer!(reply, removed.map(drop), () => reply.ok());
         self.change_names(request, parent, unlink, answer);
     }
 
@@ -410,6 +436,7 @@ impl Filesystem for Requests {
                 .into_iter()
                 .chain(replaced)
                 .any(|it| volume.is_commit(it, request.pid(), true));
+            let hidden = self.hide(volume, replaced.filter(|_| is_commit && !is_exchange))?;
             match is_exchange {
                 true => volume.exchange(from, to)?,
                 false => volume.rename(from, to, flags.is_empty())?,
@@ -424,9 +451,9 @@ impl Filesystem for Requests {
                 };
                 (volume.journal().send(), undo)
             });
-            Ok(((), commit))
+            Ok((hidden, commit))
         };
-        let answer = |moved| answer!(reply, moved, () => reply.ok());
+        let answer = |moved: io::Result<_>| answer!(reply, moved.map(drop), () => reply.ok());
         self.change_names(request, parent, rename, answer);
     }
 
@@ -487,7 +514,10 @@ impl Filesystem for Requests {
             }
             Ok(())
         };
-        let read = read().inspect_err(|error| self.live.log(error));
+        let read = read().or_else(|error| {
+            self.live
+                .with(|it| Err(it.read_failed(number(inode), error)))
+        });
         answer!(reply, read, () => reply.data(&buffer[..length]));
     }
 
@@ -499,7 +529,7 @@ impl Filesystem for Requests {
         offset: u64,
         data: &[u8],
         flags: WriteFlags,
-        _: OpenFlags,
+        opened: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
@@ -511,11 +541,14 @@ impl Filesystem for Requests {
         let written = self.live.change(|volume| {
             if flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
                 && modes::drop_set_ids(volume, request, number(inode))?
-                && let Some(kernel) = self.live.intake.kernel.get()
             {
-                kernel.forget_attributes(number(inode));
+                self.forget_attributes(inode);
             }
             let length = volume.length(number(inode))?;
+            let is_direct =
+                OFlags::from_bits_retain(opened.0.cast_unsigned()).contains(OFlags::DIRECT);
+            let extends = offset + data.len() as u64 > length && !is_mapped;
+            let hidden = self.hide(volume, (is_direct && extends).then_some(number(inode)))?;
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
             if bytes < data.len() && is_mapped {
@@ -533,12 +566,15 @@ impl Filesystem for Requests {
                 length,
             });
             let synced = (handle.0 & SYNCED != 0).then(|| volume.journal().send());
-            Ok((u32::try_from(bytes).unwrap_or(0), synced, undo))
+            Ok((u32::try_from(bytes).unwrap_or(0), synced, undo, hidden))
         });
         drop(writing);
-        answer!(reply, written, ((bytes, synced, undo), room) => {
+        answer!(reply, written, ((bytes, synced, undo, hidden), room) => {
             let wait = Wait { undo, ..wait(request, inode, synced.unwrap_or(room)) };
-            self.live.when_durable(wait, move |waited| answer!(reply, kept(waited), () => reply.written(bytes)));
+            self.live.when_durable(wait, move |waited| {
+                drop(hidden);
+                answer!(reply, kept(waited), () => reply.written(bytes));
+            });
         });
     }
 
@@ -685,7 +721,13 @@ impl Filesystem for Requests {
         if mode.cast_unsigned() & !FallocateFlags::KEEP_SIZE.bits() != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        change!(self, request, inode, reply, |volume| volume.allocate(number(inode), offset, bytes, mode != 0), () => reply.ok());
+        let allocate = |volume: &mut Volume| {
+            if modes::drop_set_ids_of_user(volume, request, number(inode))? {
+                self.forget_attributes(inode);
+            }
+            volume.allocate(number(inode), offset, bytes, mode != 0)
+        };
+        change!(self, request, inode, reply, allocate, () => reply.ok());
     }
 
     /// The kernel asks only for data and holes.

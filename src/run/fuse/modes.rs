@@ -67,6 +67,16 @@ impl NewFile<'_> {
     }
 }
 
+/// The same as [`drop_set_ids`], unless the caller is privileged.
+pub(super) fn drop_set_ids_of_user(
+    volume: &mut Volume,
+    request: &Request,
+    number: usize,
+) -> io::Result<bool> {
+    let has_any = volume.inode(number)?.mode & (SET_USER_ID | SET_GROUP_ID) != 0;
+    Ok(has_any && !keeps_set_ids(request) && drop_set_ids(volume, request, number)?)
+}
+
 /// For a `chown`, and for a change of the content by an ordinary user. Returns whether the mode has changed.
 pub(super) fn drop_set_ids(
     volume: &mut Volume,
@@ -94,13 +104,16 @@ pub(super) fn drop_foreign_set_group(inode: &mut Inode, request: &Request) {
     if inode.mode & SET_GROUP_ID == 0 || request.gid() == Some(inode.group) {
         return;
     }
-    let is_member = Status::of_caller(request.pid()).is_some_and(|it| it.is_in_group(inode.group));
+    // fuser does not pass the kernel's verdict on, and `/proc` hides some callers. A directory then
+    // keeps the bit, which grants nothing that it did not grant before.
+    let is_member =
+        Status::of_caller(request.pid()).map_or(inode.is_dir(), |it| it.is_in_group(inode.group));
     if !is_member && !keeps_set_ids(request) {
         inode.mode &= !SET_GROUP_ID;
     }
 }
 
-pub(super) fn keeps_set_ids(request: &Request) -> bool {
+fn keeps_set_ids(request: &Request) -> bool {
     is_capable(request, CapabilitySet::FSETID)
 }
 

@@ -28,7 +28,7 @@ use crate::{
     run::{
         Condition, Event, PendingKill, Ports,
         exec::Turn,
-        fuse::{Requests, XattrRequests},
+        fuse::{Requests, Unanswered, XattrRequests},
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
@@ -251,6 +251,7 @@ impl Supervisor<'_> {
             sync_writes: run.sync_writes.clone(),
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
+            unanswered: Unanswered::default(),
             xattrs: XattrRequests::new(held.xattr_permit()),
             usage: gate.usage.clone(),
         };
@@ -265,6 +266,10 @@ impl Supervisor<'_> {
         let (mounted, kernel) = self.seal.for_mounting(mount)?;
         self.mounted = Some(mounted);
         live.intake.kernel.get_or_init(|| kernel);
+
+        // Until the kernel has asked for its attributes, it takes root for the top directory's owner.
+        fs::metadata(&self.directory.path)
+            .map_err(|e| ClientError::local("look at", &run.dir, e))?;
         Ok(Serving {
             live,
             gate,
@@ -397,9 +402,10 @@ async fn promote(
 ) -> Result<Volume, ClientError> {
     let mut is_restored = false;
     loop {
-        let promoted =
-            Box::pin(copy.promote(&|progress| host.status.tell(Event::Restoring(Some(progress)))))
-                .await;
+        let promoted = Box::pin(copy.promote(held.runner(), &|progress| {
+            host.status.tell(Event::Restoring(Some(progress)))
+        }))
+        .await;
         host.status.tell(Event::Restoring(None));
         let Promoted {
             journal,

@@ -21,7 +21,13 @@ use super::{
     rewrite::LastWrite,
 };
 use crate::{
-    client::volume::{VolumeJournal, format::Slot},
+    client::{
+        ClientError,
+        volume::{
+            VolumeJournal,
+            format::{Slot, Tree, Xattrs},
+        },
+    },
     codec::ops::Op,
     env::fs::{self, File},
 };
@@ -43,6 +49,21 @@ pub(in crate::run) trait Journal {
     /// As [`VolumeJournal::record`].
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize>;
 
+    /// As [`VolumeJournal::load_tables`].
+    fn load_tables(&self, directory: &Path, known: Tree) -> Result<(Tree, bool), ClientError> {
+        Ok((known.refresh(directory)?, true))
+    }
+
+    /// As [`VolumeJournal::check_set`].
+    fn check_set(&self, _inode: usize, _set: &Xattrs) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// As [`VolumeJournal::read_failed`].
+    fn read_failed(&self, _path: &str, error: io::Error) -> io::Error {
+        error
+    }
+
     /// As [`VolumeJournal::freed`].
     fn freed(&self, _bytes: u64) {}
 
@@ -60,6 +81,18 @@ pub(in crate::run) trait Journal {
 impl Journal for VolumeJournal {
     fn record(&self, op: Op, apply: &dyn Fn() -> io::Result<usize>) -> io::Result<usize> {
         self.record(op, apply)
+    }
+
+    fn load_tables(&self, _: &Path, known: Tree) -> Result<(Tree, bool), ClientError> {
+        self.load_tables(known)
+    }
+
+    fn read_failed(&self, path: &str, error: io::Error) -> io::Error {
+        self.read_failed(path, error)
+    }
+
+    fn check_set(&self, inode: usize, set: &Xattrs) -> io::Result<()> {
+        self.check_set(inode, set)
     }
 
     fn freed(&self, bytes: u64) {

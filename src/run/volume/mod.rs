@@ -96,13 +96,14 @@ impl<J: Journal> Volume<J> {
         journal: Arc<J>,
         known: Tree,
     ) -> Result<Self, ClientError> {
-        let mut tree = known.refresh(directory)?;
+        let (mut tree, is_verified) = journal.load_tables(directory, known)?;
         Ok(Self {
             files: Files::open(directory, journal)
                 .map_err(|e| ClientError::local("open", directory, e))?,
             references: HashMap::new(),
             replaced: std::mem::take(&mut tree.replaced).into_iter().collect(),
-            orphans: tree.nameless().rev().collect(),
+            // IMPORTANT: in unverified tables, a file may be nameless only on this disk.
+            orphans: tree.nameless().rev().filter(|_| is_verified).collect(),
             tree,
             xattr_cache: xattrs::Cache::default(),
             commits: commits::Commits::default(),
@@ -277,6 +278,11 @@ impl<J: Journal> Volume<J> {
             _ if mapped.end == bytes => bytes,
             _ => rustix::fs::seek(&file, SeekFrom::Hole(mapped.end))?,
         })
+    }
+
+    /// Returns the error for the program. Corruption also ends the turn, and leads to a repair.
+    pub(super) fn read_failed(&self, number: usize, error: io::Error) -> io::Error {
+        self.journal().read_failed(&data_path(number), error)
     }
 
     fn content(&mut self, number: usize) -> io::Result<Arc<File>> {

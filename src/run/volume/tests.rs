@@ -178,9 +178,9 @@ fn created(directory: &Path, room: usize) -> (Volume<Recorded>, Arc<Recorded>) {
 fn a_tree_in_memory_shows_that_the_disk_has_lost_a_slot() {
     let live = tempfile::tempdir().unwrap();
     let (_, tree) = created(live.path(), 0).0.unload();
-    tree.checker(live.path().into())().unwrap();
+    tree.checker(live.path().into(), None)().unwrap();
     fs::write(live.path().join(Inode::FILE), [0; 2 * Inode::BYTES]).unwrap();
-    assert!(tree.checker(live.path().into())().is_err());
+    assert!(tree.checker(live.path().into(), None)().is_err());
 }
 
 #[test]

@@ -48,7 +48,9 @@ impl<J: Journal> Volume<J> {
         if let Some(set) = self.xattr_cache.sets.get(&number) {
             return Ok(set.clone());
         }
-        let set = Arc::new(Xattrs::read(&*self.content(number)?)?);
+        let read = Xattrs::read(&*self.content(number)?)
+            .and_then(|it| self.journal().check_set(number, &it).map(|()| it));
+        let set = Arc::new(read.map_err(|error| self.read_failed(number, error))?);
         self.xattr_cache.add(number, set.clone());
         Ok(set)
     }

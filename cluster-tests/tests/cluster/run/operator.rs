@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use dos_cluster::client::Floor;
 use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::check};
 
 use super::{
     full::fill,
     site::{self, Host, Running, WITHIN, next_second, noise, setting, shown, shows},
+    sizes::{SUM, change},
 };
 use crate::{
     disk_full::{FULL, SPENT, allow_full_disks},
@@ -371,4 +373,83 @@ async fn after_any_command_the_program_serves_and_every_bookmark_has_its_files()
     }
     shop.runs.clear();
     shop.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_command_during_a_slow_repair_keeps_its_effect() {
+    const SERVE: &str = "--lease 4s -- sh -c 'echo holding; cat'";
+    if !site::is_possible() {
+        return;
+    }
+    let cluster = site::cluster_on_network().await;
+    let (a, b) = (
+        Host::on_network(&cluster, 1).await,
+        Host::on_network(&cluster, 2).await,
+    );
+    let mut sums = Vec::new();
+    for name in ["first", "second"] {
+        sums.push(change(&a, &noise("table", 6, 1)).await);
+        a.sh(&format!("$BIN worker bookmark shop/db {name}")).await;
+    }
+    let sum = async |host: &Host| {
+        host.sh(&format!("cd /srv/shop; touch table; sync table; {SUM}"))
+            .await
+    };
+
+    for order in [
+        "rewind --at second --yes",
+        "stop",
+        "restart",
+        "rm --yes",
+        "take-over",
+    ] {
+        phase(order);
+        change(&a, &noise("table", 6, 1)).await;
+        b.sh("$BIN worker rewind shop/db --at first --yes").await;
+        a.receive_at("2mbit");
+        let mut slow = a.start(&format!("$RUN {SERVE}"));
+        a.sh("until [ -e /srv/shop/.dos/store/repairing ]; do sleep 0.05; done")
+            .await;
+
+        if order == "take-over" {
+            let mut successor = b.start(&format!("$RUN --take-over {SERVE}"));
+            successor.says("holding").await;
+            a.receive_at("1gbit");
+            slow.exits_with(4, "").await;
+            assert_eq!(sum(&b).await, sums[0]);
+            continue;
+        }
+
+        let orders = async || {
+            let stat = cluster
+                .client()
+                .list_workers(None, Floor::Linearizable)
+                .await
+                .unwrap()
+                .workers
+                .remove(0);
+            (stat.epoch, stat.lease.unwrap().control)
+        };
+        let before = orders().await;
+        let given = b.start(&format!("$BIN worker {order} shop/db"));
+        eventually("the cluster has the order", WITHIN, async || {
+            check(orders().await != before, String::new)
+        })
+        .await;
+        a.receive_at("1gbit");
+        given.exits_with(0, "").await;
+        if order == "rm --yes" {
+            slow.exits_with(4, "worker rm").await;
+            continue;
+        }
+        if order == "stop" {
+            assert!(!slow.said().contains("holding"));
+            b.sh("$BIN worker start shop/db").await;
+        }
+        slow.says("holding").await;
+        assert_eq!(sum(&a).await, sums[usize::from(order.contains("second"))]);
+        slow.go_on();
+        slow.exits_with(0, "").await;
+    }
+    cluster.finish().await;
 }

@@ -227,3 +227,20 @@ async fn servers_whose_disks_hang_cost_no_holder_its_worker() {
     cluster.kill9_all();
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn a_look_at_a_file_whose_change_waits_leaves_no_wrong_length_or_links() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.sh(&format!(
+        "$RUN --sync-timeout 4s --sync-writes log -- sh -c 'cd /srv/shop; python3 $PROGRAMS/onlooker.py {}'",
+        cluster.nodes[0].pid()
+    )).await;
+    assert_eq!(
+        a.sh("$BIN restore shop/db --copy --to /srv/out >&2; tr -s AC < /srv/out/log")
+            .await,
+        "AC"
+    );
+    cluster.finish().await;
+}

@@ -138,3 +138,58 @@ async fn the_kernel_asks_for_capabilities_only_before_the_first_of_many_writes()
     );
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn nobody_gains_or_loses_rights_at_the_edges_of_a_volume() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let as_user = |id| format!("setpriv --reuid {id} --regid {id} --clear-groups");
+    let (owner, stranger) = (as_user(2001), as_user(2002));
+    phase("the first call on the top directory, and a chown that names nobody");
+    a.sh(&format!(r#"install -d -o 2001 -g 2001 /srv/shop; $RUN -- {owner} perl -e 'chmod 0755, "/srv/shop" or die $!'"#)).await;
+    let mut holder = a
+        .hold(
+            "",
+            "touch db db-wal; chmod 640 db; install -m 6777 /dev/null tool; sync .",
+            "",
+        )
+        .await;
+    let modes = format!(
+        r#"cd /srv/shop; {stranger} perl -e 'chown -1, -1, "tool"'; stat -c %a tool; {stranger} fallocate -l 9 tool; stat -c %a tool"#
+    );
+    assert_eq!(a.sh(&modes).await, "6777\n777\n");
+    holder.go_on();
+    holder.exits_with(0, "").await;
+
+    phase("an export into a private directory, and a restore by a user outside the files' group");
+    assert_eq!(a.sh("mkdir -m 700 /srv/out; $BIN export --dir /srv/shop --to /srv/out >&2; stat -c %a /srv/out").await, "700\n");
+    let foreign = format!(
+        "install -d -o 2002 /srv/own; cp $BIN /srv/own/dos; cd /; {stranger} /srv/own/dos restore shop/db --copy --to /srv/own/out"
+    );
+    b.fails(
+        &format!("{foreign}; test $(stat -c %a /srv/own/out/db) = 600"),
+        0,
+        &["the group's rights of ./db"],
+    )
+    .await;
+
+    phase("a restore into a directory with an ACL");
+    let copy = "$BIN restore shop/db --copy --path db --to /srv/out";
+    b.fails(
+        &format!("install -d -m 700 -g 3000 /srv/out; setfacl -m u:7:rwx /srv/out; {copy}"),
+        0,
+        &["--path=db --path=db-wal"],
+    )
+    .await;
+    let rights = b
+        .sh("getfacl -n /srv/out | grep -e group -e :7: | xargs")
+        .await;
+    assert_eq!(rights, "# group: 3000 user:7:rwx group::---\n");
+    b.fails(copy, 1, &["choose an empty directory"]).await;
+
+    phase("an import in a user namespace");
+    let import = "mkdir /srv/in; touch /srv/in/f; setfacl -m u:2001:r /srv/in/f; unshare -Urm $BIN run shop/in --dir /srv/in --import -- getfacl /srv/in/f";
+    b.fails(import, 0, &["no id in this user namespace"]).await;
+    cluster.finish().await;
+}

@@ -20,7 +20,7 @@ use crate::{
         restore::{
             mounts,
             options::RestoreOptions,
-            owner::{Created, Owner, make_dir},
+            owner::{Created, Owner, give_permissions, make_dir},
             staging::{Numbered, Staging, is_half_installed, remove, unfinished},
         },
     },
@@ -193,7 +193,7 @@ impl SharedDir {
         for name in &existing {
             let new = [&files, &journals].map(|directory| directory.join(name));
             for new in new.iter().filter(|new| fs::exists(new).unwrap_or_default()) {
-                Owner::of(&self.directory.join(name))?.give_mode(new)?;
+                give_permissions(&self.directory.join(name), new, false)?;
             }
         }
         Ok(())

@@ -32,7 +32,7 @@ use crate::{
             listed::Listed,
             mounts,
             options::RestoreOptions,
-            owner::{Created, Owner, make_dir, nearest},
+            owner::{Created, Owner, give_permissions, make_dir, nearest},
             staging::lock_if_used,
             staging::{Numbered, remove},
         },
@@ -51,6 +51,8 @@ pub(in crate::client::restore) struct TargetDir {
     parent: PathBuf,
     name: OsString,
     force: bool,
+    /// Whether the command would accept `--force`.
+    pub(in crate::client::restore) takes_force: bool,
     rules: Vec<(String, String)>,
     worker: WorkerRef,
     /// The worker's journals in the cluster.
@@ -86,6 +88,7 @@ impl TargetDir {
             parent: parent.to_owned(),
             name: name.to_owned(),
             force: options.force,
+            takes_force: true,
             rules: options.map.clone(),
             worker: options.worker.clone(),
             journals: listed.clone(),
@@ -179,7 +182,10 @@ impl TargetDir {
         let owner = Owner::of(&self.directory)?;
         owner.give(files)?;
         owner.give_tree(files, keeps_groups)?;
-        owner.give_mode(files)
+        if !self.stays {
+            owner.give_group(files)?;
+        }
+        give_permissions(&self.directory, files, keeps_groups)
     }
 
     /// Makes `files`, which is durable, the new content. Returns what could not be removed of the old one.
@@ -247,13 +253,16 @@ impl TargetDir {
         Ok(newest.map(|(_, path)| path))
     }
 
-    /// Refuses a place in the mount of the worker's own `run`, which ends at the takeover.
+    /// Refuses a place in the mount of the worker's own `run`, which ends at a takeover.
     fn check_outside_mount(&self) -> Result<(), ClientError> {
         let real = fs::canonicalize(&nearest(&self.directory)).unwrap_or_default();
         let own = Some(mounts::source_of(&self.worker));
         if real.ancestors().any(|at| mounts::source_at(at) == own) {
-            let why = "it is in the mount of this worker, which the restore would fence";
-            return Err(self.refuse(why, "choose another, or stop `run` and unmount it"));
+            let why = "it is in the mount of this worker, whose program is using the files";
+            return Err(self.refuse(
+                why,
+                "choose an empty directory outside the mount, and copy the files from there",
+            ));
         }
         Ok(())
     }
@@ -274,7 +283,10 @@ impl TargetDir {
         {
             let left = left.display();
             let why = format!("{left} holds what an interrupted restore was to replace");
-            let next = "move that away, or let it be replaced with --force";
+            let next = match self.takes_force {
+                true => "move that away, or let it be replaced with --force",
+                false => "move that away",
+            };
             return Err(self.refuse(&why, next));
         }
         let real = self.real(&self.directory)?;
@@ -379,6 +391,7 @@ impl TargetDir {
             return Ok(());
         }
         let next = match self.is_ahead() {
+            _ if !self.takes_force => "choose an empty directory, and copy the files from there",
             true => {
                 "it holds changes that the cluster lacks, which --force would destroy: start the worker there, or choose another directory"
             }

@@ -34,6 +34,7 @@ impl VolumeReplay {
     pub(crate) async fn begin(worker: WorkerRef, to: PathBuf) -> Result<Self, ClientError> {
         task::blocking(move || {
             let mut target = TargetDir::new(&RestoreOptions::new(worker, to, ""), &Listed::new())?;
+            target.takes_force = false;
             let created = target.check()?;
             let (staging, _) = Staging::make(&target.staging(), Epoch(0))?;
             Ok(Self {

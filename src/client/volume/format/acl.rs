@@ -28,6 +28,13 @@ fn entries(acl: &[u8]) -> &[[u8; 8]] {
     acl.get(HEAD_BYTES..).unwrap_or_default().as_chunks().0
 }
 
+/// Whether an entry has the id -1, as Linux shows one from outside the reader's user namespace.
+pub(super) fn has_unmapped_id(acl: &[u8]) -> bool {
+    entries(acl).iter().any(|[tag, _, _, _, id @ ..]| {
+        [NAMED_USER, NAMED_GROUP].contains(tag) && *id == [u8::MAX; 4]
+    })
+}
+
 /// Whether it says more than a mode can.
 pub(super) fn is_extended(acl: &[u8]) -> bool {
     entries(acl).iter().any(|[tag, ..]| *tag == MASK)

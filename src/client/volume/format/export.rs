@@ -10,10 +10,14 @@ use std::{
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timestamps};
 
-use super::{Dropped, Inode, ROOT, Tree, Xattrs, data_path, plain_xattrs::remove_inherited_acls};
+use super::{
+    Dropped, Inode, ROOT, Tree, Xattrs, acl, data_path,
+    plain_xattrs::{has_acl, remove_acl, remove_inherited_acls},
+};
 use crate::{
     client::{ClientError, files::next_data},
     env::fs::{self, File},
+    quote::quoted,
 };
 
 /// The target of the warnings about what plain files have not got. Commands without a log show them too.
@@ -21,12 +25,30 @@ pub(crate) const LOSSES: &str = module_path!();
 /// Longest target of a symbolic link.
 const TARGET_BYTES_MAX: usize = 4096;
 
+/// What SQLite and DuckDB append to the name of a database for its log.
+const LOG_SUFFIXES: [&str; 4] = ["-wal", "-wal2", "-journal", ".wal"];
+
 /// How the content of files gets out of the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
     /// Destroys the volume, and needs no space.
     Move,
     Copy,
+    /// The same, into a directory that keeps its group, its mode and its ACLs.
+    CopyBelow,
+}
+
+impl Content {
+    /// A copy that does not open a directory which somebody has closed to other users.
+    pub(crate) fn copy_to(directory: &Path) -> Self {
+        let is_closed = |it: PathBuf| {
+            has_acl(&it, acl::ACCESS) || fs::metadata(it).is_ok_and(|it| it.mode() & 0o055 != 0o055)
+        };
+        match fs::canonicalize(directory).is_ok_and(is_closed) {
+            true => Self::CopyBelow,
+            false => Self::Copy,
+        }
+    }
 }
 
 /// Creates the volume's files in the empty directory `to`, and returns their number; syncs nothing. Leaves out sockets, and what the
@@ -37,7 +59,9 @@ pub(crate) fn export(
     content: Content,
     only: &[PathBuf],
 ) -> Result<u64, ClientError> {
-    let tree = Tree::load(volume)?.only(only)?;
+    let tree = Tree::load(volume)?;
+    warn_of_logs(&tree, only);
+    let tree = tree.only(only)?;
     if tree.origin.is_none() && tree.entries().next().is_some() {
         return Err(ClientError::Refused {
             what: "make the worker's files".into(),
@@ -73,16 +97,23 @@ pub(crate) fn export(
             continue;
         };
         let failed = |e| ClientError::local("set the attributes of", &path, e);
-        set_owner(&inode, &path).map_err(failed)?;
+        if number == ROOT && content == Content::CopyBelow {
+            set_user(&inode, to).map_err(failed)?;
+            continue;
+        }
+
+        let shown = Path::new(".").join(path.strip_prefix(to).unwrap_or(&path));
+        if !set_owner(&inode, &path).map_err(failed)? {
+            dropped.note_group(&shown, &mut inode.mode);
+        }
         remove_inherited_acls(&inode, &path).map_err(failed)?;
         if let Some(set) = inode.set() {
-            let shown = Path::new(".").join(path.strip_prefix(to).unwrap_or(&path));
             match fs::open(&volume.join(data_path(set))).and_then(|it| Xattrs::read(&it)) {
                 Ok(xattrs) => dropped
                     .write(&path, &shown, &xattrs, &mut inode.mode)
                     .map_err(failed)?,
                 // A host's copy may be all that is left, even after a power cut.
-                Err(error) if content == Content::Copy => {
+                Err(error) if content != Content::Move => {
                     dropped.note_unreadable(&shown, &mut inode.mode, &error)
                 }
                 Err(error) => return Err(failed(error)),
@@ -92,6 +123,49 @@ pub(crate) fn export(
     }
     dropped.notes().for_each(|note| tracing::warn!("{note}"));
     Ok(tree.files())
+}
+
+/// Warns if a database is copied without the log that has its last transactions.
+fn warn_of_logs(tree: &Tree, only: &[PathBuf]) {
+    let mut logs = Vec::new();
+    for path in only {
+        for suffix in LOG_SUFFIXES {
+            let mut log = path.clone();
+            log.as_mut_os_string().push(suffix);
+            if tree.has(&log) && !only.iter().any(|it| log.starts_with(it)) {
+                logs.push(log);
+            }
+        }
+    }
+
+    if let Some(first) = logs.first() {
+        let flag = |path: &PathBuf| format!("--path={}", quoted(&path.to_string_lossy()));
+        let flags: Vec<_> = only.iter().chain(&logs).map(flag).collect();
+        tracing::warn!(
+            "{first:?} is left out, so its database may lack transactions or be corrupt; repeat this command with {} and an empty --to",
+            flags.join(" ")
+        );
+    }
+}
+
+/// Gives a file the mode and the attributes of an `old` one that it replaces. Where the old one has
+/// no ACL, the new one `keeps_acls` or loses them.
+pub(crate) fn copy_permissions(old: &Path, new: &Path, keeps_acls: bool) -> io::Result<()> {
+    let real = fs::canonicalize(old)?;
+    let mut mode = fs::metadata(&real)?.mode();
+    let xattrs = Dropped::default().read(&real, &mut mode, None)?;
+    if !keeps_acls {
+        remove_acl(new, acl::ACCESS)?;
+        remove_acl(new, acl::DEFAULT)?;
+    } else if has_acl(new, acl::ACCESS) && !has_acl(&real, acl::ACCESS) {
+        // The group's bits become the mask of the ACL that stays, and must not widen it.
+        mode &= fs::metadata(new)?.mode() | !0o070;
+    }
+
+    let mut dropped = Dropped::default();
+    dropped.write(new, old, &xattrs, &mut mode)?;
+    dropped.notes().for_each(|note| tracing::warn!("{note}"));
+    fs::set_mode(new, mode)
 }
 
 /// Gives a directory the extended attributes of an exported one whose content it takes. It keeps its mode.
@@ -146,19 +220,36 @@ pub(crate) fn read_data(
     Ok(())
 }
 
-fn set_owner(inode: &Inode, path: &Path) -> io::Result<()> {
+/// Gives a directory of root to the inode's user, who needs to enter it. Its group stays.
+fn set_user(inode: &Inode, path: &Path) -> io::Result<()> {
+    let found = fs::metadata(path)?;
+    if found.uid() == 0 {
+        set_owner(
+            &Inode {
+                group: found.gid(),
+                ..*inode
+            },
+            path,
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns whether the file has got its group.
+fn set_owner(inode: &Inode, path: &Path) -> io::Result<bool> {
     // Only root may give files away, and in a container not to every user.
-    match fs::give_to(path, inode.user, inode.group) {
+    let give = |user| match fs::give_to(path, user, inode.group) {
         Err(e)
             if matches!(
                 e.kind(),
                 io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
             ) =>
         {
-            Ok(())
+            Ok(false)
         }
-        given => given,
-    }
+        given => given.map(|()| true),
+    };
+    Ok(give(inode.user)? || give(fs::symlink_metadata(path)?.uid())?)
 }
 
 fn set_mode_and_times(inode: &Inode, path: &Path) -> io::Result<()> {

@@ -12,6 +12,7 @@
 //! refers to does not exist.
 
 pub(crate) mod acl;
+mod checksums;
 mod export;
 mod plain_xattrs;
 mod slots;
@@ -20,12 +21,15 @@ mod xattrs;
 
 use std::path::{Path, PathBuf};
 
+pub(crate) use checksums::TableChecksums;
 pub(crate) use export::read_data;
-pub(crate) use export::{Content, LOSSES, copy_xattrs, export};
+pub(crate) use export::{Content, LOSSES, copy_permissions, copy_xattrs, export};
 pub(crate) use plain_xattrs::Dropped;
 pub(crate) use slots::Slot;
 pub(crate) use slots::body as slot_body;
 pub(crate) use slots::{Inode, Name};
+#[cfg(feature = "cli")]
+pub(crate) use slots::{check_range, leaves_valid_slot};
 pub(crate) use tree::Tree;
 pub(crate) use xattrs::Xattrs;
 
@@ -43,6 +47,7 @@ pub(crate) const RUN_DIR: &str = ".dos";
 pub(crate) const VOLUME_DIR: &str = "store";
 pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = crate::domain::history::FORMAT_FILE;
+const FORMAT_BYTES_MAX: usize = 4096;
 /// All files of a volume but those in [`DATA_DIR`].
 pub(crate) const TABLE_FILES: [&str; 3] = [FORMAT_FILE, Inode::FILE, Name::FILE];
 /// The inode of the top directory.
@@ -66,13 +71,22 @@ pub(crate) fn version_line(has_xattrs: bool) -> &'static str {
 
 /// What has made a volume; `None` until it is complete.
 pub(crate) fn origin_of(volume: &Path) -> Result<Option<String>, ClientError> {
-    Ok(read_format(volume)?.0)
+    Ok(read_format(volume, None)?.0)
 }
 
 /// The origin, and whether the volume may have extended attributes.
-fn read_format(volume: &Path) -> Result<(Option<String>, bool), ClientError> {
+fn read_format(
+    volume: &Path,
+    expected: Option<&TableChecksums>,
+) -> Result<(Option<String>, bool), ClientError> {
     let next = "use the version of dos-cluster that wrote it";
-    let text = small_file::read(&volume.join(FORMAT_FILE), 4096, next)?.unwrap_or_default();
+    let text = small_file::read(&volume.join(FORMAT_FILE), FORMAT_BYTES_MAX as u64, next)?
+        .unwrap_or_default();
+    if expected.is_some_and(|it| it.format() != text.as_bytes()) {
+        let why = format!("its file {FORMAT_FILE} differs from the cluster's");
+        return Err(ClientError::unusable(volume, why, "check this host's disk"));
+    }
+
     for has_xattrs in [false, true] {
         if let Some(origin) = text.strip_prefix(version_line(has_xattrs)) {
             return Ok((Some(origin.into()), has_xattrs));

@@ -54,6 +54,9 @@ impl Dropped {
                 _ if !is_read => "it cannot be read",
                 _ if name == SELINUX_LABEL => "each host labels its mounts",
                 Some(refusal) => refusal,
+                None if acl::is_acl(name) && acl::has_unmapped_id(&value) => {
+                    "it names a user or group that has no id in this user namespace"
+                }
                 None => match kept.set(name, &value, mode) {
                     Ok(()) => continue,
                     Err(error) if error.kind() == io::ErrorKind::StorageFull => "it is too large",
@@ -127,6 +130,18 @@ impl Dropped {
         );
     }
 
+    /// For a file that has got another group, which must have no more rights than anybody.
+    pub(super) fn note_group(&mut self, path: &Path, mode: &mut u32) {
+        let narrowed = *mode & (*mode << 3 | !0o070);
+        if std::mem::replace(mode, narrowed) != narrowed {
+            self.list(
+                path,
+                "the group's rights".into(),
+                "this user may not give files to that group",
+            );
+        }
+    }
+
     fn list(&mut self, path: &Path, kind: String, why: impl Display) {
         let mut key = (kind, why.to_string());
         if self.0.len() >= KINDS_MAX && !self.0.contains_key(&key) {
@@ -156,9 +171,18 @@ pub(super) fn remove_inherited_acls(inode: &Inode, path: &Path) -> io::Result<()
         .into_iter()
         .chain(inode.is_dir().then_some(acl::DEFAULT))
     {
-        if lgetxattr(path, name, &mut [0_u8; 0]).is_ok() {
-            lremovexattr(path, name)?;
-        }
+        remove_acl(path, name)?;
+    }
+    Ok(())
+}
+
+pub(super) fn has_acl(path: &Path, name: &[u8]) -> bool {
+    lgetxattr(path, name, &mut [0_u8; 0]).is_ok()
+}
+
+pub(super) fn remove_acl(path: &Path, name: &[u8]) -> io::Result<()> {
+    if has_acl(path, name) {
+        lremovexattr(path, name)?;
     }
     Ok(())
 }

@@ -14,7 +14,8 @@ use std::{collections::BTreeSet, io, ops::Range, path::Path};
 use bytes::{Buf, BufMut};
 use rustix::fs::{FileType, Timespec};
 
-use crate::{client::local_journal::read_block, domain::Offset, env::fs};
+use super::TableChecksums;
+use crate::{client::local_journal::read_block, codec::ops::Op, domain::Offset, env::fs};
 
 /// The content of a slot.
 pub(crate) trait Slot: Sized {
@@ -175,6 +176,7 @@ pub(super) fn touched<S: Slot>(table: &[Option<S>], bytes: &Range<u64>) -> Range
 /// slots up to date.
 pub(super) fn refresh<S: Slot>(
     volume: &Path,
+    expected: Option<&TableChecksums>,
     table: &mut Vec<Option<S>>,
     stale: &BTreeSet<usize>,
     free: &mut BTreeSet<usize>,
@@ -183,7 +185,7 @@ pub(super) fn refresh<S: Slot>(
         .iter()
         .map(|it| *it..it + 1)
         .chain(std::iter::once(table.len()..S::COUNT_MAX));
-    let count = read(volume, wanted, |slot, content| {
+    let count = read(volume, expected, wanted, |slot, content| {
         match content {
             Some(_) => free.remove(&slot),
             None => free.insert(slot),
@@ -201,26 +203,79 @@ pub(super) fn refresh<S: Slot>(
 }
 
 /// Checks each slot of a table by itself, and that exactly those are in use that should be: lost pages read as free slots.
-pub(super) fn check<S: Slot>(volume: &Path, is_used: &[bool]) -> io::Result<()> {
+pub(super) fn check<S: Slot>(
+    volume: &Path,
+    expected: Option<&TableChecksums>,
+    is_used: &[bool],
+) -> io::Result<()> {
     let mut wrong = None;
-    read::<S>(volume, std::iter::once(0..S::COUNT_MAX), |slot, content| {
-        if is_used.get(slot) != Some(&content.is_some()) {
-            wrong.get_or_insert(slot);
-        }
-    })?;
+    read::<S>(
+        volume,
+        expected,
+        std::iter::once(0..S::COUNT_MAX),
+        |slot, content| {
+            if is_used.get(slot) != Some(&content.is_some()) {
+                wrong.get_or_insert(slot);
+            }
+        },
+    )?;
     wrong.map_or(Ok(()), |slot| Err(damaged::<S>(slot)))
+}
+
+/// Checks the slots in a range of a file, if that is a table.
+pub(crate) fn check_range(
+    volume: &Path,
+    expected: Option<&TableChecksums>,
+    path: &[u8],
+    bytes: &Range<u64>,
+) -> io::Result<()> {
+    let slots = |size: usize| {
+        let slot = |number| usize::try_from(number).unwrap_or(usize::MAX);
+        std::iter::once(slot(bytes.start / size as u64)..slot(bytes.end.div_ceil(size as u64)))
+    };
+    if path == Inode::FILE.as_bytes() {
+        read::<Inode>(volume, expected, slots(Inode::BYTES), |_, _| {})?;
+    } else if path == Name::FILE.as_bytes() {
+        read::<Name>(volume, expected, slots(Name::BYTES), |_, _| {})?;
+    }
+    Ok(())
+}
+
+/// Whether a write to a table would leave its first slot with the right checksum.
+#[cfg(feature = "cli")]
+pub(crate) fn leaves_valid_slot(volume: &Path, op: &Op) -> io::Result<bool> {
+    let tables = [(Inode::FILE, Inode::BYTES), (Name::FILE, Name::BYTES)];
+    let table = tables.into_iter().find(|it| op.path() == it.0);
+    let (Op::WriteV { offset, data, .. }, Some((file, size))) = (op, table) else {
+        return Ok(true);
+    };
+
+    let (mut slot, within) = (vec![0; size], offset % size as u64);
+    let read =
+        fs::open(&volume.join(file)).and_then(|it| fs::read_at(&it, &mut slot, offset - within));
+    fs::unless_missing(read.map(drop))?;
+    let written = slot
+        .iter_mut()
+        .skip(usize::try_from(within).unwrap_or(size));
+    written.zip(data).for_each(|(old, new)| *old = *new);
+    Ok(body(&slot).is_some())
 }
 
 /// Passes the `wanted` slots of a file to `each`, and returns how many it has.
 fn read<S: Slot>(
     volume: &Path,
+    expected: Option<&TableChecksums>,
     wanted: impl Iterator<Item = Range<usize>>,
     mut each: impl FnMut(usize, Option<S>),
 ) -> io::Result<usize> {
     const AT_ONCE: usize = 2048;
     let path = volume.join(S::FILE);
+    let whole = |count| match expected.and_then(|it| it.first_missing::<S>(count)) {
+        Some(slot) => Err(damaged::<S>(slot)),
+        None => Ok(count),
+    };
     if !fs::exists(&path)? {
-        return Ok(0);
+        return whole(0);
     }
     let file = fs::open(&path)?;
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
@@ -234,7 +289,8 @@ fn read<S: Slot>(
             let to = length.min(slots.end.min(first + AT_ONCE) * S::BYTES);
             let block = read_block(&file, Offset(from as u64), to - from)?;
             for (slot, bytes) in (first..).zip(block.chunks(S::BYTES)) {
-                let content = match body(bytes) {
+                let is_expected = expected.is_none_or(|it| it.matches::<S>(slot, bytes));
+                let content = match body(bytes).filter(|_| is_expected) {
                     Some([]) => None,
                     body => Some(body.and_then(S::decode).ok_or_else(|| damaged::<S>(slot))?),
                 };
@@ -242,7 +298,7 @@ fn read<S: Slot>(
             }
         }
     }
-    Ok(count)
+    whole(count)
 }
 
 pub(crate) fn body(mut slot: &[u8]) -> Option<&[u8]> {

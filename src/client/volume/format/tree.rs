@@ -8,8 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Inode, Name, ROOT, Slot, read_format, short, slots};
-use crate::client::ClientError;
+use super::{
+    Inode, Name, ROOT, Slot, TableChecksums, Xattrs, data_path, read_format, short, slots,
+};
+use crate::{client::ClientError, env::fs};
 
 /// The default has read nothing yet.
 #[derive(Debug, Default)]
@@ -50,6 +52,11 @@ pub(crate) struct Links {
     pub(crate) slot: u32,
 }
 
+fn check_xattrs(volume: &Path, expected: Option<&TableChecksums>, set: usize) -> io::Result<()> {
+    let found = Xattrs::read(&fs::open(&volume.join(data_path(set)))?)?;
+    expected.map_or(Ok(()), |it| it.check_set(set, &found))
+}
+
 impl Tree {
     /// Reads and checks the tables. A volume may come from anybody who may write the worker.
     pub(crate) fn load(volume: &Path) -> Result<Self, ClientError> {
@@ -57,9 +64,18 @@ impl Tree {
     }
 
     /// The same, but reads and checks only the slots that were forgotten or are new.
-    pub(crate) fn refresh(mut self, volume: &Path) -> Result<Self, ClientError> {
-        (self.origin, self.has_xattrs) = read_format(volume)?;
-        self.read(volume)
+    pub(crate) fn refresh(self, volume: &Path) -> Result<Self, ClientError> {
+        self.refresh_verified(volume, None)
+    }
+
+    /// The same, and each of those slots must have the `expected` checksum.
+    pub(crate) fn refresh_verified(
+        mut self,
+        volume: &Path,
+        expected: Option<&TableChecksums>,
+    ) -> Result<Self, ClientError> {
+        (self.origin, self.has_xattrs) = read_format(volume, expected)?;
+        self.read(volume, expected)
             .map_err(|e| ClientError::local("load the volume", volume, e))?;
         Ok(self)
     }
@@ -87,13 +103,39 @@ impl Tree {
     }
 
     /// A check of the tables on the disk, which needs neither this tree nor a second one.
-    pub(crate) fn checker(&self, volume: PathBuf) -> impl FnOnce() -> io::Result<()> + use<> {
+    pub(crate) fn checker(
+        &self,
+        volume: PathBuf,
+        expected: Option<Box<TableChecksums>>,
+    ) -> impl FnOnce() -> io::Result<()> + use<> {
         let inodes: Vec<_> = self.inodes.iter().map(Option::is_some).collect();
         let names: Vec<_> = self.names.iter().map(Option::is_some).collect();
+        let sets: Vec<_> = self.sets().collect();
         move || {
-            slots::check::<Inode>(&volume, &inodes)
-                .and_then(|()| slots::check::<Name>(&volume, &names))
+            slots::check::<Inode>(&volume, expected.as_deref(), &inodes)?;
+            slots::check::<Name>(&volume, expected.as_deref(), &names)?;
+            sets.into_iter()
+                .try_for_each(|it| check_xattrs(&volume, expected.as_deref(), it))
         }
+    }
+
+    /// Reads at most so many of the sets of attributes that are in use.
+    pub(crate) fn check_sets(
+        self,
+        volume: &Path,
+        expected: Option<&TableChecksums>,
+        count_max: usize,
+    ) -> Result<Self, ClientError> {
+        let checked = self
+            .sets()
+            .take(count_max)
+            .try_for_each(|it| check_xattrs(volume, expected, it));
+        checked.map_err(|e| ClientError::local("load the volume", volume, e))?;
+        Ok(self)
+    }
+
+    fn sets(&self) -> impl Iterator<Item = usize> {
+        self.shares.keys().map(|it| *it as usize)
     }
 
     /// What an error of [`Tree::load`] says about the volume, without its path.
@@ -105,20 +147,26 @@ impl Tree {
         }
     }
 
-    fn read(&mut self, volume: &Path) -> io::Result<()> {
+    fn read(&mut self, volume: &Path, expected: Option<&TableChecksums>) -> io::Result<()> {
         let stale_inodes = std::mem::take(&mut self.stale_inodes);
         let known_inodes = self.inodes.len();
-        if !self.read_inodes(volume, &stale_inodes)? {
+        if !self.read_inodes(volume, expected, &stale_inodes)? {
             *self = Self {
                 origin: self.origin.take(),
                 has_xattrs: self.has_xattrs,
                 ..Self::default()
             };
-            return self.read(volume);
+            return self.read(volume, expected);
         }
         let stale = std::mem::take(&mut self.stale_names);
         let known = self.names.len();
-        slots::refresh(volume, &mut self.names, &stale, &mut self.free_names)?;
+        slots::refresh(
+            volume,
+            expected,
+            &mut self.names,
+            &stale,
+            &mut self.free_names,
+        )?;
         let count = self.names.len();
         let replaced = std::mem::take(&mut self.replaced);
         let unsettled = replaced
@@ -155,11 +203,22 @@ impl Tree {
     }
 
     /// Returns false if an inode that entries depend on is gone, or has become another kind. Then all entries must be checked anew.
-    fn read_inodes(&mut self, volume: &Path, stale: &BTreeSet<usize>) -> io::Result<bool> {
+    fn read_inodes(
+        &mut self,
+        volume: &Path,
+        expected: Option<&TableChecksums>,
+        stale: &BTreeSet<usize>,
+    ) -> io::Result<bool> {
         stale.iter().for_each(|it| self.share(*it, -1));
         let take_kind = |number: &usize| self.inodes[*number].take().map(|it| it.kind());
         let kinds: Vec<_> = stale.iter().map(take_kind).collect();
-        slots::refresh(volume, &mut self.inodes, stale, &mut self.free_inodes)?;
+        slots::refresh(
+            volume,
+            expected,
+            &mut self.inodes,
+            stale,
+            &mut self.free_inodes,
+        )?;
         for (&number, kind) in stale.iter().zip(kinds) {
             let is_used = self.links(number).names > 0 || self.list(number, 0).next().is_some();
             if is_used && kind != self.inode(number).map(Inode::kind) {
@@ -343,6 +402,33 @@ impl Tree {
 
     pub(crate) fn children(&self, parent: usize) -> impl Iterator<Item = &Name> {
         self.list(parent, 0).map(|(_, name)| name)
+    }
+
+    /// Fails if files have no name while a slot of the names is all zeros. A slot that was freed
+    /// keeps the rest of its name, so this finds lost blocks without the cluster.
+    pub(crate) fn check_lost_names(&self, volume: &Path) -> io::Result<()> {
+        if self.nameless.is_empty() || self.free_names.is_empty() {
+            return Ok(());
+        }
+        let file = fs::open(&volume.join(Name::FILE))?;
+        for slot in &self.free_names {
+            let mut bytes = [0; Name::BYTES];
+            fs::read_at(&file, &mut bytes, (slot * Name::BYTES) as u64)?;
+            if bytes == [0; Name::BYTES] {
+                return Err(slots::damaged::<Name>(*slot));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether there is an entry at a path. Follows no symbolic link.
+    pub(super) fn has(&self, path: &Path) -> bool {
+        let mut names = path.iter().map(|it| it.as_encoded_bytes());
+        names
+            .try_fold(ROOT, |parent, name| {
+                Some(self.name(self.find(parent, name)?).inode)
+            })
+            .is_some()
     }
 
     /// Leaves only the entries at and below some paths, and the directories above them. Without paths all stay.

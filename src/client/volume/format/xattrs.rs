@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::{Inode, acl};
 use crate::{client::local_journal::read_block, domain::Offset, env::fs::File};
 
-const CHECKSUM_BYTES: usize = 4;
+pub(super) const CHECKSUM_BYTES: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Xattrs(BTreeMap<Vec<u8>, Vec<u8>>);

@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use super::{
-    LocalVolume, PARKED_FILE, Replica, consent,
+    LocalVolume, PARKED_FILE, Replica, consent, damage_in,
     journal::EPOCH_SHIFT,
+    lengths::{self, find_last_missing},
     repair::{LastTurn, Repairable},
-    replica::{find_damage, find_last_missing, is_journal_lost},
-    trust,
+    replica::{is_journal_lost, load_all},
+    trust, unsent,
     verdict::{Bytes, Facts, Lineage, Local, Verdict, decide},
 };
 use crate::{
@@ -21,10 +22,10 @@ use crate::{
         },
         local_journal::{Beginning, LocalJournal, Scan, open_local_from, settle},
         mirror,
-        volume::format::{DATA_DIR, JOURNAL, journal_name},
+        volume::format::{DATA_DIR, JOURNAL, Tree, journal_name},
     },
     domain::{Epoch, JournalRef, Offset, OffsetRange, WorkerRef},
-    env::fs,
+    env::{fs, task},
     pb::{self, CopyPosition},
 };
 
@@ -60,6 +61,8 @@ struct Examination<'a> {
     opened: Option<(LocalJournal, Scan)>,
     last_turn: Option<LastTurn>,
     damage: Option<String>,
+    /// Whether the files may be whole despite that damage, so that the operator may have them sent.
+    may_be_whole: bool,
 }
 
 impl LocalVolume {
@@ -75,10 +78,13 @@ impl LocalVolume {
                 (None, Some("its identity file is missing".into()))
             }
             Ok(identity) => (identity, None),
-            Err(ClientError::LocalState { why, .. }) => {
-                (None, Some(format!("its identity file is damaged: {why}")))
-            }
-            Err(error) => return Err(error),
+            Err(error) => (
+                None,
+                Some(format!(
+                    "its identity file is damaged: {}",
+                    damage_in(error)?
+                )),
+            ),
         };
         if let Some(identity) = &identity {
             check_owner(identity, worker, directory)?;
@@ -100,6 +106,7 @@ impl LocalVolume {
             provenance: Provenance::default(),
             earlier: None,
             opened: None,
+            may_be_whole: false,
             last_turn,
         };
         let mut facts = examination.of_cluster();
@@ -165,10 +172,9 @@ impl Examination<'_> {
                     self.damage = find_last_missing(directory, &scan);
                     self.opened = Some((local, scan));
                 }
-                Err(ClientError::LocalState { why, .. }) => {
-                    self.damage = Some(format!("its journal is damaged: {why}"))
+                Err(error) => {
+                    self.damage = Some(format!("its journal is damaged: {}", damage_in(error)?))
                 }
-                Err(error) => return Err(error),
             }
         }
         let scan = self.opened.as_ref().map(|(_, scan)| scan);
@@ -222,7 +228,8 @@ impl Examination<'_> {
         if has_epoch && provenance.journal.is_some_and(|id| id != self.seen.id) {
             return Ok(Lineage::Removed);
         }
-        let begins_at = Beginning::read_offset(self.directory, &self.journal.journal)?;
+        let begins_at = Beginning::read_offset(self.directory, &self.journal.journal)
+            .or_else(|error| damage_in(error).map(|_| Offset::ZERO))?;
         if has_epoch && begins_at.0 <= self.seen.tail {
             return Ok(Lineage::Same);
         }
@@ -241,16 +248,45 @@ impl Examination<'_> {
             return;
         }
         // The file of the last record was checked already, and that record may not have been applied.
-        let made = self.opened.as_ref().map(|(_, scan)| {
-            let mut made = scan.made.lengths();
-            made.retain(|(path, _)| {
-                scan.last
-                    .as_ref()
-                    .is_none_or(|(_, last)| last.op.path() != &**path)
-            });
-            made
+        let wrong_length = self.opened.as_ref().map(|(_, scan)| {
+            lengths::finder(
+                &scan.made,
+                scan.last.as_ref().map(|(_, it)| &it.op.path()[..]),
+            )
         });
-        self.damage = find_damage(self.directory, made.unwrap_or_default(), true).await;
+        let journal = self.opened.as_ref().filter(|_| !facts.begins_anew);
+        let journal = journal.map(|(local, scan)| {
+            (
+                local.file(),
+                OffsetRange {
+                    from: scan.own_from,
+                    to: scan.whole,
+                },
+            )
+        });
+        // A cluster that went back gets all files, so every record is evidence about them.
+        let sent = Offset(if facts.lineage == Lineage::Same {
+            self.seen.tail
+        } else {
+            0
+        });
+
+        let directory = self.directory.to_owned();
+        let checked = task::blocking(move || {
+            wrong_length
+                .and_then(|find| find(&directory))
+                .map_or(Ok(()), Err)?;
+            let tree = load_all(&directory, None).map_err(|it| Tree::damage(&it))?;
+            Ok(journal.and_then(|(journal, records)| {
+                tree.check_lost_names(&directory)
+                    .and_then(|()| unsent::check(&directory, &journal, records, sent))
+                    .err()
+            }))
+        });
+        (self.damage, self.may_be_whole) = match checked.await {
+            Ok(doubt) => (doubt.map(|it| it.to_string()), true),
+            Err(damage) => (Some(damage), false),
+        };
         if let Some(Local::Known { is_sound, .. }) = &mut facts.copy {
             *is_sound = self.damage.is_none();
         }
@@ -386,6 +422,7 @@ impl Examination<'_> {
         }
         let other_way = match (facts.copy, &self.damage) {
             (Some(Local::Known { is_sound: true, .. }), _) => format!("; or, {}", consent::ask(self.directory, &self.state())?),
+            (_, Some(damage)) if self.may_be_whole => format!(". It is not sent, because {damage}. If the exported files are right: {}", consent::ask(self.directory, &self.state())?),
             (_, Some(damage)) => format!(". It cannot be sent, because {damage}"),
             _ => ". It cannot be sent, because it may have lost pages that were not synced; start the other hosts first".into(),
         };

@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::{
-    Affiliation,
+    Affiliation, checksums,
     repair::{Draft, Meanwhile},
 };
 use crate::{
@@ -24,7 +24,8 @@ use crate::{
             open::{COMPARED_BYTES, open},
         },
         local_journal::{Beginning, Local, SEGMENT_BYTES},
-        volume::format::journal_name,
+        mirror,
+        volume::format::{TableChecksums, Tree, Xattrs, journal_name},
     },
     codec::ops::{Op, OpRecord},
     domain::{Offset, OffsetRange, WorkerRef},
@@ -41,6 +42,9 @@ const GATHERED_BYTES_MAX: u64 = 256 << 10;
 const LARGE_REMOVAL_BYTES: u64 = 4 << 20;
 /// What follows a removal, and an `fsync` waits for: the slots of the file, and the times of its directory.
 const AFTER_REMOVAL_BYTES: u64 = 64 << 10;
+
+/// More sets of attributes would delay a failover. The others are checked at their first use.
+const SETS_AT_START_MAX: usize = 256;
 
 /// Offsets at which records begin, about one a MiB: where the local journal can be made to begin.
 #[derive(Debug, Default)]
@@ -111,6 +115,8 @@ pub(crate) struct VolumeJournal {
     /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
     freed: Mutex<(u64, Offset)>,
     tracked: Mutex<Weak<Mutex<Meanwhile>>>,
+    /// `None` if the servers do not serve them.
+    pub(super) checksums: Mutex<Option<Box<TableChecksums>>>,
 }
 
 impl VolumeJournal {
@@ -154,7 +160,53 @@ impl VolumeJournal {
             marks: Mutex::default(),
             freed: Mutex::default(),
             tracked: Mutex::default(),
+            checksums: Mutex::default(),
         })
+    }
+
+    /// Sets the checksums that the tables must have now. Fetches them unless they are `known`.
+    pub(in crate::client) async fn expect_tables(
+        &self,
+        mut known: Option<Box<TableChecksums>>,
+    ) -> Result<(), ClientError> {
+        let Affiliation {
+            client, journal, ..
+        } = &*self.affiliation;
+        if known.is_none() {
+            let stat = mirror::stat(client, journal)
+                .await?
+                .stat
+                .unwrap_or_default();
+            known = checksums::fetch(client, &journal.owner, &stat, self.end())
+                .await?
+                .map(Box::new);
+        }
+        if known.is_none() {
+            tracing::warn!(
+                "the servers cannot verify the local tables, so files without a name keep their space"
+            );
+        }
+        *self.checksums.lock() = known;
+        Ok(())
+    }
+
+    /// Completes the `known` tables. Also returns whether they are verified to be the cluster's.
+    pub(crate) fn load_tables(&self, known: Tree) -> Result<(Tree, bool), ClientError> {
+        let checksums = self.checksums.lock();
+        let expected = checksums.as_deref();
+        let tree = known.refresh_verified(self.directory(), expected)?;
+        Ok((
+            tree.check_sets(self.directory(), expected, SETS_AT_START_MAX)?,
+            expected.is_some(),
+        ))
+    }
+
+    /// As [`TableChecksums::check_set`].
+    pub(crate) fn check_set(&self, inode: usize, set: &Xattrs) -> io::Result<()> {
+        self.checksums
+            .lock()
+            .as_ref()
+            .map_or(Ok(()), |it| it.check_set(inode, set))
     }
 
     /// As [`JournaledDir::fold_when`].
@@ -205,8 +257,14 @@ impl VolumeJournal {
             },
         );
         let tracked = self.tracked.lock().upgrade();
-        let undo =
-            tracked.and_then(|it| it.lock().undo_of(self.dir.path(), &local.made, &record.op));
+        let undo = tracked.and_then(|it| {
+            it.lock().undo_of(
+                self.dir.path(),
+                &local.made,
+                self.checksums.lock().as_deref(),
+                &record.op,
+            )
+        });
         let applied = local
             .journal
             .append(&record)
@@ -229,6 +287,10 @@ impl VolumeJournal {
         }
         let written = applied?;
         local.made.note(&record.op);
+        self.checksums
+            .lock()
+            .iter_mut()
+            .for_each(|it| it.note(&record.op));
         self.end.store(local.journal.length().0, Ordering::Release);
         // IMPORTANT: after the end is stored, so that `track` misses no change.
         if let Some(meanwhile) = self.tracked.lock().upgrade() {
@@ -277,15 +339,22 @@ impl VolumeJournal {
             .filter(|it| *it > 0)
     }
 
-    /// Fails for good if a file is shorter than its changes have made it: the program would append over what the cluster has.
+    /// Fails for good if a file has another length than its changes gave it: the program would append at the wrong offset.
     pub(crate) fn check_length(&self, path: &str, length: Option<u64>) -> io::Result<()> {
-        let mut local = self.dir.local();
-        let least = local.made.least_length(path.as_bytes());
-        let Some(damage) =
-            least.and_then(|least| super::replica::shortness(path.as_bytes(), length, least))
-        else {
-            return Ok(());
-        };
+        let damage = super::lengths::damage(&self.dir.local().made, path.as_bytes(), length);
+        damage.map_or(Ok(()), |it| Err(self.give_up(&it)))
+    }
+
+    /// The same if the read of a file has met corruption. Returns the error for the program.
+    pub(crate) fn read_failed(&self, path: &str, error: io::Error) -> io::Error {
+        match fs::is_bad_sector(&error) || error.kind() == io::ErrorKind::InvalidData {
+            true => self.give_up(&format!("its file {path} cannot be read: {error}")),
+            false => error,
+        }
+    }
+
+    /// Records nothing more, and has the next start repair the copy.
+    fn give_up(&self, damage: &str) -> io::Error {
         let error = super::trust::withdraw(self.dir.path())
             .err()
             .unwrap_or_else(|| {
@@ -295,8 +364,8 @@ impl VolumeJournal {
                     "start again; it is then restored from the cluster",
                 )
             });
-        local.broken = Some(error.clone());
-        Err(io::Error::other(error))
+        self.dir.local().broken = Some(error.clone());
+        io::Error::other(error)
     }
 
     /// Notes in `meanwhile` all changes after the offset that it returns, as long as that is kept.

@@ -6,16 +6,21 @@
 //! replica   follows the cluster                    verify    compares all its bytes with the cluster's
 //! journal   writes it                              affiliation   notes its cluster meanwhile
 //! repair    fetches what a stale one lacks         ranges    sets of ranges of its files
+//! checksums what its tables must contain           unsent    checks its records before they are sent
+//! lengths   which lengths its files must have
 //! ```
 
 mod affiliation;
+mod checksums;
 mod consent;
 mod examine;
 mod journal;
+mod lengths;
 mod ranges;
 mod repair;
 mod replica;
 mod trust;
+mod unsent;
 mod verdict;
 mod verify;
 
@@ -94,7 +99,7 @@ impl LocalVolume {
         };
         let _lock = identity::DirectoryLock::take(directory)?;
         let (_, local, scan) = open_local(directory, &journal_name()).await?;
-        if replica::find_last_missing(directory, &scan).is_some() {
+        if lengths::find_last_missing(directory, &scan).is_some() {
             return trust::withdraw(directory);
         }
         settle(directory, local, scan, Offset::ZERO, &identity)?;
@@ -151,6 +156,15 @@ impl LocalVolume {
     /// Makes a volume that is in use count as damaged.
     pub(crate) fn distrust(directory: &Path) -> Result<(), ClientError> {
         trust::withdraw(directory)
+    }
+}
+
+/// Describes corruption or a bad sector that a read has met. Any other error is returned.
+pub(super) fn damage_in(error: ClientError) -> Result<String, ClientError> {
+    match error {
+        ClientError::LocalState { why, .. } => Ok(why),
+        ClientError::Local { source, .. } if fs::is_bad_sector(&source) => Ok(source.to_string()),
+        other => Err(other),
     }
 }
 

@@ -45,6 +45,10 @@ impl Ranges {
         self.add(op.path(), op.changed_range());
     }
 
+    pub(super) fn has(&self, path: &[u8]) -> bool {
+        self.files.contains_key(path)
+    }
+
     /// The first offset of `within` that is in no range of a file.
     pub(super) fn first_outside(&self, path: &[u8], within: Range<u64>) -> Option<u64> {
         let before = self

@@ -2,15 +2,13 @@
 
 use std::{
     collections::HashSet,
-    ffi::OsStr,
-    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
 use super::{
-    PARKED_FILE,
+    PARKED_FILE, checksums,
     journal::{Marks, trim},
-    remove, trust,
+    lengths, remove, trust,
     verify::{self, Verification},
 };
 use crate::{
@@ -19,7 +17,7 @@ use crate::{
         identity::{self, Provenance},
         local_journal::{Beginning, Local, Scan, open_local, replay_error},
         mirror,
-        volume::format::{Name, Slot, Tree, journal_name},
+        volume::format::{Name, Slot, TableChecksums, Tree, journal_name},
     },
     codec::ops::{OpReader, OpRecord, Record},
     domain::{Epoch, JournalRef, Offset, WorkerRef},
@@ -61,6 +59,8 @@ pub(crate) struct Replica {
     verification: Option<Verification>,
     /// Kept only with many files.
     pub(super) tree: Option<Tree>,
+    /// Set once they are fetched.
+    pub(in crate::client) checksums: Option<Box<TableChecksums>>,
     check_at: Instant,
     verify_not_before: Instant,
 }
@@ -87,6 +87,7 @@ impl Replica {
             damage: None,
             verification: None,
             tree: None,
+            checksums: None,
             check_at: Instant::now(),
             verify_not_before: Instant::now(),
         }
@@ -168,8 +169,8 @@ impl Replica {
                 // A write would create or lengthen the file, and hide what it lacks.
                 let path = record.op.path();
                 if present.insert(path.clone())
-                    && let Some(least) = self.local().made.least_length(path)
-                    && let Some(damage) = find_short(&self.directory, path, least)
+                    && let Some(damage) =
+                        lengths::find_one(&self.directory, &self.local.get_mut().made, path)
                 {
                     self.damage = Some(damage);
                     return Ok(None);
@@ -196,6 +197,7 @@ impl Replica {
             .apply(offset, record)
             .map_err(|e| replay_error(&self.directory, e))?;
         local.made.note(&record.op);
+        self.checksums.iter_mut().for_each(|it| it.note(&record.op));
         self.marks.get_mut().note(Offset(offset));
         Ok(())
     }
@@ -219,12 +221,12 @@ impl Replica {
     /// Looks whether the files have their lengths; with `tables` it reads those and the journal, too. Cancelling this loses nothing.
     pub(crate) async fn check(&mut self, tables: bool) {
         let made = &self.local().made;
-        let made = if tables || made.count() <= FILES_AT_PROMOTION_MAX {
-            made.lengths()
-        } else {
-            Vec::new()
-        };
-        let mut found = find_damage(&self.directory, made, false).await;
+        let mut found = None;
+        if tables || made.count() <= FILES_AT_PROMOTION_MAX {
+            let find = lengths::finder(made, None);
+            let directory = self.directory.clone();
+            found = task::blocking(move || find(&directory)).await;
+        }
         if tables && found.is_none() {
             found = self.check_tables().await.err();
         }
@@ -239,14 +241,38 @@ impl Replica {
     }
 
     async fn check_tables(&mut self) -> Result<(), String> {
+        if self.checksums.is_none() {
+            let end = self.end();
+            match Box::pin(checksums::fetch(
+                &self.client,
+                &self.journal.owner,
+                &self.seen,
+                end,
+            ))
+            .await
+            {
+                Ok(Some(fetched)) => {
+                    self.checksums = Some(fetched.into());
+                    self.tree = None;
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::debug!(%error, "the next check or the promotion fetches the checksums")
+                }
+            }
+        }
+
+        let expected = self.checksums.clone();
         let directory = self.directory.clone();
         let Some(known) = self.tree.take() else {
-            let loaded = task::blocking(move || Tree::load(&directory)).await;
+            let loaded = task::blocking(move || load_all(&directory, expected.as_deref())).await;
             self.tree = Some(loaded.map_err(|it| Tree::damage(&it))?).filter(has_many_files);
             return Ok(());
         };
-        let tree = known.refresh(&directory).map_err(|it| Tree::damage(&it))?;
-        task::blocking(self.tree.insert(tree).checker(directory))
+        let tree = known
+            .refresh_verified(&directory, expected.as_deref())
+            .map_err(|it| Tree::damage(&it))?;
+        task::blocking(self.tree.insert(tree).checker(directory, expected))
             .await
             .map_err(|it| it.to_string())
     }
@@ -324,60 +350,24 @@ impl Replica {
     }
 }
 
+/// Reads the tables, and all extended attributes.
+pub(super) fn load_all(
+    directory: &Path,
+    expected: Option<&TableChecksums>,
+) -> Result<Tree, ClientError> {
+    Tree::default()
+        .refresh_verified(directory, expected)?
+        .check_sets(directory, expected, usize::MAX)
+}
+
 fn has_many_files(tree: &Tree) -> bool {
     tree.names.len() as u64 > FILES_AT_PROMOTION_MAX
-}
-
-/// What is wrong with a volume that must have the files `made`, as far as that shows without reading them.
-pub(super) async fn find_damage(
-    directory: &Path,
-    made: Vec<(Box<[u8]>, u64)>,
-    tables: bool,
-) -> Option<String> {
-    let directory = directory.to_owned();
-    let find = move || {
-        let missing = made
-            .into_iter()
-            .find_map(|(path, least)| find_short(&directory, &path, least));
-        missing.or_else(|| {
-            Some(Tree::damage(
-                &tables.then(|| Tree::load(&directory))?.err()?,
-            ))
-        })
-    };
-    task::blocking(find).await
-}
-
-/// Says so if the file of a journal's last record is missing or short: applying that record again would hide it.
-pub(super) fn find_last_missing(directory: &Path, scan: &Scan) -> Option<String> {
-    let path = scan.last.as_ref()?.1.op.path();
-    scan.made.least_length(path)?;
-    find_short(directory, path, scan.last_length)
 }
 
 /// Whether a volume has files, but no record that could have made them.
 pub(super) fn is_journal_lost(directory: &Path, scan: &Scan) -> bool {
     scan.length == Offset::ZERO
         && fs::metadata(directory.join(Name::FILE)).is_ok_and(|it| it.len() > 0)
-}
-
-fn find_short(directory: &Path, path: &[u8], least: u64) -> Option<String> {
-    let found = fs::metadata(directory.join(OsStr::from_bytes(path))).ok();
-    shortness(
-        path,
-        found.filter(|it| it.is_file()).map(|it| it.len()),
-        least,
-    )
-}
-
-/// The damage of a file with this length, if any.
-pub(super) fn shortness(path: &[u8], length: Option<u64>, least: u64) -> Option<String> {
-    let path = path.escape_ascii();
-    match length {
-        None => Some(format!("its file {path} is missing")),
-        Some(length) => (length < least)
-            .then(|| format!("its file {path} has {length} bytes, and must have {least}")),
-    }
 }
 
 impl Provenance {

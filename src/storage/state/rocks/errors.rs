@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use super::engine::{self, ErrorKind};
 use crate::env::fs;
-use crate::storage::{StorageError, error::CORRUPT_READS};
+use crate::{env::fs::CORRUPT_READS, storage::StorageError};
 
 /// Whether RocksDB has read wrong bytes, or could not read stored ones.
 pub(super) fn is_corruption(error: &engine::Error) -> bool {

@@ -15,8 +15,10 @@ use crate::{
         files::next_data,
         local_journal::MadeFiles,
         volume::{
-            format::{DATA_DIR, TABLE_FILES, Tree, data_path, inode_of},
-            local::{ranges::Ranges, replica::shortness, verify::read_padded},
+            format::{DATA_DIR, TABLE_FILES, TableChecksums, Tree, data_path, inode_of},
+            local::{
+                checksums::note_part, lengths::shortness, ranges::Ranges, verify::read_padded,
+            },
         },
     },
     codec::ops::{
@@ -37,6 +39,7 @@ pub(in crate::client::volume) struct Files {
     pub(super) differing: Ranges,
     /// What the host has of their tables in memory.
     pub(super) tree: Option<Tree>,
+    pub(super) checksums: Option<Box<TableChecksums>>,
     /// An earlier list of them, and the operations that make `made` of it.
     pub(super) draft: Option<(Draft, Vec<Op>)>,
     /// Whether the copy is compared with hashes.
@@ -54,6 +57,7 @@ impl Files {
             made: made.unwrap_or_default(),
             differing: Ranges::default(),
             tree: None,
+            checksums: None,
             draft: None,
             open: None,
         }
@@ -64,6 +68,10 @@ impl Files {
     }
 
     pub(super) fn apply(&mut self, part: FilePart) -> io::Result<()> {
+        self.checksums
+            .iter_mut()
+            .for_each(|it| note_part(it, &part));
+
         let FilePart { path, offset, .. } = part;
         let up_to = |bytes| offset..offset.saturating_add(bytes);
         if let Some(tree) = &mut self.tree {
@@ -115,6 +123,7 @@ impl Files {
 
     fn note(&mut self, mut op: Op) {
         self.made.note(&op);
+        self.checksums.iter_mut().for_each(|it| it.note(&op));
         if let Some((_, resized)) = &mut self.draft {
             // A copy, because the path in a part keeps all of its message.
             let (Op::SetLength { path, .. } | Op::WriteV { path, .. } | Op::Remove { path }) =

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use crate::{
     client::{
         local_journal::{MadeFiles, read_block},
-        volume::local::ranges::Ranges,
+        volume::{
+            format::{FORMAT_FILE, TableChecksums, check_range},
+            local::ranges::Ranges,
+        },
     },
     codec::ops::Op,
     domain::{Offset, OffsetRange},
@@ -36,6 +39,7 @@ impl Meanwhile {
         &mut self,
         directory: &Path,
         made: &MadeFiles,
+        checksums: Option<&TableChecksums>,
         op: &Op,
     ) -> Option<Vec<FilePart>> {
         let part = |offset, content| FilePart {
@@ -55,6 +59,12 @@ impl Meanwhile {
         if !self.has_room(bytes) {
             return None;
         }
+
+        // Corrupt metadata must not come back as the truth, so the servers are asked for it instead.
+        if op.path() == FORMAT_FILE {
+            return None;
+        }
+        check_range(directory, checksums, op.path(), &range).ok()?;
         let data = read_block(&file, Offset(range.start), bytes.try_into().ok()?).ok()?;
         Some(vec![
             part(0, Content::Length(length)),

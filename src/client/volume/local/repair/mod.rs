@@ -167,6 +167,7 @@ impl Repair<'_> {
         tracing::info!(worker = %self.journal.owner, bytes = %ByteSize(prefetched.bytes), "applying what was fetched while the program ran");
         let mut files = Files::new(&self.directory, Some(made));
         files.tree = Some(turn.tree);
+        files.checksums = turn.checksums;
         files = self.change(files, |it| prefetched.apply_to(it)).await?;
         let changed = std::mem::take(&mut files.differing);
         self.fetch(files, None, changed).await.map(Some)
@@ -322,6 +323,7 @@ impl Repair<'_> {
         let seen = (self.copy.cluster.clone(), self.target.clone());
         let mut replica = Box::new(Replica::new(self.client, directory, identity, local, seen));
         replica.tree = files.tree;
+        replica.checksums = files.checksums;
         if Box::pin(replica.catch_up(None)).await?.is_none() {
             return Err(self.cut());
         }

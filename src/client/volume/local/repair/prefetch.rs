@@ -12,7 +12,7 @@ use crate::{
         mirror,
         read_files::{Answer, FilesReader},
         volume::{
-            format::{Tree, journal_name},
+            format::{TableChecksums, Tree, journal_name},
             local::VolumeJournal,
         },
     },
@@ -35,11 +35,13 @@ const RESERVE_BYTES: u64 = 64 << 20;
 pub(crate) struct LastTurn {
     end: Option<Beginning>,
     pub(super) tree: Tree,
+    pub(super) checksums: Option<Box<TableChecksums>>,
     pub(super) prefetched: Option<Prefetched>,
 }
 
 impl LastTurn {
     pub(crate) fn new(journal: VolumeJournal, tree: Tree, prefetched: Option<Prefetched>) -> Self {
+        let checksums = journal.checksums.lock().take();
         let end = journal.leave();
         Self {
             prefetched: prefetched.zip(end.as_ref()).map(|(mut it, end)| {
@@ -48,6 +50,7 @@ impl LastTurn {
             }),
             end,
             tree,
+            checksums,
         }
     }
 

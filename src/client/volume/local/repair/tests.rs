@@ -132,7 +132,7 @@ proptest! {
         let mut meanwhile = Meanwhile::default();
         let place = |from: usize, to: usize| OffsetRange { from: Offset(from as u64), to: Offset(to as u64) };
         for op in &later {
-            let undo = meanwhile.undo_of(copy_with(&ops).path(), &made_by(&ops), op);
+            let undo = meanwhile.undo_of(copy_with(&ops).path(), &made_by(&ops), None, op);
             meanwhile.add(op, place(ops.len(), ops.len() + 1), undo);
             ops.push(op.clone());
         }
