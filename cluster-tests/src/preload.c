@@ -19,7 +19,7 @@ static long setting(const char *name) {
     char path[PATH_MAX], text[32] = {0};
     snprintf(path, sizeof path, "%s/%s", dir, name);
     int before = errno, file = open(path, O_RDONLY | O_CLOEXEC);
-    long value = file >= 0 && read(file, text, sizeof text - 1) > 0 ? atol(text) : 0;
+    long value = file >= 0 && syscall(SYS_read, file, text, sizeof text - 1) > 0 ? atol(text) : 0;
     if (file >= 0) close(file);
     errno = before;
     return value;
@@ -45,17 +45,24 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
 }
 
 // A bad sector: reads fail that include the byte `bad_offset` of the file `bad_inode`.
-ssize_t pread64(int file, void *buffer, size_t bytes, off64_t at) {
+static int is_bad(int file, size_t bytes, off64_t at) {
     long inode = setting("bad_inode");
     struct stat found;
-    if (inode != 0 && fstat(file, &found) == 0 && (long)found.st_ino == inode) {
-        long bad = setting("bad_offset");
-        if (at <= bad && (size_t)(bad - at) < bytes) {
-            errno = EIO;
-            return -1;
-        }
-    }
-    return syscall(SYS_pread64, file, buffer, bytes, at);
+    if (inode == 0 || fstat(file, &found) != 0 || (long)found.st_ino != inode || found.st_size == 0) return 0;
+
+    long bad = setting("bad_offset");
+    if (at < 0) at = lseek(file, 0, SEEK_CUR);
+    if (at > bad || (size_t)(bad - at) >= bytes) return 0;
+    errno = EIO;
+    return 1;
+}
+
+ssize_t read(int file, void *buffer, size_t bytes) {
+    return is_bad(file, bytes, -1) ? -1 : syscall(SYS_read, file, buffer, bytes);
+}
+
+ssize_t pread64(int file, void *buffer, size_t bytes, off64_t at) {
+    return is_bad(file, bytes, at) ? -1 : syscall(SYS_pread64, file, buffer, bytes, at);
 }
 
 // RocksDB calls it by this name.

@@ -39,6 +39,8 @@ pub enum Fault {
     Slow(Duration),
     /// Keeps it until the rule says something else.
     Hold,
+    /// The same, but only for an upload of at least so many bytes.
+    HoldFrom(usize),
     /// Closes the connection without passing it on.
     LoseRequest,
     /// Passes it on, and closes the connection before the end of the answer.
@@ -275,7 +277,8 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
             Fault::None => break 0,
             Fault::CutAnswer => break 10,
             Fault::LoseRequest => return Ok(()),
-            Fault::Hold => tokio::time::sleep(Duration::from_millis(20)).await,
+            Fault::HoldFrom(bytes) if body.len() < bytes => break 0,
+            Fault::Hold | Fault::HoldFrom(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             Fault::Slow(wait) => {
                 tokio::time::sleep(wait).await;
                 break 0;

@@ -119,7 +119,14 @@ impl SharedDir {
                 Some(found) if found.len() > bytes_max || !found.is_file() => {
                     Ok(Some(Bytes::new()))
                 }
-                _ => Ok(if_there(fs::read(path))?.map(Bytes::from)),
+                _ => match fs::read(path) {
+                    // A bad sector damages this object, and not the whole store.
+                    Err(error) if fs::is_bad_sector(&error) => {
+                        tracing::warn!(%error, "cannot read {}", path.display());
+                        Ok(Some(Bytes::new()))
+                    }
+                    read => Ok(if_there(read)?.map(Bytes::from)),
+                },
             },
         )
         .await

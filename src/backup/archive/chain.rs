@@ -23,6 +23,9 @@ pub(super) const COLD: &str = "cold";
 pub(super) const PRUNED: &str = "pruned-";
 /// This note is followed by another cluster, whose chains were there while this one ran.
 pub(super) const SAW: &str = "saw-";
+/// What the archive lacks after a restore has raced with `prune`.
+pub(super) const PRUNED_MEANWHILE: &str =
+    "such state any more: `backup prune` has removed it while it was read";
 /// So many of the newest segments are tried for a header.
 pub(super) const HEADS_MAX: usize = 8;
 
@@ -119,12 +122,6 @@ impl Head {
 
     pub(crate) fn is_damaged(&self) -> bool {
         self.damage.as_ref().is_some_and(|it| !it.is_cold()) || self.chain.has_note(DAMAGED)
-    }
-
-    pub(super) fn require_whole(&self) -> Result<(), Error> {
-        self.damage
-            .as_ref()
-            .map_or(Ok(()), |it| Err(Error::Unreadable(it.clone())))
     }
 
     pub(crate) async fn reach(&self) -> Result<Reach, Error> {

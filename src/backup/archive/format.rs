@@ -10,7 +10,7 @@ pub(crate) const PART_BYTES: u64 = 4 << 20;
 /// Enough for all marks of a history.
 pub(crate) const HEADER_BYTES_MAX: u64 = 2 << 20;
 /// Offsets and times are below this, so that no sum of them overflows.
-const NUMBER_END: u64 = 1 << 62;
+pub(super) const NUMBER_END: u64 = 1 << 62;
 const LIST: &str = "-list";
 const PIECE: &str = "piece-";
 /// Takes the place of the offset in the name of a map.
@@ -190,7 +190,7 @@ impl Parts {
     }
 }
 
-fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
+pub(super) fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
     let numbers = name
         .splitn(N, '-')
         .map(|it| u64::from_str_radix(it, 16).ok());

@@ -85,6 +85,17 @@ impl Listing {
         self.lacks.extend(lack.map(|it| (base, it)));
     }
 
+    /// Makes an object that cannot be read count like an empty one.
+    pub(super) fn note_unreadable(&mut self, object: &Unreadable) {
+        let name = &object.name;
+        let listed = match object.folder {
+            Folder::Segments => Segment::parse(name).and_then(|it| self.segments.get_mut(&it)),
+            Folder::Bases => Base::parse(name).and_then(|it| self.bases.get_mut(&it)),
+            _ => self.parts.get_mut(name),
+        };
+        listed.into_iter().for_each(|it| it.bytes = 0);
+    }
+
     pub(super) fn lack_in_extent(&self, extent: &Extent) -> Option<Lack> {
         match extent.unit {
             Unit::Inline(segment) => self.lack_in_segment(segment),

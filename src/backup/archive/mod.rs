@@ -9,11 +9,13 @@
 //! upload    the leader's work                     prune     removes what no kept state needs
 //! listing   which objects a state lacks           extent    the lists that bases are
 //! map       which files some records change       partial   restores only some paths
+//! compaction   shortens a state for a small disk
 //! job       settings, checkpoints and cuts; all other files are about the workers of `run`
 //! ```
 
 mod chain;
 mod choice;
+mod compaction;
 mod dates;
 mod extent;
 mod format;
@@ -44,7 +46,7 @@ use super::{Error, Key, Kind, Place, Unreadable, s3::Folder, sealing};
 use crate::domain::WorkerRef;
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
-pub(crate) use job::{ArchivedJob, Cuts, JobState};
+pub(crate) use job::{ArchivedJob, Cuts, JobState, second_before};
 use job::{JobChain, JobChainId};
 pub(crate) use restore::Found;
 pub(crate) use search::{Fallback, Search};

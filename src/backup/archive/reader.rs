@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::{
     Head,
-    chain::{Chain, REMOVED},
+    chain::{Chain, PRUNED_MEANWHILE, REMOVED},
     choice::ChainFacts,
     dates::Upload,
     format::{Header, Segment},
@@ -114,6 +114,44 @@ impl Reader {
         let is_new = self.chain.owns(object) && !self.unreadable.contains(object);
         self.unreadable.extend(is_new.then(|| object.clone()));
         is_new
+    }
+
+    /// Lists the chain again after an object was missing. Returns whether `prune` has removed
+    /// states since the last listing; the missing objects then no longer count as damage.
+    pub(super) async fn follow_prune(&mut self) -> Result<bool, Error> {
+        let is_missing = |it: &Unreadable| it.flaw == Flaw::Missing;
+        let Some(old) = self
+            .index
+            .clone()
+            .filter(|_| self.unreadable.iter().any(is_missing))
+        else {
+            return Ok(false);
+        };
+        let new = self.chain.index(|_| false).await?;
+        let is_shorter = old
+            .segments
+            .iter()
+            .any(|it| new.segments.binary_search(it).is_err())
+            || old
+                .bases
+                .iter()
+                .any(|it| new.bases.binary_search(it).is_err());
+        if !is_shorter {
+            return Ok(false);
+        }
+
+        let (listed, _) = self.chain.archive.all_chains(&self.chain.id.worker).await?;
+        let Some(chain) = listed.into_iter().find(|it| it.id == self.chain.id) else {
+            return Err(self.chain.archive.lacks(PRUNED_MEANWHILE));
+        };
+        if chain.pruned_ms() == 0 {
+            return Ok(false);
+        }
+        self.chain = chain;
+        self.index = Some(Arc::new(new));
+        self.is_index_whole = true;
+        self.unreadable.retain(|it| !is_missing(it));
+        Ok(true)
     }
 
     pub(super) async fn header(

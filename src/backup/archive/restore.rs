@@ -15,7 +15,8 @@ use futures::{
 
 use super::{
     Archive, Fallback, JobState, READS_MAX, Search,
-    chain::{COLD, Chain, DAMAGED},
+    chain::{COLD, Chain, DAMAGED, PRUNED_MEANWHILE},
+    compaction::Compaction,
     extent::Extent,
     format::{Base, Header, Mark},
     index::Index,
@@ -23,6 +24,7 @@ use super::{
 use crate::{
     backup::{Error, Flaw, Unreadable, s3::Folder, scratch::Scratch},
     client::restore::{DryReplay, VolumeReplay},
+    codec::ops::fold,
     console::Progress,
     domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef, history::Revived},
     env::task,
@@ -118,7 +120,7 @@ async fn extents(chain: &Chain, index: &Index, end: u64) -> Result<Vec<Placed>, 
 }
 
 /// Their bytes, in order.
-fn journal(extents: Vec<Placed>) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
+pub(super) fn journal(extents: Vec<Placed>) -> BoxStream<'static, Result<(Offset, Bytes), Error>> {
     let downloads = extents
         .into_iter()
         .flat_map(|it| it.downloads(vec![it.extent.range.clone()]));
@@ -149,7 +151,75 @@ impl Found {
         base.bytes + self.mark.offset - base.at
     }
 
-    fn base(&self) -> Base {
+    /// The offsets between its base and its records.
+    pub(super) fn padding(&self) -> OffsetRange {
+        let base = self.base();
+        OffsetRange {
+            from: Offset(base.bytes),
+            to: Offset(base.at),
+        }
+    }
+
+    /// Stores it in a new cluster, `compacted` if it was [measured](Compaction::measure).
+    async fn add_to(
+        &self,
+        image: &mut NewImage,
+        compacted: Option<OffsetRange>,
+        mut on_bytes: impl FnMut(usize),
+    ) -> Result<(), Error> {
+        let header = &self.header;
+        let compacted_to = compacted.map_or(Offset::ZERO, |it| it.to);
+        let revived = image
+            .add(Revived {
+                name: self.worker.clone(),
+                epoch: Epoch(header.epoch),
+                first_epoch: Epoch(header.first_epoch),
+                padding: compacted.unwrap_or(self.padding()),
+                cut_min: Offset(self.base().valid_from).max(compacted_to),
+                tail: Offset(self.mark.offset),
+                unix_ms: self.mark.unix_ms,
+                stopped_by: header.stopped_by.clone(),
+                retired_at_unix_ms: header.retired_ms,
+            })
+            .await?;
+
+        if let Some(padding) = compacted {
+            let (mut compaction, mut progress) = (
+                Compaction::begin(self, padding.to).await?,
+                fold::Progress::Scanned,
+            );
+            let mut end = Offset::ZERO;
+            while !matches!(progress, fold::Progress::Done(_)) {
+                (compaction, progress) = compaction.step().await?;
+                if let fold::Progress::Records(records) = &progress {
+                    on_bytes(records.len());
+                    image.append(&revived, end, records.clone()).await?;
+                    end.0 += records.len() as u64;
+                }
+            }
+            assert!(
+                end <= padding.from && progress == fold::Progress::Done(padding.to),
+                "a compaction is as it was measured"
+            );
+            image.end_base(revived.id, end).await?;
+        }
+
+        let mut extents = self.extents(self.mark.offset).await?;
+        extents.retain_mut(|it| {
+            let skipped = compacted_to.0.saturating_sub(it.at).min(it.extent.bytes());
+            it.at += skipped;
+            it.extent.range.start += skipped;
+            it.extent.bytes() > 0
+        });
+        let mut pieces = journal(extents);
+        while let Some((at, data)) = pieces.try_next().await? {
+            on_bytes(data.len());
+            image.append(&revived, at, data).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn base(&self) -> Base {
         self.index.base_for(self.mark.offset)
     }
 
@@ -179,12 +249,8 @@ impl Found {
         if !only.is_empty() && Box::pin(self.replay_only(replay.directory(), only)).await? {
             return Ok(replay.finish(only.to_vec()).await?);
         }
-        let padding = OffsetRange {
-            from: Offset(base.bytes),
-            to: Offset(base.at),
-        };
         loop {
-            let (pieces, replayed) = replay.replay(padding, Offset(end));
+            let (pieces, replayed) = replay.replay(self.padding(), Offset(end));
             let feed = async {
                 let (pieces, mut journal, mut done) =
                     (pieces, journal(self.extents(end).await?), 0);
@@ -245,6 +311,9 @@ impl Search {
         let restored = Box::pin(restore).await;
         task::blocking(move || drop(scratch)).await;
         match restored {
+            Err(Error::Unreadable(object)) if self.was_pruned(&object).await? => {
+                Err(self.newest().archive.lacks(PRUNED_MEANWHILE))
+            }
             // A newer chain, whose upload is under way, is not to blame for an older one.
             Err(Error::Unreadable(mut object)) if self.newest().owns(&object) => {
                 let note = if object.is_cold() { COLD } else { DAMAGED };
@@ -276,33 +345,35 @@ impl Archive {
             .iter()
             .map(|it| it.bytes())
             .chain(jobs.iter().map(|it| it.bytes()));
-        let (total, mut done) = (sizes.sum(), 0);
+        let (mut total, mut done) = (sizes.sum::<u64>(), 0);
+
+        // The records may be three times as long as the files, and the new server needs room to work.
+        let room = NewImage::free_bytes(data_dir)? / 4 * 3;
+        let mut compacted = vec![None; states.len()];
+        for (found, compacted) in states.iter().zip(&mut compacted) {
+            if total > room {
+                let _measuring = Progress::spinner(format!(
+                    "the disk is small, so {} is compacted",
+                    found.worker
+                ));
+                match Box::pin(Compaction::measure(found)).await {
+                    Err(Error::BadRecords(why)) => {
+                        tracing::warn!(worker = %found.worker, "{}", why.message)
+                    }
+                    measured => *compacted = measured?,
+                }
+                total -= compacted.map_or(0, |it| it.bytes() - found.padding().bytes());
+            }
+        }
+
         let mut image = NewImage::begin(from, data_dir, total).await?;
         let progress = Progress::bytes(total, format!("reading {self}"));
-        for found in states {
-            let (base, header) = (found.base(), &found.header);
-            let revived = image
-                .add(Revived {
-                    name: found.worker.clone(),
-                    epoch: Epoch(header.epoch),
-                    first_epoch: Epoch(header.first_epoch),
-                    padding: OffsetRange {
-                        from: Offset(base.bytes),
-                        to: Offset(base.at),
-                    },
-                    cut_min: Offset(base.valid_from),
-                    tail: Offset(found.mark.offset),
-                    unix_ms: found.mark.unix_ms,
-                    stopped_by: header.stopped_by.clone(),
-                    retired_at_unix_ms: header.retired_ms,
-                })
-                .await?;
-            let mut pieces = journal(found.extents(found.mark.offset).await?);
-            while let Some((at, data)) = pieces.try_next().await? {
-                done += data.len() as u64;
-                image.append(&revived, at, data).await?;
+        for (found, compacted) in states.iter().zip(compacted) {
+            let on_bytes = |bytes| {
+                done += bytes as u64;
                 progress.set(done);
-            }
+            };
+            Box::pin(found.add_to(&mut image, compacted, on_bytes)).await?;
         }
 
         // The newest manifest has the cluster's defaults, and so comes last.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Found, Head,
-    chain::{Chain, HEADS_MAX, REMOVED},
+    chain::{Chain, HEADS_MAX, PRUNED_MEANWHILE, REMOVED},
     choice::{self, Choice},
     format::{Header, Mark},
     index::Index,
@@ -188,7 +188,34 @@ impl Search {
         Box::pin(self.search()).await
     }
 
+    /// Searches again as long as `prune` removes objects under the search.
     async fn search(&mut self) -> Result<Found, Error> {
+        let mut was_pruned = self.follow_prune().await?;
+        loop {
+            match Box::pin(self.search_once()).await {
+                _ if self.follow_prune().await? => was_pruned = true,
+                Err(Error::Absent(_)) if was_pruned => {
+                    return Err(self.newest().archive.lacks(PRUNED_MEANWHILE));
+                }
+                found => return found,
+            }
+        }
+    }
+
+    /// Whether an object is missing only because `prune` has removed its state meanwhile.
+    pub(super) async fn was_pruned(&mut self, object: &Unreadable) -> Result<bool, Error> {
+        Ok(self.readers.iter_mut().any(|it| it.avoid(object)) && self.follow_prune().await?)
+    }
+
+    async fn follow_prune(&mut self) -> Result<bool, Error> {
+        let mut was_pruned = false;
+        for reader in &mut self.readers {
+            was_pruned |= Box::pin(reader.follow_prune()).await?;
+        }
+        Ok(was_pruned)
+    }
+
+    async fn search_once(&mut self) -> Result<Found, Error> {
         let (choice, doubt) = self.choose().await?;
         let mut nth = choice.main;
         let mut answer = self.ask(nth, &choice).await?;

@@ -9,13 +9,13 @@ use super::{
 use crate::{
     backup::{
         Error,
-        archive::{ArchivedJob, Cuts, Fallback, Found, JobState, Search},
+        archive::{ArchivedJob, Cuts, Fallback, Found, JobState, Search, second_before},
         workers::WorkerRow,
     },
     cli::when::At,
     client::history::{SKEW_MS_MAX, When, exact_time},
     console::Failure,
-    domain::{ClusterId, RestorePoint, job::SECOND_MS},
+    domain::{ClusterId, RestorePoint},
     env::time,
     node::backup::OldCluster,
 };
@@ -223,7 +223,7 @@ impl Disaster<'_> {
 
         let has_several = searches.len() > 1;
         let when = match &self.goal {
-            Goal::Time(at) if has_several => Some(When::At(at - at % SECOND_MS)),
+            Goal::Time(at) if has_several => Some(When::At(second_before(*at))),
             Goal::Time(at) => Some(When::At(*at)),
             Goal::Savepoint(name) if has_bookmark(&mut searches, name).await? => {
                 Some(When::Bookmark(name.clone()))

@@ -4,7 +4,7 @@ mod bookmark;
 mod rewind;
 pub(super) mod rollback;
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::HumanBytes;
@@ -380,12 +380,6 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
     let lost = format!("{workers_there} with {}", HumanBytes(bytes));
     ask(context, &format!("job {job}"), job.as_str(), &lost, removal).await?;
 
-    if removal.now {
-        for savepoint in client.job_details(job).await?.savepoints {
-            client.remove_savepoint(job, &savepoint.name).await?;
-        }
-    }
-
     // Removed one by one, the last workers would complete checkpoints that the others lack. If a
     // worker was taken over during the question, its single removal below is refused instead.
     let list = async || {
@@ -396,10 +390,21 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
                 .workers,
         )
     };
-    let epochs = |all: &[pb::WorkerStat]| Vec::from_iter(all.iter().map(|it| it.epoch));
-    if client.can_roll_back(job).await? && epochs(&list().await?) == epochs(&workers) {
+    let epochs = |all: &[pb::WorkerStat]| {
+        HashSet::<_>::from_iter(all.iter().map(|it| (it.worker.clone(), it.epoch)))
+    };
+    let present = epochs(&list().await?);
+    if present != epochs(&workers) {
+        // The refusal comes before any removal.
+        workers.sort_by_key(|it| present.contains(&(it.worker.clone(), it.epoch)));
+    } else if client.can_roll_back(job).await? {
         client.retire_job(job, whoami("dos-cluster job rm")).await?;
         workers = list().await?;
+        if removal.now {
+            for savepoint in client.job_details(job).await?.savepoints {
+                client.remove_savepoint(job, &savepoint.name).await?;
+            }
+        }
     }
 
     let progress = Progress::spinner(format!("remove job {job}"));

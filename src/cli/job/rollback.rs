@@ -121,7 +121,8 @@ pub(in crate::cli) fn warn_of_rescaling(context: &Context, rollback: &pb::RollBa
             rollback.retired_workers.join(", ")
         ));
     }
-    if !rollback.returned_workers.is_empty() {
+    // A removed job returns as a whole.
+    if (1..rollback.workers.len()).contains(&rollback.returned_workers.len()) {
         warn(format!(
             "the rollback brings back the workers that were removed after the checkpoint: {}. The \
              recovery line waits for them until `worker rm` removes them again",

@@ -36,19 +36,26 @@ impl Restore {
         let (is_dry, job) = (self.dry_run, self.named.job());
         let options = self.job_options(client, by).await?;
         if is_dry {
-            let planned = match Box::pin(client.plan_restore_job(options)).await {
+            let (planned, rollback) = match Box::pin(client.plan_with_rollback(options)).await {
                 Ok(planned) => planned,
                 Err(error) => return Err(explain(client, error).await),
             };
             let names: Vec<_> = planned.iter().map(|it| it.0.clone()).collect();
             say_left_out(context, client, &job, &names).await;
+            rollback.inspect(|it| warn_of_rescaling(context, it));
             return plan::show_job(context, planned);
         }
 
         let drawn = Drawn::new(&job);
-        let restored = Box::pin(client.roll_back_and_restore(options, &|it| drawn.draw(it))).await;
+        let mut rollback = None;
+        let restored =
+            Box::pin(client.roll_back_and_restore(options, &|it| drawn.draw(it), &mut rollback))
+                .await;
         drop(drawn);
-        let (restored, rollback) = match restored {
+        rollback
+            .as_ref()
+            .inspect(|it| warn_of_rescaling(context, it));
+        let restored = match restored {
             Ok(restored) => restored,
             Err(error) => return Err(explain(client, error).await),
         };
@@ -64,9 +71,7 @@ impl Restore {
                 context.output.warn(&format!("warning: {worker} was removed at checkpoint {id}, and is not restored; the job may need its state"));
             }
         }
-        if let Some(rollback) = &rollback {
-            warn_of_rescaling(context, rollback);
-        }
+
         let workers = restored
             .into_iter()
             .map(|(worker, report)| Summary::of(&worker, report));

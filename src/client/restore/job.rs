@@ -127,25 +127,17 @@ impl Client {
         options: JobRestoreOptions,
         on_progress: OnProgress<'_>,
     ) -> Result<Vec<(WorkerRef, RestoreReport)>, ClientError> {
-        Ok(Box::pin(self.roll_back_and_restore(options, on_progress))
-            .await?
-            .0)
+        Box::pin(self.roll_back_and_restore(options, on_progress, &mut None)).await
     }
 
-    /// The same, which also returns the rollback.
+    /// The same, which sets `rollback` once that is carried out, even if a restore then fails.
     pub(crate) async fn roll_back_and_restore(
         &self,
         mut options: JobRestoreOptions,
         on_progress: OnProgress<'_>,
-    ) -> Result<
-        (
-            Vec<(WorkerRef, RestoreReport)>,
-            Option<pb::RollBackResponse>,
-        ),
-        ClientError,
-    > {
-        let asked = options.rollback();
-        let (mut workers, mut rollback) = self.choose_workers(&mut options).await?;
+        rollback: &mut Option<pb::RollBackResponse>,
+    ) -> Result<Vec<(WorkerRef, RestoreReport)>, ClientError> {
+        let (mut workers, planned) = self.choose_workers(&mut options).await?;
         let mut checked = self.check_all(&workers, &options, on_progress).await?;
 
         // The worker and the epoch that a later failure names as fenced.
@@ -154,19 +146,18 @@ impl Client {
             Some((worker, epoch)) => takeover::after(worker, *epoch, error),
             None => error,
         };
-        if let Some(planned) = &mut rollback {
-            let done = self.roll_back_job(&options.job, asked).await?;
-            workers = options.follow(&done);
-            if let Some(first) = workers.first() {
-                fenced = Some((first.clone(), takeover::current(self, first).await?.0));
-            }
+        if let Some(((asked, planned), first)) = planned.zip(workers.first().cloned()) {
+            let (before, _) = takeover::current(self, &first).await?;
+            let done = rollback.insert(self.roll_back_job(&options.job, asked).await?);
+            workers = options.follow(done);
+            fenced = Some((first, Epoch(before.0 + u64::from(!planned.is_done))));
+
             // Workers that still ran may have moved the line since the checks.
             if (done.checkpoint, &done.workers) != (planned.checkpoint, &planned.workers) {
                 checked.clear();
                 let again = self.check_all(&workers, &options, on_progress).await;
                 checked = again.map_err(|error| after(&fenced, error))?;
             }
-            *planned = done;
         }
 
         let mut taken = Vec::new();
@@ -195,7 +186,7 @@ impl Client {
         for ((one, _), (worker, taken)) in checked.into_iter().zip(taken) {
             reports.push((worker, Box::pin(one.finish(taken)).await?));
         }
-        Ok((reports, rollback))
+        Ok(reports)
     }
 
     /// Checks that all workers can be restored. Returns each with its journals as they are now.
@@ -217,26 +208,43 @@ impl Client {
     }
 
     /// Chooses the workers and the checkpoint, and plans the rollback. There is none for the latest
-    /// bytes, for a removed job, and in a cluster before 0.5.0: the takeovers then do the cutting.
+    /// bytes, for a removed job without a recorded line, and in a cluster before 0.5.0: the
+    /// takeovers then do the cutting.
     async fn choose_workers(
         &self,
         options: &mut JobRestoreOptions,
-    ) -> Result<(Vec<WorkerRef>, Option<pb::RollBackResponse>), ClientError> {
+    ) -> Result<
+        (
+            Vec<WorkerRef>,
+            Option<(RollbackOptions, pb::RollBackResponse)>,
+        ),
+        ClientError,
+    > {
+        let mut asked = options.rollback();
         let (workers, is_removed) = self.workers_of(options).await?;
-        if is_removed
-            || workers.is_empty()
-            || options.point == RestorePoint::Latest
-            || self.is_for_one_worker()
-            || !self.can_roll_back(&options.job).await?
-        {
-            return Ok((workers, None));
+        let mut rolls_back = !workers.is_empty()
+            && options.point != RestorePoint::Latest
+            && !self.is_for_one_worker()
+            && self.can_roll_back(&options.job).await?;
+        if rolls_back && is_removed {
+            let line = self.job_details(&options.job).await?.removed_line;
+            asked.checkpoint = wire::checkpoint_id_from_pb(line).ok();
+            rolls_back = line.is_some() && options.point == RestorePoint::Line;
         }
-        let dry = RollbackOptions {
-            dry_run: true,
-            ..options.rollback()
-        };
-        let planned = self.roll_back_job(&options.job, dry).await?;
-        Ok((options.follow(&planned), Some(planned)))
+
+        if rolls_back {
+            let dry = RollbackOptions {
+                dry_run: true,
+                ..asked.clone()
+            };
+            let planned = self.roll_back_job(&options.job, dry).await?;
+            return Ok((options.follow(&planned), Some((asked, planned))));
+        }
+        if is_removed && options.point == RestorePoint::Line {
+            let common = self.newest_of_all(&options.job, &workers).await?;
+            options.point = RestorePoint::Checkpoint(common);
+        }
+        Ok((workers, None))
     }
 
     /// Such a certificate can restore a job of one worker, but not roll it back.
@@ -251,14 +259,22 @@ impl Client {
     /// As [`Client::plan_restore`].
     pub async fn plan_restore_job(
         &self,
-        mut options: JobRestoreOptions,
+        options: JobRestoreOptions,
     ) -> Result<Vec<(WorkerRef, RestorePlan)>, ClientError> {
+        Ok(Box::pin(self.plan_with_rollback(options)).await?.0)
+    }
+
+    pub(crate) async fn plan_with_rollback(
+        &self,
+        mut options: JobRestoreOptions,
+    ) -> Result<(Vec<(WorkerRef, RestorePlan)>, Option<pb::RollBackResponse>), ClientError> {
+        let (workers, rollback) = self.choose_workers(&mut options).await?;
         let mut plans = Vec::new();
-        for worker in self.choose_workers(&mut options).await?.0 {
+        for worker in workers {
             let (options, found) = self.find_of_job(&worker, &options).await?;
             plans.push((worker, self.plan_found(&options, found).await?));
         }
-        Ok(plans)
+        Ok((plans, rollback.map(|(_, planned)| planned)))
     }
 
     /// Finds one of the workers, and its own options.
@@ -278,8 +294,7 @@ impl Client {
         Ok((options, found))
     }
 
-    /// The workers of a job, and whether it was removed. A job that was removed has no recovery line: then they go on from the newest
-    /// checkpoint that they have in common.
+    /// The workers of a job, and whether it was removed.
     async fn workers_of(
         &self,
         options: &mut JobRestoreOptions,
@@ -310,10 +325,7 @@ impl Client {
                 ),
             });
         }
-        if is_removed && options.point == RestorePoint::Line {
-            let common = self.newest_of_all(job, &workers).await?;
-            options.point = RestorePoint::Checkpoint(common);
-        }
+
         Ok((workers, is_removed))
     }
 

@@ -245,6 +245,10 @@ impl State {
         changes: &mut Vec<Change>,
     ) -> Result<Outcome, Rejected> {
         self.counters.chain(log_index, digest);
+        // A savepoint may have been added after the proposer's own check.
+        if self.harm_to_savepoints(command).is_some() {
+            return Ok(Outcome::JOB_UNCHANGED);
+        }
         command.apply(self, log_index, changes)
     }
 }

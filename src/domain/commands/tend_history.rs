@@ -433,7 +433,7 @@ impl State {
         !marks.is_empty()
     }
 
-    pub(super) fn journal_mut(&mut self, id: JournalId) -> &mut Journal {
+    pub(in crate::domain) fn journal_mut(&mut self, id: JournalId) -> &mut Journal {
         let journal = self.journals.get_mut(&id);
         journal.expect("a history goes with its journal, and a base with its history")
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::domain::{Offset, limits::MARKS_MAX};
 
-const SECOND_MS: u64 = 1000;
+pub(crate) const SECOND_MS: u64 = 1000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 /// From each age on, only the last mark of each such period stays.

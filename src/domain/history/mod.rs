@@ -30,7 +30,7 @@ use std::iter::once;
 pub(crate) use bounds::FOLD_BYTES_MIN;
 pub(crate) use item::Item;
 pub(in crate::domain) use item::changed;
-pub(crate) use marks::{Mark, Marks, SKEW_MS_MAX};
+pub(crate) use marks::{Mark, Marks, SECOND_MS, SKEW_MS_MAX};
 pub(crate) use ranges::{List, RangeSet, StoredRange};
 #[cfg(feature = "cli")]
 pub(crate) use revive::Revived;

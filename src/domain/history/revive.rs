@@ -58,6 +58,20 @@ impl State {
         );
     }
 
+    pub(crate) fn end_revived_base(
+        &mut self,
+        id: JournalId,
+        end: Offset,
+        changes: &mut Vec<Change>,
+    ) {
+        if let Some(fold) = &mut self.journal_mut(id).fold {
+            fold.base_end = end;
+            let base = fold.base;
+            self.journal_mut(base).tail = end;
+            changes.extend([id, base].map(Change::Journal));
+        }
+    }
+
     /// Returns the worker's journal, whose bytes the caller stores.
     pub(crate) fn revive(&mut self, it: Revived, changes: &mut Vec<Change>) -> Journal {
         let counters = &mut self.counters;

@@ -27,7 +27,12 @@ pub(crate) struct JobExport {
 impl Recovery {
     fn worker_lists(&mut self) -> Vec<&mut Vec<WorkerId>> {
         let mut lists = vec![&mut self.left_out];
-        lists.extend(self.rosters.iter_mut().map(|it| &mut it.workers));
+        lists.extend(
+            self.rosters
+                .iter_mut()
+                .chain(&mut self.removed_line)
+                .map(|it| &mut it.workers),
+        );
         lists.extend(self.discards.iter_mut().map(|it| &mut it.workers));
         lists.extend(self.savepoints.iter_mut().map(|it| &mut it.workers));
         if let Some(it) = &mut self.rollback {

@@ -30,8 +30,6 @@ use std::sync::LazyLock;
 pub(crate) use discards::Verdict;
 #[cfg(feature = "cli")]
 pub(crate) use export::JobExport;
-#[cfg(feature = "cli")]
-pub(crate) use times::SECOND_MS;
 pub(crate) use {
     discards::Discard, rewind::JobRewind, rollback::Rollback, rosters::Roster,
     savepoints::Savepoint,
@@ -61,6 +59,8 @@ pub(crate) struct Recovery {
     pub(crate) rewind: Option<JobRewind>,
     /// All workers were retired, and no checkpoint was made since.
     is_removed: bool,
+    /// The recovery line that `job rm` has ended, for a rollback that brings the job back.
+    pub(crate) removed_line: Option<Roster>,
     /// The job had a recovery line, whose checkpoints were dropped.
     has_lost_line: bool,
     /// The archive leaves out all workers but those of `run`.
@@ -171,5 +171,5 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
-    has_lost_line, archives_run_only, appended_unix_s
+    has_lost_line, archives_run_only, appended_unix_s, removed_line
 } }

@@ -244,7 +244,7 @@ impl State {
             it.left_out = left_out;
             it.rollback = Some(plan);
             it.has_lost_line = false;
-            it.is_removed = false;
+            it.end_removal();
         });
     }
 

@@ -15,7 +15,7 @@ const ROSTERS_MAX: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Roster {
     first: CheckpointId,
-    last: CheckpointId,
+    pub(crate) last: CheckpointId,
     pub(super) workers: Vec<WorkerId>,
 }
 
@@ -29,8 +29,14 @@ impl Recovery {
         let roster = self
             .rosters
             .iter()
+            .chain(&self.removed_line)
             .rfind(|it| (it.first..=it.last).contains(&id));
         roster.map(|it| &*it.workers)
+    }
+
+    pub(super) fn end_removal(&mut self) {
+        self.is_removed = false;
+        self.removed_line = None;
     }
 
     fn add_roster(&mut self, roster: Roster) {
@@ -66,7 +72,16 @@ impl State {
         let of_line = self
             .line_id(job)
             .and_then(|it| recovery.recorded_workers(it));
-        of_line.is_some_and(|it| has(it, worker.id))
+        // The workers of a removed job's line expire together.
+        let of_removed = recovery
+            .removed_line
+            .iter()
+            .any(|it| has(&it.workers, worker.id))
+            && self
+                .workers_of(job)
+                .any(|it| it.retired_at_unix_ms > worker.retired_at_unix_ms);
+        of_removed
+            || of_line.is_some_and(|it| has(it, worker.id))
             || self.savepoint_of(worker).is_some() && self.workers_of(job).any(Worker::is_in_roster)
     }
 
@@ -137,7 +152,11 @@ impl State {
         by: &TakeoverInfo,
         changes: &mut Vec<Change>,
     ) {
-        let had_line = self.line_id(job).is_some();
+        let line = self.line_id(job).map(|id| Roster {
+            first: id,
+            last: id,
+            workers: self.workers_at(job, id, self.recovery(job).recorded_workers(id)),
+        });
         for id in sorted(
             self.workers_of(job)
                 .filter(|it| it.is_in_roster())
@@ -151,7 +170,9 @@ impl State {
         self.change_recovery(job, changes, |it| {
             it.rosters.clear();
             it.is_removed = true;
-            it.has_lost_line |= had_line;
+            it.has_lost_line |= line.is_some();
+            // Some workers may have been opened since an earlier removal, and have completed nothing.
+            it.removed_line = it.removed_line.take().or(line);
         });
     }
 
@@ -189,7 +210,7 @@ impl State {
         }
         let job = &self.workers[&worker].name.job.clone();
         if self.recovery(job).is_removed {
-            self.change_recovery(job, changes, |it| it.is_removed = false);
+            self.change_recovery(job, changes, Recovery::end_removal);
         }
 
         if self.jobs[job].checkpoints.is_shared(id)

@@ -248,8 +248,7 @@ impl State {
         Some(lost.protest(&worker.name.job))
     }
 
-    /// Why a call must not propose this command about a single worker.
-    #[cfg(feature = "server")]
+    /// Why this command about a single worker must have no effect.
     pub(crate) fn harm_to_savepoints(&self, command: &crate::domain::Command) -> Option<String> {
         use crate::domain::{Command, RestorePoint};
         match command {

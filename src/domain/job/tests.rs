@@ -391,11 +391,9 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
     it.expire();
 
     let journal: crate::domain::JournalRef = "j/a/log".parse().unwrap();
-    assert!(
-        it.bench
-            .state
-            .harm_to_savepoints(&Command::DeleteJournal(journal.clone()))
-            .is_some()
+    assert_eq!(
+        it.accept(&Command::DeleteJournal(journal.clone())),
+        Outcome::JOB_UNCHANGED
     );
     let prune = Command::PruneJournal(PruneJournal {
         journal,

@@ -4,9 +4,10 @@
 //! appends never decrease along the log, so the end of each second is a consistent cut. A time
 //! within a second is one only if no worker has appended later in that second.
 
-use crate::domain::{Change, JournalId, State, history::SKEW_MS_MAX};
-
-pub(crate) const SECOND_MS: u64 = 1000;
+use crate::domain::{
+    Change, JournalId, State,
+    history::{SECOND_MS, SKEW_MS_MAX},
+};
 
 impl State {
     /// Dates an append no earlier than the second of its job's previous one. The members that

@@ -10,10 +10,10 @@ use crate::{
         Change, ClusterId, Journal, JournalId, NodeId, Offset, State, history::Revived,
         job::JobExport,
     },
-    env::task,
+    env::{fs, task},
     raft::mark_of_image,
     storage::{
-        crashsafe,
+        StorageError, crashsafe,
         state::{self, StateBatch, StateStore},
         wal::LogId,
     },
@@ -36,6 +36,27 @@ pub(crate) struct NewImage {
 }
 
 impl NewImage {
+    /// The free space of the disk that would hold an image in this directory, which may be missing.
+    pub(crate) fn free_bytes(data_dir: &Path) -> Result<u64, BackupError> {
+        let state = data_dir.join("state");
+        let nearest = state
+            .ancestors()
+            .find(|it| it.exists())
+            .unwrap_or(Path::new("."));
+        Ok(fs::available_bytes(nearest).map_err(StorageError::io("look at", nearest))?)
+    }
+
+    /// Sets the length of a base that was added with an estimate.
+    pub(crate) async fn end_base(
+        &mut self,
+        journal: JournalId,
+        end: Offset,
+    ) -> Result<(), BackupError> {
+        let mut changes = Vec::new();
+        self.state.end_revived_base(journal, end, &mut changes);
+        self.write(changes).await
+    }
+
     /// Begins one of about so many bytes, in place of the cluster `from`.
     pub(crate) async fn begin(
         from: ClusterId,

@@ -122,6 +122,10 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
     let recovery = state.recovery(job);
     Ok(pb::JobDetailsResponse {
         savepoints: savepoints.collect(),
+        removed_line: recovery
+            .removed_line
+            .as_ref()
+            .map(|it| checkpoint_id_to_pb(it.last)),
         rollback: recovery
             .rollback
             .as_ref()

@@ -55,9 +55,20 @@ pub(super) async fn decide_until<A>(
     }
     let active = context.active()?;
     refuse_harm(&active, &command)?;
+    let is_of_worker = matches!(
+        command,
+        Command::Takeover(_) | Command::DeleteJournal(_) | Command::RemoveWorker(_)
+    );
+
     // Boxed, or each call that awaits it would contain all of it.
     let proposed = Box::pin(active.router.propose(command, until)).await?;
-    let pb::Outcome { outcome } = outcome_to_pb(Ok(proposed.answer.map_err(NodeError::from)?));
+    let decided = proposed.answer.map_err(NodeError::from)?;
+    if is_of_worker && decided == crate::domain::Outcome::JOB_UNCHANGED {
+        let why = "that would destroy a new savepoint; `dos-cluster job bookmark --list` shows it";
+        return Err(NodeError::Refused(why.into()).into());
+    }
+
+    let pb::Outcome { outcome } = outcome_to_pb(Ok(decided));
     let answer = outcome
         .and_then(answer)
         .ok_or_else(|| NodeError::LeaderLost {

@@ -121,5 +121,17 @@ async fn the_total_is_right_in_every_restore_that_does_not_warn() {
         crate::operator::servers::grow_from(&mut cluster, 0).await;
         assert!((40..most).contains(&restored(&host, HISTORY, "latest").await.unwrap()));
     }
+
+    phase("a worker that lags by more than an interval, and times that were uploaded late");
+    let restore = "$BIN backup restore lost --key-file key --data-dir";
+    host.sh("for it in $(du -s lost/*/*/segments | sort -n | tail -n1 | cut -f2); do cd $it; rm $(ls | head -n-3); done").await;
+    host.fails(
+        &format!("{restore} lagging"),
+        0,
+        &["s behind", "--consistent"],
+    )
+    .await;
+    host.sh("touch -d '2 hours' archive/*/*/segments/*").await;
+    assert_eq!(restored(&host, ARCHIVE, &times[0]).await, None);
     cluster.finish().await;
 }

@@ -7,6 +7,7 @@ mod clients;
 mod command;
 mod control;
 mod copies;
+mod corruption;
 mod cuts;
 mod deploys;
 mod durable;

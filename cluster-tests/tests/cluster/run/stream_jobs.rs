@@ -2,7 +2,9 @@
 
 use dos_cluster::client::{Floor, FoldOptions, JournaledDir, JournaledDirOptions};
 use dos_cluster_tests::{
-    ClusterOptions, TestCluster, eventually, pattern, phase, s3::S3, wait::check,
+    ClusterOptions, TestCluster, eventually, pattern, phase,
+    s3::{Fault, S3},
+    wait::check,
 };
 
 use super::{
@@ -69,6 +71,23 @@ async fn a_job_is_rolled_back_as_a_whole_and_no_discarded_checkpoint_is_confirme
     let alone = format!("{SHELL}make 4:3 a; $BIN worker takeover j/b --at line; make 4:3 b");
     host.fails(&alone, 0, &["has gone back alone", "mixes two runs"])
         .await;
+
+    phase("a job that is removed while it is rescaled comes back at its line");
+    sh(&host, "make 4:4 a b c; $BIN worker rm j/c --yes; make 4:5 a b; $BIN worker rm j/b --yes; make 4:6 d").await;
+    host.fails(
+        &format!("{SHELL}all --dry-run"),
+        0,
+        &["joined after the checkpoint: d"],
+    )
+    .await;
+    assert_eq!(
+        sh(
+            &host,
+            "($BIN job rm j --yes; $BIN worker open j/d; $BIN job rm j --yes) >&2; all"
+        )
+        .await,
+        "4:5 4:5"
+    );
     cluster.finish().await;
 }
 
@@ -113,6 +132,20 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
     .await;
     dir.close().await.unwrap();
     caught_up(&cluster).await;
+
+    phase("--nearest does without a corrupt manifest");
+    let corrupt = "cp -a archive copy; for it in copy/*/job-*/manifests; do
+        cd $it; [ $(ls | wc -l) = 1 ] || truncate -s -1 $(ls | head -n1); cd - >&2; done";
+    let restore = "$BIN backup restore copy --key-file key --data-dir";
+    caught_up(&cluster).await;
+    host.fails(&format!("{corrupt}; {restore} strict"), 6, &[])
+        .await;
+    host.fails(
+        &format!("{restore} nearest --nearest"),
+        0,
+        &["job j may have had a later state"],
+    )
+    .await;
 
     phase("a prune keeps the latest state");
     host.sh("find archive -type f -exec touch -d '1 hour ago' {} +; echo more | $BIN journal append other/w/small").await;
@@ -211,5 +244,63 @@ async fn the_counts_of_both_demos_are_exact_after_the_loss_of_all_servers() {
             .await,
         "2400 2400\n"
     );
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_change_waits_for_the_upload_of_a_compacted_journal() {
+    let (true, Some(s3)) = (is_possible(), S3::start().await) else {
+        return;
+    };
+    let cluster = start(ClusterOptions::new(1), Some(&s3)).await;
+    let (host, client) = (Host::new(&cluster, 1), cluster.client());
+    let (name, files) = ("files/w".parse().unwrap(), cluster.dir().join("files"));
+    let dir = JournaledDir::open(&client, &name, &files, JournaledDirOptions::default())
+        .await
+        .unwrap();
+    let write = async |round: u64, bytes| {
+        dir.write_at("table", (round % 6) << 20, &pattern(round, 0, bytes))
+            .unwrap();
+        eventually("it is durable", WITHIN, async || {
+            check(dir.lag_bytes() == 0, String::new)
+        })
+        .await;
+    };
+    for round in 0..30 {
+        write(round, 1 << 20).await;
+    }
+    caught_up(&cluster).await;
+
+    phase("the bucket holds the base back");
+    s3.fail("/parts/", Fault::HoldFrom(1 << 20));
+    let mut soon = FoldOptions::default();
+    soon.bytes_min = 200_000;
+    dir.fold_when(soon);
+    eventually("the journal is compacted", WITHIN, async || {
+        write(30, 100).await;
+        let stat = client
+            .stat(&crate::journal("files/w/w.journal"), Floor::Linearizable)
+            .await;
+        check(stat.unwrap().stat.unwrap().folded.is_some(), String::new)
+    })
+    .await;
+    let pruned_and_compared = "sh a prune --keep-within 0s; rm -rf back; sh a restore files/w --to back; cmp files/table back/table";
+    for round in [31, 32] {
+        write(round, 100).await;
+        caught_up(&cluster).await;
+    }
+    host.sh(pruned_and_compared).await;
+    assert!(
+        s3.requests("/parts/")
+            .iter()
+            .any(|(_, bytes)| *bytes >= 1 << 20)
+    );
+
+    phase("the new base replaces the old records, although the worker is idle");
+    s3.heal();
+    host.sh("until sh a verify -o json | jq -e '.workers[0].bytes < 10e6'; do sleep 0.5; done")
+        .await;
+    host.sh(pruned_and_compared).await;
+    dir.close().await.unwrap();
     cluster.finish().await;
 }

@@ -10,7 +10,10 @@ use crate::{
         archive::{Archive, Fallback, Found, Search, format::Mark},
     },
     client::history::{When, exact_time},
-    domain::{ClusterId, job::SECOND_MS},
+    domain::{
+        ClusterId,
+        history::{Marks, SECOND_MS},
+    },
 };
 
 /// Beyond the interval, a cut may cost the rest of a second and the time of an upload.
@@ -20,7 +23,20 @@ const NO_MANIFEST: &str = "the archive does not show whether they were idle or b
 /// The newest manifests of a job that have a cut, the newest first.
 pub(crate) struct Cuts<'a>(Vec<&'a JobState>);
 
-fn second_before(unix_ms: u64) -> u64 {
+/// Whether the servers may have thinned the times around `at` before they uploaded them.
+fn may_be_thinned(found: &Found, at: u64) -> bool {
+    let mut uploads = found.index.changes();
+    uploads
+        .find(|it| it.segment.to > found.mark.offset)
+        .is_some_and(|next| {
+            let step = Marks::step_ms(next.written_ms.saturating_sub(at));
+            step > SECOND_MS
+                && !at.is_multiple_of(step)
+                && next.segment.first_ms <= at.next_multiple_of(step)
+        })
+}
+
+pub(crate) fn second_before(unix_ms: u64) -> u64 {
     unix_ms - unix_ms % SECOND_MS
 }
 
@@ -61,6 +77,12 @@ impl<'a> Cuts<'a> {
 
     /// Why the job's other workers may not be at the same moment as a state that a time has found.
     pub(crate) fn doubt(&self, found: &Found, at: u64) -> Option<&'static str> {
+        if may_be_thinned(found, at) {
+            return Some(
+                "that time was uploaded or copied over an hour later, and may be thinned; give a whole minute, or after 30 days a whole hour",
+            );
+        }
+
         let end = found
             .index
             .segments
@@ -100,18 +122,22 @@ impl<'a> Cuts<'a> {
         at_any_cost: bool,
     ) -> Result<Option<String>, Error> {
         let lacking = self.lacking(workers);
-        let mut workers: Vec<_> = workers
-            .iter_mut()
-            .filter(|it| it.1.header.retired_ms.is_none())
-            .collect();
-        let untils = workers
-            .iter()
-            .map(|(_, it)| (self.complete_until(it, it.mark), it.worker.clone()));
-        let Some((until, slowest)) = untils.min().filter(|_| workers.len() > 1) else {
+        let live = workers.iter().filter(|it| it.1.header.retired_ms.is_none());
+        let untils = live.map(|(_, it)| (self.complete_until(it, it.mark), it.worker.clone()));
+        let Some((until, slowest)) = untils.min() else {
             return Ok(lacking);
         };
 
+        // A retired worker holds no cut back, but must not be beyond the cut either.
         let second = second_before(until.saturating_sub(1));
+        let mut workers: Vec<_> = workers
+            .iter_mut()
+            .filter(|(_, it)| it.header.retired_ms.is_none() || it.unix_ms() > second)
+            .collect();
+        if workers.len() < 2 {
+            return Ok(lacking);
+        }
+
         let states: Vec<_> = workers.iter().map(|it| &it.1).collect();
         let manifest = self.reached_by(&states, second);
         let cut_ms = manifest.map_or(second, |it| it.unix_ms());
@@ -164,6 +190,7 @@ impl<'a> Cuts<'a> {
         for (nth, when) in moves {
             let (search, found) = &mut *workers[nth];
             *found = search.find(Some(when), search.fallback).await?;
+            found.forget_removal_after(cut_ms);
         }
         Ok(lacking)
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::{
-    backup::archive::format::PART_BYTES,
+    backup::archive::format::{NUMBER_END, PART_BYTES, numbers},
     codec::value,
     domain::{Epoch, Journal, JournalId, Retention, Writer, job::JobExport},
     pb,
@@ -31,12 +31,12 @@ impl fmt::Display for ManifestName {
 
 impl ManifestName {
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let (number, unix_ms) = name.split_once('-')?;
+        let [inverted, unix_ms] = numbers(name)?;
         let it = Self {
-            number: !u64::from_str_radix(number, 16).ok()?,
-            unix_ms: u64::from_str_radix(unix_ms, 16).ok()?,
+            number: !inverted,
+            unix_ms,
         };
-        (it.number.max(it.unix_ms) < 1 << 62 && it.to_string() == name).then_some(it)
+        (it.number.max(it.unix_ms) < NUMBER_END && it.to_string() == name).then_some(it)
     }
 }
 
@@ -73,6 +73,9 @@ pub(in crate::backup::archive) struct Manifest {
     workers: Vec<WorkerEntry>,
     #[prost(message, repeated, tag = "13")]
     journals: Vec<JournalEntry>,
+    /// Parts from this number on may belong to a base whose upload is under way.
+    #[prost(uint64, optional, tag = "14")]
+    pub(crate) pending_from: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Message)]

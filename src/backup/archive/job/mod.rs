@@ -12,13 +12,13 @@ use prost::Message;
 
 use super::{
     READS_MAX,
-    chain::{Chain, DAMAGED},
+    chain::{Chain, DAMAGED, PRUNED_MEANWHILE},
 };
 use crate::{
     backup::{Error, Unreadable, error::Flaw, s3::Folder, workers::WorkerRow},
     domain::{ClusterId, JobName, JournalId, Offset, State, WorkerRef, job::JobExport},
 };
-pub(crate) use cut::Cuts;
+pub(crate) use cut::{Cuts, second_before};
 use manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestName, Part};
 
 /// So many of the newest manifests are read, for a cut that all workers' chains have reached.
@@ -118,6 +118,22 @@ impl JobChain {
         Ok(data)
     }
 
+    /// The same for a part of a manifest, which `prune` may remove meanwhile.
+    async fn part_of(&self, manifest: ManifestName, part: &Part) -> Result<Bytes, Error> {
+        match self.part(part).await {
+            Err(error)
+                if error.is_unreadable()
+                    && !self
+                        .manifests(|it| it.number <= manifest.number)
+                        .await?
+                        .contains(&manifest) =>
+            {
+                Err(self.archive.lacks(PRUNED_MEANWHILE))
+            }
+            read => read,
+        }
+    }
+
     /// Whether a check has found this object unreadable.
     pub(super) fn is_damaged(&self, object: &str) -> bool {
         self.has_note(&format!("{DAMAGED}-{object}"))
@@ -206,10 +222,16 @@ impl JobState {
         let journals = self.export.journals.iter().zip(self.manifest.parts());
         let parts =
             journals.flat_map(|(journal, parts)| parts.iter().map(|it| (journal.id, it.clone())));
-        let chain = self.chain.clone();
+        let (chain, name) = (self.chain.clone(), self.name);
         let downloads = stream::iter(parts.collect::<Vec<_>>()).map(move |(journal, part)| {
             let chain = chain.clone();
-            async move { Ok((journal, Offset(part.from), chain.part(&part).await?)) }
+            async move {
+                Ok((
+                    journal,
+                    Offset(part.from),
+                    chain.part_of(name, &part).await?,
+                ))
+            }
         });
         downloads.buffered(READS_MAX).boxed()
     }
@@ -292,15 +314,19 @@ impl ArchivedJob {
     /// Reads every byte of the latest state. Each unreadable object is noted in the archive, so
     /// that the leader uploads its bytes again.
     pub(crate) async fn verify(&self) -> Result<JobState, Error> {
-        let JobHead { chain, recent, .. } = &self.heads[0];
+        let JobHead {
+            chain,
+            recent,
+            newest,
+        } = &self.heads[0];
         let mut unreadable = Vec::from_iter(recent[0].as_ref().err().cloned());
         let parts: Vec<_> = recent[0]
             .iter()
             .flat_map(|it| it.manifest.parts().flatten())
             .cloned()
             .collect();
-        let reads =
-            stream::iter(parts).map(|it| async move { Error::split(chain.part(&it).await) });
+        let reads = stream::iter(parts)
+            .map(|it| async move { Error::split(chain.part_of(*newest, &it).await) });
         let mut reads = reads.buffered(READS_MAX).boxed();
         while let Some(read) = reads.try_next().await? {
             unreadable.extend(read.err());

@@ -65,21 +65,30 @@ impl Run {
             self.pruned.removed_workers.push(removed);
         }
 
-        let (kept, old) = manifests.split_at(manifests.len().min(oldest_kept + 1));
-        let oldest = chain.state(kept[kept.len() - 1].0).await?;
+        let oldest =
+            oldest_readable(&latest, &manifests[oldest_kept.min(manifests.len() - 1)..]).await?;
+        let old = &manifests[manifests.partition_point(|it| it.0.number >= oldest.name.number)..];
         let parts = chain.place().list(Folder::Parts, "", |_| false).await?;
         let needed: BTreeSet<_> = parts_of(&oldest)
             .chain(parts_of(&latest))
             .map(Part::name)
             .collect();
         // A later number belongs to a kept manifest, or to one whose upload is under way.
+        let used_from = oldest
+            .manifest
+            .pending_from
+            .unwrap_or(oldest.name.number + 1);
         let is_unused = |it: &&Object| {
-            Part::number_in(&it.name).is_some_and(|it| it <= oldest.name.number)
-                && !needed.contains(&it.name)
+            Part::number_in(&it.name).is_some_and(|it| it < used_from) && !needed.contains(&it.name)
         };
         let unused: Vec<_> = parts.iter().filter(is_unused).collect();
         if let Some((first, _)) = old.last() {
-            require_readable(&latest, &parts, first.number + 1..=oldest.name.number).await?;
+            let first = Error::split(chain.state(*first).await)?.ok();
+            let known: BTreeSet<_> = first.iter().flat_map(parts_of).map(Part::name).collect();
+            let new = parts_of(&oldest)
+                .map(Part::name)
+                .filter(|it| !known.contains(it));
+            require_readable(&latest, &parts, new.collect()).await?;
         }
 
         let old: Vec<_> = old.iter().rev().map(|it| it.1).collect();
@@ -103,16 +112,32 @@ impl Run {
     }
 }
 
+/// The state of the first manifest. If that cannot be read, an older one stands in for it, which
+/// keeps more parts.
+async fn oldest_readable(
+    latest: &JobState,
+    manifests: &[(ManifestName, &Object)],
+) -> Result<JobState, Error> {
+    let mut state = Ok(latest.clone());
+    for (name, _) in manifests.iter().take_while(|it| it.0 != latest.name) {
+        state = latest.chain.state(*name).await;
+        if !state.as_ref().is_err_and(Error::is_unreadable) {
+            break;
+        }
+    }
+    state
+}
+
 fn parts_of(state: &JobState) -> impl Iterator<Item = &Part> {
     state.manifest.parts().flatten()
 }
 
-/// Fails if the latest state lacks a part. The parts with these `numbers` are also read, because
+/// Fails if the latest state lacks a part. The `new` ones are also read, because
 /// the last manifests that do without them are about to be removed.
 async fn require_readable(
     latest: &JobState,
     listed: &[Object],
-    numbers: std::ops::RangeInclusive<u64>,
+    new: BTreeSet<String>,
 ) -> Result<(), Error> {
     let chain = &latest.chain;
     let listed: BTreeSet<_> = listed.iter().map(|it| &it.name).collect();
@@ -121,7 +146,7 @@ async fn require_readable(
         if !listed.contains(&name) {
             return Err(chain.damage(Folder::Parts, &name, Flaw::Missing));
         }
-        if numbers.contains(&part.number) || chain.is_damaged(&name) {
+        if new.contains(&name) || chain.is_damaged(&name) {
             chain.part(part).await?;
         }
     }

@@ -2,8 +2,9 @@
 
 mod jobs;
 mod plan;
+mod replacements;
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use futures::{StreamExt, stream};
 use serde::Serialize;
@@ -216,7 +217,8 @@ impl Run {
             if let Some(error) = done.err().filter(|it| !(is_replaced && it.is_unreadable())) {
                 let name = worker.as_deref().unwrap_or("an unknown worker");
                 self.pruned.failures.push(
-                    Failure::from(error).after(&format!("this chain of {name} was not pruned")),
+                    Failure::from(error)
+                        .after(&format!("this chain of {name} was not pruned in full")),
                 );
                 // The fates of the later chains assume that this one is gone.
                 if fate == Some(Fate::Discarded) {
@@ -233,14 +235,9 @@ impl Run {
         }
     }
 
+    /// A state that cannot be read replaces no other. It is reported after the rest is pruned.
     async fn thin(&mut self, head: &Head, is_live: bool, is_replaced: bool) -> Result<(), Error> {
-        head.require_whole()?;
         let chain = &head.chain;
-        let mut listing = Listing::of(chain, 0).await?;
-        // The lists are read one at a time, and the kept ones twice, because together they may not fit into memory.
-        for base in listing.index().bases.into_iter().filter(|it| it.is_list) {
-            listing.note_list(base, Error::split(chain.extents(base).await)?.as_deref());
-        }
         // No server ends the bookmarks of a chain that is not written any more.
         let bookmarks = head
             .header
@@ -254,16 +251,33 @@ impl Run {
             end: head.segment.to,
             bookmarks: bookmarks.map(|it| it.mark.offset).collect(),
         };
-        let mut plan = plan::thin(&listing, &facts);
-        for base in std::mem::take(&mut plan.lists) {
-            plan.spare(
-                base,
-                Error::split(chain.extents(base).await)?.as_deref().ok(),
-            );
-        }
-        if let Some(lack) = plan.missing.filter(|_| !is_replaced) {
-            return Err(chain.damage(lack.folder, &lack.name, Flaw::Missing));
-        }
+
+        let mut listing = Listing::of(chain, 0).await?;
+        let (mut unreadable, mut read) = (Vec::from_iter(head.damage.clone()), HashSet::new());
+        let plan = loop {
+            unreadable.iter().for_each(|it| listing.note_unreadable(it));
+            // The lists are read one at a time, and the kept ones again, because together they may not fit into memory.
+            for base in listing.index().bases.into_iter().filter(|it| it.is_list) {
+                listing.note_list(base, Error::split(chain.extents(base).await)?.as_deref());
+            }
+            let mut plan = plan::thin(&listing, &facts);
+            for base in std::mem::take(&mut plan.lists) {
+                plan.spare(
+                    base,
+                    Error::split(chain.extents(base).await)?.as_deref().ok(),
+                );
+            }
+
+            let found = Box::pin(replacements::find_unreadable(
+                chain, &listing, &plan, &mut read,
+            ))
+            .await?;
+            if found.is_empty() {
+                break plan;
+            }
+            unreadable.extend(found);
+        };
+
         let freed_bytes = self.remove(chain, self.since_ms, &plan.removals).await?;
         self.pruned.chains.push(PrunedChain {
             worker: head.worker.to_string(),
@@ -273,7 +287,16 @@ impl Run {
             removed_objects: plan.removals.iter().map(|it| it.objects.len() as u64).sum(),
             freed_bytes,
         });
-        Ok(())
+
+        unreadable.extend(
+            plan.missing
+                .map(|it| chain.unreadable(it.folder, &it.name, Flaw::Missing)),
+        );
+        let Some(mut object) = unreadable.into_iter().next().filter(|_| !is_replaced) else {
+            return Ok(());
+        };
+        object.advice = Some("dos-cluster backup verify, so that a running cluster uploads a damaged latest state anew".into());
+        Err(Error::Unreadable(object))
     }
 
     /// Removes a whole chain. Its notes go last, so that the worker stays removed after an interruption.

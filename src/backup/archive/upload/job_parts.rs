@@ -3,11 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
 };
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use tokio::sync::Notify;
 
-use super::{Shared, transfer::Stop};
+use super::{Shared, job_base::BaseUpload, transfer::Stop};
 use crate::{
     backup::{
         Error,
@@ -20,8 +22,9 @@ use crate::{
         },
         s3::Folder,
     },
-    domain::{Journal, JournalId, job::JobExport},
+    domain::{Journal, JournalId, Offset, job::JobExport},
     env::task,
+    node::Reading,
 };
 
 /// Smaller parts at a journal's end are merged with new bytes, which keeps manifests short.
@@ -30,11 +33,35 @@ const SMALL_BYTES: u64 = 1 << 20;
 const PUTS_MAX: usize = 32;
 
 #[derive(Default)]
-pub(super) struct UploadedParts(BTreeMap<JournalId, Uploaded>);
+pub(super) struct UploadedParts {
+    journals: BTreeMap<JournalId, Uploaded>,
+    bases: BTreeMap<JournalId, BaseUpload>,
+    pub(super) base_ended: Arc<Notify>,
+    /// Keeps the records after the last manifest through a compaction.
+    held: Vec<Reading>,
+}
 
+/// Divides a range into those of its parts.
+pub(super) fn split(Range { start, end }: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    (0..end.saturating_sub(start).div_ceil(PART_BYTES))
+        .map(move |nth| start + nth * PART_BYTES..end.min(start + (nth + 1) * PART_BYTES))
+}
+
+/// A journal as it reads with the base of another view.
+fn with_base_of(journal: &Journal, other: &Journal) -> Journal {
+    Journal {
+        fold: other.fold,
+        cuts: journal.end_cuts() + other.fold.map_or(0, |it| it.count),
+        ..journal.clone()
+    }
+}
+
+#[derive(Clone)]
 struct Uploaded {
-    /// The journal whose bytes the parts have.
+    /// The journal whose bytes the parts have. Its base may be older than that of the servers.
     journal: Journal,
+    /// Where the records begin after the servers' base.
+    newest_from: u64,
     /// The end of each checkpoint in it, with the checkpoint's log index.
     checkpoints: BTreeSet<(u64, u64)>,
     /// By offset. There may be gaps between them.
@@ -51,6 +78,7 @@ impl Uploaded {
             let checkpoints = workers[&journal.owner].checkpoints.values();
             Self {
                 journal: journal.clone(),
+                newest_from: journal.own_from().0,
                 checkpoints: checkpoints
                     .map(|it| (it.covered(journal.id).0, it.log_index))
                     .collect(),
@@ -67,30 +95,87 @@ impl Uploaded {
         if part.from < old.own_from().max(new.own_from()).0 {
             return old.fold == new.fold;
         }
+        self.is_uncut(later, part.range().end)
+    }
+
+    /// Whether no truncation has removed any of the bytes before `end` since.
+    fn is_uncut(&self, later: &Self, end: u64) -> bool {
+        let (old, new) = (&self.journal, &later.journal);
         // A truncation drops all checkpoints that cover its bytes.
-        let mut covering = self.checkpoints.range((part.range().end, 0)..);
+        let mut covering = self.checkpoints.range((end, 0)..);
         old.end_cuts() == new.end_cuts() && old.tail <= new.tail
             || covering.any(|it| later.checkpoints.contains(it))
     }
 
-    /// The ranges to upload. Drops the small parts that they replace.
-    fn take_missing(&mut self) -> Vec<Range<u64>> {
-        let [base, own] = stored_ranges(&self.journal);
+    /// Takes over the parts of an `old` state of the journal whose bytes are still the same.
+    async fn inherit(&mut self, shared: &Shared, old: &Self) -> Result<(), Stop> {
+        let ranges = stored_ranges(&self.journal);
+        // The records prove nothing if old copies of the servers' disks were put back. So inherited
+        // parts are compared from the end, until one is equal.
+        let mut is_trusted = !old.is_inherited;
+        for part in old.parts.values().rev() {
+            let fits = ranges
+                .iter()
+                .any(|it| it.start <= part.from && part.range().end <= it.end);
+            if fits
+                && (is_trusted && old.proves(self, part)
+                    || shared.source(&self.journal, part.from).is_some()
+                        && shared.read_part(&self.journal, part.range()).await?.0 == part.hash)
+            {
+                is_trusted = true;
+                self.parts.insert(part.from, part.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// This compacted journal with its `old` base, if that is possible and needs a shorter upload.
+    async fn on_old_base(&self, shared: &Shared, old: &Self) -> Result<Option<Self>, Stop> {
+        if old.journal.own_from() >= self.journal.own_from()
+            || self.journal.padding().from.0 <= PART_BYTES
+            || !old.is_uncut(self, old.journal.own_from().0)
+        {
+            return Ok(None);
+        }
+
+        let mut longer = Self {
+            journal: with_base_of(&self.journal, &old.journal),
+            ..self.clone()
+        };
+        longer.inherit(shared, old).await?;
+        let missing = longer.missing();
+        let is_stored = missing
+            .iter()
+            .all(|it| shared.source(&longer.journal, it.start).is_some());
+        let bytes: u64 = missing.iter().map(|it| it.end - it.start).sum();
+        Ok((is_stored && bytes < self.journal.stored_bytes()).then_some(longer))
+    }
+
+    /// Replaces the base, and the records that the new one includes.
+    fn rebase(&mut self, view: &Journal, base: Vec<Part>) {
+        self.journal = with_base_of(&self.journal, view);
+        self.parts = self.parts.split_off(&view.own_from().0);
+        self.parts.extend(base.into_iter().map(|it| (it.from, it)));
+    }
+
+    /// Drops the small parts at the end, so that they are uploaded together with the new bytes.
+    fn drop_small_parts(&mut self) {
+        let own = self.newest_from..self.journal.tail.0;
         while let Some(last) = self.parts.last_entry()
             && last.get().from >= own.start
             && last.get().bytes < SMALL_BYTES.min(2 * (own.end - last.get().range().end))
         {
             last.remove();
         }
+    }
 
+    /// The ranges to upload.
+    fn missing(&self) -> Vec<Range<u64>> {
         let mut missing = Vec::new();
-        for Range { mut start, end } in [base, own] {
+        for Range { mut start, end } in stored_ranges(&self.journal) {
             let present = self.parts.range(start..end).map(|(_, it)| it.range());
             for next in present.chain(std::iter::once(end..end)) {
-                while start < next.start {
-                    missing.push(start..next.start.min(start + PART_BYTES));
-                    start += PART_BYTES;
-                }
+                missing.extend(split(start..next.start));
                 start = next.end;
             }
         }
@@ -114,15 +199,29 @@ impl UploadedParts {
                 },
             )
         });
-        Self(journals.collect())
+        Self {
+            journals: journals.collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Lets the servers drop what was kept for this upload, because the bucket has failed.
+    pub(super) fn release(&mut self) {
+        self.bases.clear();
+        self.held.clear();
+    }
+
+    /// The lowest number of the parts that a later manifest will list for the first time.
+    pub(super) fn pending_from(&self) -> Option<u64> {
+        self.bases.values().map(|it| it.number).min()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.journals.is_empty()
     }
 
     pub(super) fn of_journal(&self, journal: JournalId) -> Vec<Part> {
-        self.0[&journal].parts.values().cloned().collect()
+        self.journals[&journal].parts.values().cloned().collect()
     }
 
     /// Forgets the parts that are missing, cold or noted as damaged. Returns the address of one.
@@ -137,7 +236,7 @@ impl UploadedParts {
         let readable: BTreeSet<_> = readable.map(|it| it.name).collect();
 
         let mut lost = None;
-        for journal in self.0.values_mut() {
+        for journal in self.journals.values_mut() {
             lost = journal
                 .parts
                 .extract_if(.., |_, it| !readable.contains(&it.name()))
@@ -147,37 +246,57 @@ impl UploadedParts {
         Ok(lost.map(|(_, it)| chain.place().url(Folder::Parts, &it.name())))
     }
 
-    /// Follows the job's journals through truncations, compactions and removals.
-    pub(super) async fn keep_unchanged(
+    /// Follows the job's journals through truncations, compactions and removals. A journal whose
+    /// base is not uploaded yet gets its previous one in the export.
+    pub(super) async fn follow(
         &mut self,
-        shared: &Shared,
-        export: &JobExport,
+        (shared, chain): (&Arc<Shared>, &JobChain),
+        export: &mut JobExport,
+        number: u64,
     ) -> Result<(), Stop> {
+        let hold = |it| shared.volumes.hold(it);
+        let _before = std::mem::replace(&mut self.held, export.journals.iter().map(hold).collect());
         let ids: BTreeSet<_> = export.journals.iter().map(|it| it.id).collect();
-        self.0.retain(|id, _| ids.contains(id));
+        self.journals.retain(|id, _| ids.contains(id));
+        self.bases.retain(|id, _| ids.contains(id));
 
-        for mut new in Uploaded::all_of(export) {
-            if let Some(old) = self.0.get(&new.journal.id) {
-                let ranges = stored_ranges(&new.journal);
-                // The records prove nothing if old copies of the servers' disks were put back. So
-                // inherited parts are compared from the end, until one is equal.
-                let mut is_trusted = !old.is_inherited;
-                for part in old.parts.values().rev() {
-                    let fits = ranges
-                        .iter()
-                        .any(|it| it.start <= part.from && part.range().end <= it.end);
-                    if fits
-                        && (is_trusted && old.proves(&new, part)
-                            || shared.read_part(&new.journal, part.range()).await?.0 == part.hash)
-                    {
-                        is_trusted = true;
-                        new.parts.insert(part.from, part.clone());
-                    }
+        for (mut new, journal) in Uploaded::all_of(export)
+            .into_iter()
+            .zip(&mut export.journals)
+        {
+            let id = journal.id;
+            let upload = self.finish_base(journal)?;
+            if let Some(old) = self.journals.get(&id) {
+                match new.on_old_base(shared, old).await? {
+                    Some(longer) => new = longer,
+                    None => new.inherit(shared, old).await?,
                 }
             }
-            self.0.insert(new.journal.id, new);
+
+            let newest = std::mem::replace(journal, new.journal.clone());
+            if newest.fold != journal.fold {
+                let (target, ended) = ((shared.clone(), chain.clone()), self.base_ended.clone());
+                let start = || BaseUpload::start(target, newest, number, ended);
+                self.bases.insert(id, upload.unwrap_or_else(start));
+            }
+            self.journals.insert(id, new);
         }
         Ok(())
+    }
+
+    /// Takes the parts of a journal's base if they are uploaded. Returns an upload that goes on.
+    fn finish_base(&mut self, journal: &Journal) -> Result<Option<BaseUpload>, Stop> {
+        let upload = self.bases.remove(&journal.id);
+        let Some(mut upload) = upload.filter(|it| it.view.end_cuts() == journal.end_cuts()) else {
+            return Ok(None);
+        };
+        let Some(parts) = upload.take_result().transpose()? else {
+            return Ok(Some(upload));
+        };
+        self.journals
+            .entry(journal.id)
+            .and_modify(|it| it.rebase(&upload.view, parts));
+        Ok(None)
     }
 
     /// Uploads the missing bytes for the manifest with this number. After an error, the parts that
@@ -189,14 +308,19 @@ impl UploadedParts {
         number: u64,
     ) -> Result<(), Stop> {
         let mut missing = Vec::new();
-        for it in self.0.values_mut() {
-            let journal = std::sync::Arc::new(it.journal.clone());
+        for it in self.journals.values_mut() {
+            it.drop_small_parts();
+            let journal = Arc::new(it.journal.clone());
             missing.extend(
-                it.take_missing()
+                it.missing()
                     .into_iter()
                     .map(|range| (journal.clone(), range)),
             );
         }
+        let _held: Vec<_> = missing
+            .iter()
+            .filter_map(|(it, range)| Some(shared.volumes.hold(&shared.source(it, range.start)?)))
+            .collect();
 
         let puts = stream::iter(missing).map(|(journal, range)| {
             async move {
@@ -209,7 +333,7 @@ impl UploadedParts {
         });
         let mut puts = puts.buffer_unordered(PUTS_MAX).boxed();
         while let Some((journal, part)) = puts.try_next().await? {
-            self.0
+            self.journals
                 .entry(journal)
                 .and_modify(|it| drop(it.parts.insert(part.from, part)));
         }
@@ -218,6 +342,19 @@ impl UploadedParts {
 }
 
 impl Shared {
+    /// The view by which the servers read a journal's bytes `from` an offset, if they have them.
+    fn source(&self, journal: &Journal, from: u64) -> Option<Journal> {
+        let at = Offset(from).max(journal.own_from());
+        let view = self
+            .volumes
+            .look(|state| Some(state.view(state.journal_by_id(journal.id)?, at).journal))?;
+        let has_bytes = match from < journal.own_from().0 {
+            true => view.fold == journal.fold,
+            false => view.own_from() <= at,
+        };
+        (has_bytes && view.end_cuts() == journal.end_cuts()).then_some(view)
+    }
+
     /// Returns the hash and the bytes of a range.
     async fn read_part(
         &self,
@@ -225,14 +362,15 @@ impl Shared {
         range: Range<u64>,
     ) -> Result<(String, Vec<u8>), Stop> {
         let _core = self.limits.core.acquire().await;
+        let view = self.source(journal, range.start).ok_or(Stop::Changed)?;
         let (archive, data) = (
             self.archive.clone(),
-            self.read(journal, range, Vec::new()).await?,
+            self.read(&view, range, Vec::new()).await?,
         );
         Ok(task::blocking(move || (archive.hash_of(&data), data)).await)
     }
 
-    async fn put_part(
+    pub(super) async fn put_part(
         &self,
         chain: &JobChain,
         journal: &Journal,

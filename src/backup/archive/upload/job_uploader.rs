@@ -68,8 +68,11 @@ impl JobUploader {
 
     pub(super) async fn run(mut self) {
         loop {
-            if let Err(Stop::Failed(failure)) = Box::pin(self.upload()).await {
+            if let Err(Stop::Failed(failure) | Stop::Unreadable(failure)) =
+                Box::pin(self.upload()).await
+            {
                 self.progress.lock().problem = Some(explain(&failure));
+                self.parts.release();
                 self.shared.doubt_bucket();
                 time::sleep(self.shared.pace.upload).await;
             }
@@ -100,7 +103,10 @@ impl JobUploader {
             loop {
                 let changed = async {
                     time::sleep_until(due).await;
-                    self.stamp.wait_for(|it| *it != uploaded).await.ok();
+                    tokio::select! {
+                        _ = self.stamp.wait_for(|it| *it != uploaded) => {}
+                        () = self.parts.base_ended.notified() => {}
+                    }
                 };
                 tokio::select! {
                     biased;
@@ -177,7 +183,7 @@ impl JobUploader {
             number: self.number,
             unix_ms: shared.volumes.now(),
         };
-        let (stamp, export, volumes) = shared.volumes.look(|state| {
+        let (stamp, mut export, volumes) = shared.volumes.look(|state| {
             (
                 shared.job_stamp(state, &job),
                 state.export_job(&job),
@@ -185,12 +191,9 @@ impl JobUploader {
             )
         });
 
-        let _held: Vec<_> = export
-            .journals
-            .iter()
-            .map(|it| shared.volumes.hold(it))
-            .collect();
-        self.parts.keep_unchanged(&shared, &export).await?;
+        self.parts
+            .follow((&shared, &self.chain), &mut export, name.number)
+            .await?;
         self.parts
             .upload_rest(&shared, &self.chain, name.number)
             .await?;
@@ -201,6 +204,7 @@ impl JobUploader {
         manifest.is_removed = stamp.job.is_none();
         manifest.saw.clone_from(&self.saw);
         manifest.volumes = volumes;
+        manifest.pending_from = self.parts.pending_from();
         let is_same = |last: &Manifest| *last == manifest || last.is_removed && manifest.is_removed;
         if self.is_last_hidden || !self.last.as_ref().is_some_and(is_same) {
             self.put(name, &manifest).await?;

@@ -8,9 +8,11 @@
 //! prefix     finds second writers, and a missing prune     witness    finds servers with another archive
 //! receipt    remembers that there was an archive          jobs       finds the jobs that have changed
 //! job_uploader   writes a job's manifests                  job_parts  uploads the bytes that they list
+//! job_base       uploads a compacted journal's base meanwhile
 //! ```
 
 mod base;
+mod job_base;
 mod job_parts;
 mod job_uploader;
 mod jobs;
@@ -211,6 +213,7 @@ impl Upload {
             progress: upload.progress.clone(),
             known: None,
             is_proven: false,
+            unreadable: Default::default(),
         };
         upload.task.spawn(uploader.run());
         upload

@@ -80,6 +80,7 @@ impl OpenChain {
         journal: &Journal,
         history: &History,
         now: u64,
+        skips_records: bool,
     ) -> Next {
         let end = self.end.offset();
         let recent = history.marks.at(now.saturating_sub(BEGINS_BEFORE_MS));
@@ -89,7 +90,8 @@ impl OpenChain {
         let start = self.end.next(&Stored {
             first_base: state.view(journal, recent).journal.own_from(),
             newest_base: journal.own_from(),
-            has_next_records: history.has_records_at(journal, end),
+            has_next_records: history.has_records_at(journal, end)
+                && !(skips_records && end < journal.own_from()),
             rewound_to: history
                 .gaps(journal)
                 .find(|it| it.from == end)

@@ -66,6 +66,8 @@ impl Limits {
 pub(super) enum Stop {
     /// The journal was cut or trimmed meanwhile, or its chain is lost.
     Changed,
+    /// This server cannot read bytes of the journal.
+    Unreadable(Failure),
     Failed(Failure),
 }
 
@@ -92,7 +94,7 @@ impl Shared {
         self.volumes
             .read(view, range, content)
             .await
-            .map_err(Failure::error)?
+            .map_err(|why| Stop::Unreadable(Failure::error(why)))?
             .ok_or(Stop::Changed)
     }
 

@@ -25,7 +25,7 @@ use crate::{
     env::{
         sync::Mutex,
         task::{JoinError, JoinSet},
-        time::{self, Instant},
+        time::{self, Duration, Instant},
     },
     node::Stamp,
 };
@@ -42,6 +42,37 @@ pub(super) struct ChainUploader {
     pub(super) known: Option<ChainId>,
     /// Whether a check has shown that the archive has all that the chain's newest state needs.
     pub(super) is_proven: bool,
+    pub(super) unreadable: Unreadable,
+}
+
+/// Bytes that this server cannot read. If no repair helps, the chain goes on with a later base.
+#[derive(Default)]
+pub(super) struct Unreadable {
+    /// That of a span's first base, and that of the next records.
+    base: Failing,
+    records: Failing,
+}
+
+/// An offset, and since when reads there fail.
+#[derive(Default)]
+struct Failing(Option<(Offset, Instant)>);
+
+impl Failing {
+    /// Other members repair corruption within seconds.
+    const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
+
+    fn note<T>(&mut self, at: Offset, result: Result<T, Stop>) -> Result<T, Stop> {
+        self.0.take_if(|it| it.0 != at || result.is_ok());
+        if let Err(Stop::Unreadable(_)) = result {
+            self.0.get_or_insert((at, Instant::now()));
+        }
+        result
+    }
+
+    fn is_lost(&self, at: Offset) -> bool {
+        self.0
+            .is_some_and(|(failed, since)| failed == at && since.elapsed() >= Self::REPAIRED_WITHIN)
+    }
 }
 
 /// The work that goes on beside the upload of records.
@@ -67,7 +98,7 @@ impl ChainUploader {
     pub(super) async fn run(mut self) {
         loop {
             let Err(stop) = self.upload().await;
-            let Stop::Failed(failure) = stop else {
+            let (Stop::Failed(failure) | Stop::Unreadable(failure)) = stop else {
                 time::sleep(ROUND_EVERY).await;
                 continue;
             };
@@ -102,7 +133,8 @@ impl ChainUploader {
         let crashed = |error: JoinError| Failure::error(error.to_string());
         loop {
             let began = Instant::now();
-            let stepped = Box::pin(self.step(&mut open, &mut background)).await?;
+            let stepped = Box::pin(self.step(&mut open, &mut background)).await;
+            let stepped = self.unreadable.records.note(open.end.offset(), stepped)?;
             let written = Instant::now();
             let shared = &self.shared;
             let stamps = &mut self.stamp;
@@ -131,7 +163,8 @@ impl ChainUploader {
             tokio::select! {
                 biased;
                 Some(ended) = background.base.join_next() => {
-                    open.end.base = Some(ended.map_err(crashed)??);
+                    let at = open.end.base_wanted_at();
+                    open.end.base = Some(self.unreadable.base.note(at, ended.map_err(crashed)?)?);
                     open.end.is_base_new = true;
                     // The old base may be pruned from now on, so its check is given up for one of the new base.
                     background = Background::default();
@@ -158,14 +191,18 @@ impl ChainUploader {
     ) -> Result<Stepped, Stop> {
         let now = self.shared.volumes.now();
         let before = open.end.segment;
-        let next = self.with(|state, journal, history| open.next(state, journal, history, now))?;
+        let skips = self.unreadable.records.is_lost(open.end.offset());
+        let next =
+            self.with(|state, journal, history| open.next(state, journal, history, now, skips))?;
         if next.view.end_cuts() != open.cuts {
             return Err(Stop::Changed);
         }
         self.begin_base(open, background)?;
         // The states before a rewind get their base first.
-        let waits =
-            next.start.begins_span() && open.end.base.is_none() && background.base_at.is_some();
+        let waits = next.start.begins_span()
+            && open.end.base.is_none()
+            && background.base_at.is_some()
+            && !self.unreadable.base.is_lost(open.end.base_wanted_at());
         let mut has_more = false;
         if !waits {
             if next.start.begins_span() {
@@ -227,7 +264,11 @@ impl ChainUploader {
 
     fn begin_base(&self, open: &OpenChain, background: &mut Background) -> Result<(), Stop> {
         let view = self.with(|state, journal, history| {
-            let at = open.end.base_wanted_at().max(history.kept_from(journal));
+            let wanted =
+                Some(open.end.base_wanted_at()).filter(|it| !self.unreadable.base.is_lost(*it));
+            let at = wanted
+                .unwrap_or(open.end.offset())
+                .max(history.kept_from(journal));
             state.view(journal, at).journal
         })?;
         let Some(fold) = view.fold.filter(|_| background.base_at.is_none()) else {

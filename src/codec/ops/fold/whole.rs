@@ -48,6 +48,15 @@ impl Compactor {
         }
     }
 
+    /// Drops what is planned to be copied next, and returns an upper bound of its records' bytes.
+    #[cfg(feature = "cli")]
+    pub(crate) fn skip_copying(&mut self) -> u64 {
+        match &mut self.phase {
+            Phase::Scan(_) => 0,
+            Phase::Copy(plan, _) => std::mem::take(plan).bytes_max(),
+        }
+    }
+
     /// Does a bounded part of the work. After an error of `read` it may be called again.
     pub(crate) fn step<E: From<Unfoldable>>(&mut self, read: Read<'_, E>) -> Result<Progress, E> {
         let from = match &mut self.phase {

@@ -98,6 +98,20 @@ impl Plan {
         }
     }
 
+    /// An upper bound of the bytes of its records.
+    #[cfg(feature = "cli")]
+    pub(super) fn bytes_max(&self) -> u64 {
+        let heads = self.heads.iter().map(|it| it.path().len());
+        let parts = self
+            .parts
+            .iter()
+            .map(|it| self.paths.get(it.file).map_or(0, Bytes::len) + it.bytes as usize);
+        heads
+            .chain(parts)
+            .map(|bytes| (HEAD_BYTES + bytes) as u64)
+            .sum()
+    }
+
     /// How much memory it takes, as [`Live::weight`] counts.
     pub(super) fn weight(&self) -> usize {
         self.paths_weight + self.parts.len()
