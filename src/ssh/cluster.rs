@@ -62,7 +62,7 @@ impl Formed {
             _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
         });
         if purpose == Purpose::Restore {
-            self.advice.push("next: `deploy` each program again, with the same --ca-dir if you gave one, and repeat any `job set` and `certs revoke`, which an archive does not have".into());
+            self.advice.push("next: `deploy` each program again, with the same --ca-dir if you gave one, and repeat any `certs revoke`, which an archive does not have; one from before 0.5.0 also lacks `job set`".into());
         }
         self
     }

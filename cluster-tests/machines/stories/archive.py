@@ -38,7 +38,7 @@ def play() -> None:
         it.switch_off()
     servers = boot("n1", "n2", "n3")
     expect(INIT, 4, "--restore")
-    expect(f"{RESTORE} --retire-old-cluster", 0, "shop/web  restored as of")
+    expect(f"{RESTORE} --retire-old-cluster --consistent", 0, "shop/web  restored as of")
     servers[0].sh("grep recovered_from /var/lib/dos-cluster/IDENTITY")
     wait_until("the host goes on", lambda: attempt(f"{VARIABLES}; dos-cluster worker list | grep serving")[0])
     assert host.sh(f"{EXEC} cat order") == "milk\n"
@@ -64,7 +64,7 @@ def without_the_ca(servers: list[Machine], host: Machine) -> None:
     alone = RESTORE.replace(",root@n2,root@n3", "")
     expect(f"{alone} --archive-key-file wrong.key", 4, "n1: ", "is encrypted with key")
     expect(f"{RESTORE} --archive-key-file archive.key --cluster {'1' * 32}", 4, "--key-file archive.key")
-    expect(f"{RESTORE} --archive-key-file archive.key", 0, "shop/web  restored as of")
+    expect(f"{RESTORE} --archive-key-file archive.key --at latest", 0, "shop/web  restored as of")
     expect(deploy(hosts="root@n4"), 4, "delete the file")
     host.sh("rm /etc/dos-cluster/workers/*.pem")
     sh(deploy(hosts="root@n4"))

@@ -17,11 +17,27 @@ def main(fault: str, seed: str, old_directory: str, *files: str) -> None:
     path = Path(choose(sorted(it for it in files if os.path.getsize(it))))
     data = path.read_bytes()
     earlier = next(Path(old_directory).rglob(path.name), None)
-    old = (earlier.read_bytes() if earlier and fault == "stale" else b"").ljust(len(data), b"\0")
+    old = (earlier.read_bytes() if earlier and fault == "stale" else b"").ljust(
+        len(data), b"\0"
+    )
 
     # A byte that the fault changes, and not one of the padding.
-    block = choose([at for at in range(0, len(data), BLOCK) if data[at : at + BLOCK] != old[at : at + BLOCK]] or [0])
-    at = choose([at for at, byte in enumerate(data[block : block + BLOCK], block) if byte != old[at]] or [0])
+    block = choose(
+        [
+            at
+            for at in range(0, len(data), BLOCK)
+            if data[at : at + BLOCK] != old[at : at + BLOCK]
+        ]
+        or [0]
+    )
+    at = choose(
+        [
+            at
+            for at, byte in enumerate(data[block : block + BLOCK], block)
+            if byte != old[at]
+        ]
+        or [0]
+    )
     print(f"{fault} at {at} of {path}")
 
     file = os.open(path, os.O_WRONLY)

@@ -23,7 +23,9 @@ def watched(change: Callable[[], object], fails: bool) -> None:
         while not done.done() and time.monotonic() < until:
             os.system("stat --cached=never log >/dev/null; cat log >/dev/null")
         os.kill(SERVER, signal.SIGCONT)
-        assert getattr(done.exception(), "errno", None) == (errno.EIO if fails else None)
+        assert getattr(done.exception(), "errno", None) == (
+            errno.EIO if fails else None
+        )
 
 
 def append(letter: bytes) -> None:

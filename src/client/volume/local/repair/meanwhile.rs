@@ -61,10 +61,12 @@ impl Meanwhile {
         }
 
         // Corrupt metadata must not come back as the truth, so the servers are asked for it instead.
-        if op.path() == FORMAT_FILE {
+        let is_sound = |it| {
+            op.path() != FORMAT_FILE && check_range(directory, Some(it), op.path(), &range).is_ok()
+        };
+        if !checksums.is_none_or(is_sound) {
             return None;
         }
-        check_range(directory, checksums, op.path(), &range).ok()?;
         let data = read_block(&file, Offset(range.start), bytes.try_into().ok()?).ok()?;
         Some(vec![
             part(0, Content::Length(length)),
