@@ -73,3 +73,6 @@ const _: () = assert!(
     CHECKPOINTS_PER_WORKER_MAX > 2,
     "beside the newest checkpoint and the recovery line there is one to drop"
 );
+
+/// Why a busy server refuses `ReadFiles`. Released servers give this refusal no code of its own.
+pub(crate) const TOO_MANY_READERS: &str = "too many hosts are waiting";

@@ -145,6 +145,7 @@ impl Attempt<'_> {
         let question =
             format!("Stop all programs of job {job}, and start them on their files of {when}");
         self.flags.ask(self.context, &question).await?;
+        self.check(&when).await?;
 
         let again = format!(
             "{}, to finish the rewind",
@@ -263,6 +264,24 @@ impl Attempt<'_> {
             )));
         }
         Ok(when)
+    }
+
+    /// Finds corruption and short disks while the programs still run.
+    async fn check(&self, when: &When) -> Result<(), Failure> {
+        // An interrupted rewind has stopped the programs, and may still be changing the journals.
+        if self
+            .client
+            .job_details(&self.flags.job)
+            .await?
+            .rewind_undo
+            .is_some()
+        {
+            return Ok(());
+        }
+        for (worker, to) in self.workers.iter().zip(self.locate_all(when).await?) {
+            self.client.check_rewind(worker, &to).await?;
+        }
+        Ok(())
     }
 
     async fn locate_all(&self, when: &When) -> Result<Vec<Located>, Failure> {

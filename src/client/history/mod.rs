@@ -15,6 +15,7 @@ use super::{
     Client, ClientError, ErrorKind,
     call::{NodeCall, stub},
     calls::unary,
+    read_files::{Answer, FilesReader},
     volume::format,
 };
 use crate::{
@@ -71,6 +72,23 @@ impl Client {
         let worker = Some(worker_to_pb(worker));
         let request = pb::LocateRequest { worker, unix_ms };
         Ok(unary!(self, plan, WorkersClient.locate(request))?.0)
+    }
+
+    /// Fails if the servers would refuse a rewind. Changes nothing.
+    pub(crate) async fn check_rewind(
+        &self,
+        worker: &WorkerRef,
+        to: &Located,
+    ) -> Result<(), ClientError> {
+        let found = super::mirror::stat(self, &worker.journal(format::journal_name())).await?;
+        let request = pb::ReadFilesRequest {
+            checks_rewind: true,
+            ..pb::ReadFilesRequest::at(&found.stat.unwrap_or_default(), to.offset)
+        };
+
+        let mut reader = FilesReader::new(self, worker, request);
+        while let Answer::Parts(_) = reader.next().await? {}
+        Ok(())
     }
 
     /// Has the servers make earlier files the worker's newest ones; returns the number by which [`Client::await_rewind`] knows that.

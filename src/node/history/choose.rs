@@ -19,6 +19,16 @@ struct Draft {
 impl Fold {
     /// Decides which pieces stay. The decision is replicated, so that every member makes the same patch.
     pub(super) async fn choose(&mut self) -> Result<(), End> {
+        let choice = self.plan().await?;
+        self.keeper.copies.lock().add(choice.copied_bytes);
+        self.keeper
+            .tend_pieces(self.view.id, tend_pieces::Step::Choose(choice.clone()))
+            .await?;
+        self.choice = Some(choice);
+        self.stored().map(drop)
+    }
+
+    pub(super) async fn plan(&mut self) -> Result<BaseChoice, End> {
         let id = self.view.id;
         let last = self.draft(self.pending.at).await?;
         let Draft {
@@ -27,7 +37,6 @@ impl Fold {
             chosen,
             ..
         } = self.leave_records(last).await?;
-        self.keeper.copies.lock().add(chosen.copied_bytes);
         self.copies_pinned = chosen.added_bytes > 0;
         if self.pending.rewind.is_some() {
             self.keeper
@@ -36,19 +45,14 @@ impl Fold {
                 .map_err(End::Failed)?;
         }
 
-        let choice = BaseChoice {
+        Ok(BaseChoice {
             base: self.pending.base.0,
             source: self.view.fold.map_or(0, |it| it.base.0),
             position: position.0,
             kept: chosen.kept,
             files_bytes: usage.files_bytes,
             copied_bytes: chosen.copied_bytes,
-        };
-        self.keeper
-            .tend_pieces(id, tend_pieces::Step::Choose(choice.clone()))
-            .await?;
-        self.choice = Some(choice);
-        self.stored().map(drop)
+        })
     }
 
     async fn draft(&self, to: Offset) -> Result<Draft, End> {

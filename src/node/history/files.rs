@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::{
     Keeper,
+    fold::Fold,
     readers::Reading,
     source::{Stop, Stored},
 };
@@ -16,7 +17,7 @@ use crate::{
         ops::fold::{Bounds, Excerpt, Extract, RANGES_MAX, Source, Walk},
         wire::journal_from_pb,
     },
-    domain::{Journal, JournalRef, Offset, State},
+    domain::{Journal, JournalRef, Offset, State, limits::TOO_MANY_READERS},
     env::time::{self, Duration, Instant},
     node::{
         context::{ActiveNode, NodeContext},
@@ -96,6 +97,7 @@ enum End {
     /// The host has gone, or does not read.
     Abandoned,
     Refused(&'static str),
+    NoRewind(String),
     Stopped(Stop),
 }
 
@@ -119,7 +121,7 @@ impl FilesRead {
         let call = keeper.context.file_reads.calls.clone().try_acquire_owned();
         let views = old.iter().chain([&new]);
         Ok(Self {
-            _call: call.map_err(|_| refusal(&name, "too many hosts are waiting"))?,
+            _call: call.map_err(|_| refusal(&name, TOO_MANY_READERS))?,
             _readings: views.map(|it| keeper.context.readers.enter(it)).collect(),
             keeper,
             name,
@@ -133,8 +135,43 @@ impl FilesRead {
     }
 
     pub(in crate::node) async fn run(mut self) {
+        let sent = match self.request.checks_rewind {
+            true => self.check_rewind().await,
+            false => Box::pin(self.send_all()).await,
+        };
+        self.end(sent).await;
+    }
+
+    /// Sends no files, and only tells whether a rewind to them would be refused.
+    async fn check_rewind(&mut self) -> Result<(), End> {
+        let position = Offset(self.request.position);
+        let (keeper, view) = (self.keeper.clone(), self.new.clone());
+        let check = async move {
+            let _turn = keeper.context.file_reads.data.acquire().await;
+            Fold::dry_rewind(keeper.clone(), view, position).await
+        };
+
+        self.keep_alive(Box::pin(check))
+            .await?
+            .map_err(End::NoRewind)?;
+        self.send(Vec::new(), Some(position)).await
+    }
+
+    /// Sends signs of life during some work.
+    async fn keep_alive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
+        let mut work = pin!(work);
+        loop {
+            match time::timeout(SILENCE_MAX, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(_) => self.send(Vec::new(), None).await?,
+            }
+        }
+    }
+
+    async fn end(self, sent: Result<(), End>) {
         let journal = self.name.to_string();
-        let error = match Box::pin(self.send_all()).await {
+        let error = match sent {
+            Err(End::NoRewind(why)) => NodeError::Refused(why),
             Ok(()) | Err(End::Abandoned) => return,
             Err(End::Refused(why)) => refusal(&self.name, why),
             Err(End::Stopped(Stop::Changed)) => NodeError::CutMeanwhile { journal },
@@ -157,13 +194,9 @@ impl FilesRead {
         let context = self.keeper.context.clone();
         let Turns { long, data, .. } = &context.file_reads;
         let is_long = self.request.hashes || !self.request.records_of.is_empty();
-        let mut turn = pin!(if is_long { long } else { data }.acquire());
-        let _turn = loop {
-            match time::timeout(SILENCE_MAX, &mut turn).await {
-                Ok(turn) => break turn,
-                Err(_) => self.send(Vec::new(), None).await?,
-            }
-        };
+        let _turn = self
+            .keep_alive(if is_long { long } else { data }.acquire())
+            .await?;
         let (mut work, position) = self.begin().await?;
         loop {
             let parts;

@@ -32,7 +32,7 @@ use crate::{
     },
     node::status::NodeError,
     pb::{
-        BaseChoice,
+        BaseChoice, Rewind,
         tend_history::{Extend, Finish, Report, Step},
     },
 };
@@ -100,6 +100,7 @@ pub(super) async fn run(keeper: Keeper) {
                     .is_some_and(|it| !it.standbys.is_empty()),
                 is_state: history.timeline.making.is_some(),
                 is_waiting: Arc::default(),
+                is_dry_run: false,
                 copies_pinned: false,
                 end: 0,
                 crc32c: 0,
@@ -137,6 +138,8 @@ pub(super) struct Fold {
     pub(super) is_state: bool,
     /// Set once a rewind only waits for its holder, which keeps no other fold waiting.
     is_waiting: Arc<AtomicBool>,
+    /// Whether this only checks a rewind, which the cluster has not begun.
+    is_dry_run: bool,
     /// Whether this member has chosen to copy bytes whose source stays on the disk.
     pub(super) copies_pinned: bool,
     /// The length and the checksum of what is made so far.
@@ -146,16 +149,54 @@ pub(super) struct Fold {
 }
 
 impl Fold {
-    async fn run(mut self) {
+    /// Makes all checks of a rewind to an offset, and changes no file.
+    pub(super) async fn dry_rewind(
+        keeper: Keeper,
+        view: Journal,
+        at: Offset,
+    ) -> Result<(), String> {
+        let pending = Pending {
+            base: JournalId(0),
+            at,
+            crc32c: 0,
+            rewind: Some(Rewind::default()),
+            own_from: None,
+            files_bytes: 0,
+        };
+        let mut fold = Self {
+            keeper,
+            view,
+            pending,
+            choice: None,
+            is_volume: true,
+            has_standbys: false,
+            is_state: false,
+            is_waiting: Arc::default(),
+            is_dry_run: true,
+            copies_pinned: false,
+            end: 0,
+            crc32c: 0,
+            flight: Flight::new(Duration::ZERO),
+        };
+        fold.make_through_repairs().await
+    }
+
+    async fn make_through_repairs(&mut self) -> Result<(), String> {
         let mut failed_reads = 0;
-        let problem = loop {
+        loop {
             match Box::pin(self.make()).await {
-                Ok(()) | Err(End::Left) => return,
-                Err(End::Useless) => break String::new(),
+                Ok(()) | Err(End::Left) => return Ok(()),
+                Err(End::Useless) => return Err(String::new()),
                 Err(End::Unreadable(_)) if failed_reads < READS_MAX => failed_reads += 1,
-                Err(End::Unreadable(why) | End::Failed(why)) => break why,
+                Err(End::Unreadable(why) | End::Failed(why)) => return Err(why),
             }
             time::sleep(READ_AGAIN_AFTER).await;
+        }
+    }
+
+    async fn run(mut self) {
+        let Err(problem) = self.make_through_repairs().await else {
+            return;
         };
         let (id, base) = (self.view.id, self.pending.base);
         if self.pending.rewind.is_some() {
@@ -181,6 +222,11 @@ impl Fold {
         }
         let began = Instant::now();
         self.keeper.view().stored().await.map_err(|_| End::Left)?;
+        if self.is_dry_run {
+            self.choice = Some(self.plan().await?);
+            return Box::pin(self.read_returning_bytes()).await;
+        }
+
         (self.end, self.crc32c) = (0, 0);
         if self.choice.is_none() && self.stored()?.0 == 0 && self.keeper.view().read().has_pieces()
         {
@@ -302,6 +348,9 @@ impl Fold {
     pub(super) fn stored(&self) -> Result<(u64, u32), End> {
         if !self.keeper.context.is_still_active(&self.keeper.active) {
             return Err(End::Left);
+        }
+        if self.is_dry_run {
+            return Ok((0, 0));
         }
         let state = self.keeper.view().read();
         let found = state.pending(self.view.id, self.pending.base.0);

@@ -43,6 +43,11 @@ fn cases(patterns: &[&str]) -> Vec<(u64, String)> {
     cases
 }
 
+/// Writes a file of 4 MB in large appends, which stay in the log's segments. Each has the text
+/// that `rot` looks for.
+const WRITE_TABLE: &str = "for _ in $(seq 40); do head -c100K /dev/urandom; echo a-needle; done |
+    dd of=table bs=1M iflag=fullblock conv=fsync status=none";
+
 /// Changes a text wherever the server has stored it, as soon as that is in a segment of its state.
 fn rot(text: &str) -> String {
     format!("until grep -aboH {text} node1/state/db-*/*.blob > places; do {FILL}; done
@@ -255,7 +260,11 @@ async fn what_a_corrupt_archive_restores_before_a_prune_it_restores_afterwards()
             assert!([0, 6].contains(&pruned.code), "{}", pruned.stderr);
         }
         assert_eq!(restored(&host, &restore).await, before);
-        host.sh("count() { find $1 -type f ! -path '*/notes/*' | wc -l; }; [ $(count /srv/copy) -lt $(count archive) ]").await;
+
+        // A corrupt piece may be part of all bases. Otherwise a later base has replaced the first.
+        host.sh("count() { find $1 -type f ! -path '*/notes/*' | wc -l; }
+            [ $(wc -l < /srv/out/orders) -lt 3 ] || [ $(count /srv/copy) -lt $(count archive) ]")
+            .await;
     }
     cluster.finish().await;
 }
@@ -267,35 +276,47 @@ async fn a_prune_reads_new_objects_once_and_a_restore_beside_it_reports_no_damag
     };
     let cluster = start(ClusterOptions::new(1).with(&SMALL_PIECES), Some(&s3)).await;
     let host = Host::new(&cluster, 1);
-    for name in ["old", "new"] {
-        change(
-            &host,
-            &format!("echo {name} > {name}; {}", noise("db", 2, 1)),
-        )
-        .await;
-        host.sh(&format!(
-            "$BIN worker bookmark shop/db {name}; $BIN worker rewind shop/db --at {name} --yes"
-        ))
-        .await;
+
+    // The state of the second round ends in a segment whose records are all overwritten later.
+    let mut wanted = None;
+    for round in 0..4 {
+        change(&host, &noise("db", 2, 1)).await;
         caught_up(&cluster).await;
+        if round == 1 {
+            let uploads = s3.requests("PUT ");
+            let (last, _) = uploads
+                .iter()
+                .rfind(|it| it.0.contains("/segments/"))
+                .unwrap();
+            wanted = Some(last.replace("PUT ", "GET "));
+            host.sh("$BIN worker bookmark shop/db old; $BIN worker bookmark shop/db --list -o json >list").await;
+        }
     }
-    host.sh("$BIN worker bookmark shop/db --list -o json >list
-        for it in $(jq -r '.bookmarks[].name' list); do $BIN worker bookmark shop/db $it --rm; done").await;
+    host.sh("$BIN worker bookmark shop/db new; $BIN worker rewind shop/db --at new --yes")
+        .await;
+    change(&host, "echo later > later").await;
+    host.sh(
+        "for it in $($BIN worker bookmark shop/db --list -o json | jq -r '.bookmarks[].name'); do
+        $BIN worker bookmark shop/db $it --rm; done",
+    )
+    .await;
     caught_up(&cluster).await;
 
-    // The first piece that is asked for stays held, and all other requests pass.
-    let mut held = None;
+    let wanted = wanted.unwrap();
+    let held = wanted.clone();
     s3.set_rule(move |line| {
-        match line.contains("/parts/piece") && held.get_or_insert(line.to_owned()) == line {
-            true => Fault::Hold,
-            false => Fault::None,
+        if line == held {
+            Fault::Hold
+        } else {
+            Fault::None
         }
     });
     let restore = host
-        .start("sh a restore shop/db --to /srv/out --at $(jq -r '.bookmarks[-1].position' list)");
-    s3.sees(1, "/parts/piece").await;
+        .start("sh a restore shop/db --to /srv/out --at $(jq -r '.bookmarks[0].position' list)");
+    s3.sees(1, &wanted).await;
     restore.signal(rustix::process::Signal::STOP);
     host.sh(PRUNE).await;
+    assert_ne!(s3.requests("/parts/piece"), []);
     s3.heal();
     restore.signal(rustix::process::Signal::CONT);
     restore.exits_with(4, "`backup prune` has removed it").await;
@@ -344,15 +365,9 @@ async fn a_rewind_to_a_corrupt_state_stops_nothing() {
     let mut cluster = start(ClusterOptions::new(1).with(&SMALL_PIECES), None).await;
     cluster.allow("damaged");
     let host = Host::new(&cluster, 1);
-    let holder = host
-        .hold(
-            "--fold-from 1MiB",
-            "(head -c2M /dev/urandom; echo a-needle; head -c2M /dev/urandom) > table; sync table",
-            "",
-        )
-        .await;
+    let holder = host.hold("--fold-from 1MiB", WRITE_TABLE, "").await;
     host.sh(&format!(
-        "$BIN worker bookmark shop/db old; rm /srv/shop/table; {}",
+        "$BIN job bookmark shop old; rm /srv/shop/table; {}",
         noise("db", 1, 12)
     ))
     .await;
@@ -360,8 +375,10 @@ async fn a_rewind_to_a_corrupt_state_stops_nothing() {
     caught_up(&cluster).await;
 
     host.sh(&rot("a-needle")).await;
-    host.fails("$BIN worker rewind shop/db --at old --yes", 4, &["damaged"])
-        .await;
+    for rewind in ["job rewind shop", "worker rewind shop/db"] {
+        host.fails(&format!("$BIN {rewind} --at old --yes"), 4, &["damaged"])
+            .await;
+    }
     host.sh(&noise("db", 1, 1)).await;
     caught_up(&cluster).await;
     assert_eq!(holder.said().matches("holding").count(), 1);
@@ -384,11 +401,7 @@ async fn the_archive_leaves_a_gap_where_no_server_can_read_and_goes_on() {
 
     host.sh("$BIN worker bookmark shop/db good; mv archive away")
         .await;
-    change(
-        &host,
-        "(head -c2M /dev/urandom; echo a-needle; head -c2M /dev/urandom) > table",
-    )
-    .await;
+    change(&host, WRITE_TABLE).await;
     host.sh("$BIN worker rewind shop/db --at good --yes").await;
     let later = change(&host, "echo later >> orders").await;
     host.sh(&format!("{}; mv -T away archive", rot("a-needle")))

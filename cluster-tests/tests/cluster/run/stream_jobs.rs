@@ -304,3 +304,49 @@ async fn no_change_waits_for_the_upload_of_a_compacted_journal() {
     dir.close().await.unwrap();
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_state_of_a_job_replaces_no_other_and_the_older_ones_are_pruned() {
+    let Some((cluster, host)) = site().await else {
+        return;
+    };
+    for id in 1..=3 {
+        sh(&host, &format!("make {id} a b")).await;
+        caught_up(&cluster).await;
+    }
+    host.sh("head -c1M /dev/urandom | $BIN journal append j/a/table")
+        .await;
+    caught_up(&cluster).await;
+
+    let on_copy = |verb| format!("$BIN backup {verb} /srv/copy --key-file key");
+    let restored = format!(
+        "rm -rf back; {} j/a --nearest --to back >&2; cksum back/*",
+        on_copy("restore")
+    );
+    for object in [
+        "$(ls manifests/* | head -n1)",
+        "$(ls -S parts/* | head -n1)",
+    ] {
+        for fault in ["flip", "zero", "truncate"] {
+            phase(
+                &host
+                    .sh(&format!(
+                        "rm -rf /srv/copy; cp -a archive /srv/copy; cd /srv/copy/*/job-*
+                python3 $PROGRAMS/corrupt.py {fault} 1 /srv/old {object}"
+                    ))
+                    .await,
+            );
+            let before = host.sh(&restored).await;
+
+            host.fails(
+                &format!("{} --keep-within 0s", on_copy("prune")),
+                6,
+                &["damaged"],
+            )
+            .await;
+            assert_eq!(host.sh(&restored).await, before);
+            host.sh("count() { ls $1/*/job-*/manifests | wc -l; }; [ $(count /srv/copy) -lt $(count archive) ]").await;
+        }
+    }
+    cluster.finish().await;
+}

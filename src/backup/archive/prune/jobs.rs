@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Fate, PrunedChain, RemovedWorker, Run, names};
+use super::{Fate, PrunedChain, RemovedWorker, Run, names, with_advice};
 use crate::{
     backup::{
-        Error,
+        Error, Unreadable,
         archive::{
             chain::DAMAGED,
             job::{
@@ -21,16 +21,34 @@ use crate::{
 };
 
 impl Run {
+    /// A state that cannot be read replaces no other. It is reported after the rest is pruned.
     pub(super) async fn prune_job(&mut self, chain: &JobChain) -> Result<(), Error> {
         let listed = chain.place().list(Folder::Manifests, "", |_| false).await?;
         let manifests: Vec<_> = listed
             .iter()
             .filter_map(|it| Some((ManifestName::parse(&it.name)?, it)))
             .collect();
-        let Some(&(newest, newest_object)) = manifests.first() else {
-            return Ok(());
-        };
-        let latest = chain.state(newest).await?;
+
+        let mut unreadable = None;
+        for (nth, (name, _)) in manifests.iter().enumerate() {
+            match Error::split(chain.state(*name).await)? {
+                Ok(latest) => {
+                    unreadable = unreadable.or(self.thin_job(&latest, &manifests[nth..]).await?);
+                    break;
+                }
+                Err(object) => unreadable = unreadable.or(Some(object)),
+            }
+        }
+        unreadable.map_or(Ok(()), |it| Err(with_advice(it)))
+    }
+
+    /// The `manifests` begin with that of the `latest` state. Returns an object that is unreadable.
+    async fn thin_job(
+        &mut self,
+        latest: &JobState,
+        manifests: &[(ManifestName, &Object)],
+    ) -> Result<Option<Unreadable>, Error> {
+        let (chain, newest_object) = (&latest.chain, manifests[0].1);
         let worker = format!("{}/*", latest.manifest.job);
 
         // A clock that is ahead, here or at the store, removes nothing early.
@@ -65,12 +83,17 @@ impl Run {
             self.pruned.removed_workers.push(removed);
         }
 
-        let oldest =
-            oldest_readable(&latest, &manifests[oldest_kept.min(manifests.len() - 1)..]).await?;
-        let old = &manifests[manifests.partition_point(|it| it.0.number >= oldest.name.number)..];
         let parts = chain.place().list(Folder::Parts, "", |_| false).await?;
+        let mut unreadable = Error::split(require_parts(latest, &parts, |_| false).await)?.err();
+        let expired = &manifests[oldest_kept.min(manifests.len() - 1)..];
+        let Some(oldest) = newest_replacement(chain, expired, &parts, &mut unreadable).await?
+        else {
+            return Ok(unreadable);
+        };
+
+        let old = &manifests[manifests.partition_point(|it| it.0.number >= oldest.name.number)..];
         let needed: BTreeSet<_> = parts_of(&oldest)
-            .chain(parts_of(&latest))
+            .chain(parts_of(latest))
             .map(Part::name)
             .collect();
         // A later number belongs to a kept manifest, or to one whose upload is under way.
@@ -82,14 +105,6 @@ impl Run {
             Part::number_in(&it.name).is_some_and(|it| it < used_from) && !needed.contains(&it.name)
         };
         let unused: Vec<_> = parts.iter().filter(is_unused).collect();
-        if let Some((first, _)) = old.last() {
-            let first = Error::split(chain.state(*first).await)?.ok();
-            let known: BTreeSet<_> = first.iter().flat_map(parts_of).map(Part::name).collect();
-            let new = parts_of(&oldest)
-                .map(Part::name)
-                .filter(|it| !known.contains(it));
-            require_readable(&latest, &parts, new.collect()).await?;
-        }
 
         let old: Vec<_> = old.iter().rev().map(|it| it.1).collect();
         if !self.rules.dry_run {
@@ -108,45 +123,64 @@ impl Run {
                 freed_bytes,
             });
         }
-        Ok(())
+        Ok(unreadable)
     }
 }
 
-/// The state of the first manifest. If that cannot be read, an older one stands in for it, which
-/// keeps more parts.
-async fn oldest_readable(
-    latest: &JobState,
+/// The newest of some states that can replace the older ones, because its new parts are readable.
+/// The parts of the oldest state replace nothing, so each part is read by one `prune` only.
+async fn newest_replacement(
+    chain: &JobChain,
     manifests: &[(ManifestName, &Object)],
-) -> Result<JobState, Error> {
-    let mut state = Ok(latest.clone());
-    for (name, _) in manifests.iter().take_while(|it| it.0 != latest.name) {
-        state = latest.chain.state(*name).await;
-        if !state.as_ref().is_err_and(Error::is_unreadable) {
-            break;
+    parts: &[Object],
+    unreadable: &mut Option<Unreadable>,
+) -> Result<Option<JobState>, Error> {
+    let first = Error::split(chain.state(manifests[manifests.len() - 1].0).await)?.ok();
+    let known: BTreeSet<_> = first.iter().flat_map(parts_of).map(Part::name).collect();
+
+    let mut before = u64::MAX;
+    for (name, _) in manifests {
+        if name.number >= before {
+            continue;
+        }
+        let read = async {
+            let state = chain.state(*name).await?;
+            require_parts(&state, parts, |it| !known.contains(it))
+                .await
+                .map(|()| state)
+        };
+        match Error::split(read.await)? {
+            Ok(state) => return Ok(Some(state)),
+            Err(object) => {
+                // All states since the upload of an unreadable part need that part.
+                if object.folder == Folder::Parts {
+                    before = Part::number_in(&object.name).unwrap_or(0);
+                }
+                unreadable.get_or_insert(object);
+            }
         }
     }
-    state
+    Ok(None)
 }
 
 fn parts_of(state: &JobState) -> impl Iterator<Item = &Part> {
     state.manifest.parts().flatten()
 }
 
-/// Fails if the latest state lacks a part. The `new` ones are also read, because
-/// the last manifests that do without them are about to be removed.
-async fn require_readable(
-    latest: &JobState,
+/// Fails if a state lacks a part. A part is also read if it `is_new`, or was reported as corrupt.
+async fn require_parts(
+    state: &JobState,
     listed: &[Object],
-    new: BTreeSet<String>,
+    is_new: impl Fn(&String) -> bool,
 ) -> Result<(), Error> {
-    let chain = &latest.chain;
+    let chain = &state.chain;
     let listed: BTreeSet<_> = listed.iter().map(|it| &it.name).collect();
-    for part in parts_of(latest) {
+    for part in parts_of(state) {
         let name = part.name();
         if !listed.contains(&name) {
             return Err(chain.damage(Folder::Parts, &name, Flaw::Missing));
         }
-        if new.contains(&name) || chain.is_damaged(&name) {
+        if is_new(&name) || chain.is_damaged(&name) {
             chain.part(part).await?;
         }
     }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     backup::{
-        Error, Flaw,
+        Error, Flaw, Unreadable,
         s3::{Folder, Keep, Object},
     },
     console::Failure,
@@ -135,7 +135,7 @@ impl Archive {
             if let Err(error) = Box::pin(run.prune_job(&job)).await {
                 run.pruned
                     .failures
-                    .push(Failure::from(error).after("this chain of a job was not pruned"));
+                    .push(Failure::from(error).after("this chain of a job was not pruned in full"));
             }
         }
         if !rules.dry_run
@@ -292,11 +292,8 @@ impl Run {
             plan.missing
                 .map(|it| chain.unreadable(it.folder, &it.name, Flaw::Missing)),
         );
-        let Some(mut object) = unreadable.into_iter().next().filter(|_| !is_replaced) else {
-            return Ok(());
-        };
-        object.advice = Some("dos-cluster backup verify, so that a running cluster uploads a damaged latest state anew".into());
-        Err(Error::Unreadable(object))
+        let first = unreadable.into_iter().next().filter(|_| !is_replaced);
+        first.map_or(Ok(()), |it| Err(with_advice(it)))
     }
 
     /// Removes a whole chain. Its notes go last, so that the worker stays removed after an interruption.
@@ -359,6 +356,13 @@ impl Run {
         self.pruned.freed_bytes += bytes;
         Ok(bytes)
     }
+}
+
+fn with_advice(mut object: Unreadable) -> Error {
+    let advice =
+        "dos-cluster backup verify, so that a running cluster uploads a damaged latest state anew";
+    object.advice = Some(advice.into());
+    Error::Unreadable(object)
 }
 
 fn names<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Vec<String> {

@@ -132,11 +132,22 @@ impl TableChecksums {
 
     /// The inodes that are sets of attributes, each with the bytes that are needed of its content.
     pub(crate) fn sets(&self) -> impl Iterator<Item = (usize, u64)> {
-        let heads = self.tables[1].bytes.chunks_exact(MODE.end).enumerate();
-        let sets = heads.filter(|(_, it)| {
+        let inodes = 0..self.tables[1].bytes.len() / MODE.end;
+        inodes
+            .filter(|it| self.is_set(*it))
+            .map(|it| (it, CHECKSUM_BYTES as u64))
+    }
+
+    fn is_set(&self, inode: usize) -> bool {
+        let head = self.tables[1].bytes.chunks_exact(MODE.end).nth(inode);
+        head.is_some_and(|it| {
             it[..MODE.start] != [0; MODE.start] && it[MODE] == Inode::SET_MODE.to_be_bytes()
-        });
-        sets.map(|(inode, _)| (inode, CHECKSUM_BYTES as u64))
+        })
+    }
+
+    /// Whether a file holds a set of attributes.
+    pub(crate) fn has_set_at(&self, path: &[u8]) -> bool {
+        inode_of(path).is_some_and(|it| self.is_set(it))
     }
 
     /// Fails if a set is an earlier one that had the same inode.

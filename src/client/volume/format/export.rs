@@ -153,7 +153,8 @@ fn warn_of_logs(tree: &Tree, only: &[PathBuf]) {
 pub(crate) fn copy_permissions(old: &Path, new: &Path, keeps_acls: bool) -> io::Result<()> {
     let real = fs::canonicalize(old)?;
     let mut mode = fs::metadata(&real)?.mode();
-    let xattrs = Dropped::default().read(&real, &mut mode, None)?;
+    let mut dropped = Dropped::default();
+    let xattrs = dropped.read(&real, &mut mode, None)?;
     if !keeps_acls {
         remove_acl(new, acl::ACCESS)?;
         remove_acl(new, acl::DEFAULT)?;
@@ -162,7 +163,6 @@ pub(crate) fn copy_permissions(old: &Path, new: &Path, keeps_acls: bool) -> io::
         mode &= fs::metadata(new)?.mode() | !0o070;
     }
 
-    let mut dropped = Dropped::default();
     dropped.write(new, old, &xattrs, &mut mode)?;
     dropped.notes().for_each(|note| tracing::warn!("{note}"));
     fs::set_mode(new, mode)

@@ -7,9 +7,12 @@ use crate::{
         volume::format::{TABLE_FILES, TableChecksums, data_path},
     },
     codec::ops::fold::RANGES_MAX,
-    domain::{Offset, WorkerRef},
+    domain::{Offset, WorkerRef, limits::TOO_MANY_READERS},
+    env::time::{self, Duration},
     pb::{self, file_part::Content},
 };
+
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Those after the records up to `end`. `None` if the servers do not serve them, as those of 0.3.0.
 pub(super) async fn fetch(
@@ -61,6 +64,10 @@ async fn read(
             Ok(Answer::Parts(parts)) => parts.parts.iter().for_each(|it| note_part(checksums, it)),
             Ok(Answer::End(at)) => return Ok(at == end),
             Err(error) if error.kind().is_outage() => return Err(error),
+            // Many workers fail over at once when a machine is lost. Each waits for its turn.
+            Err(error) if error.to_string().contains(TOO_MANY_READERS) => {
+                time::sleep(ASK_AGAIN_AFTER).await
+            }
             Err(error) => {
                 tracing::debug!(%error, "the checksums of the tables are not served");
                 return Ok(false);

@@ -61,8 +61,10 @@ impl Meanwhile {
         }
 
         // Corrupt metadata must not come back as the truth, so the servers are asked for it instead.
-        let is_sound = |it| {
-            op.path() != FORMAT_FILE && check_range(directory, Some(it), op.path(), &range).is_ok()
+        let is_sound = |it: &TableChecksums| {
+            op.path() != FORMAT_FILE
+                && !it.has_set_at(op.path())
+                && check_range(directory, Some(it), op.path(), &range).is_ok()
         };
         if !checksums.is_none_or(is_sound) {
             return None;
