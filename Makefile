@@ -264,7 +264,7 @@ kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/in
 # As root; 40 minutes.
 compare: release
 	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server haproxy=haproxy jq=jq \
-		dqlite-benchmark=go-dqlite
+		dqlite-benchmark=go-dqlite zstd=zstd
 	unshare --net --mount --pid --fork --kill-child --mount-proc \
 		python3 -B cluster-tests/python/programs/compare.py $(CARGO_TARGET_DIR)/release/dos-cluster $(COMPARE)
 

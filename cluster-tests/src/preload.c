@@ -25,7 +25,22 @@ static long setting(const char *name) {
     return value;
 }
 
+// Counts a call by the length of a file, if the test has created that file.
+static void count(const char *name) {
+    const char *dir = getenv("DOS_TEST_FAULTS");
+    if (dir == NULL) return;
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%s/%s", dir, name);
+    int before = errno, file = open(path, O_WRONLY | O_APPEND | O_CLOEXEC);
+    if (file >= 0) {
+        syscall(SYS_write, file, ".", 1);
+        close(file);
+    }
+    errno = before;
+}
+
 static int slowly(long call, int file) {
+    count("syncs");
     long ms = setting("sync_ms");
     struct timespec left = {ms / 1000, ms % 1000 * 1000000};
     while (ms > 0 && nanosleep(&left, &left) != 0) {}
@@ -61,7 +76,18 @@ ssize_t read(int file, void *buffer, size_t bytes) {
     return is_bad(file, bytes, -1) ? -1 : syscall(SYS_read, file, buffer, bytes);
 }
 
+// Reads of the file `held_inode` wait until that setting is removed.
+static void hold(int file) {
+    long inode = setting("held_inode");
+    struct stat found;
+    if (inode == 0 || fstat(file, &found) != 0 || (long)found.st_ino != inode) return;
+
+    count("held_reads");
+    while (setting("held_inode") != 0) usleep(20000);
+}
+
 ssize_t pread64(int file, void *buffer, size_t bytes, off64_t at) {
+    hold(file);
     return is_bad(file, bytes, at) ? -1 : syscall(SYS_pread64, file, buffer, bytes, at);
 }
 

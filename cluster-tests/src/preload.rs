@@ -34,6 +34,16 @@ impl TestNode {
         ));
     }
 
+    /// How many syncs it has begun since the first call of this.
+    #[must_use]
+    pub fn counted_syncs(&self) -> u64 {
+        let file = std::fs::File::options()
+            .append(true)
+            .create(true)
+            .open(self.faults_dir().join("syncs"));
+        file.unwrap().metadata().unwrap().len()
+    }
+
     /// From now on each of its syncs takes this much longer.
     pub fn slow_syncs(&self, by: Duration) {
         std::fs::write(

@@ -208,6 +208,17 @@ impl Client {
         to: Option<Offset>,
         floor: Floor,
     ) -> Result<JournalReader, ClientError> {
+        self.read_preferring(None, journal, (from, to), floor).await
+    }
+
+    /// The same, but a given node is asked `first`.
+    pub(super) async fn read_preferring(
+        &self,
+        first: Option<String>,
+        journal: &JournalRef,
+        (from, to): (Offset, Option<Offset>),
+        floor: Floor,
+    ) -> Result<JournalReader, ClientError> {
         let mut reader = JournalReader {
             cluster: None,
             client: self.clone(),
@@ -219,7 +230,7 @@ impl Client {
             },
             open: None,
             header: None,
-            queue: Vec::new(),
+            queue: Vec::from_iter(first),
             tried: Tried::default(),
             worst: None,
             backoff: Backoff::of_calls(),

@@ -508,6 +508,21 @@ pub fn release(file: &File, from: u64, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether [`release`] discards dirty pages in this directory, as ext4 does since Linux 6.15.
+/// Elsewhere the kernel may write them first, and block the file meanwhile.
+pub(crate) fn punches_without_writing(directory: &Path) -> bool {
+    static IS_NEW_KERNEL: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+        let system = rustix::system::uname();
+        let release = system.release().to_string_lossy();
+        let numbers = release
+            .split(['.', '-'])
+            .map_while(|it| it.parse::<u32>().ok());
+        numbers.ge([6, 15])
+    });
+    const EXT4: rustix::fs::FsWord = 0xef53;
+    !cfg!(sim) && *IS_NEW_KERNEL && rustix::fs::statfs(directory).is_ok_and(|it| it.f_type == EXT4)
+}
+
 /// Writes all of `bytes` at `offset`, without moving a cursor. Durable after `sync_data`.
 pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     FileExt::write_all_at(file, bytes, offset)

@@ -18,7 +18,7 @@ use super::{
     read_ahead,
     types::{
         Entry, LogId, TypeConfig, Vote, entry_from_wal, entry_to_wal, log_id_from_wal,
-        log_id_to_wal, vote_from_wal, vote_to_wal,
+        log_id_to_wal, only_renews_leases, vote_from_wal, vote_to_wal,
     },
 };
 use crate::{
@@ -201,10 +201,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(entry_to_wal).collect();
+        let mut is_routine = true;
+        let entries = entries
+            .into_iter()
+            .inspect(|it| is_routine = is_routine && only_renews_leases(it));
+        let entries = entries.map(entry_to_wal).collect();
         self.wal
-            .append(
+            .append_as(
                 entries,
+                is_routine,
                 Box::new(move |synced| callback.io_completed(synced)),
             )
             .map_err(io::Error::from)

@@ -1,4 +1,5 @@
-//! The bytes that were just applied to the journals of `run`. The leader measures the files by them, and need not read its disk.
+//! The bytes that were just applied to the journals of `run`. The log bypasses the page cache, so
+//! standbys, the archive and the leader's indexing read them here instead of from the disk.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,11 +11,16 @@ use tokio::sync::Notify;
 
 use crate::{
     domain::{Change, JournalId, Offset, OffsetRange, State},
-    env::sync::Mutex,
+    env::{
+        sync::Mutex,
+        time::{Duration, Instant},
+    },
 };
 
 /// What a chunk costs beside its bytes.
 const CHUNK_BYTES: u64 = 512;
+/// Three of the archive's default intervals.
+const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -24,8 +30,8 @@ pub(crate) struct Recent(Arc<(Mutex<Kept>, Notify)>);
 struct Kept {
     /// By their journal and their end.
     chunks: BTreeMap<(JournalId, u64), Bytes>,
-    /// Their keys, oldest first, each with `applied` before it.
-    order: VecDeque<((JournalId, u64), u64)>,
+    /// Their keys, oldest first, each with `applied` before it and with its time.
+    order: VecDeque<((JournalId, u64), u64, Instant)>,
     /// The bytes of all journals count, because a chunk keeps its whole log entry in memory.
     applied: u64,
     /// `applied` at the beginning of the round.
@@ -66,28 +72,35 @@ impl Recent {
                     }
                     kept.applied += data.len() as u64 + CHUNK_BYTES;
                 }
-                Change::Cut { journal, .. } => kept.forget(*journal, u64::MAX),
+                Change::Cut { journal, .. } => kept.forget(*journal),
                 _ => {}
             }
         }
         kept.trim();
     }
 
-    /// Takes out the first bytes of a range, as far as they are kept.
-    pub(crate) fn take(&self, journal: JournalId, range: OffsetRange) -> Vec<Bytes> {
-        let (kept, mut at, mut taken) = (&mut *self.0.0.lock(), range.from.0, Vec::new());
+    /// The first bytes of a range, as far as they are kept.
+    pub(crate) fn read(
+        &self,
+        journal: JournalId,
+        range: OffsetRange,
+        bytes_max: usize,
+    ) -> Vec<Bytes> {
+        let to = range
+            .to
+            .0
+            .min(range.from.0.saturating_add(bytes_max as u64));
+        let (kept, mut at, mut found) = (self.0.0.lock(), range.from.0, Vec::new());
         for (&(_, end), data) in kept.chunks.range((journal, at + 1)..=(journal, u64::MAX)) {
-            let known = usize::try_from(end - at)
-                .ok()
-                .and_then(|new| data.len().checked_sub(new));
-            let Some(known) = known.filter(|_| end <= range.to.0) else {
+            let position = |offset: u64| data.len().checked_sub((end - offset).try_into().ok()?);
+            let Some((first, last)) = position(at).zip(position(end.min(to))).filter(|_| at < to)
+            else {
                 break;
             };
-            taken.push(data.slice(known..));
+            found.push(data.slice(first..last));
             at = end;
         }
-        kept.forget(journal, at);
-        taken
+        found
     }
 }
 
@@ -95,18 +108,20 @@ impl Kept {
     fn insert(&mut self, journal: JournalId, at: Offset, data: &Bytes) {
         let key = (journal, at.0 + data.len() as u64);
         self.chunks.insert(key, data.clone());
-        self.order.push_back((key, self.applied));
+        self.order.push_back((key, self.applied, Instant::now()));
     }
 
-    fn forget(&mut self, journal: JournalId, to: u64) {
+    fn forget(&mut self, journal: JournalId) {
         self.chunks
-            .extract_if((journal, 0)..=(journal, to), |_, _| true)
+            .extract_if((journal, 0)..=(journal, u64::MAX), |_, _| true)
             .for_each(drop);
     }
 
     fn trim(&mut self) {
-        while let Some((key, at)) = self.order.front()
-            && (self.applied - at >= self.bytes_max || !self.chunks.contains_key(key))
+        while let Some((key, at, time)) = self.order.front()
+            && (self.applied - at >= self.bytes_max
+                || time.elapsed() >= KEPT_FOR
+                || !self.chunks.contains_key(key))
         {
             self.chunks.remove(key);
             self.order.pop_front();
@@ -129,18 +144,18 @@ mod tests {
         recent
     }
 
-    fn take(recent: &Recent, from: u64, to: u64) -> Vec<u8> {
+    fn read(recent: &Recent, from: u64, to: u64) -> Vec<u8> {
         let (from, to) = (Offset(from), Offset(to));
-        recent.take(JOURNAL, OffsetRange { from, to }).concat()
+        recent.read(JOURNAL, OffsetRange { from, to }, 100).concat()
     }
 
     #[test]
-    fn bytes_are_taken_once_and_never_across_a_hole() {
+    fn reads_end_with_their_range_or_at_a_hole() {
         let recent = filled();
-        assert_eq!(take(&recent, 1, 10), b"");
-        assert_eq!(take(&recent, 3, 7), b"defg");
-        assert_eq!(take(&recent, 3, 7), b"");
-        assert_eq!(take(&recent, 7, 10), b"h");
+        assert_eq!(read(&recent, 1, 10), b"");
+        assert_eq!(read(&recent, 3, 7), b"defg");
+        assert_eq!(read(&recent, 3, 6), b"def");
+        assert_eq!(read(&recent, 7, 10), b"h");
     }
 
     #[test]
@@ -159,7 +174,7 @@ mod tests {
         ] {
             let recent = filled();
             recent.follow(&State::default(), &[change]);
-            assert_eq!(take(&recent, 2, 10), b"");
+            assert_eq!(read(&recent, 2, 10), b"");
         }
     }
 }

@@ -179,6 +179,15 @@ fn payload_from_bytes(
     }
 }
 
+pub(super) fn only_renews_leases(entry: &Entry) -> bool {
+    /// The field `change_leases` of `Command`. Decoding whole entries would slow appends down.
+    const CHANGE_LEASES: u32 = 35;
+    let EntryPayload::Normal(Proposal(command)) = &entry.payload else {
+        return false;
+    };
+    prost::encoding::decode_key(&mut &command[..]).is_ok_and(|(field, _)| field == CHANGE_LEASES)
+}
+
 pub(super) fn entry_to_wal(entry: Entry) -> wal::LogEntry {
     let log_id = log_id_to_wal(&entry.log_id);
     let (kind, payload) = payload_to_bytes(entry.payload);

@@ -28,7 +28,7 @@ use crate::{
 const DEVICE: &str = "/dev/fuse";
 /// A mount that does not answer in this time belongs to a process that is stopped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// Changes are made one at a time; more threads help only reads from the disk.
+/// Changes are made one at a time; more threads help only reads of cached pages.
 const THREADS_MAX: usize = 4;
 const CURES: &str = "`run` needs FUSE.
   On a host: `modprobe fuse`. A user who is not root also needs the package fuse3 and access to /dev/fuse (mode 666), and must own the directory.

@@ -2,6 +2,7 @@
 
 `make compare` starts this as root, in namespaces of its own. In each round, every
 workload gets every place anew, one after the other. Prints each figure, then medians.
+`run` has a standby and an archive, as it is deployed.
 """
 
 import argparse
@@ -23,7 +24,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from distant_hosts import NEAR, SUBNET, distant
-from large_database import large
+from large_database import MIB_PER_SCALE, large
 from places import (
     AS_POSTGRES,
     PORT,
@@ -34,11 +35,13 @@ from places import (
     Site,
     await_success,
     background,
+    memory_limit,
     shell,
 )
 
 ROUND_TRIP = 0.002
 WRITERS = 16
+MEMORY_MIB = 250
 
 
 def start_haproxy(site: Site) -> None:
@@ -51,7 +54,8 @@ def start_haproxy(site: Site) -> None:
 
 def start_postgres(site: Site, nth: int, settings: str) -> None:
     line = f"{POSTGRES}/postgres -D {site.files}/s{nth} -h 0.0.0.0 -p {PORT + nth} -k '' {settings}"
-    site.start(f"{site.hosts[nth].enter} {AS_POSTGRES} {line}", signal.SIGINT)
+    limited = site.limited if nth == 0 else ""
+    site.start(f"{limited} {site.hosts[nth].enter} {AS_POSTGRES} {line}", signal.SIGINT)
 
 
 def start_standbys(site: Site, tools: str) -> None:
@@ -65,7 +69,7 @@ def start_standbys(site: Site, tools: str) -> None:
     await_success(f"[ $({states} | grep -c quorum) = 2 ]")
 
 
-def postgres(site: Site) -> Figures:
+def postgres(site: Site, scale: int = 10) -> Figures:
     """Clients come through a published port, or else through HAProxy."""
 
     def pgbench(clients: int, seconds: int) -> float:
@@ -84,23 +88,37 @@ def postgres(site: Site) -> Figures:
     shell(f"{AS_POSTGRES} {POSTGRES}/initdb -D {files}/s0 -A trust --no-sync")
     shell(f"echo host replication all {SUBNET}.0/24 trust >>{files}/s0/pg_hba.conf")
     # The recipe's setting is not special to `run`, so every place gets it.
-    start_postgres(site, 0, "-c wal_compression=lz4")
+    settings = "-c wal_compression=lz4"
+    if site.limited:
+        settings += (
+            f" -c shared_buffers={MEMORY_MIB // 4}MB -c maintenance_work_mem=16MB"
+        )
+    if site.place == "standbys":
+        shell(f"install -d -o postgres {site.top}/archive")
+        settings += f" -c archive_mode=on -c archive_command='zstd -q %p -o {site.top}/archive/%f'"
+    start_postgres(site, 0, settings)
     await_success(f"{tools}/pg_isready -q")
-    shell(f"{tools}/pgbench --initialize --scale 10 --quiet 2>&1")
+    shell(f"{tools}/pgbench --initialize --scale {scale} --quiet 2>&1")
     if site.place == "standbys":
         start_standbys(site, tools)
     # Through the gate, this also waits until the loaded tables are durable.
     shell(f"{tools}/psql -p {PUBLIC_PORT} -c checkpoint")
-    yield "8 clients, tps", pgbench(8, 30)
+    yield "8 clients, tps", pgbench(8, 15)
     yield "1 client, tps", pgbench(1, 3)
-    if site.place == "run" and site.hosts is NEAR:
-        # The ballast lengthens the history by 640 MiB, but hardly the files.
+    if site.place == "run" and site.hosts is NEAR and not site.limited:
+        # The ballast lengthens the history by 320 MiB, but hardly the files.
         write = (
             f"dd if=/dev/urandom of={files}/ballast bs=1M count=16 conv=notrunc,fsync"
         )
-        ballast = f"for _ in $(seq 40); do sleep 0.5 & {write} status=none; wait; done"
+        ballast = f"for _ in $(seq 20); do sleep 0.5 & {write} status=none; wait; done"
         with subprocess.Popen(["sh", "-ec", ballast]):
-            yield "8 clients beside folds, tps", pgbench(8, 20)
+            yield "8 clients beside folds, tps", pgbench(8, 10)
+
+
+def uncached_postgres(site: Site) -> Figures:
+    """The database has three times the memory that PostgreSQL and `run` may use together."""
+    site.limited = site.stack.enter_context(memory_limit(MEMORY_MIB, site.top))
+    return postgres(site, 3 * MEMORY_MIB // MIB_PER_SCALE)
 
 
 def fsync(site: Site) -> Figures:
@@ -225,7 +243,8 @@ def stream(site: Site) -> Figures:
 
 # Each with its places. The hosts of those named `far` are a round trip apart.
 WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
-    "postgres": (postgres, "run standbys at-gate gluster"),
+    "postgres": (postgres, "run standbys gluster"),
+    "uncached": (uncached_postgres, "run standbys"),
     "far-postgres": (postgres, "run standbys"),
     "far-fsync": (fsync, "run"),
     "server": (server, "run at-gate dqlite"),

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -16,6 +17,9 @@ POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
 PORT, PUBLIC_PORT = 15432, 5432
 PUBLISH = f"--publish {PUBLIC_PORT}={PORT},from=loopback"
+
+# All hosts share one machine, which the load saturates.
+STANDBY = "--standby --lease 20s"
 
 Figures = Iterator[tuple[str, float]]
 
@@ -65,6 +69,8 @@ class Site:
     program: str
     hosts: list[Host]
     servers: list[int] = field(default_factory=list)
+    limited: str = ""
+    """The words before a command that shares the program's memory limit."""
 
     @property
     def files(self) -> Path:
@@ -88,19 +94,30 @@ class Site:
         return int(json.loads(shell(f"{self.dos} status -o json"))["leader"][1:]) - 1
 
     def start_servers(self) -> None:
+        archive = self.top / "archive"
+        shell(f"mkdir {archive}; {self.program} backup keygen {archive}.key 2>&1")
         for nth, host in enumerate(self.hosts):
             flags = f"--listen {self.endpoints[nth]} --peer-listen {host.address}:{7401 + 10 * nth}"
             flags += f" --http-listen 127.0.0.1:{7402 + 10 * nth} --legacy-listen off"
+            flags += f" --archive {archive} --archive-key-file {archive}.key"
             serve = f"{host.enter} {self.program} serve --data-dir {self.top}/n{nth} {flags}"
             self.servers.append(self.start(serve, signal.SIGKILL))
         await_success(f"{self.dos} init --nodes {','.join(self.endpoints)}")
         await_success(f"{self.dos} status")
 
     def start_run(self, flags: str = "", host: int = 0) -> None:
-        dos = self.dos_after(self.hosts[host].enter)
+        dos = self.dos_after(f"{self.limited} {self.hosts[host].enter}")
         run = f"{dos} run --job j --worker w --dir {self.files} {flags}"
         self.start(f"{run} -- sh -c ': >{self.top}/up; exec sleep 1h'")
         await_success(f"test -e {self.top}/up")
+
+    def start_standby(self) -> None:
+        dos = self.dos_after(self.hosts[1].enter)
+        flags = f"--dir {self.top}/standby --host-name standby {STANDBY}"
+        self.start(f"{dos} run --job j --worker w {flags} -- sleep 1h")
+        await_success(
+            f"{self.dos} worker show j/w -o json | jq -e '.standbys[0].caught_up'"
+        )
 
     def mount(self, flags: str = "") -> Path:
         if self.place == "gluster":
@@ -108,11 +125,27 @@ class Site:
         elif self.place in ("run", "at-gate"):
             self.start_servers()
             await_success(f"{self.dos} leader transfer n1")
-            self.start_run(
-                flags if self.place == "run" else f"{PUBLISH} --fsync at-gate"
-            )
+            flags = flags if self.place == "run" else f"{PUBLISH} --fsync at-gate"
+            self.start_run(f"{flags} {STANDBY}")
+            self.start_standby()
         os.sync()
         return self.files
+
+
+@contextmanager
+def memory_limit(mib: int, top: Path) -> Iterator[str]:
+    """Yields the words before commands that share so much memory, with their page cache."""
+    own = re.search(r":memory:/(.*)", Path("/proc/self/cgroup").read_text())
+    parent = Path("/sys/fs/cgroup", f"memory/{own[1]}" if own else "")
+    group = parent / f"dos-compare-{top.name}"
+    group.mkdir()
+    try:
+        (group / ("memory.limit_in_bytes" if own else "memory.max")).write_text(
+            f"{mib}M"
+        )
+        yield f"""sh -c 'echo 0 >{group}/cgroup.procs && exec "$@"' sh"""
+    finally:
+        await_success(f"rmdir {group}")
 
 
 def mount_gluster(stack: ExitStack, top: Path) -> None:

@@ -93,6 +93,18 @@ fn inherited(authority: &str) -> Vec<SocketAddr> {
         .collect()
 }
 
+/// The addresses of `host:port`, as far as they are known without a lookup.
+#[cfg(feature = "cli")]
+pub(super) fn cached(authority: &str) -> Vec<SocketAddr> {
+    let known = || Some(NAMES.lock().get(authority)?.borrow().addresses.clone());
+    authority
+        .parse()
+        .ok()
+        .map(|it| vec![it])
+        .or_else(known)
+        .unwrap_or_default()
+}
+
 pub(super) fn is_known(authority: &str) -> bool {
     NAMES
         .lock()

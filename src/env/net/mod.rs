@@ -11,6 +11,8 @@ mod flight;
 #[cfg(feature = "cli")]
 mod foreign;
 mod places;
+#[cfg(feature = "cli")]
+mod routes;
 mod send_window;
 mod tcp_info;
 mod traffic;
@@ -39,6 +41,8 @@ pub(crate) use flight::Flight;
 #[cfg(feature = "cli")]
 pub(crate) use foreign::watch_transfer;
 pub use places::Places;
+#[cfg(feature = "cli")]
+pub(crate) use routes::{is_on_this_machine, source_towards};
 pub use tcp::TcpStream;
 #[cfg(feature = "server")]
 pub use tcp::tcp::{OwnedReadHalf, OwnedWriteHalf};

@@ -177,11 +177,22 @@ impl Volumes {
             .stored()
             .await
             .map_err(|error| error.to_string())?;
+        let (recent, id, own_from) = (
+            self.keeper.view().recent().clone(),
+            view.id,
+            view.own_from(),
+        );
         let read = self.keeper.read(view, data, move |data, stored| {
             data.reserve_exact((range.end - range.start).try_into().unwrap_or_default());
             let (mut from, to) = (Offset(range.start), Offset(range.end));
             while from < to {
-                for chunk in stored.records(OffsetRange { from, to })? {
+                let rest = OffsetRange { from, to };
+                let cached = (from >= own_from).then(|| recent.read(id, rest, usize::MAX));
+                let chunks = match cached.filter(|it| !it.is_empty()) {
+                    Some(chunks) => chunks,
+                    None => stored.records(rest)?,
+                };
+                for chunk in chunks {
                     data.extend_from_slice(&chunk);
                     from.0 += chunk.len() as u64;
                 }

@@ -86,12 +86,11 @@ pub(super) async fn run(keeper: Keeper, waiting_states: watch::Receiver<WaitingS
         || keeper.context.is_still_active(&keeper.active)
     {
         pause = ROUND_EVERY;
-        if !keeper.leads() {
-            recent.keep(0);
-            continue;
-        }
         // The log's cache has the same entries.
         recent.keep(keeper.context.memory.log as u64);
+        if !keeper.leads() {
+            continue;
+        }
         let now = keeper.group().time_reached();
         let found = keeper.find(|state, journal, history| {
             let expired = history

@@ -41,7 +41,7 @@ impl Keeper {
         {
             let recent = match range.from < view.own_from() {
                 true => Vec::new(),
-                false => self.view().recent().take(view.id, range),
+                false => self.view().recent().read(view.id, range, usize::MAX),
             };
             let needs_disk = recent.is_empty();
             if needs_disk && !std::mem::replace(&mut is_stored, true) {

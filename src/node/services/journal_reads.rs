@@ -37,6 +37,11 @@ impl Wanted {
         })
     }
 
+    /// A standby names the end of its copy, and the log index of which it has heard.
+    pub(super) fn is_of_standby(self) -> bool {
+        self.named.is_some() && self.floor_index.is_some()
+    }
+
     /// The log index of the worker's last takeover, if the call is part of the restore that follows it. A restore of an earlier release
     /// names no beginning, and takes for granted that nobody folds after its takeover.
     fn takeover(self, state: &State, journal: &Journal) -> Option<u64> {
@@ -99,12 +104,13 @@ fn cut(journal: &JournalRef) -> NodeError {
     }
 }
 
-/// Sends the range in parts. A slow reader delays only itself.
+/// Sends the range in parts. A slow reader delays only itself. Unless the range `is_cached`, the
+/// store must have it already.
 pub(super) async fn send_range(
     active: &ActiveNode,
     (journal, stat): (&JournalRef, &pb::JournalStat),
     (seen, installs): (&Journal, u64),
-    range: OffsetRange,
+    (range, mut is_cached): (OffsetRange, bool),
     output: &mpsc::Sender<Result<pb::ReadResponse, Status>>,
 ) -> Result<(), NodeError> {
     let view = active.router.group().view();
@@ -115,7 +121,20 @@ pub(super) async fn send_range(
         let Ok(_) = output.reserve().await else {
             return Ok(());
         };
-        let chunks = match layout.find(OffsetRange { from, to: range.to }) {
+        let rest = OffsetRange { from, to: range.to };
+        let cached = if is_cached {
+            view.recent().read(seen.id, rest, READ_BYTES)
+        } else {
+            Vec::new()
+        };
+        if cached.is_empty() && std::mem::take(&mut is_cached) {
+            view.stored().await?;
+        }
+        let chunks = match layout.find(rest) {
+            _ if is_cached => Ok(vec![Chunk {
+                at: from,
+                data: cached.concat().into(),
+            }]),
             Some(part) => {
                 let store = view.store().clone();
                 task::blocking(move || store.read(part.holder, part.offsets(), READ_BYTES)).await

@@ -130,7 +130,16 @@ impl pb::journals_server::Journals for Journals {
             (view.journal, stat, range)
         };
         let reading = self.context.readers.enter(&view);
-        reads::stored(&active, until).await?;
+        // Restores read the disk, so that a restore test finds corruption.
+        let is_tailing =
+            request.to.is_none() && wanted.is_of_standby() && range.from >= view.own_from();
+        let recent = active.router.group().view().recent();
+        let is_cached =
+            is_tailing && (range.from == range.to || !recent.read(view.id, range, 1).is_empty());
+        if !is_cached {
+            reads::stored(&active, until).await?;
+        }
+
         let (output, answers) = mpsc::channel(READ_AHEAD);
         let header = pb::ReadHeader {
             stat: Some(stat.clone()),
@@ -146,7 +155,7 @@ impl pb::journals_server::Journals for Journals {
                 &active,
                 (&journal, &stat),
                 (&view, installs),
-                range,
+                (range, is_cached),
                 &output,
             )
             .await;

@@ -19,8 +19,11 @@ use crate::{
     raft::StateView,
 };
 
-/// The least time between two messages. A standby reads after each one, so this weighs its lag against the cost of its reads.
+/// The least time between two messages.
 const MESSAGE_EVERY: Duration = Duration::from_millis(3);
+/// The same while the lease is unchanged. A standby reads after each message, so this weighs its
+/// lag against the cost of its reads. A promotion fetches the rest itself.
+const GROWTH_EVERY: Duration = Duration::from_millis(30);
 const WATCHES_MAX: usize = 2 * WORKERS_MAX;
 
 /// The service.
@@ -63,9 +66,14 @@ impl pb::worker_watches_server::WorkerWatches for WorkerWatches {
         let messages = async_stream::stream! {
             let _place = place;
             loop {
+                let (lease, sent_at) = (view.read().lease(id).cloned(), time::Instant::now());
                 yield message(&view, &worker, context.now()).map_err(|why| NodeError::from(why).into());
+
                 time::sleep(MESSAGE_EVERY).await;
                 changes.changed().await;
+                while sent_at.elapsed() < GROWTH_EVERY && view.read().lease(id) == lease.as_ref() {
+                    time::timeout_at(sent_at + GROWTH_EVERY, changes.changed()).await.ok();
+                }
             }
         };
         let mut stopping = self.context.stopping.subscribe();

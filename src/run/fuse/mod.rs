@@ -5,6 +5,7 @@
 
 mod convert;
 mod modes;
+mod reads;
 mod unanswered;
 mod xattrs;
 
@@ -38,11 +39,13 @@ use super::{
 use crate::{
     client::volume::format::{Inode, ROOT, Xattrs},
     domain::Offset,
-    env::{fs, sync::Mutex},
+    env::sync::Mutex,
     planted::{self, Bug},
 };
 use convert::{attributes, entry, file_type, number, timespec, typed};
 use modes::NewFile;
+use reads::Read;
+pub(super) use reads::Reads;
 pub(super) use unanswered::Unanswered;
 pub(super) use xattrs::XattrRequests;
 
@@ -66,6 +69,7 @@ pub(super) struct Requests {
     pub(super) xattrs: XattrRequests,
     pub(super) usage: Arc<Usage>,
     pub(super) unanswered: Unanswered,
+    pub(super) reads: Reads,
 }
 
 /// Answers with the error, or with `$ok`.
@@ -176,6 +180,10 @@ impl Requests {
     }
 }
 
+fn is_direct(opened: OpenFlags) -> bool {
+    OFlags::from_bits_retain(opened.0.cast_unsigned()).contains(OFlags::DIRECT)
+}
+
 /// Whether a change that can be taken back has stayed.
 fn kept(waited: Waited) -> io::Result<()> {
     match waited {
@@ -192,6 +200,9 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         let added = config.add_capabilities(wanted & config.capabilities());
         added.map_err(|_| io::ErrorKind::Unsupported)?;
+        config
+            .set_max_background(reads::CONCURRENT_MAX)
+            .map_err(|_| io::ErrorKind::InvalidInput)?;
         config
             .set_max_write(WRITE_BYTES_MAX)
             .map(drop)
@@ -492,33 +503,17 @@ impl Filesystem for Requests {
         _: FileHandle,
         offset: u64,
         size: u32,
-        _: OpenFlags,
+        opened: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let (mut buffer, mut length) = (vec![0; size as usize], 0);
-        let file = match self
-            .live
-            .with(|volume| volume.read(number(inode), offset..offset + u64::from(size)))
-        {
-            Ok(file) => file,
-            Err(error) => return reply.error(error.into()),
+        let read = Read {
+            inode: number(inode),
+            offset,
+            bytes: size as usize,
+            is_direct: is_direct(opened),
         };
-        let mut read = || {
-            // The kernel takes a short answer for the end of the file.
-            while length < buffer.len()
-                && let more @ 1.. =
-                    fs::read_at(&file, &mut buffer[length..], offset + length as u64)?
-            {
-                length += more;
-            }
-            Ok(())
-        };
-        let read = read().or_else(|error| {
-            self.live
-                .with(|it| Err(it.read_failed(number(inode), error)))
-        });
-        answer!(reply, read, () => reply.data(&buffer[..length]));
+        self.reads.serve(&self.live, read, reply);
     }
 
     fn write(
@@ -545,10 +540,11 @@ impl Filesystem for Requests {
                 self.forget_attributes(inode);
             }
             let length = volume.length(number(inode))?;
-            let is_direct =
-                OFlags::from_bits_retain(opened.0.cast_unsigned()).contains(OFlags::DIRECT);
             let extends = offset + data.len() as u64 > length && !is_mapped;
-            let hidden = self.hide(volume, (is_direct && extends).then_some(number(inode)))?;
+            let hidden = self.hide(
+                volume,
+                (is_direct(opened) && extends).then_some(number(inode)),
+            )?;
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
             if bytes < data.len() && is_mapped {

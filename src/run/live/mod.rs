@@ -41,6 +41,8 @@ const BACKLOG_BYTES_IF_FULL: u64 = 1 << 20;
 const BACKLOG_BYTES_FOR_REMOVALS: u64 = BACKLOG_BYTES_MAX * 3 / 2;
 /// How long a change waits for an `fsync`, to be sent in one append with the others before it.
 const GATHER_FOR: Duration = Duration::from_millis(2);
+/// The same while changes keep coming. Each append costs every server a sync.
+const GATHER_WHILE_BUSY_FOR: Duration = Duration::from_millis(10);
 /// How often times are journaled and the local journal is trimmed.
 const TIDY_EVERY: Duration = Duration::from_millis(500);
 
@@ -140,9 +142,23 @@ impl LiveVolume {
         let open = self.open.lock().take()?;
         drop((open.changed, open.tidying));
         for thread in open.threads {
+            thread.thread().unpark();
             thread.join().ok();
         }
         Some(open.volume)
+    }
+
+    pub(super) fn check_running(&self) -> io::Result<()> {
+        match *self.is_stopped.borrow() {
+            true => Err(Errno::IO.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Starts work that waits for the disk on a thread of the runtime's bounded pool.
+    pub(super) fn in_background(self: &Arc<Self>, work: impl FnOnce(&Self) + Send + 'static) {
+        let live = self.clone();
+        self.runtime.spawn_blocking(move || work(&live));
     }
 
     pub(super) fn mirror(&self) -> &MirrorHandle {
@@ -221,9 +237,15 @@ impl LiveVolume {
 
 /// Sends the changes that no `fsync` has sent in time.
 fn send_unsynced(journal: &VolumeJournal, changes: &Receiver<()>) {
-    for () in changes {
+    loop {
+        let pause = match changes.try_recv() {
+            Ok(()) => GATHER_WHILE_BUSY_FOR,
+            Err(_) if changes.recv().is_ok() => GATHER_FOR,
+            Err(_) => return,
+        };
+
         let end = journal.end();
-        thread::park_timeout(GATHER_FOR);
+        thread::park_timeout(pause);
         if journal.mirror().announced() < end {
             journal.send();
         }

@@ -1,7 +1,7 @@
 //! The addresses of this host, and those at which a holder tells standbys to reach it.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket},
     sync::LazyLock,
     time::Duration,
 };
@@ -80,19 +80,10 @@ pub(super) fn outer(like: IpAddr, near: Option<IpAddr>) -> Option<IpAddr> {
 
 /// The addresses of this host from which the servers are reached, loopback last. Blocks on their names.
 pub(super) fn sources_towards(servers: &[String]) -> Vec<IpAddr> {
-    // Connecting a datagram socket sends nothing.
-    let source = |server: SocketAddr| {
-        let any: IpAddr = if server.is_ipv4() {
-            Ipv4Addr::UNSPECIFIED.into()
-        } else {
-            Ipv6Addr::UNSPECIFIED.into()
-        };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(server).ok()?;
-        Some(socket.local_addr().ok()?.ip().to_canonical())
-    };
     let servers = servers.iter().flat_map(|it| it.to_socket_addrs()).flatten();
-    let mut sources: Vec<_> = servers.filter_map(source).collect();
+    let mut sources: Vec<_> = servers
+        .filter_map(crate::env::net::source_towards)
+        .collect();
     sources.sort_by_key(IpAddr::is_loopback);
     sources
 }
@@ -159,7 +150,7 @@ mod tests {
     fn with_a_cluster_on_ipv6_each_port_gets_an_address_of_its_own_family() {
         let told = |public: &str| {
             advertise(public.parse().unwrap(), None, || {
-                vec![Ipv6Addr::LOCALHOST.into()]
+                vec![std::net::Ipv6Addr::LOCALHOST.into()]
             })
         };
         assert_eq!(told("[::]:80"), "[::1]:80");

@@ -28,7 +28,7 @@ use crate::{
     run::{
         Condition, Event, PendingKill, Ports,
         exec::Turn,
-        fuse::{Requests, Unanswered, XattrRequests},
+        fuse::{Reads, Requests, Unanswered, XattrRequests},
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
@@ -252,6 +252,7 @@ impl Supervisor<'_> {
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
             unanswered: Unanswered::default(),
+            reads: Reads::default(),
             xattrs: XattrRequests::new(held.xattr_permit()),
             usage: gate.usage.clone(),
         };

@@ -58,6 +58,8 @@ struct References {
     mappable: u32,
     /// From the first to the last offset that the kernel has read since it knows the inode.
     read: (u64, u64),
+    /// Whether the program overwrites parts of its pages.
+    has_partial_writes: bool,
 }
 
 /// The answer to `stat`.
@@ -250,6 +252,10 @@ impl<J: Journal> Volume<J> {
         self.content(number)
     }
 
+    pub(super) fn has_partial_writes(&self, number: usize) -> bool {
+        self.references(number).has_partial_writes
+    }
+
     /// The first offset from `at` on that is in data, or in a hole.
     ///
     /// A page of a mapping may have data that only the kernel knows. The kernel must have read that page first, so what it has read
@@ -308,6 +314,14 @@ impl<J: Journal> Volume<J> {
                 allocated => return allocated.map(|()| data.len()),
             }
         }
+        if !(at | data.len() as u64).is_multiple_of(quota::BLOCK_BYTES)
+            && at < self.length(number)?
+        {
+            self.references
+                .entry(number)
+                .and_modify(|it| it.has_partial_writes = true);
+        }
+
         let written = self.files.write_fitting(&path, at, data)?;
         self.touch(number, true);
         Ok(written)

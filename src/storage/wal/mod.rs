@@ -342,6 +342,17 @@ impl Wal {
         entries: Vec<LogEntry>,
         on_durable: OnDurable,
     ) -> Result<(), StorageError> {
+        self.append_as(entries, false, on_durable)
+    }
+
+    /// The same. Entries that only renew leases (`is_routine`) are synced like all others, but the
+    /// marker and the committed mark get no syncs for them.
+    pub(crate) fn append_as(
+        &self,
+        entries: Vec<LogEntry>,
+        is_routine: bool,
+        on_durable: OnDurable,
+    ) -> Result<(), StorageError> {
         let mut memory = self.shared.lock();
         memory.check_open()?;
         memory.check_append(&entries)?;
@@ -350,6 +361,7 @@ impl Wal {
         self.shared.add_queued(bytes);
         let request = Request::Append {
             entries: entries.clone(),
+            is_routine,
             serial,
             bytes,
             on_durable,

@@ -39,6 +39,7 @@ const AHEAD_BYTES_MAX: usize = 128 << 10;
 pub(super) enum Request {
     Append {
         entries: Vec<LogEntry>,
+        is_routine: bool,
         serial: u64,
         bytes: usize,
         on_durable: OnDurable,
@@ -119,6 +120,10 @@ pub(super) struct Writer {
     marker: MarkerFile,
     marked: Marker,
     marked_at: time::Instant,
+    /// Whether only routine entries were written since the log was last idle.
+    is_settled: bool,
+    /// The last entry that is not routine. The log is not settled before that is marked as committed.
+    last_data_index: u64,
     /// Truncations written so far.
     truncations: u64,
     spares: Vec<(PathBuf, u64)>,
@@ -186,6 +191,8 @@ impl Writer {
             marker,
             marked,
             marked_at: time::Instant::now(),
+            is_settled: false,
+            last_data_index: 0,
             truncations: 0,
             spares,
             retired,
@@ -206,13 +213,24 @@ impl Writer {
     }
 
     fn take(&mut self, request: Request) -> Result<(), StorageError> {
+        self.is_settled &= matches!(
+            request,
+            Request::Append {
+                is_routine: true,
+                ..
+            } | Request::RemoveSpare
+        );
         match request {
             Request::Append {
                 entries,
+                is_routine,
                 serial,
                 bytes,
                 on_durable,
             } => {
+                if let Some(last) = entries.last().filter(|_| !is_routine) {
+                    self.last_data_index = last.log_id.index;
+                }
                 let mut locations = Vec::with_capacity(entries.len());
                 let written = self.put_entries(&entries, &mut locations);
                 self.outcomes.push(Outcome::Appended {
@@ -681,7 +699,8 @@ impl Writer {
         // had never begun.
         let is_new = self.marked.sequence != self.active.segment.generation.sequence;
         let all_synced = self.active.synced == self.active.written;
-        if all_synced && (is_new || self.marked_at.elapsed() >= self.marker_every()) {
+        let is_due = !self.is_settled && self.marked_at.elapsed() >= self.marker_every();
+        if all_synced && (is_new || is_due) {
             self.mark()?;
         }
         Ok(())
@@ -695,6 +714,10 @@ impl Writer {
     }
 
     fn settle(&mut self) -> Result<(), StorageError> {
+        if self.is_settled && self.retired.is_empty() {
+            return Ok(());
+        }
+
         // By the committed mark a restarted node knows that its last entries were acknowledged, should the others have lost them. On a
         // slow disk the next append would wait for it.
         if self.marker_every() == MARKER_EVERY {
@@ -704,6 +727,7 @@ impl Writer {
         self.sync_active()?;
         self.publish();
         self.mark()?;
+        self.is_settled = self.head.committed.map_or(0, |it| it.index) >= self.last_data_index;
         if self.retired.is_empty() {
             Ok(())
         } else {
@@ -731,6 +755,7 @@ impl BatchWorker for Writer {
             }
         }
         if !self.stopped
+            && (self.sync_wanted || !self.is_settled)
             && let Err(error) = self.put_committed().and_then(|()| self.flush_buffer())
         {
             self.fail(&error);
@@ -761,6 +786,7 @@ impl BatchWorker for Writer {
     }
 
     fn stop(&mut self) {
+        self.is_settled = false;
         self.idle();
     }
 }

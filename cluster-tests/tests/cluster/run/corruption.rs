@@ -16,9 +16,9 @@ use super::{
 };
 
 const FAULTS: [&str; 5] = ["flip", "zero", "stale", "truncate", "eio"];
-const BUILD_PRELOAD: &str =
+pub(super) const BUILD_PRELOAD: &str =
     "mkdir /srv/faults; cc -shared -fPIC -o /srv/preload.so $PROGRAMS/../../src/preload.c -ldl";
-const PRELOAD: &str = "env LD_PRELOAD=/srv/preload.so DOS_TEST_FAULTS=/srv/faults";
+pub(super) const PRELOAD: &str = "env LD_PRELOAD=/srv/preload.so DOS_TEST_FAULTS=/srv/faults";
 const STORE: &str = "/srv/shop/.dos/store";
 const METADATA: &str = "stat -c '%n %a %h %s' *; getfacl -ns *";
 const FILL: &str = "head -c1M /dev/urandom | $BIN journal append other/w/filler";
@@ -169,10 +169,15 @@ async fn a_holder_sends_no_corrupt_record_and_repairs_a_bad_sector() {
     assert_eq!(change(&a, "true").await, good);
 
     phase("a bad sector");
-    a.sh(&format!("{BUILD_PRELOAD}; python3 $PROGRAMS/corrupt.py eio 1 /srv/old $(grep -rl order {STORE}/data)")).await;
-    let read = format!("{PRELOAD} $RUN -- env -i cat /srv/shop/kept");
+    // The fault does not reach small reads, which `run` takes from the page cache.
+    let sum = a
+        .sh("$RUN -- sh -c 'cd /srv/shop; seq 100000 | head -c128K > table; cksum < table'")
+        .await;
+    a.sh(&format!("{BUILD_PRELOAD}; python3 $PROGRAMS/corrupt.py eio 1 /srv/old $(find {STORE}/data -size +100k)")).await;
+    let read =
+        format!("{PRELOAD} $RUN -- env -i dd if=/srv/shop/table of=/srv/read bs=128K iflag=direct");
     a.fails(&read, 1, &["the local copy is damaged"]).await;
-    assert_eq!(a.sh(&read).await, "order\n");
+    assert_eq!(a.sh(&format!("{read}; cksum < /srv/read")).await, sum);
 
     phase("a file that is too long, and attributes whose inode has its earlier content");
     for value in ["old", "middle", "new"] {
@@ -404,6 +409,11 @@ async fn the_archive_leaves_a_gap_where_no_server_can_read_and_goes_on() {
     change(&host, WRITE_TABLE).await;
     host.sh("$BIN worker rewind shop/db --at good --yes").await;
     let later = change(&host, "echo later >> orders").await;
+
+    // The server would still have the table in its memory.
+    cluster.nodes[0].terminate().await;
+    cluster.nodes[0].start();
+    cluster.ready().await;
     host.sh(&format!("{}; mv -T away archive", rot("a-needle")))
         .await;
 

@@ -9,6 +9,7 @@ mod control;
 mod copies;
 mod corruption;
 mod cuts;
+mod database_costs;
 mod deploys;
 mod durable;
 mod engines;

@@ -9,7 +9,9 @@ use crate::{
     client::{
         ClientError, identity,
         journaled_dir::open::COMPARED_BYTES,
-        local_journal::{Beginning, RecordsError, Segments, read_records_in, replay_error},
+        local_journal::{
+            Beginning, RecordsError, SEGMENT_BYTES, Segments, read_records_in, replay_error,
+        },
         replay::{Applied, PathMap, ReplayError, Replayer},
         restore::{
             options::tell,
@@ -21,6 +23,7 @@ use crate::{
     },
     codec::ops::{OpRecord, OpenGroup, Record, Tail},
     domain::{JournalId, JournalKind, JournalName, Offset, OffsetRange},
+    env::fs,
 };
 
 /// Most file names that are counted exactly.
@@ -150,8 +153,25 @@ impl OneJournal<'_> {
         };
         let (from, to) = (Offset::ZERO, Offset::ZERO);
         let mut ending = Tail::Clean;
+
+        // A volume keeps only the end of its journal, so its files take the space of the rest.
+        let frees = is_volume(self.name) && arriving.is_none();
+        let step = if fs::punches_without_writing(&staging.journals()) {
+            SEGMENT_BYTES / 8
+        } else {
+            SEGMENT_BYTES
+        };
+        let mut freed_to = 0;
         for part in around(padding.unwrap_or(OffsetRange { from, to }), tail) {
-            let each = |record| self.record(record);
+            let each = |record| {
+                self.record(record)?;
+                let to = self.begin.at.0 - self.begin.at.0 % step;
+                if frees && std::mem::replace(&mut freed_to, to) < to {
+                    file.release(Offset(to))
+                        .map_err(|e| ClientError::local("release a part of", path, e))?;
+                }
+                Ok(())
+            };
             (ending, _) = match arriving {
                 Some(arriving) => read_records_in(arriving, part, each, failed)?,
                 None => read_records_in(&file, part, each, failed)?,

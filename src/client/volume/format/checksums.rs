@@ -147,7 +147,10 @@ impl TableChecksums {
 
     /// Whether a file holds a set of attributes.
     pub(crate) fn has_set_at(&self, path: &[u8]) -> bool {
-        inode_of(path).is_some_and(|it| self.is_set(it))
+        str::from_utf8(path)
+            .ok()
+            .and_then(inode_of)
+            .is_some_and(|it| self.is_set(it))
     }
 
     /// Fails if a set is an earlier one that had the same inode.

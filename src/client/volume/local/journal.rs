@@ -29,12 +29,19 @@ use crate::{
     },
     codec::ops::{Op, OpRecord},
     domain::{Offset, OffsetRange, WorkerRef},
-    env::{fs, sync::Mutex},
+    env::{
+        fs,
+        sync::Mutex,
+        time::{Duration, Instant},
+    },
 };
 
 /// The local journal is trimmed in steps of at least this, and of at least [`STEP_BYTES_PER_FILE`]: each step lists all files.
 const STEP_BYTES: u64 = 16 << 20;
 const STEP_BYTES_PER_FILE: u64 = 1024;
+/// Smaller steps free the journal before the kernel writes it. Each takes two syncs, so they are rare.
+const SMALL_STEP_BYTES: u64 = 2 << 20;
+const SMALL_STEP_EVERY: Duration = Duration::from_millis(400);
 /// The upper half of a record's tag is the epoch that wrote it.
 pub(crate) const EPOCH_SHIFT: u32 = 32;
 /// Unsent changes are sent at this size in any case.
@@ -51,6 +58,7 @@ const SETS_AT_START_MAX: usize = 256;
 pub(super) struct Marks {
     begin: Offset,
     later: VecDeque<Offset>,
+    trimmed_at: Option<Instant>,
 }
 
 impl Marks {
@@ -69,10 +77,19 @@ pub(super) fn trim(
     durable: Offset,
 ) -> Result<(), ClientError> {
     let is_short = fs::available_bytes(directory).is_ok_and(|free| free < 4 * SEGMENT_BYTES);
+    let punches = fs::punches_without_writing(directory);
     let (at, beginning, journal) = {
         let local = local.lock();
         let marks = marks.lock();
-        let step = STEP_BYTES.max(local.made.count() * STEP_BYTES_PER_FILE);
+        let has_rested = marks
+            .trimmed_at
+            .is_none_or(|it| it.elapsed() >= SMALL_STEP_EVERY);
+        let step = if punches && has_rested {
+            SMALL_STEP_BYTES
+        } else {
+            STEP_BYTES
+        };
+        let step = step.max(local.made.count() * STEP_BYTES_PER_FILE);
         let at = marks
             .later
             .iter()
@@ -91,10 +108,11 @@ pub(super) fn trim(
     {
         let mut marks = marks.lock();
         marks.begin = at;
+        marks.trimmed_at = Some(Instant::now());
         marks.later.retain(|later| *later > at);
     }
     // A segment that is removed whole need never reach the disk.
-    let to = if is_short {
+    let to = if is_short || punches {
         at
     } else {
         Offset(at.0 - at.0 % SEGMENT_BYTES)

@@ -16,6 +16,7 @@ mod consent;
 mod examine;
 mod journal;
 mod lengths;
+mod nearby;
 mod ranges;
 mod repair;
 mod replica;

@@ -8,7 +8,9 @@ use std::{
 use super::{
     PARKED_FILE, checksums,
     journal::{Marks, trim},
-    lengths, remove, trust,
+    lengths,
+    nearby::NearbyServer,
+    remove, trust,
     verify::{self, Verification},
 };
 use crate::{
@@ -61,6 +63,7 @@ pub(crate) struct Replica {
     pub(super) tree: Option<Tree>,
     /// Set once they are fetched.
     pub(in crate::client) checksums: Option<Box<TableChecksums>>,
+    nearby: NearbyServer,
     check_at: Instant,
     verify_not_before: Instant,
 }
@@ -88,6 +91,7 @@ impl Replica {
             verification: None,
             tree: None,
             checksums: None,
+            nearby: NearbyServer::default(),
             check_at: Instant::now(),
             verify_not_before: Instant::now(),
         }
@@ -113,10 +117,7 @@ impl Replica {
                 return Ok(Some(end));
             }
             // It may have been cut since, which the stat below finds out.
-            if let Ok(read) = client
-                .read(&self.journal, from, None, Floor::LogIndex(index))
-                .await
-            {
+            if let Ok(read) = self.nearby.read(&client, &self.journal, from, index).await {
                 return self.apply_all(read).await;
             }
         }

@@ -1,0 +1,115 @@
+//! Counts the reads, cached pages and syncs that decide the speed of a database under `run`.
+
+use dos_cluster_tests::{ClusterOptions, TestCluster, TestNode, eventually, phase, wait::check};
+
+use super::{
+    archive::{caught_up, start},
+    corruption::{BUILD_PRELOAD, PRELOAD},
+    site::{Host, WITHIN, is_possible, noise},
+};
+
+const TABLE: &str = "$(find /srv/below/.dos/store/data -size +8M)";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cold_reads_wait_for_the_disk_together_and_are_cached_once() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start(1).await;
+    let host = Host::new(&cluster, 1);
+    host.add_disk(400).await;
+    host.sh(BUILD_PRELOAD).await;
+    let mut holder = host.start(&format!("{PRELOAD} $RUN -- sh -c 'echo holding; cat'"));
+    holder.says("holding").await;
+    host.sh(&noise("table", 16, 1)).await;
+
+    phase("a commit passes 16 reads that the disk holds");
+    host.sh(&format!("cd /srv/faults; touch held_reads; stat -c %i {TABLE} > held_inode
+        for n in $(seq 10 25); do dd if=/srv/shop/table of=part$n bs=64K skip=$n count=1 iflag=direct & done
+        until [ $(stat -c %s held_reads) = 16 ]; do sleep 0.05; done
+        echo order > /srv/shop/log; sync /srv/shop/log
+        rm held_inode; wait; cat part* | cmp -n 1M - /srv/shop/table 0 640K")).await;
+
+    phase("scattered pages");
+    let cached = host.sh(&format!(r#"sync {TABLE}; for it in {TABLE} /srv/shop/table; do dd if=$it iflag=nocache count=0; done
+        python3 -c 'import os; [os.pread(0, 8192, n * 37 % 512 * 32768) for n in range(1, 512)]' < /srv/shop/table
+        fincore -bno RES {TABLE} /srv/shop/table"#)).await;
+    let bytes: Vec<u64> = cached
+        .split_whitespace()
+        .map(|it| it.parse().unwrap())
+        .collect();
+    assert!(
+        bytes[0] < bytes[1] / 2,
+        "in the copy and in the mount: {bytes:?}"
+    );
+    drop(holder);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_renewal_takes_one_sync() {
+    if !is_possible() {
+        return;
+    }
+    let (cluster, _links) = TestCluster::preloaded(1).await;
+    cluster.init().await;
+    let host = Host::new(&cluster, 1);
+    let holder = host.hold("--standby --lease 30s", "", "").await;
+    let counts = async || {
+        (
+            cluster.status(0).await.unwrap().applied_index,
+            cluster.nodes[0].counted_syncs(),
+        )
+    };
+
+    let before = counts().await;
+    let (entries, syncs) = eventually("20 renewals", WITHIN, async || {
+        let (index, syncs) = counts().await;
+        check(index >= before.0 + 20, String::new).map(|()| (index - before.0, syncs - before.1))
+    })
+    .await;
+    // A few entries report the size of the files. Each of those takes four syncs.
+    assert!(
+        (entries / 2..2 * entries).contains(&syncs),
+        "{syncs} syncs for {entries} entries"
+    );
+    drop(holder);
+    cluster.finish().await;
+}
+
+/// The bytes that a server has read from files, with or without the page cache.
+fn read_bytes(node: &TestNode) -> u64 {
+    let io = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
+    io.lines()
+        .find_map(|it| it.strip_prefix("rchar: "))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_reads_no_new_bytes_back_for_the_standby_and_the_archive() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = start(ClusterOptions::new(1), None).await;
+    let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
+    let holder = a.hold("--standby --lease 30s", "", "").await;
+    let standby = b.stand_by("").await;
+    caught_up(&cluster).await;
+
+    let before = read_bytes(&cluster.nodes[0]);
+    a.sh(&format!(
+        "{}; echo the-last-row >> /srv/shop/table; sync /srv/shop",
+        noise("table", 1, 16)
+    ))
+    .await;
+    b.sh("until grep -rq the-last-row /srv/shop/.dos/store/data; do sleep 0.05; done")
+        .await;
+    caught_up(&cluster).await;
+
+    let read = read_bytes(&cluster.nodes[0]) - before;
+    assert!(read < 4 << 20, "{read} bytes were read for 16 MiB");
+    drop((standby, holder));
+    cluster.finish().await;
+}
