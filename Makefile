@@ -46,7 +46,7 @@ NEXTEST = $(RUNNER) tests --locked
 LIMITED = timeout --verbose --foreground --kill-after=1m 15m
 # Another selection of packages has other features, and is compiled anew. The CSI driver is built apart, as in the image: the Kubernetes
 # client would turn on the logging of rustls in the program under test.
-WORKSPACE = --workspace --exclude dos-csi
+WORKSPACE = --workspace --exclude dos-csi --exclude dos-python
 TEST = $(NEXTEST) $(WORKSPACE)
 SOAK = NEXTEST_PROFILE=soak $(TEST) --test cluster --no-capture
 # What that selection adds to the dependencies. Other builds name it too, to use what is compiled.
@@ -107,10 +107,10 @@ test: story-programs
 
 # The cheap checks come first.
 test-long: python
-	@$(RUNNER) parts runner-test monitoring-check python-test csi tools api-check upgrade-test sim power-cuts timed cluster machines-test
+	@$(RUNNER) parts runner-test monitoring-check python-test python-package-wheel csi tools api-check upgrade-test sim power-cuts timed cluster machines-test
 
 test-release: python
-	@$(RUNNER) parts features sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test machines-release
+	@$(RUNNER) parts features sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test python-package-git machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -121,7 +121,7 @@ fmt:
 clippy:
 	@COMPONENTS=clippy .ci/packages
 	cargo clippy --locked $(WORKSPACE) --all-targets --features dos-cluster-fuzz/fuzzer -- -D warnings
-	cargo clippy --locked --package dos-csi --all-targets -- -D warnings
+	cargo clippy --locked --package dos-csi --package dos-python --all-targets -- -D warnings
 	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
 
 doc: packages
@@ -134,7 +134,7 @@ lint-shell:
 lint-c: packages
 	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src cluster-tests/power-cuts jepsen-style -name '*.c')
 
-PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python
+PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
@@ -142,6 +142,7 @@ lint-python: $(PYTHON)/installed
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
 	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --strict cluster-tests/power-cuts
+	$(MYPY) --strict deploy/python cluster-tests/python/package
 	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
 	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
 		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \
@@ -172,7 +173,7 @@ timed: build runner story-programs
 
 # The same failovers under load as for SQLite, PostgreSQL and a container, with the other programs and settings of the recipes.
 MORE_RECIPES = test(/^run::recipes::(etcd|git|mosquitto|prometheus|redis|nginx_loses|postgresql_without|sqlite_.*_gate)/) | \
-	test(/^run::rounds::(bytewax|postgres|rocksdb)/)
+	test(/^run::rounds::(bytewax|postgres|rocksdb)/) | test(/^run::bytewax::/)
 recipes: build runner programs
 	@$(TEST) --test cluster -E '$(MORE_RECIPES)'
 
@@ -227,6 +228,14 @@ monitoring-check: $(PROMETHEUS)
 # The contract as other languages get it: compiled by protoc itself, and spoken by the worker in Python that the pages show.
 python-test: build $(PYTHON)/installed
 	timeout --verbose --kill-after=1m 5m cluster-tests/python/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster
+
+# The Python package, installed from a wheel or from this repository's last commit.
+python-package-wheel python-package-git: build $(PYTHON)/installed
+	@.ci/packages ip=iproute2
+	$(LIMITED) cluster-tests/python/package/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster $(@:python-package-%=%)
+
+python-bench: release $(PYTHON)/installed
+	cluster-tests/python/package/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/release/dos-cluster bench
 
 csi: csi-program runner
 	@$(NEXTEST) --package dos-csi

@@ -1,10 +1,10 @@
 #!/bin/sh
-# test.sh BIN PROGRAM: does what the page about workers says for Python, with the python in BIN, against a node of PROGRAM.
+# test.sh BIN PROGRAM: does what the page about gRPC says for Python, with the python in BIN, against a node of PROGRAM.
 set -eu
 PATH="$(realpath "$1"):$PATH"
 program=$(realpath "$2")
 cd "$(dirname "$0")"
-page=../../src/docs/workers.md
+page=../../src/docs/grpc.md
 
 work=$(mktemp -d)
 node=
@@ -30,7 +30,7 @@ cd "$work"
 says 'hello from Python' sh -ex commands
 says 'hello from Python
 hello from Python' python worker.py "$DOS_CLUSTER_ENDPOINTS"
-says 'every worker of job python has checkpoint 0:36' "$program" checkpoint await python 36
+says 'every worker of job python has checkpoint 0:2' "$program" checkpoint await python 2
 
 # The same node with certificates.
 kill "$node" && wait "$node"

@@ -391,7 +391,8 @@ impl ClientError {
     }
 
     /// Whether the certificate does not allow the call, whatever earlier attempts may have done.
-    pub(crate) fn is_denied(&self) -> bool {
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
         matches!(self, Self::Refused { why, .. } | Self::Failed { reason: why, .. } if why.starts_with(DENIED))
     }
 

@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! Client          one per process, cheap to clone: unary calls, each retried within its deadline
+//! Job             workers that make checkpoints together, and resume together after a failure
 //! AppendStream    one writer of one journal; survives the loss of nodes, ends for good when fenced
 //! EndpointWatch   where the workers of a job are reached, and each change of it
 //! read            a range of a journal, verified; goes on at another node when one fails
@@ -50,6 +51,7 @@ pub mod replay;
 pub mod restore;
 pub(crate) mod retry;
 mod small_file;
+mod stream_job;
 mod survey;
 #[cfg(test)]
 #[cfg(feature = "server")]
@@ -84,6 +86,7 @@ pub use lists::ListedEndpoints;
 pub use mirror::dir as mirror_dir;
 pub use mirror::{JournalMirror, MirrorHandle, MirrorStatus};
 pub use read::{Floor, JournalReader};
+pub use stream_job::{Job, JobError, JobWorker};
 
 use crate::{
     domain::Offset,

@@ -18,6 +18,9 @@ pub mod recipes {}
 #[doc = include_str!("workers.md")]
 pub mod workers {}
 
+#[doc = include_str!("grpc.md")]
+pub mod grpc {}
+
 #[doc = include_str!("recovery_line.md")]
 pub mod recovery_line {}
 

@@ -75,4 +75,5 @@ const _: () = assert!(
 );
 
 /// Why a busy server refuses `ReadFiles`. Released servers give this refusal no code of its own.
+#[cfg(feature = "server")]
 pub(crate) const TOO_MANY_READERS: &str = "too many hosts are waiting";

@@ -92,6 +92,8 @@ pub struct JournaledDir {
     journal: JournalName,
     /// How far the worker's other journals were durable when this was opened.
     others: BTreeMap<JournalName, Offset>,
+    /// Raw journals that the worker has begun since. No file may get their names.
+    reserved: Mutex<Vec<JournalName>>,
     map: PathMap,
     pub(super) local: Arc<Mutex<Local>>,
     pub(super) mirror: JournalMirror,
@@ -308,12 +310,33 @@ impl JournaledDir {
         self.local.lock()
     }
 
+    /// Keeps files away from the name of a raw journal, which a restore puts into the directory.
+    pub(super) fn reserve_for_journal(&self, name: &JournalName) -> Result<(), ClientError> {
+        let mut reserved = self.reserved.lock();
+        if self.identity.journals.contains_key(name) || reserved.contains(name) {
+            return Ok(());
+        }
+
+        let (_no_change, path) = (self.local(), name.as_str());
+        if identity::is_reserved(&self.map, path.as_bytes(), self.identity.journals.keys())
+            || fs::symlink_metadata(self.directory.join(path)).is_ok()
+        {
+            return Err(ClientError::BadRequest {
+                what: format!("open journal {name}"),
+                why: "a file of the worker has that name".into(),
+            });
+        }
+        reserved.push(name.clone());
+        Ok(())
+    }
+
     /// Locks the local state, if `path` may be changed now.
     fn ready(&self, path: &str) -> Result<MutexGuard<'_, Local>, ClientError> {
         let bad = |why| self.bad_change(path.as_bytes(), why);
         let resolved = self.map.resolve(path.as_bytes());
         resolved.map_err(|refusal| bad(refusal.to_string()))?;
-        let journals = self.identity.journals.keys();
+        let reserved = self.reserved.lock();
+        let journals = self.identity.journals.keys().chain(&*reserved);
         if identity::is_reserved(&self.map, path.as_bytes(), journals) {
             return Err(bad(
                 "the name is taken by the journal or the identity".into()

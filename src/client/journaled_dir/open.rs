@@ -154,6 +154,7 @@ impl Opening<'_> {
             directory: directory.to_owned(),
             journal: name.clone(),
             others,
+            reserved: Mutex::default(),
             map,
             local,
             mirror,

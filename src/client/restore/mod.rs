@@ -68,7 +68,7 @@ pub(crate) use volume::{dry_replay::DryReplay, fed::VolumeReplay};
 
 use super::{Client, ClientError};
 use options::Restore;
-use pipeline::Checked;
+pub(super) use pipeline::Checked;
 #[cfg(feature = "cli")]
 pub(crate) use report::{is_unmapped, refusal};
 use strategy::{Found, Goal};

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A restore that nothing speaks against, before its takeover.
-pub(super) struct Checked<'a> {
+pub(in crate::client) struct Checked<'a> {
     restore: Restore<'a>,
     strategy: Strategy,
     needed: Vec<Needed>,
@@ -53,6 +53,18 @@ impl<'a> Checked<'a> {
         })
     }
 
+    /// Makes all checks for one worker, whose takeover is left to the caller.
+    pub(in crate::client) async fn of_worker(
+        client: &'a Client,
+        options: super::RestoreOptions,
+    ) -> Result<Self, ClientError> {
+        let restore = Restore::new(client, options, &|_| {}).await?;
+        let found = Found::find(client, &restore.options, super::Goal::Worker).await?;
+        let checked = Self::new(restore, found).await?;
+        Self::try_out(client, std::slice::from_ref(&checked)).await?;
+        Ok(checked)
+    }
+
     /// Checks that the restores have enough space together, and that each can begin.
     pub(super) async fn try_out(client: &Client, restores: &[Self]) -> Result<(), ClientError> {
         let needs: Vec<_> = restores
@@ -76,7 +88,10 @@ impl<'a> Checked<'a> {
     }
 
     /// Does everything that follows the takeover.
-    pub(super) async fn finish(self, mut taken: TakenOver) -> Result<RestoreReport, ClientError> {
+    pub(in crate::client) async fn finish(
+        self,
+        mut taken: TakenOver,
+    ) -> Result<RestoreReport, ClientError> {
         let worker = self.restore.options.worker.clone();
         let finished = self.finish_taken(&mut taken).await;
         finished.map_err(|error| takeover::after(&worker, taken.epoch, error))

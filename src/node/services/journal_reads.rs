@@ -139,13 +139,7 @@ pub(super) async fn send_range(
                 let store = view.store().clone();
                 task::blocking(move || store.read(part.holder, part.offsets(), READ_BYTES)).await
             }
-            None => Ok(vec![pad(
-                seen.padding(),
-                OffsetRange {
-                    from,
-                    to: range.to.min(seen.own_from()),
-                },
-            )]),
+            None => Ok(vec![pad(seen.padding(), rest)]),
         };
         // These bytes belong to the journal as it was announced only if it was not cut since, its beginning is still there or not
         // needed any more, and no snapshot has replaced the state.
@@ -196,6 +190,7 @@ pub(super) async fn send_range(
 fn pad(gap: OffsetRange, mut part: OffsetRange) -> Chunk {
     part.to = part
         .to
+        .min(gap.to)
         .min(part.from.advance(READ_BYTES).unwrap_or(part.to));
     Chunk {
         at: part.from,

@@ -35,6 +35,7 @@ mod memory;
 mod reader;
 mod record;
 mod recovery;
+mod request;
 mod salvage;
 mod segment;
 #[cfg(test)]
@@ -61,7 +62,7 @@ pub(crate) use self::salvage::shadow_log;
 pub use self::salvage::{cut_at_damage, link_log};
 use self::segment::Segment;
 pub use self::segment::give_back;
-use self::writer::{Request, Writer};
+use self::{request::Request, writer::Writer};
 use super::{StorageError, WriteGate};
 use crate::codec::CheckedBytes;
 use crate::env::limits;

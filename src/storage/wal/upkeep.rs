@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Wal, writer::Request};
+use super::{Wal, request::Request};
 use crate::storage::{StorageError, is_corrupt_read};
 
 impl Wal {

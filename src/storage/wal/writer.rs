@@ -1,13 +1,10 @@
 //! The log's only writer: takes requests in order, turns a batch into one write and one sync, answers, and recycles segments.
 
-use std::fmt;
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-use tokio::sync::oneshot;
 
 use super::active::{Active, begin_segment, chain, resume_segment};
 use super::block_buffer::BlockBuffer;
@@ -16,6 +13,7 @@ use super::marker::{Marker, MarkerFile};
 use super::memory::SharedLog;
 use super::record::{LogState, Record, encode, encoded_bytes};
 use super::recovery::RecoveredLog;
+use super::request::{Done, Request};
 use super::segment::{SPARES_MAX, Segment, given_back, spare_path};
 use super::{GroupId, LogEntry, LogId, OnDurable, Vote, WalOptions};
 use crate::env::task::{BatchWorker, IDLE_AFTER};
@@ -34,48 +32,6 @@ const SYNCS_PER_MARKER: u32 = 8;
 const SMALL_WRITE_BYTES: usize = 48 << 10;
 /// A commit waits for these zeros. With 1 MiB it took eight times as long as the others, often enough to set the p99.
 const AHEAD_BYTES_MAX: usize = 128 << 10;
-
-/// A call that waits for the disk.
-pub(super) enum Request {
-    Append {
-        entries: Vec<LogEntry>,
-        is_routine: bool,
-        serial: u64,
-        bytes: usize,
-        on_durable: OnDurable,
-    },
-    Vote {
-        vote: Vote,
-        done: Done,
-    },
-    TruncateAfter(Option<LogId>),
-    Purge(LogId),
-    Renew,
-    RemoveSpare,
-    SealShared {
-        done: Done,
-    },
-    Close {
-        done: Done,
-    },
-}
-
-type Done = oneshot::Sender<Result<(), StorageError>>;
-
-impl fmt::Debug for Request {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Append { .. } => "Append",
-            Self::Vote { .. } => "Vote",
-            Self::TruncateAfter(_) => "TruncateAfter",
-            Self::Purge(_) => "Purge",
-            Self::Renew => "Renew",
-            Self::RemoveSpare => "RemoveSpare",
-            Self::SealShared { .. } => "SealShared",
-            Self::Close { .. } => "Close",
-        })
-    }
-}
 
 /// A request that was written and waits for its sync.
 enum Outcome {
@@ -212,25 +168,30 @@ impl Writer {
         Ok(writer)
     }
 
-    fn take(&mut self, request: Request) -> Result<(), StorageError> {
-        self.is_settled &= matches!(
-            request,
+    fn note_unless_routine(&mut self, request: &Request) {
+        match request {
             Request::Append {
-                is_routine: true,
-                ..
-            } | Request::RemoveSpare
-        );
+                is_routine: true, ..
+            }
+            | Request::RemoveSpare => return,
+            Request::Append { entries, .. } => {
+                self.last_data_index = entries.last().map_or(0, |it| it.log_id.index)
+            }
+            _ => {}
+        }
+        self.is_settled = false;
+    }
+
+    fn take(&mut self, request: Request) -> Result<(), StorageError> {
+        self.note_unless_routine(&request);
         match request {
             Request::Append {
                 entries,
-                is_routine,
                 serial,
                 bytes,
                 on_durable,
+                ..
             } => {
-                if let Some(last) = entries.last().filter(|_| !is_routine) {
-                    self.last_data_index = last.log_id.index;
-                }
                 let mut locations = Vec::with_capacity(entries.len());
                 let written = self.put_entries(&entries, &mut locations);
                 self.outcomes.push(Outcome::Appended {

@@ -1,6 +1,6 @@
 //! The programs on the pages, as they stand there. Rust is compiled and run here, Python by `make python-test`.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use dos_cluster::{
     client::{Client, ClientError, ClientOptions, JournaledDir, JournaledDirOptions},
@@ -28,8 +28,9 @@ fn the_python_of_the_pages_is_the_worker_that_is_run() {
     let worker = include_str!("../../../python/worker.py");
     let blocks = Page::all().into_iter().flat_map(|page| page.blocks());
     let python = blocks.filter(|block| block.language == "python");
-    let python: Vec<_> = python.map(|block| block.code).collect();
-    assert_eq!(python, [worker]);
+    let python: BTreeSet<_> = python.map(|block| block.code).collect();
+    let word_count = include_str!("../../../../deploy/python/examples/wordcount.py");
+    assert_eq!(python, [worker.into(), word_count.into()].into());
 }
 
 #[test]

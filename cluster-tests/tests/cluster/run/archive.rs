@@ -19,6 +19,13 @@ use crate::operator::servers;
 /// A cluster that archives into S3, or else into the directory `archive`.
 pub(super) async fn start(options: ClusterOptions, s3: Option<&S3>) -> TestCluster {
     let mut cluster = TestCluster::waiting(options).await;
+    add_archive(&mut cluster, s3).await;
+    cluster.init().await;
+    cluster
+}
+
+/// Restarts all servers with an archive.
+pub(super) async fn add_archive(cluster: &mut TestCluster, s3: Option<&S3>) {
     cluster.kill9_all();
     let [key, dir] = ["key", "archive"].map(|name| cluster.dir().join(name).display().to_string());
     let _ = cluster.cli(&["backup", "keygen", &key]).await.done();
@@ -51,8 +58,6 @@ pub(super) async fn start(options: ClusterOptions, s3: Option<&S3>) -> TestClust
         cluster.answers(place).await;
     }
     cluster.allow("the archive cannot be written");
-    cluster.init().await;
-    cluster
 }
 
 /// Waits until the archive has all that is committed now.
@@ -83,7 +88,10 @@ pub(super) async fn caught_up(cluster: &TestCluster) -> pb::ArchiveUploadStat {
 pub(super) async fn restore_cluster(cluster: &mut TestCluster, host: &Host) -> String {
     cluster.kill9_all();
     cluster.nodes[0].wipe();
-    let said = host.sh("sh a restore --data-dir node1 2>&1").await;
+    let directory = cluster.nodes[0].data_dir.display();
+    let said = host
+        .sh(&format!("sh a restore --data-dir {directory} 2>&1"))
+        .await;
     servers::grow_from(cluster, 0).await;
     said
 }

@@ -3,6 +3,7 @@
 mod archive;
 mod archive_sizes;
 mod archive_upkeep;
+mod bytewax;
 mod clients;
 mod command;
 mod control;

@@ -1,0 +1,27 @@
+#!/bin/sh
+# test.sh BIN PROGRAM wheel|git|bench: installs the Python package outside the checkout, and tests
+# or measures it against servers of PROGRAM. BIN has python, maturin and mypy.
+set -eu
+PATH="$(realpath "$1"):$PATH"
+DOS_CLUSTER_BIN=$(realpath "$2")
+export DOS_CLUSTER_BIN PYTHONDONTWRITEBYTECODE=1
+cd "$(dirname "$0")/../../.."
+top=$PWD work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+trap 'exit 130' INT TERM
+
+profile=dev script=test_package.py
+[ "$3" != bench ] || profile=release script=bench.py
+install() { pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$work/site" "$@"; }
+if [ "$3" = git ]; then
+	MATURIN_PEP517_ARGS="--profile $profile" install "git+file://$top#subdirectory=deploy/python"
+else
+	maturin build --quiet --profile $profile --manifest-path deploy/python/Cargo.toml --out "$work"
+	install --no-index "$work"/dos_cluster-*-abi3-*.whl
+fi
+
+cd "$work"
+export PYTHONPATH="$work/site"
+python -m mypy.stubtest dos_cluster
+# The servers have fixed ports, so they get a network of their own.
+unshare --map-root-user --net sh -ec 'ip link set lo up; exec python "$0"' "$top/cluster-tests/python/package/$script"

@@ -1,0 +1,191 @@
+"""The installed package, against real servers."""
+
+import json
+import os
+import pickle
+import random
+import shutil
+import signal
+import sys
+import threading
+import unittest
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import dos_cluster as dos
+from servers import Servers, until
+
+EXAMPLE = Path(__file__).parents[3] / "deploy/python/examples/wordcount.py"
+
+
+class Package(unittest.TestCase):
+    def setUp(self) -> None:
+        self.servers = Servers()
+        self.addCleanup(self.servers.close)
+        self.servers.form()
+        self.top, self.cluster = self.servers.top, dos.connect(timeout=60)
+        self.job = self.cluster.job("orders", ["a", "b"])
+
+    def resume(self, name: str, directory: str = "") -> dos.Worker:
+        worker = self.job.resume(name, self.top / (directory or name))
+        self.addCleanup(worker.close)
+        return worker
+
+    def test_the_word_count_survives_the_loss_of_a_worker_with_the_leader(self) -> None:
+        words = [f"word{n}" for n in random.Random(1).choices(range(300), k=20_050)]
+        (self.top / "text").write_text(" ".join(words))
+        self.servers.dos("certs issue --role writer --job words --out words.pem")
+        line = ["env", "DOS_CLUSTER_IDENTITY=words.pem", sys.executable, str(EXAMPLE)]
+        first, second = (
+            self.servers.start(*line, it, "text", it) for it in ("w1", "w2")
+        )
+        until((self.top / "w2/state").exists)
+        self.cluster.job("words", []).wait(dos.Checkpoint(0, 10), timeout=60)
+
+        second.send_signal(signal.SIGSTOP)
+        self.servers.nodes[self.servers.leader()].kill()
+        second.kill()
+        self.assertEqual(
+            second.communicate()[0], "", "it had finished before the fault"
+        )
+        shutil.rmtree(self.top / "w2")
+        second = self.servers.start(*line, "w2", "text", "elsewhere")
+
+        counts = [json.loads(it.communicate(timeout=200)[0]) for it in (first, second)]
+        self.assertEqual(counts[0] | counts[1], Counter(words))
+
+    def test_a_restart_rolls_the_peer_back_and_fences_the_old_process(self) -> None:
+        a, b = self.resume("a"), self.resume("b")
+        log = a.open_journal("log")
+        a.write("state", b"kept")
+        log.append(b"kept")
+        first = a.checkpoint()
+        self.assertRaises(dos.Timeout, self.job.wait, first, timeout=0.1)
+        self.job.wait(b.checkpoint())
+        a.write("state", b"discarded")
+        log.append(b", discarded")
+        second = a.checkpoint()
+
+        new = self.resume("b", "new")
+        new.publish_addresses({"data": "new:1"})
+        self.assertRaises(dos.RolledBack, self.job.wait, second)
+        self.assertRaises(dos.RolledBack, a.checkpoint)
+        self.assertRaises(dos.Fenced, b.checkpoint)
+        self.assertRaises(dos.Fenced, b.publish_addresses, {"data": "old:1"})
+        self.assertEqual(self.job.addresses(), {"b": {"data": "new:1"}})
+
+        a.close()
+        a = self.resume("a")
+        self.assertEqual((a.last_checkpoint, a.read("state")), (first, b"kept"))
+        self.assertEqual(self.cluster.read("orders/a/log"), b"kept")
+        self.assertEqual({a.checkpoint(), new.checkpoint()}, {dos.Checkpoint(1, 2)})
+
+    def test_workers_that_crash_at_random_count_each_batch_once(self) -> None:
+        job, finished = self.cluster.job("sums", list("abc")), 40
+
+        def work(name: str) -> bytes:
+            crashes = random.Random(name)
+            while True:
+                with (
+                    suppress(dos.RolledBack, EOFError),
+                    job.resume(name, self.top / name) as worker,
+                ):
+                    for n in range(worker.last_checkpoint.number, finished):
+                        worker.write("batches", worker.read("batches") + bytes([n]))
+                        checkpoint = worker.checkpoint()
+                        if crashes.random() < 0.15:
+                            raise EOFError
+                        job.wait(checkpoint, timeout=60)
+                    return worker.read("batches")
+
+        with ThreadPoolExecutor() as pool:
+            self.assertEqual(set(pool.map(work, "abc")), {bytes(range(finished))})
+
+    def test_savepoints_and_raw_journals(self) -> None:
+        self.job = self.cluster.job("one", ["a"])
+        with self.resume("a") as a:
+            a.write_at("state", 2, b"old")
+            saved = a.checkpoint()
+            self.job.add_savepoint("before")
+            a.remove("state")
+            a.checkpoint()
+            self.job.rewind("before")
+            self.assertRaises(dos.RolledBack, a.check)
+        self.assertEqual(self.resume("a").read("state"), b"\0\0old")
+        self.assertEqual(
+            self.job.savepoints(), {"before": pickle.loads(pickle.dumps(saved))}
+        )
+        self.job.remove_savepoint("before")
+        self.assertEqual(self.job.savepoints(), {})
+
+        data, old = os.urandom(9 << 20), self.cluster.open_journal("raw/w/log")
+        with self.cluster.open_journal("raw/w/log") as journal:
+            journal.append(data)
+        self.assertRaises(dos.Fenced, lambda: old.sync(old.append(b"late")))
+        self.assertEqual(self.cluster.read("raw/w/log"), data)
+        self.assertEqual(self.cluster.read("raw/w/log", 5, size=3), data[5:8])
+
+    def test_mistakes_fence_nobody_and_replace_no_files(self) -> None:
+        a = self.resume("a")
+        a.write("state", b"kept")
+        a.open_journal("log")
+        self.assertRaises(dos.Error, self.resume, "a")
+        self.assertRaises(dos.Error, self.resume, "a", "certs")
+        self.assertRaises(dos.Error, self.resume, "c")
+        for workers in ("a", "abc"):
+            other = self.cluster.job("orders", list(workers))
+            self.assertRaisesRegex(
+                dos.Error, "are a, b", other.resume, "a", self.top / "x"
+            )
+        for path in ("../out", "/etc/out", "log", "", "a\0b"):
+            self.assertRaises(ValueError, a.write, path, b"")
+        for timeout in (-1, float("nan")):
+            self.assertRaises(ValueError, a.checkpoint, timeout=timeout)
+        self.assertRaises(ValueError, a.open_journal, "state")
+        self.assertRaises(ValueError, a.write_at, "state", 2**64 - 1, b"xx")
+        self.assertRaises(ValueError, dos.connect, [])
+        self.assertEqual(a.checkpoint(timeout=float("inf")), dos.Checkpoint(0, 1))
+
+        self.servers.dos("certs issue --role viewer --out viewer.pem")
+        viewer = dos.connect(identity=self.top / "viewer.pem")
+        self.assertRaises(dos.NotPermitted, viewer.open_journal, "raw/w/log")
+
+        a.close()
+        self.servers.dos("job rm orders --now --yes")
+        self.assertRaisesRegex(dos.Error, "move the directory", self.resume, "a")
+        self.assertEqual((self.top / "a/state").read_bytes(), b"kept")
+
+    def test_an_outage_a_signal_and_a_fork_end_a_call(self) -> None:
+        a = self.resume("a")
+        if (child := os.fork()) == 0:
+            try:
+                self.assertRaisesRegex(dos.Error, "forked", a.checkpoint)
+                self.assertRaisesRegex(dos.Error, "forked", dos.connect)
+                a.close()
+                os._exit(0)
+            finally:
+                os._exit(1)
+        self.assertEqual(os.waitpid(child, 0)[1], 0)
+
+        # The timer's thread can run only if the wait has released the GIL.
+        checkpoint = a.checkpoint()
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        with self.assertRaises(KeyboardInterrupt):
+            threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+            self.job.wait(checkpoint)
+
+        for node in self.servers.nodes.values():
+            node.kill()
+            node.wait()
+        a.write("state", b"during the outage")
+        self.assertRaises(dos.OutcomeUnknown, a.checkpoint, timeout=0.2)
+        self.assertRaises(dos.Unavailable, dos.connect(timeout=0.5).read, "raw/w/log")
+        for name in self.servers.nodes:
+            self.servers.serve(name)
+        self.assertEqual(a.checkpoint().number, 2)
+
+
+if __name__ == "__main__":
+    unittest.main()

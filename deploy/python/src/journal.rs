@@ -1,0 +1,133 @@
+//! A raw journal that is open for appending.
+
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
+
+use dos_cluster::{
+    client::{AppendStream, AppendWatch, ClientError, JobError, JobWorker},
+    domain::Offset,
+};
+use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyTuple};
+use tokio::sync::Mutex;
+
+use crate::{
+    errors::bad_value,
+    runtime::{Handle, change},
+};
+
+pub(crate) struct Stream {
+    appends: Mutex<AppendStream>,
+    watch: AppendWatch,
+    /// The end of the last append that has returned.
+    end: AtomicU64,
+    worker: Option<Weak<JobWorker>>,
+}
+
+impl Stream {
+    pub(crate) fn new(stream: AppendStream, worker: Option<&Arc<JobWorker>>) -> Self {
+        Self {
+            watch: stream.watch(),
+            end: stream.end().0.into(),
+            appends: stream.into(),
+            worker: worker.map(Arc::downgrade),
+        }
+    }
+
+    pub(crate) fn end(&self) -> Offset {
+        Offset(self.end.load(SeqCst))
+    }
+
+    async fn append(&self, data: &[u8]) -> Result<u64, JobError> {
+        let mut appends = self.appends.lock().await;
+        if appends.end() != self.end() {
+            let what = format!("append to journal {}", appends.journal());
+            let why = "an interrupted append has left a part of its bytes; resume the worker, or open the journal again and check its end".into();
+            return Err(ClientError::Refused { what, why }.into());
+        }
+
+        let end = self
+            .explain(appends.append(data.to_vec().into()).await)
+            .await?;
+        self.end.store(end.0, SeqCst);
+        Ok(end.0)
+    }
+
+    pub(crate) async fn sync(&self, offset: Offset) -> Result<u64, JobError> {
+        let waited = self.watch.clone().wait_durable(offset).await;
+        Ok(self.explain(waited).await?.durable.0)
+    }
+
+    async fn explain<T>(&self, result: Result<T, ClientError>) -> Result<T, JobError> {
+        match (result, self.worker.as_ref().and_then(Weak::upgrade)) {
+            (Err(error), Some(worker)) => Err(worker.explain(error).await),
+            (result, _) => Ok(result?),
+        }
+    }
+}
+
+/// The writer of a raw journal. It sends its bytes again after the loss of a server.
+#[pyclass(frozen, module = "dos_cluster")]
+pub(crate) struct Journal(pub(crate) Handle<Stream>);
+
+#[pymethods]
+impl Journal {
+    /// The offset after the last appended byte.
+    #[getter]
+    fn end(&self) -> PyResult<u64> {
+        Ok(self.0.get()?.end().0)
+    }
+
+    /// Appends bytes, and returns the offset after them. They are durable only after `sync`.
+    ///
+    /// Waits while 8 MiB are on their way. A crash may leave only the first part of an append.
+    #[pyo3(signature = (data, *, timeout=None))]
+    fn append(&self, py: Python<'_>, data: PyBackedBytes, timeout: Option<f64>) -> PyResult<u64> {
+        let stream = self.0.get()?;
+        if stream
+            .worker
+            .as_ref()
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            return Err(bad_value("the journal's worker is closed"));
+        }
+        change(py, timeout, stream.append(&data))
+    }
+
+    /// Waits until a majority has fsynced all bytes, or those before `offset`. Returns their end.
+    #[pyo3(signature = (offset=None, *, timeout=None))]
+    fn sync(&self, py: Python<'_>, offset: Option<u64>, timeout: Option<f64>) -> PyResult<u64> {
+        let stream = self.0.get()?;
+        let (offset, end) = (offset.map_or(stream.end(), Offset), stream.end());
+        if offset > end {
+            return Err(bad_value(format!(
+                "offset {offset} is after the journal's end, {end}"
+            )));
+        }
+        change(py, timeout, stream.sync(offset))
+    }
+
+    /// Syncs the journal, and closes it.
+    #[pyo3(signature = (*, timeout=None))]
+    fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<()> {
+        if self.0.get().is_ok() {
+            self.sync(py, None, timeout)?;
+        }
+        self.0.close();
+        Ok(())
+    }
+
+    fn __enter__(this: Py<Self>) -> Py<Self> {
+        this
+    }
+
+    /// After an exception, this does not wait for the cluster.
+    #[pyo3(signature = (kind, /, *_rest))]
+    fn __exit__(&self, kind: &Bound<'_, PyAny>, _rest: &Bound<'_, PyTuple>) -> PyResult<()> {
+        if !kind.is_none() {
+            self.0.close();
+        }
+        self.close(kind.py(), None)
+    }
+}

@@ -1,0 +1,96 @@
+//! A job whose workers make checkpoints together, and resume together after a failure.
+//!
+//! A worker that has run before rolls the whole job back when it starts. That fences the other
+//! workers, which resume too. They join that rollback instead of making another one, because the
+//! cluster records who has not resumed yet. So workers never roll each other back for ever.
+
+mod resume;
+mod worker;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{Client, ClientError};
+use crate::{
+    codec::wire::checkpoint_id_from_pb,
+    domain::{CheckpointId, JobName, WorkerName, checkpoint::DISCARDED},
+};
+pub use worker::JobWorker;
+
+/// How often a wait looks for a rollback that came before it.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Why a call of a [`Job`] or a [`JobWorker`] has failed.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum JobError {
+    /// The job was rolled back. Drop the worker, and [resume](Job::resume) it.
+    #[error("job {0} was rolled back; resume the worker, and do not publish unconfirmed results")]
+    RolledBack(JobName),
+    /// Any other failure. After `EpochFenced`, another process is this worker: do not resume it.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// A job with a fixed set of workers. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Job {
+    client: Client,
+    name: JobName,
+    workers: BTreeSet<WorkerName>,
+}
+
+impl Job {
+    /// Every worker must name the same `workers`. This makes no call.
+    pub fn new(
+        client: &Client,
+        name: JobName,
+        workers: impl IntoIterator<Item = WorkerName>,
+    ) -> Self {
+        Self {
+            client: client.clone(),
+            name,
+            workers: workers.into_iter().collect(),
+        }
+    }
+
+    /// The client, for savepoints and the workers' addresses.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The job's name.
+    #[must_use]
+    pub fn name(&self) -> &JobName {
+        &self.name
+    }
+
+    /// Waits until every worker has made a checkpoint of [`JobWorker::checkpoint`], however long
+    /// they take. Its results may be published then.
+    ///
+    /// # Errors
+    /// `RolledBack` if a rollback has discarded the checkpoint; or as any call.
+    pub async fn wait(&self, id: CheckpointId) -> Result<(), JobError> {
+        // Number 0 is the job's empty beginning.
+        if id.number == 0 {
+            return Ok(());
+        }
+        loop {
+            match self.client.await_line(&self.name, id, LOOK_EVERY).await {
+                Ok(answer) if answer.reached => return Ok(()),
+                Ok(_) => {}
+                Err(ClientError::Failed { reason, .. }) if reason.contains(DISCARDED) => break,
+                Err(error) => return Err(error.into()),
+            }
+
+            // The servers allow for an id that is made again, but these workers never reuse one.
+            if let Some(rollback) = self.client.job_details(&self.name).await?.rollback
+                && rollback.rollback_epoch > id.rollback_epoch
+                && checkpoint_id_from_pb(rollback.checkpoint).ok() < Some(id)
+            {
+                break;
+            }
+        }
+        Err(JobError::RolledBack(self.name.clone()))
+    }
+}

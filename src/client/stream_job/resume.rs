@@ -1,0 +1,297 @@
+//! Starts a worker of a [`Job`]: at the job's first start, after a crash, or on a new machine.
+
+use std::{collections::BTreeSet, path::Path};
+
+use super::{Job, JobError, JobWorker};
+use crate::{
+    client::{
+        ClientError, Effect, Floor, JournaledDir, JournaledDirOptions, RollbackOptions,
+        WorkerIdentity,
+        identity::{Provenance, is_marked},
+        restore::{Checked, RestoreOptions},
+    },
+    codec::wire::{checkpoint_id_from_pb, worker_from_pb},
+    domain::{
+        Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
+    },
+    pb,
+};
+
+/// One start of a worker.
+#[derive(Debug, Clone)]
+pub(super) struct Attempt {
+    pub(super) job: Job,
+    pub(super) worker: WorkerRef,
+    pub(super) epoch: Epoch,
+    pub(super) rollback_epoch: u64,
+}
+
+impl Attempt {
+    /// Whether the worker is fenced, and only by rollbacks that others have asked for.
+    pub(super) async fn was_rolled_back(&self) -> Result<bool, ClientError> {
+        let (stat, rollback) = self.job.standing(&self.worker).await?;
+        // Each rollback raises both epochs by one. A successor raises only the worker's.
+        let rollbacks = rollback.rollback_epoch.saturating_sub(self.rollback_epoch);
+        Ok(rollbacks > 0
+            && stat.epoch.checked_sub(self.epoch.0) == Some(rollbacks)
+            && stat
+                .succession
+                .is_some_and(|it| it.by != resumed_by(&self.worker)))
+    }
+}
+
+/// As the cluster records it with a rollback or a takeover.
+fn resumed_by(worker: &WorkerRef) -> String {
+    let by = format!("a new start of {}", worker.worker);
+    by[..by.floor_char_boundary(NAME_BYTES_MAX)].into()
+}
+
+/// Whether a worker was only registered.
+fn is_new(stat: &pb::WorkerStat) -> bool {
+    stat.journals == 0
+        && stat.newest_checkpoint.is_none()
+        && stat
+            .succession
+            .as_ref()
+            .is_some_and(|it| it.by == OpenWorker::FIRST_OPEN)
+}
+
+impl Job {
+    /// Fences the worker's earlier process, and restores the job's recovery line into `directory`.
+    /// That must be missing, empty or this worker's; all its content is replaced.
+    ///
+    /// # Errors
+    /// Before anybody is fenced: `LocalState` if the directory is in use, has other files, or is
+    /// from another cluster; `Refused` if the job has other workers. Or as
+    /// [a restore](crate::client::Client::restore). The call may be repeated.
+    pub async fn resume(
+        &self,
+        worker: WorkerName,
+        directory: &Path,
+    ) -> Result<JobWorker, JobError> {
+        let worker = self.member(worker);
+        if !self.workers.contains(&worker.worker) {
+            return Err(self
+                .refusal(format!(
+                    "{} is not among the workers that were named",
+                    worker.worker
+                ))
+                .into());
+        }
+        loop {
+            if let Some(resumed) = Box::pin(self.try_resume(&worker, directory)).await? {
+                return Ok(resumed);
+            }
+        }
+    }
+
+    /// `None` if another worker has rolled the job back meanwhile.
+    async fn try_resume(
+        &self,
+        worker: &WorkerRef,
+        directory: &Path,
+    ) -> Result<Option<JobWorker>, ClientError> {
+        let (client, by) = (&self.client, resumed_by(worker));
+        let options = RestoreOptions {
+            force: self.may_replace(worker, directory).await?,
+            native: true,
+            ..RestoreOptions::new(worker.clone(), directory, &by)
+        };
+        self.register().await?;
+        let restore = Box::pin(Checked::of_worker(client, options)).await?;
+
+        let (stat, rollback) = self.roll_back_for(worker).await?;
+        let line = checkpoint_id_from_pb(rollback.checkpoint).ok();
+        let mut attempt = Attempt {
+            job: self.clone(),
+            worker: worker.clone(),
+            epoch: Epoch(stat.epoch),
+            rollback_epoch: rollback.rollback_epoch,
+        };
+        let opened = async {
+            // IMPORTANT: the epoch makes the servers refuse this after any later rollback.
+            let point = line.map_or(RestorePoint::Latest, RestorePoint::Checkpoint);
+            let taken = client
+                .takeover(worker, Some(attempt.epoch), point, &by)
+                .await?;
+            attempt.epoch = taken.epoch;
+
+            let report = Box::pin(restore.finish(taken)).await?;
+            attempt.epoch = report.epoch;
+            if let Some(refused) = report.refused.first() {
+                return Err(self.refusal(format!(
+                    "{} cannot be restored: {}",
+                    refused.path, refused.why
+                )));
+            }
+            Box::pin(JournaledDir::open(
+                client,
+                worker,
+                directory,
+                JournaledDirOptions::default(),
+            ))
+            .await
+        };
+
+        match opened.await {
+            Ok(files) => Ok(Some(JobWorker::new(
+                attempt,
+                files,
+                line.unwrap_or_default(),
+            ))),
+            // The answer to the takeover was lost, and its repetition met the raised epoch.
+            Err(ClientError::Rejected {
+                effect: Effect::Unknown,
+                ..
+            }) => Ok(None),
+            Err(error) if error.kind().is_outage() => Err(error),
+            Err(_) if attempt.was_rolled_back().await? => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a directory is a worker's. Refuses one that may have the only copy of checkpoints.
+    async fn may_replace(&self, worker: &WorkerRef, directory: &Path) -> Result<bool, ClientError> {
+        let identity = match WorkerIdentity::read(directory) {
+            Ok(Some(identity)) => identity,
+            Ok(None) => return Ok(false),
+            // A restore into the directory was interrupted, after it had passed this check.
+            Err(_) if is_marked(directory)? => return Ok(true),
+            Err(error) => return Err(error),
+        };
+
+        let stat = self.client.stat_worker(worker).await?;
+        let is_known = stat.is_some_and(|it| !is_new(&it) && it.epoch >= identity.epoch.0);
+        let cluster = Provenance::read(directory)?.cluster;
+        let is_of_cluster = cluster.is_none() || cluster == self.client.cluster_id();
+        // The restore refuses the directory of another worker.
+        if is_known && is_of_cluster || identity.worker != *worker {
+            return Ok(true);
+        }
+        Err(ClientError::unusable(
+            directory,
+            "it is from another cluster or a removed job, and may have checkpoints that this cluster lacks",
+            "check the endpoints; to resume from this cluster's recovery line, move the directory away",
+        ))
+    }
+
+    /// Registers all workers before any starts. Otherwise the first would complete checkpoints alone.
+    async fn register(&self) -> Result<(), ClientError> {
+        let mut listed = match self
+            .client
+            .list_workers(Some(&self.name), Floor::Linearizable)
+            .await
+        {
+            Err(error) if matches!(error.rejected(), Some(Rejected::UnknownJob { .. })) => {
+                Vec::new()
+            }
+            listed => listed?.workers,
+        };
+        let name = |it: &pb::WorkerStat| Some(worker_from_pb(it.worker.clone()).ok()?.worker);
+        let is_named = |it: &pb::WorkerStat| name(it).is_some_and(|it| self.workers.contains(&it));
+        if listed.iter().any(|it| it.lease.is_some() && is_named(it)) {
+            return Err(
+                self.refusal("one of the named workers belongs to `dos-cluster run`".into())
+            );
+        }
+
+        listed.retain(|it| it.lease.is_none() && (it.retired_at_unix_ms.is_none() || is_named(it)));
+        let known: BTreeSet<_> = listed.iter().filter_map(name).collect();
+        if !listed.iter().all(|it| is_new(it) && is_named(it)) {
+            return self.require_workers(known.iter().map(WorkerName::as_str));
+        }
+        for missing in self.workers.difference(&known) {
+            self.client
+                .open_worker(&self.member(missing.clone()), None)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Rolls the job back, unless the worker has not run since the last rollback, or never has.
+    async fn roll_back_for(
+        &self,
+        worker: &WorkerRef,
+    ) -> Result<(pb::WorkerStat, pb::RollBackResponse), ClientError> {
+        let options = RollbackOptions {
+            allow_empty: true,
+            worker: Some(worker.worker.clone()),
+            by: resumed_by(worker),
+            ..RollbackOptions::default()
+        };
+        // The dry run also shows at the first start that the servers and the certificate allow it.
+        let dry = RollbackOptions {
+            dry_run: true,
+            ..options.clone()
+        };
+        loop {
+            let planned = self.client.roll_back_job(&self.name, dry.clone()).await?;
+            self.require_workers(planned.workers.iter().map(String::as_str))?;
+
+            let (stat, last) = self.standing(worker).await?;
+            if is_new(&stat)
+                || planned.is_done
+                    && last
+                        .waiting_workers
+                        .iter()
+                        .any(|it| it == worker.worker.as_str())
+            {
+                return Ok((stat, last));
+            }
+            self.client
+                .roll_back_job(&self.name, options.clone())
+                .await?;
+        }
+    }
+
+    /// A worker and the job's last rollback at one moment. Each is the default if there is none.
+    async fn standing(
+        &self,
+        worker: &WorkerRef,
+    ) -> Result<(pb::WorkerStat, pb::RollBackResponse), ClientError> {
+        let mut before = None;
+        loop {
+            let Some(stat) = self.client.stat_worker(worker).await? else {
+                return Ok(Default::default());
+            };
+            if let Some((epoch, rollback)) = before
+                && epoch == stat.epoch
+            {
+                return Ok((stat, rollback));
+            }
+            before = Some((
+                stat.epoch,
+                self.client
+                    .job_details(&self.name)
+                    .await?
+                    .rollback
+                    .unwrap_or_default(),
+            ));
+        }
+    }
+
+    fn require_workers<'a>(&self, found: impl Iterator<Item = &'a str>) -> Result<(), ClientError> {
+        let found: BTreeSet<_> = found.collect();
+        if found == self.workers.iter().map(WorkerName::as_str).collect() {
+            return Ok(());
+        }
+        let found = Vec::from_iter(found).join(", ");
+        Err(self.refusal(format!(
+            "its workers are {found}; name exactly those, or start a job with another name"
+        )))
+    }
+
+    fn member(&self, worker: WorkerName) -> WorkerRef {
+        WorkerRef {
+            job: self.name.clone(),
+            worker,
+        }
+    }
+
+    fn refusal(&self, why: String) -> ClientError {
+        ClientError::Refused {
+            what: format!("resume job {}", self.name),
+            why,
+        }
+    }
+}
