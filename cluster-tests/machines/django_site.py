@@ -33,13 +33,21 @@ from django.views.decorators.csrf import csrf_exempt
 @csrf_exempt
 def orders(request, name=""):
     if request.method == "POST":
-        return HttpResponse(Group.objects.get_or_create(name=name)[0].name)
+        Group.objects.get_or_create(name=name)
+        return HttpResponse(getattr(settings, "RESPONSE", name))
     if name:
         return HttpResponse(str(getattr(settings, name)))
     (integrity,) = connection.cursor().execute("PRAGMA integrity_check").fetchone()
     return HttpResponse(" ".join([integrity, *Group.objects.values_list("name", flat=True)]))
 
 urlpatterns += [path("", orders), path("<name>", orders)]
+"""
+DESTRUCTIVE_MIGRATION = """
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    dependencies = [("auth", "0012_alter_user_first_name_max_length")]
+    operations = [migrations.RunSQL("DELETE FROM auth_group")]
 """
 
 

@@ -13,6 +13,8 @@ from shell import ROOT, attempt, follow, say, sh, wait_until
 VARIABLES = ". ~/.config/dos-cluster/env"
 INIT = "dos-cluster init --ssh root@n1,root@n2,root@n3"
 UNIT = "dos-run-shop.web"
+# The response of a version whose orders a rollback will discard.
+TO_BE_ROLLED_BACK = "to be rolled back"
 
 
 def deploy(rest: str = "-- /opt/shop/app", hosts: str = "root@n1,root@n2") -> str:
@@ -105,7 +107,7 @@ class Customers:
         for number in itertools.count():
             if self.gone.wait(self.pause):
                 return
-            if request(host, "POST", f"/{host}-{number}"):
+            if request(host, "POST", f"/{host}-{number}") not in (None, "", TO_BE_ROLLED_BACK):
                 self.acknowledged.append(f"{host}-{number}")
 
     def check(self, *hosts: str) -> None:

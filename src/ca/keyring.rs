@@ -21,13 +21,33 @@ use crate::{
     },
 };
 
-const VALID_FOR: Duration = Duration::from_hours(365 * 24);
+const VALID_FOR: Duration = Duration::from_hours((5 * 365 + 1) * 24);
 
 pub(crate) struct Keyring {
     pub(crate) dir: PathBuf,
+    /// How long new certificates last.
+    pub(crate) valid_for: Duration,
 }
 
 impl Keyring {
+    pub(crate) fn new(dir: PathBuf) -> Self {
+        Self {
+            dir,
+            valid_for: VALID_FOR,
+        }
+    }
+
+    /// Of the admin's certificate and those of these servers, as far as they are here. In seconds.
+    pub(crate) fn first_expiry(&self, servers: &[&str]) -> Option<u64> {
+        let paths = servers
+            .iter()
+            .map(|it| self.dir.join(it))
+            .chain([self.admin()]);
+        paths
+            .filter_map(|it| Some(authority::read(&it).ok()?.0.expires_unix_s))
+            .min()
+    }
+
     /// The directory of an identity, if that has a CA.
     pub(crate) fn beside(identity: &Path) -> Option<PathBuf> {
         let dir = std::path::absolute(identity).ok()?.parent()?.to_owned();
@@ -74,7 +94,7 @@ impl Keyring {
         if renews
             || !Credentials::load(&order.path, None).is_ok_and(|it| self.is_valid(&it.in_use()))
         {
-            Authority::open(&self.dir)?.issue(order, VALID_FOR)?;
+            Authority::open(&self.dir)?.issue(order, self.valid_for)?;
         }
         Ok(())
     }
@@ -87,7 +107,7 @@ impl Keyring {
             ..orders::client(role, host.into())
         };
         Ok(Authority::open(&self.dir)?
-            .issue_texts(&order, VALID_FOR)?
+            .issue_texts(&order, self.valid_for)?
             .1
             .concat())
     }

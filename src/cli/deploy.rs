@@ -4,15 +4,16 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 
-use super::run::line::RunFlags;
+use super::{confirm::confirm, run::line::RunFlags};
 use crate::{
     console::{Context, Exit, Failure, arguments::positive_duration, fields, or_dash},
+    domain::WorkerRef,
     health::words::listed,
     quote::argument,
     run::env_file::EnvFile,
     ssh::{
         Application, Targets,
-        deploy::{self, Deployed, Release, user},
+        deploy::{self, Deployed, Release, Rollback, user},
     },
 };
 
@@ -23,19 +24,20 @@ use crate::{
 Examples:
   dos-cluster deploy --ssh root@n1,root@n2 --user shop shop/web --dir /srv/shop \\
     --copy ./shop --env-file shop.env --publish 80=3000,from=host -- {app}/serve
+  dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --remove
 
 Gives each host the application, a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and
 the standbys have caught up. In --address, --advertise and --host-name, {host} stands for each host's name.
 
-Run it again for a new version. It makes a bookmark, changes the standbys, switches over, and changes the old holder. A host that is left
+Run it again for a new version. It changes the standbys, switches over with a bookmark, and changes the old holder. A host that is left
 out does not take over any more. If the new version does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that
 nothing was changed.")]
 pub(super) struct Deploy {
     #[command(flatten)]
     targets: Targets,
     /// User that runs the program; it is created where it is missing
-    #[arg(long, value_name = "NAME", value_parser = user::name, required_unless_present = "remove")]
+    #[arg(long, value_name = "NAME", value_parser = user::name, required_unless_present_any = ["remove", "rollback"])]
     user: Option<String>,
     /// Folder with the application, which each host gets beside its earlier versions; {app} in an argument and $DOS_APP name the copy
     #[arg(long, value_name = "DIR", conflicts_with = "remove")]
@@ -49,13 +51,53 @@ pub(super) struct Deploy {
     /// Take the units away from these hosts, and keep the data
     #[arg(long)]
     remove: bool,
+    /// Go back to the previous version together with its files; this discards the writes of the current version
+    #[arg(long, conflicts_with = "remove")]
+    rollback: bool,
+    /// Do not ask before a rollback
+    #[arg(long, requires = "rollback")]
+    yes: bool,
     #[command(flatten)]
     flags: RunFlags,
 }
 
 impl Deploy {
+    async fn roll_back(&self, context: &Context, worker: WorkerRef) -> Result<Exit, Failure> {
+        let name = worker.to_string();
+        let Some(rollback) = Rollback::check(context, &self.targets, worker).await? else {
+            return Ok(Exit::Done);
+        };
+        context.output.warn(&format!("warning: {}", rollback.cost));
+        if !self.yes {
+            confirm(
+                context,
+                "Go back to the previous version and its files",
+                &[&name],
+            )
+            .await?;
+        }
+
+        let done = rollback.run(context, self.wait).await?;
+        context.output.show(&done, |it| {
+            let copy = format!(
+                "dos-cluster restore --copy --at {} --to DIR {}",
+                it.discarded,
+                argument(&name)
+            );
+            fields(&[
+                ("rolled back", it.worker.clone()),
+                ("to the files of", it.bookmark.clone()),
+                ("to read the discarded writes", copy),
+            ])
+        })?;
+        Ok(Exit::Done)
+    }
+
     pub(super) async fn run(&self, context: &Context) -> Result<Exit, Failure> {
         let worker = self.flags.worker()?;
+        if self.rollback {
+            return Box::pin(self.roll_back(context, worker)).await;
+        }
         let Some(user) = self.user.clone().filter(|_| !self.remove) else {
             deploy::remove(context, &self.targets, worker).await?;
             return Ok(Exit::Done);

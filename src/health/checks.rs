@@ -288,6 +288,8 @@ fn needs_renewal(tls: &TlsRow, now_unix_ms: u64) -> bool {
     now_unix_ms > tls.renew_unix_ms.max(of_earlier_release)
 }
 
+const RENEW_THROUGH_SSH: &str = "dos-cluster init --ssh HOST,HOST,HOST --upgrade";
+
 fn certificate_expiry(report: &Report, found: &mut Finding) {
     let now = report.now_unix_ms;
     for (node, tls) in secured(report).filter(|(_, tls)| needs_renewal(tls, now)) {
@@ -297,11 +299,12 @@ fn certificate_expiry(report: &Report, found: &mut Finding) {
             expiry(tls.expires_unix_ms, now)
         ));
     }
+    found.command("if `init --ssh` has set the cluster up", RENEW_THROUGH_SSH);
     found.command(
-        "renew it with its issuer; for the cluster's own CA, where its key is",
+        "otherwise renew it with its issuer; for the cluster's own CA, where its key is",
         "dos-cluster certs renew --dir certs",
     );
-    found.advise("copy the server's folder to it again; it needs no restart");
+    found.advise("after `certs renew`, copy the server's folder to it again; it needs no restart");
 }
 
 fn client_certificate_expiry(report: &Report, found: &mut Finding) {
@@ -317,11 +320,13 @@ fn client_certificate_expiry(report: &Report, found: &mut Finding) {
             it.name, it.role, it.serial
         ));
     }
+    found.advise("for a host of a deployed program, repeat its `dos-cluster deploy`");
+    found.command("for the admin of `init --ssh`", RENEW_THROUGH_SSH);
     found.command(
-        "renew it with its issuer; for the cluster's own CA, where its key is",
+        "otherwise renew it with its issuer; for the cluster's own CA, where its key is",
         "dos-cluster certs renew --dir certs FILE",
     );
-    found.advise("copy the file to the client again, or update its Secret; it needs no restart");
+    found.advise("after `certs renew`, copy the file to the client again, or update its Secret; it needs no restart");
 }
 
 fn expiry(end_unix_ms: u64, now_unix_ms: u64) -> String {

@@ -8,6 +8,7 @@ use super::{
     Host, Run,
     chance::{self, Chance, Facts, Holder, WentBack, wait_for},
     disk::Disk,
+    exec::Maintenance,
     lease::Held,
     standby::Standing,
 };
@@ -60,6 +61,7 @@ pub(super) struct Candidate<'a> {
     told: Chance,
     /// The uptime before which this process leaves the lease to others, because its program has failed.
     pub(super) not_before: Duration,
+    pub(super) maintenance: Maintenance,
 }
 
 impl<'a> Candidate<'a> {
@@ -87,6 +89,7 @@ impl<'a> Candidate<'a> {
             silence: HolderSilence::default(),
             told: Chance::Now,
             not_before: Duration::ZERO,
+            maintenance: Maintenance::default(),
         }
     }
 
@@ -108,7 +111,10 @@ impl<'a> Candidate<'a> {
         self.volume.send_replace(None);
         let mut is_news = true;
         loop {
-            let facts = self.gather(host.refuse_foreign(heard.worker.clone())?, is_news);
+            let mut facts = self.gather(host.refuse_foreign(heard.worker.clone())?, is_news);
+            if facts.is_stopped && facts.holder.is_none() && self.maintenance.is_wanted() {
+                (facts.is_stopped, facts.backs_off) = (false, false);
+            }
             let wait = match chance::decide(&facts) {
                 Chance::Held => {
                     return Err(host.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
@@ -340,7 +346,12 @@ impl<'a> Candidate<'a> {
         let (lease, _) = &self.seen;
         let seized = lease.holder.as_ref().filter(|_| self.seizes);
         let seized_ms = seized.map(|holder| holder.lease_ms);
-        let action = seized.map_or(Action::Acquire(lease.revision), |holder| {
+        let is_for_maintenance = self.is_stopped();
+        let when_free = match is_for_maintenance {
+            true => Action::Seize(pb::Seize::default()),
+            false => Action::Acquire(lease.revision),
+        };
+        let action = seized.map_or(when_free, |holder| {
             Action::Seize(pb::Seize {
                 holder: holder.id,
                 lease_ms: holder.lease_ms,
@@ -362,6 +373,7 @@ impl<'a> Candidate<'a> {
             }
             let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
             held.allowed_xattrs = answer.allows_xattrs;
+            held.is_for_maintenance = is_for_maintenance;
             held.was_released = lease.holder.is_none();
             held.reports_success = lease.control.is_some()
                 || lease.copies.as_ref().is_some_and(|it| it.failure.is_some());

@@ -129,6 +129,8 @@ pub(super) struct Held {
     free_from: Duration,
     /// Whether the previous holder has handed over in order.
     pub(super) was_released: bool,
+    /// Whether the worker is stopped, and the lease was taken for `exec --stopped`.
+    pub(super) is_for_maintenance: bool,
     /// Whether the cluster knew of a failed program when this was acquired, or an operator may wait for the new start.
     pub(super) reports_success: bool,
     /// What the answer to the acquisition has said.
@@ -201,6 +203,7 @@ impl Held {
             tenure,
             free_from,
             was_released: false,
+            is_for_maintenance: false,
             reports_success: false,
             allowed_xattrs: false,
             renewing,

@@ -23,6 +23,7 @@
 //! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
 //! [renewals and the count of silence](crate::client::lease).
 
+mod app_writes;
 mod candidate;
 mod chance;
 mod check;
@@ -77,6 +78,7 @@ pub(crate) use host::{Host, runner_name, whoami};
 pub(crate) use idle::Idlers;
 pub(crate) use kill::{KillCommand, PendingKill};
 pub(crate) use ports::{Ports, Publish};
+pub(crate) use program::{interpreter_of, missing_interpreter};
 pub(crate) use signals::Signals;
 pub(crate) use status::{Condition, Event, Status};
 pub(crate) use supervisor::supervise;

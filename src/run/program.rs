@@ -156,3 +156,25 @@ impl Program {
         processes::end_descendants(&self.others).await;
     }
 }
+
+/// The interpreter in a script's first line. A carriage return belongs to it, as for the kernel.
+pub(crate) fn interpreter_of(script: &Path) -> Option<PathBuf> {
+    let mut head = [0; 256];
+    let length = fs::read_at(&fs::open(script).ok()?, &mut head, 0).ok()?;
+    let text = String::from_utf8_lossy(head[..length].strip_prefix(b"#!")?);
+    text.trim_start_matches([' ', '\t'])
+        .split([' ', '\t', '\n'])
+        .next()
+        .map(PathBuf::from)
+}
+
+/// The interpreter of a program that is a script, if that is why it cannot be started.
+pub(crate) fn missing_interpreter(name: &Path) -> Option<PathBuf> {
+    let script = match name.components().count() {
+        1 => std::env::split_paths(&std::env::var_os("PATH")?)
+            .map(|it| it.join(name))
+            .find(|it| it.is_file())?,
+        _ => Some(name.to_owned()).filter(|it| it.is_file())?,
+    };
+    interpreter_of(&script).filter(|it| !it.exists())
+}

@@ -29,6 +29,9 @@ pub(crate) struct Variables {
 impl Variables {
     pub(crate) fn read(file: Option<PathBuf>, is_deployed: bool) -> Result<Self, String> {
         let read = file.as_deref().map(EnvFile::read).transpose()?;
+        if let Some(warning) = read.as_ref().and_then(|it| it.warning.as_ref()) {
+            tracing::warn!("{warning}");
+        }
         let own = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
         let of_unit = ["HOME", APP_VARIABLE].into_iter().filter(|_| is_deployed);
         Ok(Self {

@@ -57,6 +57,7 @@ impl Formed {
         if self.status.members.len() < 3 {
             self.warnings.push("warning: fewer than three servers survive the loss of none; add more with `dos-cluster join --ssh`".into());
         }
+        self.advice.extend(site.expiry(&self.status));
         self.advice.push(match purpose {
             Purpose::Upgrade => "the hosts of `run` get this version and new certificates with their next `dos-cluster deploy`".into(),
             _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
@@ -74,7 +75,7 @@ pub(crate) async fn init(
     archive: &ArchiveFlags,
     upgrades: bool,
 ) -> Result<Option<Formed>, Failure> {
-    let site = Site::find(context, targets.ca_dir.as_deref())?;
+    let site = Site::of(context, targets)?;
     let purpose = if upgrades {
         Purpose::Upgrade
     } else {
@@ -144,7 +145,7 @@ pub(crate) async fn restore(
     archive: &ArchiveFlags,
     flags: &RestoreFlags,
 ) -> Result<Option<Formed>, Failure> {
-    let site = Site::find(context, targets.ca_dir.as_deref())?;
+    let site = Site::of(context, targets)?;
     if flags.drill && Archive::remembered(&site)?.is_some() {
         return Err(Failure::refused(format!(
             "{} belongs to a cluster that has an archive",
@@ -248,7 +249,7 @@ async fn check_lost(site: &Site, servers: &[Server], problems: &mut Problems) {
 }
 
 pub(crate) async fn join(context: &Context, targets: &Targets) -> Result<Option<Formed>, Failure> {
-    let site = Site::find(context, targets.ca_dir.as_deref())?;
+    let site = Site::of(context, targets)?;
     let admin = site.cluster(context)?;
     let client = admin.client()?;
     checks::require_reachable(&client.addresses()).await?;

@@ -82,6 +82,12 @@ pub(super) enum Step {
         owner: Option<String>,
     },
     Run(Vec<String>),
+    /// Gives this date to the files of an application that differ from those of another version
+    /// beside it, and are not newer. Otherwise `If-Modified-Since` would keep the other content.
+    Redate {
+        app: String,
+        unix_s: u64,
+    },
     /// Removes all but so many entries of a directory. The `current` one stays, and those that were current last.
     Prune {
         dir: String,
@@ -106,6 +112,9 @@ impl Step {
     async fn take(&self) -> anyhow::Result<()> {
         match self {
             Self::InstallProgram => Ok(program::install()?),
+            Self::Redate { app, unix_s } => {
+                Ok(transfer::redate(app.as_ref(), unix_s.cast_signed())?)
+            }
             Self::Run(words) => run(words).await.map(drop),
             Self::Prune { dir, current, keep } => Ok(transfer::prune(
                 dir.as_ref(),
@@ -140,6 +149,7 @@ impl fmt::Display for Step {
                 owner: Some(owner),
                 ..
             } => write!(f, "write {path} for {owner}"),
+            Self::Redate { app, .. } => write!(f, "date the changed files of {app}"),
             Self::Prune { dir, .. } => write!(f, "remove the old versions in {dir}"),
             Self::Run(words) => write!(
                 f,

@@ -13,7 +13,7 @@ use tokio::{
 use super::{
     checks::Problems,
     helper::{self, READY, Reply, Request, Step},
-    program,
+    program, ssh_arguments,
 };
 use crate::{
     ca::orders,
@@ -61,7 +61,9 @@ pub(super) async fn connect_all(
         context.output.talk(&format!("checking {destination}"));
         let connected = async {
             let (name, mut ssh) = configure(destination, CONNECT_WITHIN).await?;
-            ssh.args(["-T", "-oCompression=yes", "--", destination, "sh"]);
+            ssh.args(["-T", "-oCompression=yes"])
+                .args(ssh_arguments(destination))
+                .arg("sh");
             if machines.iter().any(|it| it.name == name) {
                 bail!("{name} is named twice");
             }
@@ -105,7 +107,11 @@ pub(super) async fn configure(
     destination: &str,
     within: Duration,
 ) -> anyhow::Result<(String, Command)> {
-    let settings = helper::run(&["ssh", "-G", "-T", "--", destination].map(String::from)).await?;
+    let words = [
+        ["ssh", "-G", "-T"].map(String::from).into(),
+        ssh_arguments(destination),
+    ];
+    let settings = helper::run(&words.concat()).await?;
     let name = settings
         .lines()
         .find_map(|it| it.strip_prefix("hostname "))

@@ -34,7 +34,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 
-use crate::console::{Column, Context, Failure, table};
+use crate::console::{Column, Context, Failure, arguments::positive_duration, table};
 pub(crate) use archive::ArchiveFlags;
 pub(crate) use helper::SshHelper;
 pub(crate) use logs::{Entry, Selection, logs};
@@ -55,6 +55,9 @@ pub(crate) struct Targets {
     /// Check the machines and print the steps, but change nothing
     #[arg(long, requires = "ssh")]
     dry_run: bool,
+    /// How long new certificates last [default: 5 years]
+    #[arg(long, value_name = "DURATION", requires = "ssh", value_parser = positive_duration)]
+    valid_for: Option<std::time::Duration>,
 }
 
 impl Targets {
@@ -84,6 +87,23 @@ fn destination(text: &str) -> Result<String, String> {
         true => Ok(text.into()),
         false => Ok(text.replace(['[', ']'], "")),
     }
+}
+
+/// The last arguments of `ssh` before its command. Some versions refuse an IPv6 address in a URL.
+fn ssh_arguments(destination: &str) -> Vec<String> {
+    let ipv6 = destination
+        .strip_prefix("ssh://")
+        .and_then(|it| it.split_once(']'));
+    let Some((host, rest)) = ipv6 else {
+        return vec!["--".into(), destination.into()];
+    };
+    let port = rest
+        .trim_end_matches('/')
+        .strip_prefix(':')
+        .map(|it| format!("-oPort={it}"));
+    port.into_iter()
+        .chain(["--".into(), host.replace('[', "")])
+        .collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -127,6 +147,10 @@ mod tests {
             assert_eq!(super::destination(good).unwrap(), good.trim());
         }
         assert_eq!(super::destination("a@[fd00::1]").unwrap(), "a@fd00::1");
+        assert_eq!(
+            super::ssh_arguments("ssh://root@[fd85::3]:22"),
+            ["-oPort=22", "--", "root@fd85::3"]
+        );
         for bad in [
             "",
             "-oProxyCommand",

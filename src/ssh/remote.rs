@@ -88,15 +88,17 @@ impl Route {
             .collect()
     }
 
-    /// The `ssh` that runs a command beside the worker's program, on its holder.
+    /// The `ssh` that runs a command beside the worker's program, on its holder. If the worker
+    /// `may_be_stopped`, and is, one of its standbys runs the command.
     pub(crate) async fn exec(
         &self,
         context: &Context,
         worker: &WorkerRef,
         command: &[OsString],
+        may_be_stopped: bool,
     ) -> Result<std::process::Command, Failure> {
         let site = Site::find(context, self.ca_dir.as_deref())?;
-        let holder = await_holder(&site, context, worker).await?;
+        let holder = await_holder(&site, context, worker, may_be_stopped).await?;
         let mut known = site.hosts()?.destinations;
         known.extend(self.given().await?);
         let destination = match &self.ssh[..] {
@@ -116,9 +118,10 @@ impl Route {
                 }
             ),
             format!("--through-ssh={worker}"),
-            "--".into(),
         ];
-        let words = [&own.map(OsString::from)[..], command].concat();
+        let mut words = Vec::from(own.map(OsString::from));
+        words.extend(may_be_stopped.then(|| "--stopped".into()));
+        words.extend([&["--".into()], command].concat());
         // A terminal there would join stderr to stdout.
         let has_terminal =
             io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
@@ -160,12 +163,18 @@ async fn await_holder(
     site: &Site,
     context: &Context,
     worker: &WorkerRef,
+    may_be_stopped: bool,
 ) -> Result<String, Failure> {
     let deadline = time::deadline(context.timeout);
     loop {
         let (lease, now) = find(site, context, worker).await?;
-        let (why, verb) = match lease.live_holder(now) {
-            _ if lease.stop().is_some() => ("it is stopped", "start"),
+        let standbys = lease
+            .standbys
+            .iter()
+            .filter(|it| lease.stop().is_some() && !lease.is_outdated(it));
+        let standby = standbys.max_by_key(|it| (it.caught_up, it.seen_unix_ms));
+        let (why, verb) = match lease.live_holder(now).or(standby) {
+            _ if lease.stop().is_some() && !may_be_stopped => ("it is stopped", "start"),
             Some(holder) => return Ok(host_of(&holder.host).into()),
             None if Instant::now() >= deadline => ("no host runs its program", "show"),
             None => {
@@ -177,7 +186,8 @@ async fn await_holder(
         return Err(Failure::refused(format!(
             "cannot run a command beside worker {worker}: {why}"
         ))
-        .try_next(format!("dos-cluster worker {verb} {name}")));
+        .try_next(format!("dos-cluster worker {verb} {name}"))
+        .try_next(crate::run::exec::WITHOUT_PROGRAM));
     }
 }
 
@@ -201,12 +211,8 @@ pub(super) async fn ssh(
 ) -> anyhow::Result<Command> {
     let (_, mut ssh) = machine::configure(destination, within).await?;
     // The level spares the line that says that the connection was closed.
-    ssh.args([
-        if has_terminal { "-t" } else { "-T" },
-        "-oLogLevel=ERROR",
-        "--",
-        destination,
-    ]);
+    ssh.args([if has_terminal { "-t" } else { "-T" }, "-oLogLevel=ERROR"]);
+    ssh.args(super::ssh_arguments(destination));
     let mut script =
         b"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin; set --".to_vec();
     for word in words {

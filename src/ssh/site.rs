@@ -13,6 +13,7 @@ use crate::{
     ca::Keyring,
     client::IDENTITY_VARIABLE,
     console::{Context, DEFAULT_ENDPOINT, Exit, Failure, cannot, replace::update},
+    env::tls,
     pb,
     quote::quoted,
 };
@@ -55,6 +56,31 @@ pub(crate) fn suggest_variables(context: &Context, mut failure: Failure) -> Fail
 }
 
 impl Site {
+    pub(super) fn of(context: &Context, targets: &super::Targets) -> Result<Self, Failure> {
+        let mut site = Self::find(context, targets.ca_dir.as_deref())?;
+        if let Some(valid_for) = targets.valid_for {
+            site.keyring.valid_for = valid_for.min(crate::env::time::LONGEST_WAIT);
+        }
+        Ok(site)
+    }
+
+    /// Says when the first certificate of the admin and the servers expires, and how to renew it.
+    pub(super) fn expiry(&self, status: &pb::StatusResponse) -> Option<String> {
+        let (endpoints, known) = (
+            endpoints(status),
+            self.hosts().unwrap_or_default().destinations,
+        );
+        let hosts: Vec<_> = endpoints.iter().map(|it| tls::host_of(it)).collect();
+        let destinations = hosts
+            .iter()
+            .map(|it| known.get(*it).map_or(*it, String::as_str));
+        Some(format!(
+            "the cluster's certificates expire on {}; renew them before that with `dos-cluster init --ssh {} --upgrade`",
+            tls::date(self.keyring.first_expiry(&hosts)?),
+            Vec::from_iter(destinations).join(",")
+        ))
+    }
+
     pub(super) fn find(context: &Context, ca_dir: Option<&Path>) -> Result<Self, Failure> {
         let dir = match (ca_dir, &context.identity) {
             (Some(dir), _) => dir.to_owned(),
@@ -77,7 +103,7 @@ impl Site {
         };
         let dir = std::path::absolute(&dir).map_err(|error| cannot("use", &dir, &error))?;
         let mut site = Self {
-            keyring: Keyring { dir },
+            keyring: Keyring::new(dir),
             endpoints: Vec::new(),
         };
         let text =

@@ -71,7 +71,7 @@ def versions(*hosts: Machine) -> None:
         assert ("sent 1 file, 0.1 MB" in said) == (version > 0)
     for it in hosts:
         assert sorted(it.sh("cat /opt/dos-cluster/*/*/version").split()) == ["1", "2", "3"]
-        assert it.sh("stat -c '%U %a' /etc/dos-cluster/workers/*.secrets/*") == "shop 600\n"
+        assert it.sh("stat -c '%U %a' /etc/dos-cluster/workers/*.secrets/*") == 2 * "shop 600\n"
 
     say("a deploy of the same repairs a copy, and outdates no host")
     standby = next(it for it in hosts if it is not holder())
@@ -116,5 +116,6 @@ def commands() -> None:
     assert entries == sorted(entries, key=lambda it: int(it["unix_us"]))
     expect("dos-cluster logs shop/none", 4, "no program shop/none")
     ask("worker stop shop/web")
-    expect("dos-cluster exec shop/web -- true", 4, "it is stopped")
+    expect("dos-cluster exec shop/web -- true", 4, "it is stopped", "exec --stopped")
+    assert sh("dos-cluster exec shop/web --stopped -- sh -c 'id -un; ls db'") == "shop\ndb\n"
     sh(f"{VARIABLES}; dos-cluster worker start shop/web")

@@ -4,7 +4,19 @@ import subprocess
 
 import django_site
 from machines import Machine, boot
-from product import UNIT, VARIABLES, Customers, ask, deployed_files, expect, holder, manual, other_build, request
+from product import (
+    TO_BE_ROLLED_BACK,
+    UNIT,
+    VARIABLES,
+    Customers,
+    ask,
+    deployed_files,
+    expect,
+    holder,
+    manual,
+    other_build,
+    request,
+)
 from shell import blocks, follow, say, sh, wait_until
 
 (DEPLOY,) = blocks("Deploy a new version", "cluster.md")
@@ -32,6 +44,9 @@ def play() -> None:
     customers.check("n1", "n2")
 
     second_version(n1, n2)
+    destructive_migration(customers)
+    if holder() is not n2:
+        ask("worker switchover shop/web")
     manual("Stop it, and run commands beside it")
     customers.check("n1", "n2")
     missed_deploy(n1, n2)
@@ -87,8 +102,26 @@ def second_version(n1: Machine, n2: Machine) -> None:
     bad = DEPLOY.replace("./shop", "./bad").replace("shop.env", "bad.env")
     expect(bad, 1, "No module named 'missing'", "what they had before", "rewind --at deploy-")
     assert [deployed_files(it) for it in (n1, n2)] == good
-    if holder() is not n2:
-        ask("worker switchover shop/web")
+
+
+def destructive_migration(customers: Customers) -> None:
+    say("a migration deletes all orders under load, and one command brings them back")
+    sh("cp -r shop worse; mkdir -p worse/tidy/migrations; touch worse/tidy/{,migrations/}__init__.py")
+    sh("cat >worse/tidy/migrations/0001_initial.py", django_site.DESTRUCTIVE_MIGRATION)
+    sh("cat >>worse/config/settings.py", f'VERSION = 9; INSTALLED_APPS += ["tidy"]; RESPONSE = "{TO_BE_ROLLED_BACK}"')
+    usual, customers.pause = customers.pause, 0.05
+    expect(DEPLOY.replace("./shop", "./worse").replace("shop.env", "bad.env"), 0, "certificates expire on")
+    customers.pause = usual
+    assert customers.acknowledged[0] not in wait_until("it serves", lambda: request("n1", "GET", "/")).split()
+
+    bookmark = max(it["name"] for it in ask("worker bookmark shop/web --list")["bookmarks"])
+    expect(f"{VARIABLES}; ! dos-cluster worker rewind shop/web --at {bookmark}", 0, "--rollback shop/web")
+    (rollback,) = blocks("Roll back", "cluster.md")
+    expect(f"! {rollback}", 0, "discards all writes", "--yes")
+    expect(f"{rollback.strip()} --yes", 0, bookmark)
+    customers.check("n1", "n2")
+    assert [request("n1", "GET", it) for it in ("/VERSION", "/SECRET_KEY")] == ["2", django_site.SECRET]
+    expect(f"{rollback.strip()} --yes", 4, "no version before")
 
 
 def missed_deploy(n1: Machine, n2: Machine) -> None:

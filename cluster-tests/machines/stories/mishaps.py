@@ -59,7 +59,7 @@ def only_ipv6(n4: Machine) -> None:
     target = "'root@[fd85::4]' --ca-dir six"
     sh(f"dos-cluster init --ssh {target}")
     expect(deploy(hosts=target).replace("80=3000", "0.0.0.0:80=3000"), 4, "[::]:80")
-    expect(deploy(hosts=target), 0, "[fd85::4]:80")
+    expect(deploy(hosts="'ssh://root@[fd85::4]:22' --ca-dir six"), 0, "[fd85::4]:80")
     assert request("[fd85::4]", "POST", "/tea")
     assert sh("dos-cluster exec --ca-dir six shop/web -- ls db") == "db\n"
     sh(f"ip -n n4 addr add {SUBNET}.4/24 dev eth0")

@@ -88,9 +88,7 @@ impl From<Certificate> for Row {
 
 impl Certs {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let usual = Keyring {
-            dir: "certs".into(),
-        };
+        let usual = Keyring::new("certs".into());
         let identity = context
             .identity
             .as_deref()

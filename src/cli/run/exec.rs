@@ -28,6 +28,7 @@ use crate::{
 Examples:
   dos-cluster exec shop/web -- {app}/manage.py createsuperuser
   dos-cluster exec --dir /srv/shop -- sqlite3 db
+  dos-cluster exec shop/web --stopped -- rm server.pid
   dos-cluster exec --dir /srv/shop --if-holder -- {app}/send-invoices   # in every crontab
 
 The command runs on the holder of a deployed worker, through ssh; with --dir it runs on this host, for root and the program's user. It has
@@ -47,6 +48,9 @@ pub(in crate::cli) struct Exec {
     /// Do nothing, and exit with 0, if this host is not the holder
     #[arg(long, conflicts_with = "worker")]
     if_holder: bool,
+    /// If the worker is stopped, take its lease and mount its files for this command, without starting the program
+    #[arg(long, conflicts_with = "if_holder")]
+    stopped: bool,
     /// The holder's side of JOB/WORKER
     #[arg(long, hide = true, allow_hyphen_values = true)]
     through_ssh: Option<WorkerRef>,
@@ -64,8 +68,12 @@ impl Exec {
         let runtime = runtime.context("cannot start the runtime")?;
         let path = match (&self.worker, &self.through_ssh) {
             (Some(worker), _) => {
-                let mut ssh =
-                    runtime.block_on(Box::pin(self.route.exec(context, worker, &self.command)))?;
+                let mut ssh = runtime.block_on(Box::pin(self.route.exec(
+                    context,
+                    worker,
+                    &self.command,
+                    self.stopped,
+                )))?;
                 return Err(cannot("start", "ssh".as_ref(), &ssh.exec()));
             }
             (_, Some(worker)) => {
@@ -79,19 +87,20 @@ impl Exec {
         let executed = runtime.block_on(exec::execute(
             &path,
             &self.command,
-            context.timeout,
+            (context.timeout, self.stopped),
             signals,
         ));
         let dir = path.display();
+        let refusal =
+            |why: &str| Failure::refused(format!("cannot run a command in {dir}: {}", plain(why)));
         match executed.map_err(|error| cannot("run a command in", &path, &error))? {
             Executed::Exited(code) | Executed::Interrupted(code) => {
                 interrupt.pass_up(code);
                 Ok(code)
             }
             Executed::Elsewhere(_) if self.if_holder => Ok(0),
-            Executed::Elsewhere(why) | Executed::Refused(why) => {
-                Err(Failure::refused(format!("cannot run a command in {dir}: {}", plain(&why))))
-            }
+            Executed::Elsewhere(why) => Err(refusal(&why).try_next(exec::WITHOUT_PROGRAM)),
+            Executed::Refused(why) => Err(refusal(&why)),
             Executed::Killed => Err(Failure {
                 effect: Some(Effect::Unknown),
                 ..Failure::new(Exit::Refused, format!("the command in {dir} was ended with the program, or its last writes are not known to be durable"))

@@ -20,7 +20,10 @@ pub(in crate::cli) struct RunFlags(ArgMatches);
 
 impl Args for RunFlags {
     fn augment_args(command: Command) -> Command {
-        let unless_removed = |it: Arg| it.required(false).required_unless_present("remove");
+        let unless_removed = |it: Arg| {
+            it.required(false)
+                .required_unless_present_any(["remove", "rollback"])
+        };
         let advertise = |text: &str| super::clients::host(&text.replace(HOST, "host"));
         let run =
             Run::augment_args(Command::new("run")).mut_args(|it| match it.get_id().as_str() {

@@ -61,7 +61,7 @@ pub(super) struct Run {
     /// Working directory of the program, which may be in the mount [default: the current one]
     #[arg(long, value_name = "DIR")]
     workdir: Option<PathBuf>,
-    /// File with variables for the program, its check and `exec`, as NAME=VALUE in dotenv's syntax; nothing in it is expanded
+    /// File with variables for the program, its check and `exec`, as NAME=VALUE in dotenv's syntax; ${NAME} gives the value of an earlier line
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
     /// Set by `deploy`: what it has given this host
@@ -429,9 +429,13 @@ impl RunGuard {
             }
             None => guard::exec(self.parent.unwrap_or_default(), &self.command),
         };
-        context
-            .output
-            .failure(&cannot("start", self.command[0].as_ref(), &error));
+        let mut failure = cannot("start", self.command[0].as_ref(), &error);
+        if let Some(interpreter) = run::missing_interpreter(self.command[0].as_ref()) {
+            failure.message += &format!(
+                "; the script exists, but its first line names the interpreter {interpreter:?}, which this host lacks"
+            );
+        }
+        context.output.failure(&failure);
         // As in a shell.
         Ok(if error.kind() == io::ErrorKind::NotFound {
             127

@@ -25,7 +25,7 @@ use crate::{
     quote::quoted,
 };
 
-/// Have a worker of `run` go on with the files that it had at an earlier time; it can be undone
+/// Roll a program's files back to an earlier time; this can be undone
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -152,6 +152,13 @@ impl Rewind {
             located => Ok(located),
         };
         let to = exactly(&when).await?;
+        if client.is_before_deploy(worker, &to).await? {
+            context.output.warn(&format!(
+                "warning: those files are from before the last deploy. The current version starts on them, and repeats its migrations. \
+                 To go back to the previous version with its files: dos-cluster deploy --ssh HOST,HOST --rollback {}",
+                crate::quote::argument(&worker.to_string())
+            ));
+        }
         if self.yes {
             return Ok(to);
         }

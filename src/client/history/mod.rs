@@ -2,6 +2,7 @@
 
 mod bookmarks;
 mod changes;
+pub(crate) mod deploys;
 mod locate;
 #[cfg(sim)]
 mod simulated;

@@ -108,6 +108,12 @@ impl ChangeLease {
             holder.is_some_and(|it| it.id == seen.holder && it.lease_ms <= seen.lease_ms)
         };
         let takes = match self.action {
+            // For `exec --stopped`, which mounts the files without the program.
+            Action::Seize(pb::Seize { holder: 0, .. })
+                if version >= ClusterVersion::JOBS && lease.is_stopped() =>
+            {
+                holder.is_none() && !is_outdated
+            }
             // A lease without a duration runs no program: it only frees that of a lost holder.
             _ if lease.is_stopped() && runner.lease_ms > 0 => false,
             Action::Acquire(seen) => seen == lease.revision && !is_outdated,

@@ -19,7 +19,8 @@ const SIGNATURES: &str = "supported are ECDSA with SHA-256 or SHA-384, Ed25519, 
 pub(crate) fn explain(error: &Error) -> String {
     let cure = match error {
         Error::InvalidCertificate(Is::ExpiredContext { .. }) => {
-            ": `dos-cluster certs renew` makes a new one"
+            ": `dos-cluster init --ssh HOST,... --upgrade` and then `deploy` renew the certificates that they have made; \
+             for others, `dos-cluster certs renew` makes a new one"
         }
         Error::InvalidCertificate(Is::InvalidPurposeContext { .. }) => {
             "; a node needs serverAuth and clientAuth, a client clientAuth"

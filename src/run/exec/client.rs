@@ -51,13 +51,13 @@ pub(crate) enum Executed {
 pub(crate) async fn execute(
     dir: &Path,
     command: &[OsString],
-    within: Duration,
+    (within, may_be_stopped): (Duration, bool),
     mut signals: Signals,
 ) -> io::Result<Executed> {
     // A slash at the end would make this enter the mount, which refuses all other users, and root too.
     let dir = fs::canonicalize(&std::path::absolute(dir)?.components().collect::<PathBuf>())?;
     let admitted = tokio::select! {
-        admitted = time::timeout(within, ask(&dir, command)) => admitted,
+        admitted = time::timeout(within, ask(&dir, command, may_be_stopped)) => admitted,
         code = signals.stop() => return Ok(Executed::Interrupted(code)),
     };
     let (mut run, mut guard) = match admitted {
@@ -65,6 +65,7 @@ pub(crate) async fn execute(
             Ok(started) => started,
             Err(not_started) => return Ok(not_started),
         },
+        Err(_) if may_be_stopped => return Ok(Executed::Refused("this host has not got the lease and the files; run `dos-cluster worker stop` first, or raise --timeout. All servers need 0.5.0".into())),
         Err(_) => return Ok(Executed::Refused("this host's `run` does not answer, or has not started its program yet; raise --timeout to wait for it".into())),
     };
     let status = loop {
@@ -101,10 +102,11 @@ struct Guard {
 async fn ask(
     dir: &Path,
     command: &[OsString],
+    may_be_stopped: bool,
 ) -> io::Result<Result<(UnixStream, Guard), Executed>> {
     let refused = |why: &str| Ok(Err(Executed::Refused(why.into())));
     loop {
-        let mounted_by = mounts::user_of_run_at(dir);
+        let mut mounted_by = mounts::user_of_run_at(dir);
         let owner = match mounted_by
             .map_or_else(|| fs::metadata(dir.join(RUN_DIR)).map(|it| it.uid()), Ok)
         {
@@ -122,14 +124,13 @@ async fn ask(
                 );
             }
             Err(_) => {
-                return Ok(Err(Executed::Elsewhere(
-                    "no `dos-cluster run` uses it at the moment".into(),
-                )));
+                let why = "no `dos-cluster run` uses it at the moment";
+                return Ok(Err(Executed::Elsewhere(why.into())));
             }
             Ok(run) => run,
         };
         run.set_nonblocking(true)?;
-        let run = UnixStream::from_std(run)?;
+        let mut run = UnixStream::from_std(run)?;
         let peer = run.peer_cred()?;
         if ![0, owner].contains(&peer.uid()) {
             return refused(&format!(
@@ -137,7 +138,13 @@ async fn ask(
                 peer.uid()
             ));
         }
-        match run.async_io(Interest::READABLE, || receive(&run)).await? {
+        let mut answer = run.async_io(Interest::READABLE, || receive(&run)).await?;
+        if may_be_stopped && matches!(answer.0, Answer::Elsewhere(_)) {
+            run.write_u8(0).await?;
+            answer = run.async_io(Interest::READABLE, || receive(&run)).await?;
+            mounted_by = mounts::user_of_run_at(dir);
+        }
+        match answer {
             (
                 Answer::Go {
                     uid,
@@ -147,10 +154,9 @@ async fn ask(
                 files,
             ) if mounted_by.is_some() => {
                 // IMPORTANT: only root may choose who root's command runs as.
-                let user = if peer.uid() == 0 {
-                    (uid, gid)
-                } else {
-                    (peer.uid(), peer.gid())
+                let user = match peer.uid() {
+                    0 => (uid, gid),
+                    _ => (peer.uid(), peer.gid()),
                 };
                 return Ok(Ok((run, start(dir, command, user, guard_flags, files)?)));
             }

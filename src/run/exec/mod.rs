@@ -8,6 +8,9 @@
 //! exec  a byte for each signal; it shuts its side down when the command has ended
 //! run   a byte, once all is durable
 //! ```
+//!
+//! After the answer `Elsewhere`, `exec --stopped` sends a byte. If the worker is stopped, `run`
+//! then takes the lease, mounts the files without the program, and answers again.
 
 mod client;
 mod server;
@@ -25,7 +28,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::fs;
 pub(crate) use client::{Executed, execute};
-pub(super) use server::{Commands, Turn};
+pub(super) use server::{Commands, Maintenance, Turn};
+
+pub(crate) const WITHOUT_PROGRAM: &str =
+    "`exec --stopped` after `worker stop`, to work on the files without the program";
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Answer {

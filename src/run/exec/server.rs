@@ -47,9 +47,21 @@ const LISTEN_AGAIN_AFTER: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 pub(in crate::run) struct Turn {
     pub(in crate::run) guard: Option<Pid>,
+    /// Then there is no program, and only `exec --stopped` is admitted.
+    pub(in crate::run) is_maintenance: bool,
     pub(in crate::run) gate: Gate,
     /// `None`: the program needs no lease.
     pub(in crate::run) tenure: Option<Tenure>,
+}
+
+/// Counts the commands of `exec --stopped`: each has a receiver while it waits or runs.
+#[derive(Debug, Clone, Default)]
+pub(in crate::run) struct Maintenance(watch::Sender<()>);
+
+impl Maintenance {
+    pub(in crate::run) fn is_wanted(&self) -> bool {
+        !self.0.is_closed()
+    }
 }
 
 /// Listens until it is dropped.
@@ -62,6 +74,7 @@ struct Server {
     /// Each command has a receiver until it is gone.
     turn: watch::Sender<Option<Turn>>,
     status: Arc<Status>,
+    maintenance: Maintenance,
     renewals: Handle,
     guard_flags: Vec<String>,
     variables: Variables,
@@ -72,6 +85,7 @@ impl Commands {
         let server = Arc::new(Server {
             turn: watch::Sender::default(),
             status: host.status.clone(),
+            maintenance: Maintenance::default(),
             renewals: host.renewals.1.clone(),
             guard_flags: guard::time_flags(run).into(),
             variables: run.variables.clone(),
@@ -82,6 +96,10 @@ impl Commands {
             server,
             _listening: listening,
         }
+    }
+
+    pub(in crate::run) fn maintenance(&self) -> &Maintenance {
+        &self.server.maintenance
     }
 
     pub(in crate::run) fn admit(&self, turn: Turn) {
@@ -159,15 +177,25 @@ impl Server {
             return answer(&caller, &denied, &[]);
         }
         let mut turns = self.turn.subscribe();
-        let Some(turn) = turns.borrow_and_update().clone() else {
-            return answer(
+        let turn = turns.borrow_and_update().clone();
+        let place = match turn.as_ref().is_some_and(|it| it.is_maintenance) {
+            true => Some("the worker is stopped".into()),
+            false => self.status.elsewhere(),
+        };
+        let Some(turn) = turn.filter(|it| !it.is_maintenance) else {
+            drop(turns);
+            answer(
                 &caller,
-                &self
-                    .status
-                    .elsewhere()
-                    .map_or(Answer::Starting, Answer::Elsewhere),
+                &place.map_or(Answer::Starting, Answer::Elsewhere),
                 &[],
-            );
+            )?;
+            time::timeout(ENDED_WITHIN, caller.read_u8())
+                .await
+                .map_err(io::Error::other)??;
+            return match [0, own].contains(&caller_uid) {
+                true => self.attend_stopped(caller).await,
+                false => answer(&caller, &denied, &[]),
+            };
         };
         let Some((uid, gid)) =
             task::blocking(move || processes::user_of_program(turn.guard?)).await
@@ -177,6 +205,40 @@ impl Server {
         if ![0, own, uid].contains(&caller_uid) {
             return answer(&caller, &denied, &[]);
         }
+        self.run_command(caller, (turn, turns), (uid, gid)).await
+    }
+
+    /// Has the files mounted as long as the command waits or runs.
+    async fn attend_stopped(&self, mut caller: UnixStream) -> io::Result<()> {
+        let _wanted = self.maintenance.0.subscribe();
+        loop {
+            // The end of a turn waits for all receivers, so none is kept during the pause.
+            let turns = self.turn.subscribe();
+            let turn = turns.borrow().clone();
+            match turn {
+                Some(turn) if turn.is_maintenance => {
+                    let user = (geteuid().as_raw(), rustix::process::getegid().as_raw());
+                    return self.run_command(caller, (turn, turns), user).await;
+                }
+                Some(_) => return answer(&caller, &Answer::Starting, &[]),
+                None => drop(turns),
+            }
+            // The caller closes the connection when it gives up.
+            if time::timeout(Duration::from_millis(50), caller.read_u8())
+                .await
+                .is_ok()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn run_command(
+        &self,
+        mut caller: UnixStream,
+        (turn, mut turns): (Turn, watch::Receiver<Option<Turn>>),
+        (uid, gid): (u32, u32),
+    ) -> io::Result<()> {
         if turn.gate.is_frozen() {
             return answer(
                 &caller,
@@ -185,7 +247,7 @@ impl Server {
             );
         }
         let (mut pipe, reader) = GuardPipe::open(turn.tenure, &self.renewals)?;
-        if own == 0 {
+        if geteuid().is_root() {
             // The guard opens it anew, through /proc.
             std::os::unix::fs::fchown(&reader, Some(uid), None)?;
         }

@@ -11,6 +11,7 @@
 
 mod ending;
 mod lapse;
+mod maintenance;
 mod turn;
 mod wait;
 
@@ -98,6 +99,7 @@ pub(crate) async fn supervise(
     held.iter().for_each(|held| held.depend_on(&disk));
     let _reporting = super::space::report(host, directory.own());
     let _reporting_repairs = super::repairs::report(host);
+    let _watching_app = super::app_writes::watch(run);
     let mut supervisor = Supervisor {
         run,
         host,

@@ -17,7 +17,10 @@ use super::{CHECK_EVERY, Supervisor, lapse::Lapse};
 use crate::{
     client::{
         ClientError,
-        volume::{LastTurn, Promoted, VolumeCopy, format::Tree},
+        volume::{
+            LastTurn, Promoted, VolumeCopy,
+            format::{ROOT, Tree},
+        },
     },
     env::{
         fs,
@@ -85,9 +88,9 @@ enum Exit {
 }
 
 /// The mounted volume.
-struct Serving {
-    live: Arc<LiveVolume>,
-    gate: Gate,
+pub(super) struct Serving {
+    pub(super) live: Arc<LiveVolume>,
+    pub(super) gate: Gate,
     is_unmounted: Arc<AtomicBool>,
 }
 
@@ -98,9 +101,17 @@ impl Supervisor<'_> {
         copy: VolumeCopy,
         held: &Held,
     ) -> Result<(u8, Volume), Ended> {
-        let (run, host) = (self.run, self.host);
         let volume = self.prepare(copy, held).await?;
         let _changing = self.disk.changing();
+        warn_of_other_owner(&volume);
+        match held.is_for_maintenance {
+            true => Err(Ended::HandedOver(self.maintain(volume, held).await?)),
+            false => Box::pin(self.run_program(volume, held)).await,
+        }
+    }
+
+    async fn run_program(&mut self, volume: Volume, held: &Held) -> Result<(u8, Volume), Ended> {
+        let (run, host) = (self.run, self.host);
         let journal = volume.journal().clone();
         let (serving, mut program) = self.start(volume, held)?;
         self.outage_since = None;
@@ -188,6 +199,7 @@ impl Supervisor<'_> {
         let program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
         self.commands.admit(Turn {
             guard: program.guard(),
+            is_maintenance: false,
             gate: serving.gate.clone(),
             tenure: run.standby.then(|| held.tenure.clone()),
         });
@@ -219,8 +231,19 @@ impl Supervisor<'_> {
                 .complete(&mut self.seal, volume, allows_xattrs)
                 .await?;
             await_ports(self.ports, held, run.standby).await?;
+            if let Some(deploy) = run.deploy {
+                match Box::pin(host.client.complete_bookmarks(&host.worker, deploy)).await {
+                    Err(error) if crate::run::is_transient(&error) => return Err(error.into()),
+                    Err(error) => {
+                        tracing::warn!(%error, "this deploy has no bookmark, and cannot be rolled back")
+                    }
+                    Ok(()) => {}
+                }
+            }
             match held.await_start(host).await {
-                true if held.tenure.answer().stopped => Err(Ended::HandedOver(Handover::Stop)),
+                true if held.tenure.answer().stopped && !held.is_for_maintenance => {
+                    Err(Ended::HandedOver(Handover::Stop))
+                }
                 true => Ok(volume),
                 false => Err(Ended::Fenced),
             }
@@ -232,7 +255,7 @@ impl Supervisor<'_> {
         }
     }
 
-    fn mount(&mut self, volume: Volume, held: &Held) -> Result<Serving, ClientError> {
+    pub(super) fn mount(&mut self, volume: Volume, held: &Held) -> Result<Serving, ClientError> {
         let (run, waits) = (self.run, &self.host.status.waits);
         let journal = volume.journal().clone();
         let live = LiveVolume::start(volume, run.sync_timeout, waits.clone());
@@ -368,7 +391,7 @@ impl Supervisor<'_> {
     }
 
     /// Fails if the program must not go on.
-    fn check_turn(&self, held: &Held, serving: &Serving) -> Result<(), Ended> {
+    pub(super) fn check_turn(&self, held: &Held, serving: &Serving) -> Result<(), Ended> {
         if held.tenure.is_lost() {
             return Err(Ended::Fenced);
         }
@@ -388,6 +411,23 @@ impl Supervisor<'_> {
                 .into());
         }
         Ok(())
+    }
+}
+
+/// The cluster stores the owners of files by number, and a user may have another one on a new host.
+fn warn_of_other_owner(volume: &Volume) {
+    let own = rustix::process::geteuid().as_raw();
+    let top = [ROOT]
+        .into_iter()
+        .chain(volume.list(ROOT, 0).take(100).map(|(_, it)| it.inode));
+    let mut owners = top.filter_map(|it| Some(volume.inode(it).ok()?.user));
+    if own != 0
+        && let Some(other) = owners.find(|it| ![0, own].contains(it))
+    {
+        tracing::warn!(
+            "the worker's files belong to uid {other}, but this user has uid {own}, and may be denied access; \
+             on each host, run `usermod --uid {other} USER`, and `chown -R {other}` the unmounted --dir"
+        );
     }
 }
 

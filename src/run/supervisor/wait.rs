@@ -74,6 +74,7 @@ impl Supervisor<'_> {
         let mut candidate =
             Candidate::new(run, host, Some(self.disk.clone()), self.held_in.clone());
         candidate.not_before = not_before;
+        candidate.maintenance = self.commands.maintenance().clone();
         host.status.set(Role::Standby(None));
         let following = self.ports.follow(host);
         let mut obstacle = Obstacle::default();

@@ -169,6 +169,37 @@ impl Host {
         self.runner.as_deref() == Some(runner)
     }
 
+    /// The same, or an earlier `run`: a program that keeps failing gives its host a new one each time.
+    pub(super) fn may_be(&self, runner: &str) -> bool {
+        self.is(runner)
+            || self.state.exists && runner.starts_with(&format!("{} (", self.machine.name))
+    }
+
+    /// Some of the files that a program of root has written into the copy of its application.
+    pub(super) async fn written_into_app(
+        &self,
+        service: &Service,
+    ) -> Result<Option<String>, Failure> {
+        let Some(app) = self
+            .unit
+            .as_deref()
+            .filter(|it| it.contains("\nUser=root\n"))
+            .and_then(service::app_of)
+        else {
+            return Ok(None);
+        };
+        let script =
+            r#"find "$0" -name __pycache__ -prune -o -type f -cnewer "$1" -print | head -n 20"#;
+        let found = self
+            .machine
+            .output(&["sh", "-c", script, &app, &service.unit.path()])
+            .await?;
+        Ok(found
+            .ok()
+            .filter(|it| !it.is_empty())
+            .map(|it| format!("{:?}", Vec::from_iter(it.lines()))))
+    }
+
     /// Plans this program and FUSE. The program of a server is changed only by `init --upgrade`, one server at a time.
     pub(super) async fn plan_tools(
         &mut self,

@@ -4,13 +4,16 @@
 //! line      the flags of `run`                     service   the unit, and the files beside it
 //! host      what a machine has, and lacks          user      the program's user and its home
 //! rollout   changes the hosts, or puts them back   serving   decides whether the program serves
+//! rollback  returns to the previous version        outcome   what follows a success or a failure
 //! ```
 //!
 //! The application and its variables have a path for each version, so an earlier unit still finds its own.
 
 mod host;
 mod line;
+mod outcome;
 mod remove;
+mod rollback;
 mod rollout;
 mod service;
 mod serving;
@@ -31,18 +34,21 @@ use super::{
 };
 use crate::{
     ca::authority::BACKDATED,
-    client::{Client, Effect, history::sortable_time},
+    client::{
+        Client, Effect,
+        history::deploys::{bookmark_of, pending},
+    },
     console::{Context, Exit, Failure},
     domain::{WorkerRef, old_hosts::host_of},
     env::{fs, time},
     health::{program::ProgramState, words::span},
     pb,
-    quote::argument,
     run::env_file::EnvFile,
 };
 use host::Host;
 pub(crate) use line::{HOST, Line};
 pub(crate) use remove::remove;
+pub(crate) use rollback::Rollback;
 use rollout::Rollout;
 pub(super) use service::Service;
 pub(crate) use service::parse_stamp;
@@ -107,6 +113,8 @@ struct Before {
     stat: pb::WorkerStat,
     /// Whether the program serves, on the last host.
     serves: bool,
+    /// Of the new deploy.
+    serial: u64,
 }
 
 impl Before {
@@ -122,7 +130,7 @@ pub(crate) async fn deploy(
     worker: WorkerRef,
     mut release: Release,
 ) -> Result<Option<Deployed>, Failure> {
-    let site = Site::find(context, targets.ca_dir.as_deref())?;
+    let site = Site::of(context, targets)?;
     let client = site.cluster(context)?.client()?;
     let service = Service::of(worker);
     checks::require_reachable(&client.addresses()).await?;
@@ -165,7 +173,7 @@ pub(crate) async fn deploy(
         }
     })?;
     let Release { line, user, .. } = &deployment.release;
-    for warning in &line.warnings {
+    for warning in deployment.warnings(&hosts).await? {
         context.output.warn(&format!("warning: {warning}"));
     }
     if targets.dry_run {
@@ -232,6 +240,31 @@ impl Deployment<'_> {
             .check_links(hosts.iter().map(|it| &it.machine), &addresses)
             .await?;
         Ok(account.home)
+    }
+
+    async fn warnings(&self, hosts: &[Host]) -> Result<Vec<String>, Failure> {
+        let Release {
+            line,
+            application,
+            variables,
+            ..
+        } = &self.release;
+        let mut warnings = line.warnings.clone();
+        warnings.extend(variables.iter().flat_map(|it| it.warning.clone()));
+        warnings.extend(
+            application
+                .iter()
+                .flat_map(|it| it.warnings(line.dir.as_ref())),
+        );
+        for host in hosts {
+            if let Some(files) = host.written_into_app(&self.service).await? {
+                warnings.push(format!(
+                    "on {}, the program has written {files}. Those files are not replicated, and deploys delete them; move its data into {}",
+                    host.machine.name, line.dir
+                ));
+            }
+        }
+        Ok(warnings)
     }
 
     /// Checks a program that comes with the application. A link may lead to one that only the hosts have.
@@ -304,13 +337,7 @@ impl Deployment<'_> {
             );
         }
         let lease = stat.lease.clone().unwrap_or_default();
-        // A program that fails again and again gives its host a new `run` each time.
-        let is_named = |runner: &pb::Runner| {
-            hosts.iter().any(|it| {
-                it.is(&runner.host)
-                    || it.state.exists && runner.host.starts_with(&format!("{} (", it.machine.name))
-            })
-        };
+        let is_named = |runner: &pb::Runner| hosts.iter().any(|it| it.may_be(&runner.host));
         let holder = lease.live_holder(status.now_unix_ms);
         if let Some(other) = holder.filter(|it| !is_named(it)) {
             problems.add(
@@ -325,7 +352,14 @@ impl Deployment<'_> {
         hosts.sort_by_key(|it| (holds(it), !it.has_files, it.unit.is_none()));
         let serves = hosts.last().is_some_and(holds)
             && ProgramState::of(&lease, status.now_unix_ms) == ProgramState::Serving;
+
+        // The time also orders it after the deploys that a restored cluster has forgotten.
+        let known = hosts.iter().flat_map(|it| &it.unit).map(|it| stamp_of(it));
+        let known = known.chain(lease.deploys.and_then(|it| it.current));
         Ok(Before {
+            serial: known
+                .map(|it| it.serial.saturating_add(1))
+                .fold(status.now_unix_ms, u64::max),
             status,
             stat,
             serves,
@@ -334,12 +368,7 @@ impl Deployment<'_> {
 
     fn bookmark_name(&self, before: &Before) -> Option<String> {
         let is_due = before.stat.bytes > 0 && !self.release.no_bookmark;
-        is_due.then(|| {
-            format!(
-                "deploy-{}",
-                sortable_time(before.status.now_unix_ms).replace(['-', ':'], "")
-            )
-        })
+        is_due.then(|| bookmark_of(before.serial))
     }
 
     fn plan(&self, hosts: &[Host], before: &Before) -> Plan {
@@ -385,7 +414,12 @@ impl Deployment<'_> {
         };
         let mut steps = vec![
             prune(&self.service.applications, &self.app, VERSIONS_KEPT),
-            prune(&self.service.secrets, &self.secrets, 0),
+            // A rollback needs the variables of the previous version.
+            prune(
+                &self.service.secrets,
+                &self.secrets,
+                1 + self.secrets.iter().len(),
+            ),
         ];
         steps.extend(
             host.replaces_program
@@ -399,6 +433,7 @@ impl Deployment<'_> {
         &self,
         hosts: &mut [Host],
         before: &Before,
+        deploy: pb::Deploy,
     ) -> Result<Option<String>, Failure> {
         let endpoints = site::endpoints(&before.status);
         for host in &mut *hosts {
@@ -407,6 +442,12 @@ impl Deployment<'_> {
                 self.release.application.as_ref().zip(self.app.as_ref())
             {
                 application.send(&host.machine, path).await?;
+                host.machine
+                    .apply(vec![Step::Redate {
+                        app: path.clone(),
+                        unix_s: before.serial / 1000,
+                    }])
+                    .await?;
             }
             host.plan_connection(
                 &self.service,
@@ -422,12 +463,9 @@ impl Deployment<'_> {
         if let Some(name) = &bookmark {
             let made = self
                 .client
-                .add_bookmark(&self.service.worker, name, true)
+                .add_bookmark(&self.service.worker, &pending(name, deploy), true)
                 .await;
             made.map_err(|it| Failure::from(it).try_next("--no-bookmark"))?;
-            self.context
-                .output
-                .talk(&format!("made the bookmark {name}"));
         }
         Ok(bookmark)
     }
@@ -482,21 +520,13 @@ impl Deployment<'_> {
         before: &Before,
     ) -> Result<Deployed, Failure> {
         let old = self.last_good(&hosts, before).await?;
+        let (line, serial) = (&self.release.line, before.serial);
+        let (text, deploy) = self.service.text(line, setting, serial, before.current());
         let bookmark = self
-            .prepare(&mut hosts, before)
+            .prepare(&mut hosts, before, deploy)
             .await
             .map_err(|it| it.after("the program goes on as it was"))?;
-        let line = &self.release.line;
-        let known = hosts
-            .iter()
-            .flat_map(|it| &it.unit)
-            .map(|it| stamp_of(it))
-            .chain(before.current());
-        // The time also orders it after the deploys that a restored cluster has forgotten.
-        let serial = known
-            .map(|it| it.serial.saturating_add(1))
-            .fold(before.status.now_unix_ms, u64::max);
-        let (text, deploy) = self.service.text(line, setting, serial, before.current());
+
         let wait = self.release.wait.or(line.starts_within).unwrap_or(WAIT);
         let mut rollout = Rollout::new(
             &self.client,
@@ -506,6 +536,9 @@ impl Deployment<'_> {
             pb::Deploy { serial, ..deploy },
         );
         if let Err(failure) = rollout.begin(&text, before.serves).await {
+            if outcome::is_lost_connection(&failure) {
+                return Err(self.unknown_outcome(&failure));
+            }
             // The higher serial makes the version that has failed the outdated one.
             let back = old.as_deref().map(stamp_of).or(before.current());
             let back = back.map(|it| pb::Deploy {
@@ -519,9 +552,11 @@ impl Deployment<'_> {
                     other.message
                 );
             }
-            return Err(self.or_rewind(failure, bookmark));
+            return Err(self.or_rewind(failure, bookmark, deploy).await);
         }
+
         let finished = async {
+            self.note_previous(&rollout, old, deploy).await?;
             if let Some(why) = rollout
                 .make_current(Some(pb::Deploy { serial, ..deploy }))
                 .await?
@@ -542,11 +577,13 @@ impl Deployment<'_> {
                 failure.message,
                 rollout.last_output().await
             );
-            return Err(self.or_rewind(
-                Failure::error(message).try_next("the same command, or the previous one"),
-                bookmark,
-            ));
+            let failure = Failure {
+                effect: Some(Effect::Unknown),
+                ..Failure::error(message)
+            };
+            return Err(failure.try_next("the same command, which continues"));
         }
+        self.tell_expiry(&before.status);
         self.summary(&rollout, bookmark).await
     }
 
@@ -587,19 +624,6 @@ impl Deployment<'_> {
             message,
             ..failure
         }
-    }
-
-    fn or_rewind(&self, mut failure: Failure, bookmark: Option<String>) -> Failure {
-        failure.effect = Some(Effect::Unknown);
-        if let Some(name) = bookmark {
-            let worker = argument(&self.service.worker.to_string());
-            failure.message += "\nif the new version has damaged the files, a rewind undoes all changes since the bookmark";
-            failure.tries.push(format!(
-                "{} && dos-cluster worker rewind --at {name} {worker}",
-                self.site.source()
-            ));
-        }
-        failure
     }
 
     async fn summary(

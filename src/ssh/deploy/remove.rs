@@ -16,7 +16,7 @@ pub(crate) async fn remove(
     targets: &Targets,
     worker: WorkerRef,
 ) -> Result<(), Failure> {
-    let site = Site::find(context, targets.ca_dir.as_deref())?;
+    let site = Site::of(context, targets)?;
     let client = site.cluster(context)?.client()?;
     let service = Service::of(worker);
     let (mut hosts, problems) = survey(context, targets, &site, &service).await?;

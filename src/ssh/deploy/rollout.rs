@@ -157,8 +157,8 @@ impl<'a> Rollout<'a> {
         self.await_standbys().await
     }
 
-    /// Gives each host what it had, but the `old` unit in place of its own if it can run that. A host that fails does not keep it from
-    /// the others.
+    /// Gives each host what it had, but the `old` unit in place of its own if it can run that. Continues with
+    /// the other hosts if one fails.
     pub(super) async fn undo(&mut self, old: Option<&str>) -> Result<(), Failure> {
         self.deploy = old.map(stamp_of).unwrap_or_default();
         let (service, mut first_failure) = (self.service, None);
@@ -184,7 +184,16 @@ impl<'a> Rollout<'a> {
                         .then(|| Step::run(&["mv", PREVIOUS, INSTALLED])),
                 );
                 match unit {
-                    None => steps.extend(service.remove(host.state.exists)),
+                    None => {
+                        // The next attempt sends only the files that differ from this copy.
+                        host.added.clear();
+                        steps.extend(service.remove_unit(host.state.exists));
+                        steps.push(Step::Prune {
+                            dir: service.applications.clone(),
+                            current: None,
+                            keep: 1,
+                        });
+                    }
                     Some(_) if place >= self.changed && host.unit.as_deref() == unit => {
                         steps.push(service.unit.step("start"))
                     }
@@ -223,7 +232,7 @@ impl<'a> Rollout<'a> {
             .await
     }
 
-    async fn change_next(&mut self, text: &str) -> Result<(), Failure> {
+    pub(super) async fn change_next(&mut self, text: &str) -> Result<(), Failure> {
         let host = &mut self.hosts[self.changed];
         (self.suspect, self.changed) = (self.changed, self.changed + 1);
         host.machine

@@ -30,6 +30,8 @@ pub(in crate::ssh) struct Service {
     pub(super) variables: String,
     /// The last unit whose program has served.
     pub(super) served: String,
+    /// The record of [the version before that](super::rollback::Previous).
+    pub(super) previous: String,
     /// The directories with the versions of the application, and of the file of `--env-file`.
     pub(super) applications: String,
     pub(super) secrets: String,
@@ -65,14 +67,19 @@ pub(super) fn stamp_of(text: &str) -> pb::Deploy {
         .unwrap_or_default()
 }
 
-/// The files that a unit needs, and that `deploy` has put on its host.
-pub(super) fn needs(text: &str) -> Vec<String> {
+/// The path of a unit's application.
+pub(super) fn app_of(text: &str) -> Option<String> {
     let app = text.lines().find_map(|it| {
         it.strip_prefix("Environment=")?
             .strip_prefix(APP_VARIABLE)?
             .strip_prefix('=')
     });
     app.map(String::from)
+}
+
+/// The files that a unit needs, and that `deploy` has put on its host.
+pub(super) fn needs(text: &str) -> Vec<String> {
+    app_of(text)
         .into_iter()
         .chain(unit::values(text, "--env-file"))
         .collect()
@@ -100,14 +107,16 @@ impl Service {
         if name.replace('.', "/") != worker.to_string() {
             name += &format!(".{:08x}", crc32c::crc32c(worker.to_string().as_bytes()));
         }
-        let [identity, variables, served, secrets] = ["pem", "env", "served", "secrets"]
-            .map(|kind| format!("/etc/dos-cluster/workers/{name}.{kind}"));
+        let [identity, variables, served, previous, secrets] =
+            ["pem", "env", "served", "previous", "secrets"]
+                .map(|kind| format!("/etc/dos-cluster/workers/{name}.{kind}"));
         Self {
             worker,
             unit: Unit(format!("dos-run-{name}.service")),
             identity,
             variables,
             served,
+            previous,
             secrets,
             applications: format!("/opt/dos-cluster/{name}"),
         }
@@ -239,6 +248,13 @@ WantedBy=multi-user.target
     }
 
     pub(super) fn remove(&self, exists: bool) -> Vec<Step> {
+        let mut steps = self.remove_unit(exists);
+        steps.push(Step::run(&["rm", "-rf", &self.applications]));
+        steps
+    }
+
+    /// Leaves the copies of the application.
+    pub(super) fn remove_unit(&self, exists: bool) -> Vec<Step> {
         let stop = exists.then(|| Step::run(&["systemctl", "disable", "--now", &self.unit.0]));
         let files = Step::run(&[
             "rm",
@@ -247,8 +263,8 @@ WantedBy=multi-user.target
             &self.identity,
             &self.variables,
             &self.served,
+            &self.previous,
             &self.secrets,
-            &self.applications,
         ]);
         stop.into_iter()
             .chain([files, Step::run(&["systemctl", "daemon-reload"])])

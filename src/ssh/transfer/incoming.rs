@@ -185,6 +185,49 @@ fn remove(path: &Path) -> io::Result<()> {
     fs::remove_dir_all(&old)
 }
 
+/// See [`Step::Redate`](crate::ssh::helper::Step::Redate).
+pub(in crate::ssh) fn redate(app: &Path, unix_s: i64) -> io::Result<()> {
+    let mut others = newest_first(&app.with_file_name(""))?;
+    others.retain(|it| it != app);
+
+    let mut left = vec![PathBuf::new()];
+    while let Some(name) = left.pop() {
+        let path = app.join(&name);
+        let own = fs::symlink_metadata(&path)?;
+        if own.is_dir() {
+            left.extend(fs::list_dir(&path)?.iter().map(|it| name.join(it)));
+        }
+
+        let mut date = own.mtime();
+        for other in others
+            .iter()
+            .map(|it| it.join(&name))
+            .filter(|_| own.is_file())
+        {
+            let found = fs::symlink_metadata(&other).ok();
+            if let Some(found) = found.filter(|it| it.is_file() && it.mtime() >= date) {
+                // Unchanged content keeps the date that an earlier deploy has given it.
+                let is_same = Kind::of(&other, &found)? == Kind::of(&path, &own)?;
+                date = if is_same {
+                    found.mtime()
+                } else {
+                    unix_s.max(found.mtime() + 1)
+                };
+            }
+        }
+        if date != own.mtime() {
+            set_time(
+                &path,
+                Timespec {
+                    tv_sec: date,
+                    tv_nsec: 0,
+                },
+            )?;
+        }
+    }
+    Ok(())
+}
+
 /// See [`Step::Prune`](crate::ssh::helper::Step::Prune).
 pub(in crate::ssh) fn prune(dir: &Path, current: Option<&Path>, keep: usize) -> io::Result<()> {
     if let Some(current) = current {

@@ -3,6 +3,7 @@
 //! A copy gets its name when all files have their hashes and are synced. It belongs to root, so the program cannot change it.
 
 mod incoming;
+mod outside;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,7 @@ use crate::{
     domain::ByteSize,
     env::fs,
 };
-pub(super) use incoming::{Incoming, prune};
+pub(super) use incoming::{Incoming, prune, redate};
 
 const ENTRIES_MAX: usize = 500_000;
 const PART_BYTES: usize = 4 << 20;

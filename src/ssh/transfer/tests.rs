@@ -85,3 +85,51 @@ fn what_cannot_be_copied_or_must_not_be_is_named() {
         );
     }
 }
+
+#[test]
+fn a_reverted_file_gets_a_newer_date_and_keeps_it() {
+    let host = tempfile::tempdir().unwrap();
+    let deploy = |version: &str, page: &str, date: i64, now| {
+        sh(
+            host.path(),
+            &format!(
+                "mkdir {version}; cd {version}; echo {page} >page; touch -d @{date} page; touch -d @5 same"
+            ),
+        );
+        redate(&host.path().join(version), now).unwrap();
+        ["page", "same"].map(|it| {
+            fs::metadata(host.path().join(version).join(it))
+                .unwrap()
+                .mtime()
+        })
+    };
+    assert_eq!(deploy("1", "good", 10, 100), [10, 5]);
+    assert_eq!(deploy("2", "bad", 150, 200), [150, 5]);
+    assert_eq!(deploy("3", "good", 10, 300), [300, 5]);
+    sh(host.path(), "rm -r 1 2");
+    assert_eq!(deploy("4", "good", 10, 400), [300, 5]);
+}
+
+#[test]
+fn scripts_and_links_that_leave_the_copy_are_named() {
+    let app = tempfile::tempdir().unwrap();
+    let warnings = || {
+        Application::read(app.path(), None)
+            .unwrap()
+            .warnings("/srv/shop".as_ref())
+            .concat()
+    };
+    sh(
+        app.path(),
+        "mkdir env; ln -s ../serve env/near; ln -s /srv/shop/uploads .; echo '#!/bin/sh -e' >serve; chmod +x serve",
+    );
+    assert_eq!(warnings(), "");
+
+    sh(
+        app.path(),
+        "cd env; touch pyvenv.cfg; ln -s ../../far .; echo '#!/home/ada/python' >tool; chmod +x tool",
+    );
+    for words in ["2 in all", "env/far", "/home/ada/python", "virtualenv"] {
+        assert!(warnings().contains(words), "{}", warnings());
+    }
+}

@@ -158,3 +158,66 @@ async fn files_beside_a_copy_are_moved_aside_and_block_no_start() {
     assert_eq!(a.sh("cat /srv/shop/.dos/stray-*/f").await, "one\ntwo\n");
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn a_stale_pid_file_is_removed_from_a_stopped_worker() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let program = "$RUN --standby -- sh -ec 'set -C; echo $$ >/srv/shop/pid; echo up; cat'";
+    let mut first = a.start(program);
+    first.says("up\n").await;
+    let _second = b.start(program);
+    a.sh("$BIN worker stop shop/db").await;
+    a.fails(&format!("{EXEC} -- rm pid"), 4, &["exec --stopped"])
+        .await;
+
+    phase("the command has the lease, and cron jobs stay skipped");
+    let mut command = a.start(&format!(
+        "{EXEC} --stopped -- sh -c 'echo up; cat; mv pid old'"
+    ));
+    command.says("up\n").await;
+    a.sh(&format!("{EXEC} --if-holder -- false")).await;
+    b.fails(
+        &format!("{EXEC} --stopped --timeout 2s -- true"),
+        4,
+        &["lease"],
+    )
+    .await;
+    command.go_on();
+    command.exits_with(0, "").await;
+
+    assert_eq!(
+        b.sh(&format!("{EXEC} --stopped --timeout 1m -- ls")).await,
+        "old\n"
+    );
+    a.sh("$BIN worker start shop/db").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_missing_interpreter_and_another_uid_are_named() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    a.sh("echo '#!/home/ada/env/python' | install /dev/stdin /srv/serve")
+        .await;
+    a.fails(
+        "$RUN -- /srv/serve",
+        127,
+        &["interpreter", "/home/ada/env/python"],
+    )
+    .await;
+
+    a.sh("$RUN -- install -o 1234 -m 600 /dev/null /srv/shop/db")
+        .await;
+    b.sh("install -d -o nobody /srv/shop; touch /srv/binary; mount --bind $BIN /srv/binary")
+        .await;
+    let said = b
+        .sh(&format!(
+            "cd /srv; ! {NOBODY} ./binary run shop/db --dir shop -- cat shop/db 2>&1"
+        ))
+        .await;
+    assert!(said.contains("usermod --uid 1234"), "{said}");
+    cluster.finish().await;
+}
