@@ -65,15 +65,22 @@ DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 # Every target with a plain name is a command, not a file.
 .PHONY: $(shell sed -n 's/^\([a-z][a-z -]*\):.*/\1/p' Makefile)
 
-demo: build
+demo: build ## build, then kill a worker and the leading server together
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo
 	@echo 'The other story, with workers that speak the old protocol: make demo-legacy' >&2
+
+help: ## list the main targets; cluster-tests/README.md has the others
+	@awk -F ':.* ## ' '/^[a-z-]+:.* ## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
+
+PREFIX ?= $(HOME)/.cargo
+install: release ## install an optimised program into PREFIX/bin (default: ~/.cargo/bin)
+	install -D "$(CARGO_TARGET_DIR)/release/dos-cluster" "$(DESTDIR)$(patsubst ~/%,$(HOME)/%,$(PREFIX))/bin/dos-cluster"
 
 demo-legacy: build
 	$(CARGO_TARGET_DIR)/debug/dos-cluster demo legacy
 
 # About five minutes, on a machine that does nothing else: what the machine can do, then what the cluster does on it.
-bench: release
+bench: release ## measure a cluster on this machine
 	mkdir -p $(BENCH_DIR)
 	$(BENCH) --probe W1 W2 W3 W4 W5 W6 C1 R1 F1 H1 --start-nodes 3 --dir $(BENCH_DIR)/servers > $(BENCH_DIR)/results.jsonl
 	$(BENCH) --report $(BENCH_DIR)/results.jsonl > $(BENCH_DIR)/report.html
@@ -95,21 +102,22 @@ define cargo_build
 endef
 
 # For the release of Debian that this machine has.
-deb: release $(CARGO_DEB)
+deb: export CARGO_PROFILE_RELEASE_DEBUG = line-tables-only
+deb: release $(CARGO_DEB) ## build a Debian package
 	@.ci/packages dpkg-shlibdeps=dpkg-dev
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
-lint: python
+lint: python ## run all linters
 	@$(RUNNER) parts fmt lint-shell lint-c lint-python lint-js doc clippy
 
-test: story-programs
+test: story-programs ## run the unit tests and one end-to-end test for each feature
 	@$(RUNNER) parts test-build unit stories compat
 
 # The cheap checks come first.
-test-long: python
+test-long: python ## run the other tests of CI
 	@$(RUNNER) parts runner-test monitoring-check python-test python-package-wheel csi tools api-check upgrade-test sim power-cuts timed cluster machines-test
 
-test-release: python
+test-release: python ## run the slowest tests, which take hours
 	@$(RUNNER) parts features sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test python-package-git machines-release
 
 fmt:
@@ -134,7 +142,7 @@ lint-shell:
 lint-c: packages
 	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src cluster-tests/power-cuts jepsen-style -name '*.c')
 
-PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python
+PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python deploy/shop
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
@@ -142,7 +150,7 @@ lint-python: $(PYTHON)/installed
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
 	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --strict cluster-tests/power-cuts
-	$(MYPY) --strict deploy/python cluster-tests/python/package
+	$(MYPY) --strict deploy/pythondeploy/shop  cluster-tests/python/package
 	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
 	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
 		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \
@@ -189,7 +197,7 @@ cluster: build runner programs
 	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) | $(HEAVY) $(foreach story,$(STORIES),| test(=$(story))))'
 
 # make one T=NAME runs the tests that have NAME in their path, and compiles only their kinds.
-one: runner
+one: runner ## run the tests that match T=NAME
 	@[ -n '$(T)' ] || { echo 'name a test or a module, as in: make one T=run::slips' >&2; exit 2; }
 	@$(RUNNER) parts $$(printf 'one-%s ' $$($(RUNNER) kinds '$(T)'))
 one-library: rocksdb
@@ -271,7 +279,7 @@ kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/in
 
 # Real programs under `run`, on a plain disk, on GlusterFS and dqlite, and with PostgreSQL's own replication, near and at a distance.
 # As root; 40 minutes.
-compare: release
+compare: release ## measure real databases against other kinds of replication
 	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server haproxy=haproxy jq=jq \
 		dqlite-benchmark=go-dqlite zstd=zstd
 	unshare --net --mount --pid --fork --kill-child --mount-proc \
@@ -328,7 +336,7 @@ sim sim-soak: runner sim-build
 	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation fold_drops_truncation --expect-violation
 
 # Ten minutes of real faults on real processes, as root: each node has a network and a disk of its own.
-jepsen: jepsen-program
+jepsen: jepsen-program ## inject real faults for ten minutes
 	$(DOS_JEPSEN) run
 
 # Every kind of fault a few times.
@@ -459,15 +467,15 @@ $(PYTHON)/installed: cluster-tests/python/requirements.txt
 	$(PYTHON)/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	touch $@
 
-fix: $(PYTHON)/installed
-	DOS_TEST_REWRITE=1 $(MAKE) one T=the_sample_configuration
+fix: $(PYTHON)/installed ## format the code, and regenerate the references
+	DOS_TEST_REWRITE=1 $(MAKE) one T=the_generated_
 	cargo fmt --all
 	cd cluster-tests/sim && cargo fmt
 	$(PYTHON)/bin/ruff format --no-cache $(PYTHON_SOURCES)
 	cargo clippy $(WORKSPACE) --all-targets --fix --allow-dirty --allow-staged
 
-deny:
-	cargo deny --config .deny.toml check bans licenses sources
+deny: ## check the dependencies' advisories and licences; needs cargo-deny and the internet
+	cargo deny --config .deny.toml check
 
 packages:
 	@.ci/packages

@@ -153,7 +153,6 @@ mod tests {
         });
     }
 
-    /// In the help of `dev`, each line used to be followed by a line of a word or two.
     #[test]
     fn a_line_of_a_help_ends_where_the_next_word_has_no_room() {
         for width in [80, WIDTH] {

@@ -32,6 +32,8 @@ mod mirror;
 
 mod recover;
 
+#[cfg(test)]
+mod reference;
 mod removal;
 mod restore;
 mod run;

@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a file of the checkout")]
-    fn the_sample_configuration_has_every_setting() {
+    fn the_generated_sample_configuration_has_every_setting() {
         const PATH: &str = "deploy/dos-cluster.toml";
         const REST: &str =
             "# The other settings, each with its default, or with an example where it has none.\n";
@@ -62,9 +62,6 @@ mod tests {
                 expected += &format!("\n# {meaning}\n# {setting} = {value:?}\n");
             }
         }
-        if std::env::var_os("DOS_TEST_REWRITE").is_some() {
-            return std::fs::write(PATH, expected).unwrap();
-        }
-        assert_eq!(sample, expected, "`make fix` rewrites {PATH}");
+        crate::cli::reference::assert_current(PATH, &expected);
     }
 }

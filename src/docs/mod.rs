@@ -1,5 +1,8 @@
 //! The manual, one topic a page. Links between the pages, and to source files, are those of the repository.
 
+#[doc = include_str!("tutorial.md")]
+pub mod tutorial {}
+
 #[doc = include_str!("concepts.md")]
 pub mod concepts {}
 
@@ -59,6 +62,12 @@ pub mod run_hosts {}
 
 #[doc = include_str!("history.md")]
 pub mod history {}
+
+#[doc = include_str!("commands.md")]
+pub mod commands {}
+
+#[doc = include_str!("configuration.md")]
+pub mod configuration {}
 
 #[doc = include_str!("guarantees.md")]
 pub mod guarantees {}

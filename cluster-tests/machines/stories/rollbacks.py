@@ -5,7 +5,7 @@ import subprocess
 
 from machines import SUBNET, Machine, boot
 from product import INIT, VARIABLES, Customers, ask, deploy, expect, holder, make_shop
-from shell import attempt, say, sh, wait_until
+from shell import ROOT, attempt, follow,  say, sh, wait_until
 
 DEPLOY = deploy("--copy shop -- {app}/app")
 ROLLBACK = "dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback --yes"
@@ -28,6 +28,9 @@ def play() -> None:
     interrupted_rollback()
     root_writes_into_its_copy(machines[2])
     expired_certificates(machines[0])
+
+    follow("On three machines", "../../README.md", f"cd {ROOT}/deploy")
+    assert sh("curl --silent --noproxy n1 n1") == "The tea shop\n"
 
 
 def failed_deploy() -> None:

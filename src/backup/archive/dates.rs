@@ -17,7 +17,7 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// A date in this segment or before it, unless the upload refutes that date.
+    /// Returns the upload time if `date` is implausibly later.
     pub(super) fn believed(self, date: u64) -> u64 {
         if date > self.written_ms.saturating_add(LAG_MS_MAX) {
             self.written_ms

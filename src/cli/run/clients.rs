@@ -21,37 +21,42 @@ pub(super) struct Clients {
     /// Such as `[::]:80=3000` for IPv4 and IPv6, or 80=3000 for 0.0.0.0:80=127.0.0.1:3000. An answer leaves only when all that the program
     /// has written before is durable, unless ,gate=off follows. With ,from=host the program is connected from an address that is not
     /// loopback, so it does not take clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY protocol.
-    #[arg(long, value_name = "PUBLIC=LOCAL")]
+    #[arg(long, value_name = "PUBLIC=LOCAL", help_heading = "Ports")]
     pub(super) publish: Vec<Publish>,
     /// Who waits until the cluster has what the program syncs
-    #[arg(long, value_name = "MODE", default_value = "wait")]
+    #[arg(
+        long,
+        value_name = "MODE",
+        default_value = "wait",
+        help_heading = "Ports"
+    )]
     pub(super) fsync: Fsync,
     /// How long a new connection waits for the program, and a request for a frozen one, before the connection is closed
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "1m", requires = "publish")]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "1m", requires = "publish", help_heading = "Ports")]
     publish_wait: Duration,
     /// Name or address at which standbys reach this host's published ports [default: the one from which it reaches the cluster]
-    #[arg(long, value_name = "HOST", value_parser = host, requires = "publish")]
+    #[arg(long, value_name = "HOST", value_parser = host, requires = "publish", help_heading = "Ports")]
     advertise: Option<String>,
     /// Shell command that exits with 0 while the program works; after repeated failures the program is ended and started anew
-    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = "Health checks")]
     check: Option<String>,
     /// Pause between two checks
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "2s", requires = "check")]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "2s", requires = "check", help_heading = "Health checks")]
     check_every: Duration,
     /// How long a check may take
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "5s", requires = "check")]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "5s", requires = "check", help_heading = "Health checks")]
     check_timeout: Duration,
     /// How many checks must fail in a row
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), default_value = "3", requires = "check")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), default_value = "3", requires = "check", help_heading = "Health checks")]
     check_failures: u32,
     /// How long the program may take to pass its first check
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "5m", requires = "check")]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "5m", requires = "check", help_heading = "Health checks")]
     check_start: Duration,
     /// Address to serve /primary, /readyz and /metrics at [default: not served]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Health checks")]
     pub(super) http_listen: Option<SocketAddr>,
     /// `none` serves these beyond loopback although there is an --identity: in plaintext, to everybody
-    #[arg(long, value_name = "none", requires = "http_listen", value_parser = HttpAuth::parse)]
+    #[arg(long, value_name = "none", requires = "http_listen", value_parser = HttpAuth::parse, help_heading = "Health checks")]
     http_auth: Option<HttpAuth>,
 }
 

@@ -12,7 +12,7 @@ use crate::{
     console::Failure,
     domain::WorkerRef,
     run::{APP, Publish, Variables},
-    ssh::deploy::{HOST, Line},
+    ssh::deploy::{HOST, RunCommand},
 };
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl Args for RunFlags {
                 _ => it.env(Reset),
             });
         let listed = run.get_arguments().cloned().map(|it| {
-            if it.is_positional() {
+            if it.is_positional() || it.get_help_heading().is_some() {
                 it
             } else {
                 it.help_heading("Options of `run`")
@@ -121,7 +121,7 @@ impl RunFlags {
         run.clients.check_ports()
     }
 
-    pub(in crate::cli) fn line(&self, hosts: usize, has_copy: bool) -> Result<Line, Failure> {
+    pub(in crate::cli) fn line(&self, hosts: usize, has_copy: bool) -> Result<RunCommand, Failure> {
         let run: Run = self.parsed()?;
         self.check(&run, hosts)?;
         let dir: PathBuf = run.dir.components().collect();
@@ -145,7 +145,7 @@ impl RunFlags {
             .addresses
             .iter()
             .filter_map(|(_, it)| it.rsplit_once(':')?.1.parse().ok());
-        Ok(Line {
+        Ok(RunCommand {
             flags: self.flags(&run.named.worker(), dir),
             has_low_port: published
                 .iter()

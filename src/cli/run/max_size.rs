@@ -23,10 +23,15 @@ const FILE_BYTES_MAX: u64 = 64;
 #[derive(Debug, Args)]
 pub(super) struct MaxSize {
     /// Refuse with ENOSPC what would make the files larger than this, such as 10GiB; `df` shows it
-    #[arg(long, value_name = "SIZE", value_parser = arguments::bytes)]
+    #[arg(long, value_name = "SIZE", value_parser = arguments::bytes, help_heading = "Files")]
     max_size: Option<u64>,
     /// Take --max-size from this file, which is read again every second
-    #[arg(long, value_name = "FILE", conflicts_with = "max_size")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with = "max_size",
+        help_heading = "Files"
+    )]
     max_size_file: Option<PathBuf>,
 }
 

@@ -56,7 +56,7 @@ pub(super) struct Run {
     #[command(flatten)]
     named: Named,
     /// Directory to mount; the local copy is kept below the mount
-    #[arg(long, value_parser = arguments::local_path())]
+    #[arg(long, value_parser = arguments::local_path(), help_heading = "Files")]
     dir: PathBuf,
     /// Working directory of the program, which may be in the mount [default: the current one]
     #[arg(long, value_name = "DIR")]
@@ -68,53 +68,53 @@ pub(super) struct Run {
     #[arg(long, hide = true, value_parser = ssh::deploy::parse_stamp)]
     deploy: Option<pb::Deploy>,
     /// Take in the files that are in the directory, if the worker is new
-    #[arg(long)]
+    #[arg(long, help_heading = "Files")]
     import: bool,
     /// Open the mount to other users, such as Docker, as far as the files' modes allow; needs `user_allow_other` in /etc/fuse.conf [default: only if `run` is root]
-    #[arg(long)]
+    #[arg(long, help_heading = "Files")]
     allow_other: bool,
     /// The program has no files by design, so do not warn if it serves without using any
-    #[arg(long)]
+    #[arg(long, help_heading = "Files")]
     stateless: bool,
     /// Take the worker from a live holder, whose program is ended
-    #[arg(long)]
+    #[arg(long, help_heading = "Failover")]
     take_over: bool,
     /// Keep a copy while another host holds the worker, and start the program when that is lost; freeze it while the lease has run out
-    #[arg(long)]
+    #[arg(long, help_heading = "Failover")]
     standby: bool,
     /// How long after its last contact with the cluster a holder counts as alive: 2s to 1h [default: 3.5s; up to 30s while commits are slow]
-    #[arg(long, value_name = "DURATION", value_parser = lease)]
+    #[arg(long, value_name = "DURATION", value_parser = lease, help_heading = "Failover")]
     lease: Option<Duration>,
     /// How long the program stays frozen without a lease before it is killed; with 0 or --kill-command it is killed at once
-    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero, default_value = "5m", requires = "standby")]
+    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero, default_value = "5m", requires = "standby", help_heading = "Failover")]
     freeze_for: Duration,
     /// Name under which `worker show` and messages list this host [default: its hostname]
-    #[arg(long, value_name = "NAME", value_parser = host_name)]
+    #[arg(long, value_name = "NAME", value_parser = host_name, help_heading = "Failover")]
     host_name: Option<String>,
     /// Address that becomes the worker's endpoint when this host takes it; may be repeated
-    #[arg(long = "address", value_name = "ROLE=HOST:PORT", value_parser = arguments::role_and_address)]
+    #[arg(long = "address", value_name = "ROLE=HOST:PORT", value_parser = arguments::role_and_address, help_heading = "Ports")]
     addresses: Vec<(String, String)>,
     /// Make each write to files with this name, or this path below DIR, wait like an fsync; may be repeated
-    #[arg(long, value_name = "GLOB", value_parser = pattern)]
+    #[arg(long, value_name = "GLOB", value_parser = pattern, help_heading = "Files")]
     sync_writes: Vec<Pattern>,
     /// Fail an fsync with EIO when the cluster has not answered for so long [default: wait]
-    #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, help_heading = "Files")]
     sync_timeout: Option<Duration>,
-    #[command(flatten)]
+    #[command(flatten, help_heading = "Files")]
     max_size: max_size::MaxSize,
     /// Give up the lease when this host's disk has not answered for so long, and completes no other writes
-    #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "30s")]
+    #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "30s", help_heading = "Failover")]
     disk_timeout: Duration,
     /// How often a standby compares every byte of its copy with the cluster
-    #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "24h")]
+    #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "24h", help_heading = "Files")]
     verify_every: Duration,
     #[command(flatten)]
     clients: clients::Clients,
     /// Signal with which `run` stops the program, as for a switchover or after failed checks; if given, also at SIGTERM [default: TERM]
-    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal)]
+    #[arg(long, value_name = "SIGNAL", value_parser = stop_signal, help_heading = "Shutdown")]
     stop_signal: Option<i32>,
     /// How long the program gets to stop after --stop-signal, and its other processes after its exit, before they are killed
-    #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, default_value = "30s")]
+    #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, default_value = "30s", help_heading = "Shutdown")]
     stop_timeout: Duration,
     #[command(flatten)]
     kill: Kill,
@@ -141,10 +141,10 @@ struct Kill {
     /// Shell command that ends what the program has started elsewhere, such as 'docker rm -f shop'
     ///
     /// It runs whenever the program ends, and is repeated until it exits with 0, which it must also do if nothing is left to end.
-    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = "Shutdown")]
     kill_command: Option<String>,
     /// How long --kill-command may take, up to 1h; a standby waits so much longer for a holder that is lost
-    #[arg(long, value_name = "DURATION", value_parser = at_most_an_hour, default_value = "5s", requires = "kill_command")]
+    #[arg(long, value_name = "DURATION", value_parser = at_most_an_hour, default_value = "5s", requires = "kill_command", help_heading = "Shutdown")]
     kill_timeout: Duration,
 }
 

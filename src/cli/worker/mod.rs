@@ -96,7 +96,7 @@ Returns when the program is gone, and all that it wrote is durable. The hosts' `
         #[arg(long)]
         outdated: bool,
     },
-    /// Stop the program in order, start it again on the same host, and wait until it serves
+    /// Stop the program gracefully, start it again on the same host, and wait until it serves
     #[command(
         after_help = "Example:\n  dos-cluster worker restart shop/db\n\nA stopped worker is started."
     )]

@@ -16,7 +16,7 @@ const STATE_BYTES_MIN: u64 = 1 << 10;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Costs {
     pub(crate) bookmarks: u64,
-    /// By the number of each part's base, or 0 if it has none.
+    /// Bytes per generation or snapshot, keyed by base id (0: none).
     parts: BTreeMap<u64, u64>,
 }
 

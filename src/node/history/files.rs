@@ -38,14 +38,14 @@ type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
 
 /// Bounds the memory of all reads. Hashes and records may read a whole volume, so they have turns of their own, and no rewind waits for them.
 #[derive(Debug)]
-pub(in crate::node) struct Turns {
+pub(in crate::node) struct ReadPermits {
     long: Semaphore,
     data: Semaphore,
     /// These calls have a turn, or wait for one.
     calls: Arc<Semaphore>,
 }
 
-impl Default for Turns {
+impl Default for ReadPermits {
     fn default() -> Self {
         Self {
             long: Semaphore::new(2),
@@ -192,7 +192,7 @@ impl FilesRead {
 
     async fn send_all(&mut self) -> Result<(), End> {
         let context = self.keeper.context.clone();
-        let Turns { long, data, .. } = &context.file_reads;
+        let ReadPermits { long, data, .. } = &context.file_reads;
         let is_long = self.request.hashes || !self.request.records_of.is_empty();
         let _turn = self
             .keep_alive(if is_long { long } else { data }.acquire())

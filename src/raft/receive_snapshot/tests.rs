@@ -178,7 +178,6 @@ async fn wanted(receiver: &SnapshotReceiver, offer: pb::SnapshotManifest) -> Vec
         .collect()
 }
 
-/// It used to be tried over and over, until the disk was full of what had arrived.
 #[tokio::test]
 async fn an_image_without_room_is_refused_and_leaves_nothing_behind() {
     let dir = TempDir::new().unwrap();
@@ -206,7 +205,6 @@ async fn an_image_without_room_is_refused_and_leaves_nothing_behind() {
     assert_eq!(receiver.progress(9), None, "it follows without");
 }
 
-/// What was received used to be removed at each start.
 #[tokio::test]
 async fn an_offer_resumes_each_file_behind_what_is_there_also_after_a_restart() {
     let dir = TempDir::new().unwrap();

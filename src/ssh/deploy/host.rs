@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::Path};
 
 use super::{
-    Line, Release,
+    Release, RunCommand,
     service::{self, Service},
 };
 use crate::{
@@ -253,7 +253,7 @@ impl Host {
     pub(super) async fn plan_directory(
         &mut self,
         service: &Service,
-        line: &Line,
+        line: &RunCommand,
         (user, uid): (&str, u32),
         problems: &mut Problems,
     ) -> Result<(), Failure> {
@@ -361,7 +361,7 @@ impl Host {
     pub(super) async fn check_neighbours(
         &self,
         service: &Service,
-        line: &Line,
+        line: &RunCommand,
         problems: &mut Problems,
     ) -> Result<(), Failure> {
         let machine = &self.machine;
@@ -410,7 +410,7 @@ impl Host {
     /// Returns the published addresses at which other hosts must reach this one. A `run` that is there already has its ports itself.
     pub(super) async fn check_ports(
         &self,
-        line: &Line,
+        line: &RunCommand,
         problems: &mut Problems,
     ) -> Result<Vec<String>, Failure> {
         let (mut open, mut tried) = (Vec::new(), std::collections::BTreeSet::new());

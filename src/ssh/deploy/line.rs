@@ -10,7 +10,7 @@ pub(crate) const PER_HOST: [&str; 3] = ["--address=", "--advertise=", "--host-na
 
 /// A command line of `run`, and what it needs of a host.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct RunCommand {
     pub(crate) flags: Vec<OsString>,
     pub(crate) command: Vec<OsString>,
     pub(crate) dir: String,
@@ -30,7 +30,7 @@ pub(crate) struct Line {
     pub(crate) starts_within: Option<Duration>,
 }
 
-impl Line {
+impl RunCommand {
     /// Puts the path of the application's copy in place of `{app}`.
     pub(super) fn set_app(&mut self, app: &str) {
         for word in self.flags.iter_mut().chain(&mut self.command) {

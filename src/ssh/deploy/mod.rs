@@ -46,7 +46,7 @@ use crate::{
     run::env_file::EnvFile,
 };
 use host::Host;
-pub(crate) use line::{HOST, Line};
+pub(crate) use line::{HOST, RunCommand};
 pub(crate) use remove::remove;
 pub(crate) use rollback::Rollback;
 use rollout::Rollout;
@@ -60,7 +60,7 @@ const HOST_DOWN: &str = "if a host is down, leave it out of --ssh. It then does 
 
 /// What the hosts are to run.
 pub(crate) struct Release {
-    pub(crate) line: Line,
+    pub(crate) line: RunCommand,
     pub(crate) user: String,
     pub(crate) application: Option<Application>,
     pub(crate) variables: Option<EnvFile>,
@@ -115,6 +115,15 @@ struct Before {
     serves: bool,
     /// Of the new deploy.
     serial: u64,
+}
+
+/// The time also orders a deploy after those that a restored cluster has forgotten.
+fn next_serial(hosts: &[Host], current: Option<pb::Deploy>, now_ms: u64) -> u64 {
+    let known = hosts.iter().flat_map(|it| &it.unit).map(|it| stamp_of(it));
+    known
+        .chain(current)
+        .map(|it| it.serial.saturating_add(1))
+        .fold(now_ms, u64::max)
 }
 
 impl Before {
@@ -353,13 +362,9 @@ impl Deployment<'_> {
         let serves = hosts.last().is_some_and(holds)
             && ProgramState::of(&lease, status.now_unix_ms) == ProgramState::Serving;
 
-        // The time also orders it after the deploys that a restored cluster has forgotten.
-        let known = hosts.iter().flat_map(|it| &it.unit).map(|it| stamp_of(it));
-        let known = known.chain(lease.deploys.and_then(|it| it.current));
+        let current = lease.deploys.and_then(|it| it.current);
         Ok(Before {
-            serial: known
-                .map(|it| it.serial.saturating_add(1))
-                .fold(status.now_unix_ms, u64::max),
+            serial: next_serial(hosts, current, status.now_unix_ms),
             status,
             stat,
             serves,

@@ -125,14 +125,7 @@ impl Rollback {
             return plan.show(context).map(|()| None);
         }
 
-        let known = hosts
-            .iter()
-            .flat_map(|it| &it.unit)
-            .map(|it| stamp_of(it))
-            .chain([current]);
-        let serial = known
-            .map(|it| it.serial.saturating_add(1))
-            .fold(now_ms, u64::max);
+        let serial = super::next_serial(&hosts, Some(current), now_ms);
         Ok(Some(Self {
             client,
             service,

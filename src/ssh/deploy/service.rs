@@ -4,7 +4,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStrExt};
 
 use ring::digest::{SHA256, digest};
 
-use super::line::{HOST, Line, PER_HOST};
+use super::line::{HOST, PER_HOST, RunCommand};
 use crate::{
     domain::WorkerRef,
     pb,
@@ -125,7 +125,7 @@ impl Service {
     /// The unit, and its deploy. That has this `serial`, unless it gives the hosts the same as the `current` one.
     pub(super) fn text(
         &self,
-        line: &Line,
+        line: &RunCommand,
         setting: &Setting<'_>,
         serial: u64,
         current: Option<pb::Deploy>,
@@ -142,7 +142,12 @@ impl Service {
         (self.text_with(line, setting, Some(deploy)), deploy)
     }
 
-    fn text_with(&self, line: &Line, setting: &Setting<'_>, deploy: Option<pb::Deploy>) -> String {
+    fn text_with(
+        &self,
+        line: &RunCommand,
+        setting: &Setting<'_>,
+        deploy: Option<pb::Deploy>,
+    ) -> String {
         let secrets = setting.secrets.map(|it| format!("--env-file={it}"));
         let stamp = deploy.map(|it| format!("--deploy={}-{:016x}", it.serial, it.digest));
         let own = secrets.into_iter().chain(stamp).map(OsString::from);

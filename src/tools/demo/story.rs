@@ -389,7 +389,7 @@ impl Stage<'_> {
             })
         };
         self.tell(&format!(
-            "the surviving worker's next checkpoint was acknowledged {} after the blow, the restored one's {} after it",
+            "the surviving worker's next checkpoint was acknowledged {} after the kill, the restored one's {} after it",
             since(survivor),
             since(successor)
         ))

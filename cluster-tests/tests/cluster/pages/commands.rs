@@ -34,7 +34,7 @@ const NOT_RUN: &[(&str, &str)] = &[
         "it takes minutes; `bench.rs` runs each workload for a moment",
     ),
     ("make deb", INSTALL_TEST),
-    ("cargo install", INSTALL_TEST),
+    ("make install", "an optimised build takes many minutes"),
     ("sudo apt install", INSTALL_TEST),
     ("sudo install -D -o dos-cluster", INSTALL_TEST),
     ("scp", "all nodes are on this machine"),

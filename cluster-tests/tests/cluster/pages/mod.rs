@@ -4,6 +4,7 @@
 mod commands;
 mod example;
 mod links;
+mod tutorial;
 
 use std::path::{Path, PathBuf};
 

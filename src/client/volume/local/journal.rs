@@ -13,7 +13,7 @@ use std::{
 
 use super::{
     Affiliation, checksums,
-    repair::{Draft, Meanwhile},
+    repair::{Draft, UndoLog},
 };
 use crate::{
     client::{
@@ -132,7 +132,7 @@ pub(crate) struct VolumeJournal {
     marks: Mutex<Marks>,
     /// The bytes that removals have freed since the cluster was last asked to take them, and where the journal ended then.
     freed: Mutex<(u64, Offset)>,
-    tracked: Mutex<Weak<Mutex<Meanwhile>>>,
+    tracked: Mutex<Weak<Mutex<UndoLog>>>,
     /// `None` if the servers do not serve them.
     pub(super) checksums: Mutex<Option<Box<TableChecksums>>>,
 }
@@ -311,12 +311,12 @@ impl VolumeJournal {
             .for_each(|it| it.note(&record.op));
         self.end.store(local.journal.length().0, Ordering::Release);
         // IMPORTANT: after the end is stored, so that `track` misses no change.
-        if let Some(meanwhile) = self.tracked.lock().upgrade() {
+        if let Some(undo_log) = self.tracked.lock().upgrade() {
             let place = OffsetRange {
                 from: at,
                 to: self.end(),
             };
-            meanwhile.lock().add(&record.op, place, undo);
+            undo_log.lock().add(&record.op, place, undo);
         }
         self.marks.lock().note(at);
         if self.end().since(self.dir.handle.announced()) >= GATHERED_BYTES_MAX {
@@ -386,9 +386,9 @@ impl VolumeJournal {
         io::Error::other(error)
     }
 
-    /// Notes in `meanwhile` all changes after the offset that it returns, as long as that is kept.
-    pub(super) fn track(&self, meanwhile: &Arc<Mutex<Meanwhile>>) -> Offset {
-        *self.tracked.lock() = Arc::downgrade(meanwhile);
+    /// Notes in `undo_log` all changes after the offset that it returns, as long as that is kept.
+    pub(super) fn track(&self, undo_log: &Arc<Mutex<UndoLog>>) -> Offset {
+        *self.tracked.lock() = Arc::downgrade(undo_log);
         self.send()
     }
 

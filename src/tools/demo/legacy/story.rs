@@ -330,7 +330,7 @@ impl Theatre<'_> {
         crew.end_checkpoint(id).await?;
         crew.until_line(id).await?;
         self.tell(&format!(
-            "all {} workers went back to checkpoint {to}, {again} results came again; checkpoint {id} is in the recovery line {} after the blow",
+            "all {} workers went back to checkpoint {to}, {again} results came again; checkpoint {id} is in the recovery line {} after the kill",
             crew.members.len(),
             millis(fallen.at.elapsed())
         ))

@@ -40,7 +40,7 @@ pub(in crate::client::volume) struct Files {
     /// What the host has of their tables in memory.
     pub(super) tree: Option<Tree>,
     pub(super) checksums: Option<Box<TableChecksums>>,
-    /// An earlier list of them, and the operations that make `made` of it.
+    /// An earlier file list, and the operations that update it.
     pub(super) draft: Option<(Draft, Vec<Op>)>,
     /// Whether the copy is compared with hashes.
     is_doubted: bool,

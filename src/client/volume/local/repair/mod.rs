@@ -11,8 +11,8 @@
 mod draft;
 mod files;
 mod fork;
-mod meanwhile;
 mod prefetch;
+mod undo_log;
 
 #[cfg(test)]
 mod tests;
@@ -43,8 +43,8 @@ use crate::{
 pub(super) use draft::Draft;
 pub(in crate::client::volume) use files::Files;
 use fork::Fork;
-pub(super) use meanwhile::Meanwhile;
 pub(crate) use prefetch::{LastTurn, Prefetched};
+pub(super) use undo_log::UndoLog;
 
 /// Exists while the files are a mix of two states.
 const REPAIRING_FILE: &str = "repairing";
@@ -368,7 +368,7 @@ impl Repair<'_> {
         if !now.is_some_and(|it| it.id == self.copy.journal_id && self.target.is_uncut(&it)) {
             return Err(self.cut());
         }
-        tracing::info!(worker = %self.journal.owner, %error, "the repair of the local copy goes on in a more thorough way");
+        tracing::info!(worker = %self.journal.owner, %error, "resync failed; trying the next method");
         Ok(None)
     }
 }

@@ -4,7 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use prost::Message;
 
-use super::{Draft, Files, Meanwhile};
+use super::{Draft, Files, UndoLog};
 use crate::{
     client::{
         Client, ClientError,
@@ -69,7 +69,7 @@ pub(crate) struct Prefetched {
     end_cuts: u64,
     /// The part of the journal from that moment on. Its end is set when the turn ends.
     later: OffsetRange,
-    meanwhile: Arc<Mutex<Meanwhile>>,
+    undo_log: Arc<Mutex<UndoLog>>,
     /// Of that moment, or a later one.
     draft: Option<Draft>,
     file: File,
@@ -88,8 +88,8 @@ impl Prefetched {
         on_left: impl Fn(u64),
     ) -> Result<Self, ClientError> {
         let cluster = client.cluster_id();
-        let meanwhile = Arc::default();
-        let since = journal.track(&meanwhile);
+        let undo_log = Arc::default();
+        let since = journal.track(&undo_log);
         journal.mirror().wait_durable(since).await?;
         let stat = mirror::stat(client, &worker.journal(journal_name()))
             .await?
@@ -118,7 +118,7 @@ impl Prefetched {
             cluster,
             end_cuts: stat.end_cuts(),
             later: OffsetRange { from: since, to: since },
-            meanwhile,
+            undo_log,
             draft: draft.inspect_err(|error| tracing::debug!(%error, "the list of the files is written in the pause")).ok(),
             file: task::blocking(create).await.map_err(failed)?,
             answers: Vec::new(),
@@ -166,10 +166,10 @@ impl Prefetched {
     /// Leaves in [`Files::differing`] what must still be fetched.
     pub(super) fn apply_to(self, files: &mut Files) -> io::Result<()> {
         files.draft = self.draft.map(|it| (it, Vec::new()));
-        let mut meanwhile = std::mem::take(&mut *self.meanwhile.lock());
-        match meanwhile.take_undo(self.later) {
+        let mut undo_log = std::mem::take(&mut *self.undo_log.lock());
+        match undo_log.take_undo(self.later) {
             Some(parts) => parts.into_iter().try_for_each(|it| files.apply(it))?,
-            None => files.differing = meanwhile.changed,
+            None => files.differing = undo_log.changed,
         }
         let mut at = Offset::ZERO;
         for (bytes, checksum) in self.answers {

@@ -107,16 +107,16 @@ proptest! {
     fn a_prefetched_repair_equals_a_restore_whatever_the_program_does_meanwhile(
         journal in any_ops(40),
         since in any::<Index>(),
-        meanwhile in any_ops(8),
+        undo_log in any_ops(8),
         bounds in any_bounds(),
     ) {
         let before = &journal[..since.index(journal.len() + 1)];
-        let local = [before, &meanwhile].concat();
+        let local = [before, &undo_log].concat();
         let copy = copy_with(&local);
         let mut files = Files::new(copy.path(), Some(made_by(&local)));
         let since = Some(encoded(before.to_vec()).len() as u64);
         apply(&mut files, &journal, &pb::ReadFilesRequest { since, ..Default::default() }, bounds);
-        let ranges = changed_by(&meanwhile);
+        let ranges = changed_by(&undo_log);
         apply(&mut files, &journal, &pb::ReadFilesRequest { ranges, ..Default::default() }, bounds);
         prop_assert_eq!(contents_of(copy.path()), contents_after(&journal));
         prop_assert_eq!(&files.made, &made_by(&journal));
@@ -129,11 +129,11 @@ proptest! {
         drafted in any::<Index>(),
     ) {
         let mut ops = before.clone();
-        let mut meanwhile = Meanwhile::default();
+        let mut undo_log = UndoLog::default();
         let place = |from: usize, to: usize| OffsetRange { from: Offset(from as u64), to: Offset(to as u64) };
         for op in &later {
-            let undo = meanwhile.undo_of(copy_with(&ops).path(), &made_by(&ops), None, op);
-            meanwhile.add(op, place(ops.len(), ops.len() + 1), undo);
+            let undo = undo_log.undo_of(copy_with(&ops).path(), &made_by(&ops), None, op);
+            undo_log.add(op, place(ops.len(), ops.len() + 1), undo);
             ops.push(op.clone());
         }
         let copy = copy_with(&ops);
@@ -141,7 +141,7 @@ proptest! {
         let draft = Draft::write(copy.path(), &listed.encode(&journal_name(), Offset::ZERO).unwrap());
         let mut files = Files::new(copy.path(), Some(made_by(&ops)));
         files.draft = Some((draft.unwrap(), Vec::new()));
-        for part in meanwhile.take_undo(place(before.len(), ops.len())).unwrap() {
+        for part in undo_log.take_undo(place(before.len(), ops.len())).unwrap() {
             files.apply(part).unwrap();
         }
         prop_assert_eq!(contents_of(copy.path()), contents_after(&before));
@@ -149,7 +149,7 @@ proptest! {
         draft.install(copy.path(), Offset(7), resized).unwrap();
         let begin = Beginning { at: Offset(7), made: made_by(&before) };
         prop_assert_eq!(Beginning::read(copy.path(), &journal_name()).unwrap(), begin);
-        prop_assert!(meanwhile.take_undo(place(0, 1)).is_none(), "that change was not kept");
+        prop_assert!(undo_log.take_undo(place(0, 1)).is_none(), "that change was not kept");
     }
 
     #[test]

@@ -26,14 +26,14 @@ const KEPT_BYTES_MAX: u64 = 64 << 20;
 const CHANGE_BYTES: u64 = 512;
 
 #[derive(Debug, Default)]
-pub(in crate::client::volume::local) struct Meanwhile {
+pub(in crate::client::volume::local) struct UndoLog {
     pub(super) changed: Ranges,
     /// The parts that take each change back, with its place in the journal. Some changes may be missing.
     undos: Vec<(OffsetRange, Vec<FilePart>)>,
     kept_bytes: u64,
 }
 
-impl Meanwhile {
+impl UndoLog {
     /// Reads what a change is about to replace. `None`: that is too much, or cannot be read.
     pub(in crate::client::volume::local) fn undo_of(
         &mut self,
