@@ -80,3 +80,12 @@ pub mod limits {}
 
 #[doc = include_str!("disk_format.md")]
 pub mod disk_format {}
+
+#[doc = include_str!("run_reference.md")]
+pub mod run_reference {}
+
+#[doc = include_str!("backups_reference.md")]
+pub mod backups_reference {}
+
+#[doc = include_str!("history_reference.md")]
+pub mod history_reference {}
