@@ -150,7 +150,7 @@ lint-python: $(PYTHON)/installed
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
 	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --strict cluster-tests/power-cuts
-	$(MYPY) --strict deploy/pythondeploy/shop  cluster-tests/python/package
+	$(MYPY) --strict deploy/python deploy/shop cluster-tests/python/package
 	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
 	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
 		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \

@@ -5,7 +5,7 @@ import subprocess
 
 from machines import SUBNET, Machine, boot
 from product import INIT, VARIABLES, Customers, ask, deploy, expect, holder, make_shop
-from shell import ROOT, attempt, follow,  say, sh, wait_until
+from shell import ROOT, attempt, follow, say, sh, wait_until
 
 DEPLOY = deploy("--copy shop -- {app}/app")
 ROLLBACK = "dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback --yes"

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-PROGRAM = os.environ["DOS_CLUSTER_BIN"]
+PROGRAM = os.environ["DOS_TEST_PROGRAM"]
 
 
 def until(condition: Callable[[], object]) -> None:

@@ -3,8 +3,8 @@
 # or measures it against servers of PROGRAM. BIN has python, maturin and mypy.
 set -eu
 PATH="$(realpath "$1"):$PATH"
-DOS_CLUSTER_BIN=$(realpath "$2")
-export DOS_CLUSTER_BIN PYTHONDONTWRITEBYTECODE=1
+DOS_TEST_PROGRAM=$(realpath "$2")
+export DOS_TEST_PROGRAM PYTHONDONTWRITEBYTECODE=1
 cd "$(dirname "$0")/../../.."
 top=$PWD work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

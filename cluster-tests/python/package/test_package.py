@@ -127,6 +127,20 @@ class Package(unittest.TestCase):
         self.assertEqual(self.cluster.read("raw/w/log"), data)
         self.assertEqual(self.cluster.read("raw/w/log", 5, size=3), data[5:8])
 
+    def test_a_replaced_process_is_not_told_to_resume(self) -> None:
+        a = self.resume("a")
+        unconfirmed = a.checkpoint()
+        self.cluster.job("orders", ["a", "b"]).resume("a", self.top / "new")
+        self.assertRaises(dos.Fenced, self.job.wait, unconfirmed)
+
+    def test_a_call_in_a_signal_handler_does_not_hang(self) -> None:
+        a = self.resume("a")
+        unconfirmed = a.checkpoint()
+        usual = signal.signal(signal.SIGALRM, lambda *_: a.checkpoint())
+        self.addCleanup(signal.signal, signal.SIGALRM, usual)
+        signal.alarm(1)
+        self.assertRaisesRegex(dos.Error, "handler", self.job.wait, unconfirmed)
+
     def test_mistakes_fence_nobody_and_replace_no_files(self) -> None:
         a = self.resume("a")
         a.write("state", b"kept")
@@ -145,6 +159,9 @@ class Package(unittest.TestCase):
             self.assertRaises(ValueError, a.checkpoint, timeout=timeout)
         self.assertRaises(ValueError, a.open_journal, "state")
         self.assertRaises(ValueError, a.write_at, "state", 2**64 - 1, b"xx")
+        a.write("gone", b"")
+        a.remove("gone")
+        self.assertRaises(ValueError, a.open_journal, "gone")
         self.assertRaises(ValueError, dos.connect, [])
         self.assertEqual(a.checkpoint(timeout=float("inf")), dos.Checkpoint(0, 1))
 

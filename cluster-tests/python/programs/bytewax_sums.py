@@ -2,7 +2,7 @@
 `limit`, and adds its numbers to ten sums. Each new sum is appended to the file `sums`."""
 
 import os
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import bytewax.operators as op
@@ -29,7 +29,7 @@ class Count(StatefulSourcePartition[int, int]):
         return batch
 
     def next_awake(self) -> datetime:
-        return datetime.now(timezone.utc) + timedelta(milliseconds=50)
+        return datetime.now(UTC) + timedelta(milliseconds=50)
 
     def snapshot(self) -> int:
         return self.done

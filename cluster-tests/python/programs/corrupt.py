@@ -40,7 +40,7 @@ def main(fault: str, seed: str, old_directory: str, *files: str) -> None:
     )
     print(f"{fault} at {at} of {path}")
 
-    file = os.open(path, os.O_WRONLY)
+    file, before = os.open(path, os.O_WRONLY), path.stat()
     if fault == "flip":
         os.pwrite(file, bytes([data[at] ^ 1 << choose(range(8))]), at)
     elif fault == "truncate":
@@ -52,6 +52,9 @@ def main(fault: str, seed: str, old_directory: str, *files: str) -> None:
         Path("/srv/faults/bad_inode").write_text(str(path.stat().st_ino))
     else:
         os.pwrite(file, old[block : min(block + BLOCK, len(data))], block)
+
+    # `prune` would keep an object with a new date.
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 main(*sys.argv[1:])

@@ -17,6 +17,11 @@ use crate::errors::{Error, OutcomeUnknown, Timeout, bad_value, exception};
 
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 
+thread_local! {
+    /// Set while signal handlers run within a call, which may hold a lock that they would wait for.
+    static IS_INTERRUPTED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// With the process that has its threads.
 static RUNTIME: OnceLock<(u32, std::io::Result<Runtime>)> = OnceLock::new();
 
@@ -88,6 +93,12 @@ fn block_on<T: Send>(
     call: impl Future<Output = T> + Send,
 ) -> PyResult<Option<T>> {
     let (runtime, limit) = (runtime()?, timeout.map_or(Ok(Duration::MAX), seconds)?);
+    if IS_INTERRUPTED.get() {
+        return Err(Error::new_err(
+            "a signal handler cannot use dos_cluster during another call; set a flag instead",
+        ));
+    }
+
     let _entered = runtime.enter();
     let (mut call, began) = (Box::pin(call), Instant::now());
     loop {
@@ -96,7 +107,10 @@ fn block_on<T: Send>(
             return Ok(Some(done));
         }
 
-        py.check_signals()?;
+        IS_INTERRUPTED.set(true);
+        let handled = py.check_signals();
+        IS_INTERRUPTED.set(false);
+        handled?;
         if began.elapsed() >= limit {
             return Ok(None);
         }

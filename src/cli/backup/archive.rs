@@ -148,10 +148,20 @@ impl Commands<'_> {
             .as_ref()
             .filter(|_| search.as_ref().is_none_or(Search::is_removed))
         {
-            let state = match flags.time() {
+            let mut state = match flags.time() {
                 Some(at) => job.at(at).await,
                 None => job.latest(),
             };
+            if self.fallback == Fallback::TakeNearest {
+                let nearest = job.nearest_readable(state, |object| {
+                    finding.aside(|| {
+                        self.context
+                            .output
+                            .warn(&format!("warning: {object}; trying an earlier state"))
+                    });
+                });
+                state = Box::pin(nearest).await;
+            }
             match state {
                 Ok(state) if state.has(&worker) => {
                     drop(finding);

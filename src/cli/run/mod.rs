@@ -100,7 +100,7 @@ pub(super) struct Run {
     /// Fail an fsync with EIO when the cluster has not answered for so long [default: wait]
     #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, help_heading = "Files")]
     sync_timeout: Option<Duration>,
-    #[command(flatten, help_heading = "Files")]
+    #[command(flatten)]
     max_size: max_size::MaxSize,
     /// Give up the lease when this host's disk has not answered for so long, and completes no other writes
     #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "30s", help_heading = "Failover")]

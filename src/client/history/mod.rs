@@ -88,7 +88,8 @@ impl Client {
         };
 
         let mut reader = FilesReader::new(self, worker, request);
-        while let Answer::Parts(_) = reader.next().await? {}
+        // Servers before 0.5.0 make no check, and begin to send the files.
+        while matches!(reader.next().await?, Answer::Parts(it) if it.parts.is_empty()) {}
         Ok(())
     }
 

@@ -94,6 +94,8 @@ pub struct JournaledDir {
     others: BTreeMap<JournalName, Offset>,
     /// Raw journals that the worker has begun since. No file may get their names.
     reserved: Mutex<Vec<JournalName>>,
+    /// The last files that were removed. A rollback may bring them back.
+    removed: Mutex<std::collections::VecDeque<Bytes>>,
     map: PathMap,
     pub(super) local: Arc<Mutex<Local>>,
     pub(super) mirror: JournalMirror,
@@ -178,6 +180,9 @@ impl JournaledDir {
     pub fn remove(&self, path: &str) -> Result<(), ClientError> {
         let mut local = self.ready(path)?;
         let path = Bytes::copy_from_slice(path.as_bytes());
+        let mut removed = self.removed.lock();
+        removed.push_front(path.clone());
+        removed.truncate(1024);
         self.change(&mut local, Op::Remove { path })
     }
 
@@ -320,10 +325,11 @@ impl JournaledDir {
         let (_no_change, path) = (self.local(), name.as_str());
         if identity::is_reserved(&self.map, path.as_bytes(), self.identity.journals.keys())
             || fs::symlink_metadata(self.directory.join(path)).is_ok()
+            || self.removed.lock().iter().any(|it| it == path)
         {
             return Err(ClientError::BadRequest {
                 what: format!("open journal {name}"),
-                why: "a file of the worker has that name".into(),
+                why: "a file of the worker has or had that name".into(),
             });
         }
         reserved.push(name.clone());

@@ -155,6 +155,7 @@ impl Opening<'_> {
             journal: name.clone(),
             others,
             reserved: Mutex::default(),
+            removed: Mutex::default(),
             map,
             local,
             mirror,

@@ -7,12 +7,17 @@
 mod resume;
 mod worker;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{Client, ClientError};
 use crate::{
     codec::wire::checkpoint_id_from_pb,
-    domain::{CheckpointId, JobName, WorkerName, checkpoint::DISCARDED},
+    domain::{CheckpointId, Epoch, JobName, WorkerName, checkpoint::DISCARDED},
+    env::sync::Mutex,
 };
 pub use worker::JobWorker;
 
@@ -37,6 +42,8 @@ pub struct Job {
     client: Client,
     name: JobName,
     workers: BTreeSet<WorkerName>,
+    /// The epoch and the rollback epoch of each worker that this process has resumed.
+    resumed: Arc<Mutex<BTreeMap<WorkerName, (Epoch, u64)>>>,
 }
 
 impl Job {
@@ -50,6 +57,7 @@ impl Job {
             client: client.clone(),
             name,
             workers: workers.into_iter().collect(),
+            resumed: Arc::default(),
         }
     }
 
@@ -69,7 +77,8 @@ impl Job {
     /// they take. Its results may be published then.
     ///
     /// # Errors
-    /// `RolledBack` if a rollback has discarded the checkpoint; or as any call.
+    /// `RolledBack` if a rollback has discarded the checkpoint; `EpochFenced` instead if another
+    /// process has replaced a worker that was resumed here; or as any call.
     pub async fn wait(&self, id: CheckpointId) -> Result<(), JobError> {
         // Number 0 is the job's empty beginning.
         if id.number == 0 {
@@ -91,6 +100,8 @@ impl Job {
                 break;
             }
         }
+
+        Box::pin(self.refuse_replaced()).await?;
         Err(JobError::RolledBack(self.name.clone()))
     }
 }

@@ -80,9 +80,30 @@ impl Job {
         }
         loop {
             if let Some(resumed) = Box::pin(self.try_resume(&worker, directory)).await? {
+                let epochs = (resumed.attempt.epoch, resumed.attempt.rollback_epoch);
+                self.resumed.lock().insert(worker.worker, epochs);
                 return Ok(resumed);
             }
         }
+    }
+
+    /// Fails if a worker of this process has a successor, which another resume would fence.
+    pub(super) async fn refuse_replaced(&self) -> Result<(), ClientError> {
+        let resumed = self.resumed.lock().clone();
+        for (name, (epoch, rollback_epoch)) in resumed {
+            let attempt = Attempt {
+                job: self.clone(),
+                worker: self.member(name),
+                epoch,
+                rollback_epoch,
+            };
+            if let Err(error) = self.client.open_worker(&attempt.worker, Some(epoch)).await
+                && !attempt.was_rolled_back().await?
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// `None` if another worker has rolled the job back meanwhile.

@@ -15,7 +15,7 @@ use crate::{
 /// [resume](super::Job::resume) discards all changes after the recovery line.
 #[derive(Debug)]
 pub struct JobWorker {
-    attempt: Attempt,
+    pub(super) attempt: Attempt,
     files: JournaledDir,
     last: Mutex<CheckpointId>,
     /// Locked during a checkpoint. Has how far the checkpoints cover the raw journals.

@@ -147,7 +147,7 @@ impl FilesRead {
         let position = Offset(self.request.position);
         let (keeper, view) = (self.keeper.clone(), self.new.clone());
         let check = async move {
-            let _turn = keeper.context.file_reads.data.acquire().await;
+            let _turn = keeper.context.file_reads.long.acquire().await;
             Fold::dry_rewind(keeper.clone(), view, position).await
         };
 

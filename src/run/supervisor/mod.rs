@@ -174,7 +174,7 @@ impl Supervisor<'_> {
                 return Err(error);
             }
             self.complete_kill().await?;
-            if self.starts_again(ended.as_ref().err()).await {
+            if !held.is_for_maintenance && self.starts_again(ended.as_ref().err()).await {
                 host.status.restarts.inc();
                 (self.mounted, seized) = (None, held.resume(host).await);
                 continue;

@@ -235,7 +235,12 @@ impl Supervisor<'_> {
                 match Box::pin(host.client.complete_bookmarks(&host.worker, deploy)).await {
                     Err(error) if crate::run::is_transient(&error) => return Err(error.into()),
                     Err(error) => {
-                        tracing::warn!(%error, "this deploy has no bookmark, and cannot be rolled back")
+                        let cure = "to start without it, remove the pending one with `worker bookmark --rm`";
+                        return Err(host
+                            .refuse(&format!(
+                                "this deploy's bookmark cannot be made: {error}; {cure}"
+                            ))
+                            .into());
                     }
                     Ok(()) => {}
                 }

@@ -454,6 +454,9 @@ impl Deployment<'_> {
                     }])
                     .await?;
             }
+            if before.current() != Some(deploy) {
+                rollback::forget_earlier_deploy(host, &self.service, deploy).await?;
+            }
             host.plan_connection(
                 &self.service,
                 &self.site.keyring,
@@ -557,7 +560,9 @@ impl Deployment<'_> {
                     other.message
                 );
             }
-            return Err(self.or_rewind(failure, bookmark, deploy).await);
+            let is_resumed =
+                deploy.serial != serial && back.is_some_and(|it| it.digest != deploy.digest);
+            return Err(self.or_rewind(failure, bookmark, deploy, is_resumed).await);
         }
 
         let finished = async {

@@ -91,26 +91,29 @@ impl Deployment<'_> {
         .try_next("the same command, which finishes or undoes the deploy")
     }
 
-    /// Offers a rewind if the new version was started.
+    /// Offers a rewind if the new version was started. If the deploy `is_resumed`, an interrupted
+    /// attempt has started it, and has made the bookmark.
     pub(super) async fn or_rewind(
         &self,
         mut failure: Failure,
         bookmark: Option<String>,
         deploy: pb::Deploy,
+        is_resumed: bool,
     ) -> Failure {
         failure.effect = Some(Effect::Unknown);
         let (Some(name), worker) = (bookmark, &self.service.worker) else {
             return failure;
         };
         // If the cluster cannot tell, the rewind itself refuses a bookmark that was never made.
-        if self
+        let unused = self
             .client
             .remove_bookmark(worker, &pending(&name, deploy))
-            .await
-            .is_ok()
-        {
-            return failure;
-        }
+            .await;
+        let name = match unused {
+            _ if is_resumed => bookmark_of(deploy.serial),
+            Ok(_) => return failure,
+            Err(_) => name,
+        };
 
         failure.message += "\nif the new version has damaged the files, a rewind returns to the old version's last write before it. \
             That also discards what the old version writes from now on";

@@ -92,16 +92,8 @@ impl Rollback {
         let previous = find_previous(&hosts, &service, current, is_begun).await?;
         check_hosts(&hosts, &previous, lease.live_holder(now_ms)).await?;
 
-        let name = &previous.bookmark;
-        let bookmark = client
-            .bookmarks(&worker)
-            .await?
-            .into_iter()
-            .find(|it| it.name == *name);
-        let bookmark = bookmark.ok_or_else(|| {
-            Failure::refused(format!("cannot roll worker {worker} back: the bookmark {name} has expired, or was never made"))
-                .try_next("deploy the previous version, which then gets the present files")
-        })?;
+        let (name, bookmarks) = (&previous.bookmark, client.bookmarks(&worker).await?);
+        let cost = describe_cost(&worker, name, &bookmarks)?;
         if !is_begun {
             let to = client
                 .locate(&worker, &When::Bookmark(name.clone()), None)
@@ -109,10 +101,6 @@ impl Rollback {
             client.check_rewind(&worker, &to).await?;
         }
 
-        let cost = format!(
-            "the rollback discards all writes to {worker} since {}, when the previous version had stopped (bookmark {name})",
-            exact_time(bookmark.unix_ms)
-        );
         if targets.dry_run {
             let mut plan = Plan::default();
             plan.add(
@@ -212,10 +200,22 @@ impl Rollback {
                 None,
             )
             .await?;
+        // A repeated rollback rewinds again, so its undo would lack the discarded writes.
+        let discarded = format!("discarded-{}", previous.bookmark);
+        if !client
+            .bookmarks(&service.worker)
+            .await?
+            .iter()
+            .any(|it| it.name == discarded)
+        {
+            client
+                .add_bookmark(&service.worker, &discarded, true)
+                .await?;
+        }
         let id = client
             .begin_rewind(&service.worker, &to, whoami(COMMAND))
             .await?;
-        let (_, discarded) = client.await_rewind(&service.worker, id, |_| {}).await?;
+        client.await_rewind(&service.worker, id, |_| {}).await?;
         context.output.talk(&format!(
             "rewound the files; the replaced ones have the bookmark {discarded}"
         ));
@@ -237,7 +237,7 @@ impl Rollback {
         }
 
         self.set_stopped(false).await?;
-        Ok(discarded.to_string())
+        Ok(discarded)
     }
 
     async fn set_stopped(&self, stopped: bool) -> Result<(), Failure> {
@@ -250,6 +250,54 @@ impl Rollback {
         };
         Ok(self.client.control_program(control, "roll back").await?)
     }
+}
+
+/// Says which writes a rewind to the bookmark with this name discards.
+fn describe_cost(
+    worker: &WorkerRef,
+    name: &str,
+    bookmarks: &[pb::Bookmark],
+) -> Result<String, Failure> {
+    let bookmark = bookmarks.iter().find(|it| it.name == name).ok_or_else(|| {
+        Failure::refused(format!(
+            "cannot roll worker {worker} back: the bookmark {name} has expired, or was never made"
+        ))
+        .try_next("deploy the previous version, which then gets the present files")
+    })?;
+    let time = exact_time(bookmark.unix_ms);
+    let mut cost = format!(
+        "the rollback discards all writes to {worker} since {time}, when the previous version had stopped (bookmark {name})"
+    );
+
+    let of_deploys = bookmarks
+        .iter()
+        .map(|it| it.name.as_str())
+        .filter(|it| it.starts_with("deploy-2") && !it.contains("pending"));
+    if let Some(later) = of_deploys.max().filter(|it| *it > name) {
+        cost += &format!(
+            ". A later deploy has failed, or has kept the version; to undo only that one, use `worker rewind --at {later}`"
+        );
+    }
+    Ok(cost)
+}
+
+/// Before a version returns, deletes the record of its earlier deploy, whose bookmark is too old.
+pub(super) async fn forget_earlier_deploy(
+    host: &Host,
+    service: &Service,
+    deploy: pb::Deploy,
+) -> Result<(), Failure> {
+    let text = host
+        .machine
+        .read(&service.previous)
+        .await?
+        .unwrap_or_default();
+    if serde_json::from_str(&text).is_ok_and(|it: Previous| it.replaced_by == deploy.digest) {
+        host.machine
+            .apply(vec![Step::run(&["rm", &service.previous])])
+            .await?;
+    }
+    Ok(())
 }
 
 /// A rollback that `is_begun` may have made the previous version the `current` one already.
@@ -274,6 +322,8 @@ async fn find_previous(
 
     // A host that has missed a deploy has an older record.
     let newest = found.into_iter().max_by(|a, b| a.bookmark.cmp(&b.bookmark));
+    let mut units = hosts.iter().flat_map(|it| &it.unit);
+    let is_begun = is_begun || units.all(|it| stamp_of(it).digest != current.digest);
     let fits = |it: &Previous| {
         it.replaced_by == current.digest || is_begun && stamp_of(&it.unit).digest == current.digest
     };

@@ -58,7 +58,7 @@ async fn resumed_at(host: &Host) -> u64 {
         .unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn its_sums_are_exact_after_a_lost_host_a_rewind_and_the_loss_of_all_machines() {
     let (Some(python), Some((mut cluster, hosts))) =
         (tool("DOS_TEST_PYTHON"), Box::pin(three_hosts()).await)

@@ -211,7 +211,8 @@ async fn a_missing_interpreter_and_another_uid_are_named() {
 
     a.sh("$RUN -- install -o 1234 -m 600 /dev/null /srv/shop/db")
         .await;
-    b.sh("install -d -o nobody /srv/shop; touch /srv/binary; mount --bind $BIN /srv/binary")
+    b.sh("mount -t tmpfs -o mode=755,uid=65534 none /srv; mknod -m 666 /srv/fuse c 10 229; mount --bind /srv/fuse /dev/fuse
+        touch /srv/binary; mount --bind $BIN /srv/binary")
         .await;
     let said = b
         .sh(&format!(

@@ -69,6 +69,13 @@ impl Drop for Namespaces {
 
 /// Moves the test's thread into a new network, and starts a cluster there.
 pub(crate) async fn cluster_on_network() -> TestCluster {
+    let threads = tokio::runtime::Handle::current().runtime_flavor();
+    assert_eq!(
+        threads,
+        tokio::runtime::RuntimeFlavor::CurrentThread,
+        "other threads would dial the machine's real network"
+    );
+
     let switch = format!(
         "ip link set lo up; ip link add switch up address 02:00:00:00:00:01 type bridge; ip addr add {SUBNET}.254/24 dev switch"
     );

@@ -297,6 +297,34 @@ impl ArchivedJob {
             .await
     }
 
+    /// The given state, or the nearest earlier one that can be read in full. It reads the parts of
+    /// all workers, so that separate restores agree. Calls `skip` with each unreadable object.
+    pub(crate) async fn nearest_readable(
+        &self,
+        mut state: Result<JobState, Error>,
+        mut skip: impl FnMut(&Unreadable),
+    ) -> Result<JobState, Error> {
+        loop {
+            let read = async {
+                let state = state?;
+                for part in Vec::from_iter(state.manifest.parts().flatten()) {
+                    state.chain.part(part).await?;
+                }
+                Ok(state)
+            };
+            let object = match Error::split(read.await)? {
+                Ok(state) => return Ok(state),
+                Err(object) => object,
+            };
+            skip(&object);
+            state = self
+                .before(&object)
+                .await
+                .transpose()
+                .ok_or(Error::Unreadable(object))?;
+        }
+    }
+
     async fn newest_of(
         &self,
         heads: &[JobHead],
