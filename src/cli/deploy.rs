@@ -77,10 +77,11 @@ impl Deploy {
             .await?;
         }
 
+        let source = rollback.source.clone();
         let done = rollback.run(context, self.wait).await?;
         context.output.show(&done, |it| {
             let copy = format!(
-                "dos-cluster restore --copy --at {} --to DIR {}",
+                "{source} && dos-cluster restore --copy --at {} --to DIR {}",
                 it.discarded,
                 argument(&name)
             );

@@ -187,7 +187,10 @@ async fn await_holder(
             "cannot run a command beside worker {worker}: {why}"
         ))
         .try_next(format!("dos-cluster worker {verb} {name}"))
-        .try_next(crate::run::exec::WITHOUT_PROGRAM));
+        .try_next(match may_be_stopped {
+            true => "deploy the stopped worker first, so that a host can mount its files",
+            false => crate::run::exec::WITHOUT_PROGRAM,
+        }));
     }
 }
 

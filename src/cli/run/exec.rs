@@ -23,6 +23,7 @@ use crate::{
 /// Run a command in the directory of a running program
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("place").args(["worker", "dir", "through_ssh"]).required(true))]
+#[command(override_usage = "dos-cluster exec [OPTIONS] <JOB/WORKER|--dir <DIR>> -- <COMMAND>...")]
 #[command(mut_arg("ssh", |it| it.conflicts_with("dir")), mut_arg("ca_dir", |it| it.conflicts_with("dir")))]
 #[command(after_help = "\
 Examples:

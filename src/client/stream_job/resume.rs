@@ -78,6 +78,8 @@ impl Job {
                 ))
                 .into());
         }
+
+        self.resumed.lock().remove(&worker.worker);
         loop {
             if let Some(resumed) = Box::pin(self.try_resume(&worker, directory)).await? {
                 let epochs = (resumed.attempt.epoch, resumed.attempt.rollback_epoch);
@@ -99,6 +101,8 @@ impl Job {
             };
             if let Err(error) = self.client.open_worker(&attempt.worker, Some(epoch)).await
                 && !attempt.was_rolled_back().await?
+                // Otherwise another thread of this process is the successor.
+                && self.resumed.lock().get(&attempt.worker.worker) == Some(&(epoch, rollback_epoch))
             {
                 return Err(error);
             }

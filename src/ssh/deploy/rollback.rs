@@ -59,6 +59,8 @@ pub(crate) struct Rollback {
     serial: u64,
     /// Tells the user which writes are lost.
     pub(crate) cost: String,
+    /// The shell command that points other commands at this cluster.
+    pub(crate) source: String,
 }
 
 impl Rollback {
@@ -121,6 +123,7 @@ impl Rollback {
             previous,
             serial,
             cost,
+            source: site.source(),
         }))
     }
 

@@ -28,7 +28,7 @@ impl Application {
         {
             warnings.push(format!(
                 "{:?} belongs to a virtualenv, whose scripts and `activate` work only at its original path; \
-                 use `pip install --target lib`, and set PYTHONPATH=$DOS_APP/lib in the start script", marker.path));
+                 use `pip install --target packages`, and set PYTHONPATH=$DOS_APP/packages in the start script", marker.path));
         }
         warnings
     }
