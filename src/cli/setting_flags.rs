@@ -47,7 +47,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "a file of the checkout")]
     fn the_generated_sample_configuration_has_every_setting() {
         const PATH: &str = "deploy/dos-cluster.toml";
         const REST: &str =

@@ -237,7 +237,7 @@ impl Supervisor<'_> {
                     Err(error) => {
                         let cure = "to start without it, remove the pending one with `worker bookmark --rm`";
                         return Err(host
-                            .refuse(&format!(
+                            .refuse(format!(
                                 "this deploy's bookmark cannot be made: {error}; {cure}"
                             ))
                             .into());

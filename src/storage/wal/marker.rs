@@ -2,7 +2,7 @@
 //!
 //! One file, written out once, with two slots of 512 bytes. They are written in turn, so that a torn write leaves the other one
 //! intact. The marker is written lazily (when the log is idle, every few MiB, before a new segment, at close); only later records
-//! vouch for anything synced after it.
+//! vouch for anything synced after it. Lease renewals alone do not advance it.
 
 use std::path::{Path, PathBuf};
 
