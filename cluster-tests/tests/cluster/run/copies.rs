@@ -110,11 +110,12 @@ async fn a_standby_whose_disk_has_dropped_a_write_does_not_start_the_program() {
     let standby = b.stand_by("").await;
     b.sh("sync -f /srv/shop; cat /dev/zero > /srv/pool/others || true")
         .await;
-    a.sh("yes | head -c 4M >> /srv/shop/f; sync /srv/shop/f")
+    // After a larger write the standby would trim its journal, and notice the fault before its promotion.
+    a.sh("yes | head -c 1M >> /srv/shop/f; sync /srv/shop/f")
         .await;
     b.sh(&format!(
-        "until [ $(stat -c %s {STORE}/data/2) = 4194304 ]; do sleep 0.05; done
-        while yes | head -c 4M | cmp -s - {STORE}/data/2; do dd if={STORE}/data/2 iflag=nocache count=0; done; rm /srv/pool/others"
+        "until [ $(stat -c %s {STORE}/data/2) = 1048576 ]; do sleep 0.05; done
+        while yes | head -c 1M | cmp -s - {STORE}/data/2; do dd if={STORE}/data/2 iflag=nocache count=0; done; rm /srv/pool/others"
     ))
     .await;
     holder.go_on();
@@ -122,7 +123,7 @@ async fn a_standby_whose_disk_has_dropped_a_write_does_not_start_the_program() {
     standby
         .exits_with(1, "a write to its disk has failed")
         .await;
-    b.sh("$RUN -- sh -c 'yes | head -c 4M | cmp - /srv/shop/f'")
+    b.sh("$RUN -- sh -c 'yes | head -c 1M | cmp - /srv/shop/f'")
         .await;
     cluster.finish().await;
 }
