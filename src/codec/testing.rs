@@ -40,7 +40,9 @@ impl Journal {
                 to: self.tail,
             };
             match self.part(rest) {
-                Part::Padding(gap, part) => whole.extend(super::ops::padding(gap, part)),
+                Part::Padding(gap, part) => {
+                    whole.extend_from_slice(&super::ops::padding(gap, part))
+                }
                 Part::Stored(holder, part) => {
                     let part = [part.from, part.to].map(|at| usize::try_from(at.0).unwrap());
                     whole.extend(&stored[&holder][part[0]..part[1]]);
