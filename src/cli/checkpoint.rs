@@ -41,8 +41,9 @@ Examples:
   dos-cluster checkpoint commit wordcount/w1 42 --epoch 1
   dos-cluster checkpoint commit wordcount/w1 0:43 --epoch 1 counts=1200 log=96
 
-Returns once a majority has fsynced the checkpoint and all that it covers. May be repeated with the same offsets.
-Exit code 4 if another incarnation has taken over, if the worker has a newer checkpoint, or if a journal ends before its offset.")]
+Returns once a majority has fsynced the checkpoint and all that it covers. May be repeated with
+the same offsets. Exit code 4 if another instance has taken over, if the worker has a newer
+checkpoint, or if a journal ends before its offset.")]
     Commit {
         /// The worker
         #[arg(value_name = "JOB/WORKER")]
@@ -53,7 +54,7 @@ Exit code 4 if another incarnation has taken over, if the worker has a newer che
         /// Up to which offset a journal of the worker is covered [default: each journal up to its end]
         #[arg(value_name = "JOURNAL=OFFSET", value_parser = journal_and_offset)]
         offsets: Vec<(JournalName, Offset)>,
-        /// The worker's epoch, as `worker open` or `restore` told it
+        /// The worker's epoch, as `worker open` or `restore` printed it
         #[arg(long, value_name = "EPOCH")]
         epoch: u64,
         /// Leave out journals that have no file in this directory, as those of a mirror whose files were removed

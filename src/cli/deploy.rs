@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Put a program under `run` on several hosts, through ssh
+/// Deploy a program to a primary and its standbys, through ssh
 #[derive(Debug, Args)]
 #[command(mut_arg("ssh", |it| it.required(true)))]
 #[command(after_help = "\
@@ -30,9 +30,10 @@ Examples:
 Gives each host the application, a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and
 the standbys have caught up. In --address, --advertise and --host-name, {host} stands for each host's name.
 
-Run it again for a new version. It changes the standbys, switches over with a bookmark, and changes the old holder. A host that is left
-out does not take over any more. If the new version does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that
-nothing was changed.")]
+Run it again for a new version. It updates the standbys, switches over with a bookmark, and
+updates the old primary. A host that is left out does not take over any more. If the new version
+does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that nothing
+was changed.")]
 pub(super) struct Deploy {
     #[command(flatten)]
     targets: Targets,
@@ -45,13 +46,14 @@ pub(super) struct Deploy {
     /// How long the program may take from its start until it serves [default: --check-start if that is given, or 1m]
     #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
     wait: Option<Duration>,
-    /// Make no bookmark, as when the servers lack the space for one
+    /// Do not create a bookmark, for example when the servers lack the space for one
     #[arg(long)]
     no_bookmark: bool,
-    /// Take the units away from these hosts, and keep the data
+    /// Remove the systemd units from these hosts, and keep the data
     #[arg(long)]
     remove: bool,
-    /// Go back to the previous version together with its files; this discards the writes of the current version
+    /// Roll back to the previous version together with its files; this discards the writes of the
+    /// current version
     #[arg(long, conflicts_with = "remove")]
     rollback: bool,
     /// Do not ask before a rollback

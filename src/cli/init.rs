@@ -22,12 +22,14 @@ Examples:
 
 Clusters usually have three or five nodes: three survive the loss of one node, five the loss of two.
 
-With --ssh, all machines are checked first. Then each gets this program, a user, a certificate, settings and a systemd unit. The CA's key
-stays in --ca-dir, beside the file `env` with the variables that other commands need. The command can be repeated, and then continues. It
-overwrites no data, no other cluster and no edited setting.
+With --ssh, all machines are checked first. Then each gets this program, a user, a certificate,
+settings and a systemd unit. The CA's key stays in --ca-dir, beside the file `env` with the
+environment variables that other commands need. The command can be repeated, and then continues.
+It overwrites no data, no other cluster and no edited setting.
 
---restore needs only the archive's key and the AWS_* variables, and prints the time that each worker has reached. If it has to leave a worker
-out, the cluster serves the others, and the exit code is 6.")]
+--restore needs only the archive's key and the AWS_* environment variables, and prints the time
+to which each worker was restored. If it has to leave a worker out, the cluster serves the
+others, and the exit code is 6.")]
 pub(super) struct Init {
     /// Client addresses of all waiting nodes [default: those of --endpoints]
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...", conflicts_with_all = ["ssh", "ca_dir", "dry_run"])]

@@ -24,7 +24,8 @@ pub(super) struct Leader {
 enum Verb {
     /// Make another voter the leader, for instance before maintenance of the current one
     ///
-    /// For an hour the leader then does not follow the commits.
+    /// For the next hour, leadership does not move to the host with the most commits (see `serve
+    /// --leader-follows`).
     #[command(after_help = "Example:\n  dos-cluster leader transfer n2")]
     Transfer {
         /// The new leader, such as n2 [default: the most caught-up voter]

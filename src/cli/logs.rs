@@ -19,19 +19,20 @@ Examples:
   dos-cluster logs shop/web --follow
   dos-cluster logs shop/web --since 2h
 
-Reads the journals of the hosts through ssh. Each line has its time and its host; with -o json it is an object. A host that does not answer
-is a warning, and --follow keeps trying it. Exit code 3 if none answers.")]
+Reads the hosts' systemd journals through ssh. Each line has its time and its host; with -o json
+it is an object. A host that does not respond causes a warning, and --follow keeps trying it.
+Exit code 3 if none responds.")]
 pub(super) struct Logs {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]
     worker: WorkerRef,
-    /// Go on with new lines
+    /// Keep printing new lines
     #[arg(short, long)]
     follow: bool,
     /// Show only the last N lines [default: 100; with --since, all]
     #[arg(short = 'n', long, visible_alias = "tail", value_name = "N", value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     lines: Option<u32>,
-    /// Show only lines that are younger than this
+    /// Show only lines that are newer than this
     #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
     since: Option<Duration>,
     #[command(flatten)]

@@ -21,7 +21,8 @@ pub(super) struct MetricsListen {
     /// Address to serve /metrics at [default: not served]
     #[arg(long, value_name = "HOST:PORT")]
     metrics_listen: Option<SocketAddr>,
-    /// `none` serves /metrics beyond loopback although there is an --identity: in plaintext, to everybody
+    /// `none` serves /metrics on non-loopback addresses even with --identity: in plaintext, to
+    /// everybody
     #[arg(long, value_name = "none", requires = "metrics_listen", value_parser = HttpAuth::parse)]
     http_auth: Option<HttpAuth>,
 }

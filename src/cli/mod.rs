@@ -74,7 +74,7 @@ Exit codes:
 
 `run` and `exec` exit with the code of their program.";
 
-/// Replicated files for any program: what it has fsynced survives the loss of its host
+/// High availability for any program: what it has fsynced survives the loss of its host
 #[derive(Debug, Parser)]
 #[command(name = "dos-cluster", version, after_help = EXIT_CODES)]
 // clap's own help command is replaced by a hidden one: listed under every noun, it would be half of the help.

@@ -28,10 +28,12 @@ Examples:
 
 While a majority of the machines can come back, start them instead: then nothing is lost.
 
-A damaged log is used up to the damage, for the day when no majority has a whole one; it is kept in DIR/log.damaged.
+If no majority has an intact log, a corrupt one can be used: it is read up to the corruption, and
+kept in DIR/log.damaged.
 
-First shows what the directory holds and what may be lost, and asks. The server must be stopped. Afterwards the node is the only
-member of a new cluster, with all that its log and state hold. The other machines join it with empty directories.
+The command first shows what the directory holds and what may be lost, and asks for confirmation.
+The server must be stopped. Afterwards the node is the only member of a new cluster, with all
+that its log and state hold. The other machines join it with empty directories.
 
 What the lost machines had acknowledged after the newest entry here is gone from the cluster. Workers keep their epochs; one whose
 own files are intact sends the missing part again when it is restarted.")]
@@ -42,7 +44,7 @@ pub(super) struct Recover {
     /// Data directory of another survivor, or a copy of it, to compare with; may be repeated
     #[arg(long, value_name = "DIR")]
     compare: Vec<PathBuf>,
-    /// Show what would be done, and change nothing; needs only the right to read
+    /// Show what would be done, and change nothing; needs only read permission
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Do not ask; with -o json nothing is changed without this

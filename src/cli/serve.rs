@@ -27,7 +27,7 @@ use crate::{
 
 /// Run a server
 ///
-/// A new one waits for `init` or `join`; one that is a member continues where it stopped.
+/// A new server waits for `init` or `join`. A member of a cluster continues where it stopped.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -36,9 +36,10 @@ Examples:
   dos-cluster serve --data-dir ./n1 --listen 0.0.0.0:7420 --advertise n1.example.org:7420 \\
       --peer-listen 0.0.0.0:7421 --advertise-peer n1.example.org:7421 --certs certs/n1.example.org
 
-Every setting can also be given in the file (data_dir = \"...\") and in the environment (DOS_CLUSTER_DATA_DIR);
-a flag beats the environment, which beats the file. Logs go to stderr. SIGTERM and SIGINT stop the node in order: it hands
-leadership over and finishes open requests. A second signal stops it at once.")]
+Every setting can also be given in the file (data_dir = \"...\") or as an environment variable
+(DOS_CLUSTER_DATA_DIR). A flag overrides the environment, which overrides the file. Logs go to
+stderr. SIGTERM and SIGINT stop the node gracefully: it hands leadership over and finishes open
+requests. A second signal stops it at once.")]
 pub(super) struct Serve {
     /// TOML file with settings
     #[arg(

@@ -37,7 +37,8 @@ const PASSED: [&str; 9] = [
 
 #[derive(Debug, Args)]
 pub(crate) struct ArchiveFlags {
-    /// Archive all workers of `run` there, encrypted: s3://BUCKET/PREFIX with the AWS_* variables of this shell, or a directory that all servers share
+    /// Archive all workers of `run` there, encrypted: s3://BUCKET/PREFIX with the AWS_* environment
+    /// variables of this shell, or a directory that all servers share
     #[arg(
         long,
         value_name = "TARGET",

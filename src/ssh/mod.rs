@@ -49,7 +49,8 @@ pub(crate) struct Targets {
     /// Machines to set up through ssh, as root or as a user with `sudo -n`
     #[arg(long, value_delimiter = ',', value_name = "[USER@]HOST,...", value_parser = destination)]
     pub(crate) ssh: Vec<String>,
-    /// This machine's directory for the cluster's CA and variables [default: that of --identity, or ~/.config/dos-cluster]
+    /// This machine's directory for the cluster's CA and environment variables [default: that of
+    /// --identity, or ~/.config/dos-cluster]
     #[arg(long, value_name = "DIR", requires = "ssh")]
     ca_dir: Option<PathBuf>,
     /// Check the machines and print the steps, but change nothing

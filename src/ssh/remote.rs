@@ -28,7 +28,8 @@ pub(crate) struct Route {
     /// How ssh reaches the hosts [default: as in the last deploy]
     #[arg(long, value_delimiter = ',', value_name = "[USER@]HOST,...", value_parser = destination)]
     ssh: Vec<String>,
-    /// This machine's directory for the cluster's CA and variables [default: that of --identity, or ~/.config/dos-cluster]
+    /// This machine's directory for the cluster's CA and environment variables [default: that of
+    /// --identity, or ~/.config/dos-cluster]
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
 }

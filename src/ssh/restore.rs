@@ -36,22 +36,25 @@ pub(crate) struct RestoreFlags {
     /// Begin with the latest state of all workers in --archive, after the loss of all servers
     #[arg(long, requires = "archive", conflicts_with_all = ["upgrade", "nodes"])]
     pub(crate) restore: bool,
-    /// Only read the archive: the restored servers get neither its address, nor its key, nor credentials
+    /// Run a restore test, which only reads the archive: the restored servers do not get its
+    /// address, key or credentials
     #[arg(long, requires_all = ["restore", "ca_dir"], conflicts_with_all = ["upgrade", "nodes"])]
     pub(super) drill: bool,
     /// The cluster to restore, if the archive has several histories
     #[arg(long, value_name = "ID", requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     cluster: Option<ClusterId>,
-    /// Give a worker whose latest state cannot be read the nearest earlier one, instead of leaving it out
+    /// If a worker's latest state cannot be read, restore the nearest earlier one instead of
+    /// leaving the worker out
     #[arg(long, requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     nearest: bool,
     /// Restore the state of this time or savepoint, as `backup restore --at` does; give a time with its zone
     #[arg(long, value_name = "latest|TIME|NAME", requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     at: Option<String>,
-    /// Give all workers of a job the same moment, even if one worker's lag or damage costs the others more than one interval
+    /// Restore all workers of a job to the same moment, even if one worker's lag or corruption
+    /// makes the others lose more than one archive interval
     #[arg(long, requires = "restore", conflicts_with_all = ["at", "upgrade", "nodes"])]
     consistent: bool,
-    /// Make the lost servers stop if they come back, and find a new server at the address of one of them
+    /// Make the lost servers stop if they come back and find a new server at one of their addresses
     #[arg(long, requires = "restore", conflicts_with_all = ["drill", "upgrade", "nodes"])]
     retire_old_cluster: bool,
 }

@@ -21,7 +21,7 @@ async fn the_legacy_demo_plays_its_six_acts_and_every_verdict_is_good() {
     assert_eq!(count("kill -9: worker2"), 7, "{output:#?}");
     assert_eq!(count("restore --job"), 7, "{output:#?}");
     assert_eq!(count("--all --to host1"), 1, "{output:#?}");
-    let verdict = "none lost, none doubled, none out of order";
+    let verdict = "none lost, none duplicated, none out of order";
     assert_eq!(count(verdict), 6, "{output:#?}");
     assert!(!dir.path().join("two-workers/host2").exists(), "it is lost");
     assert!(

@@ -68,15 +68,16 @@ Examples:
   dos-cluster backup create /backups/monday
   dos-cluster --endpoints n1:7420 backup create s3://backups/prod
 
-Has everything that was acknowledged before it began. Appends go on meanwhile. If it is interrupted, or the disk is full, the same command goes
-on where it stopped. A directory holds one backup, which is read once more before it is complete. A prefix in a bucket holds many, and
-only data that it lacks is uploaded.")]
+The backup has everything that was acknowledged before it began. Appends continue meanwhile. If
+it is interrupted, or the disk is full, the same command resumes where it stopped. A directory
+holds one backup, which is read once more before it is complete. A prefix in a bucket holds many,
+and only data that it lacks is uploaded.")]
     Create {
         /// s3://BUCKET/PREFIX, or a directory: new, empty, or that of an interrupted backup
         #[arg(value_name = "TARGET", value_parser = location())]
         target: Location,
     },
-    /// Read every byte of a backup, and compare it with its checksums; exit code 6 if it is damaged
+    /// Read every byte of a backup, and compare it with its checksums; exit code 6 if it is corrupt
     #[command(after_help = "\
 Examples:
   dos-cluster backup verify /backups/monday
@@ -84,11 +85,12 @@ Examples:
     Verify {
         #[command(flatten)]
         from: Which,
-        /// Also restore every worker, in scratch space, and tell the cluster at --endpoints, whose status shows it
+        /// Also run a restore test of every worker in scratch space, and report it to the cluster
+        /// at --endpoints, whose status shows it
         #[arg(long)]
         restore: bool,
     },
-    /// List the backups in a bucket, or the times that an archive has
+    /// List the backups in a bucket, or the times to which an archive can restore
     #[command(after_help = "Example:\n  dos-cluster backup list s3://backups/prod")]
     List {
         /// s3://BUCKET/PREFIX, or the directory of an archive
@@ -144,14 +146,15 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         /// for a cluster from an archive, the newest moment that all workers of a job have]
         #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
         at: Option<At>,
-        /// Give all workers of a job the same moment, even if one worker's lag or damage costs the others more than one interval
+        /// Restore all workers of a job to the same moment, even if one worker's lag or corruption
+        /// makes the others lose more than one archive interval
         #[arg(long, conflicts_with_all = ["at", "to"])]
         consistent: bool,
         /// Data directory to make: new, empty, or that of a stopped server that was never admitted
         #[arg(long, value_name = "DIR", value_parser = local_path())]
         data_dir: Option<PathBuf>,
-        /// Give the cluster of the backup up, as `recover` does: its members stop serving when they find this node at the peer
-        /// address of one of them
+        /// Retire the cluster that was backed up, as `recover` does: its members stop serving when
+        /// they find this node at the peer address of one of them
         #[arg(long)]
         retire_old_cluster: bool,
         /// If a state needs an object of the archive that cannot be read, take the nearest earlier one, with a warning
@@ -173,7 +176,7 @@ struct Which {
     /// Which backup of the bucket, as `backup list` names it [default: the newest]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
-    /// Whose workers are meant, if an archive has clusters that do not follow each other
+    /// The cluster to use, if the archive has several separate histories
     #[arg(long, value_name = "ID")]
     cluster: Option<ClusterId>,
     /// Where a temporary copy of the backup may go [default: $TMPDIR, or /var/tmp]

@@ -28,8 +28,9 @@ pub(super) struct RenderArguments {
     /// any other name is an error
     #[arg(long, value_name = "wallaroo|env|json|hosts|template=FILE")]
     format: Option<Format>,
-    /// Output file; for wallaroo, the directory. Without it `render` writes to stdout. `watch` needs it for all formats that are
-    /// whole documents. An existing file keeps its owner and mode, and with the format hosts all lines of others
+    /// Output file; for wallaroo, the directory. Without it `render` writes to stdout. `watch`
+    /// needs it for all formats that are whole documents. An existing file keeps its owner and
+    /// mode, and with the format hosts also all lines that others wrote
     #[arg(long, value_name = "PATH", requires = "format")]
     out: Option<PathBuf>,
     /// Name of the application, for the format wallaroo

@@ -23,7 +23,7 @@ use crate::{
     pb,
 };
 
-/// Show, bookmark, roll back or remove jobs, and set what they keep
+/// Show, bookmark, roll back or remove jobs, and set retention
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -45,7 +45,7 @@ enum Verb {
         #[command(flatten)]
         floor: FloorArguments,
     },
-    /// Show one job, and how long it keeps what is not needed any more
+    /// Show one job, with its retention settings
     #[command(after_help = "Example:\n  dos-cluster job show wordcount")]
     Show {
         /// The job
@@ -53,7 +53,7 @@ enum Verb {
         #[command(flatten)]
         floor: FloorArguments,
     },
-    /// Set how much of its history a job keeps, and for how long
+    /// Set a job's retention: how much history it keeps, and for how long
     #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults", "archive"])))]
     #[command(after_help = "\
 Examples:
@@ -62,9 +62,10 @@ Examples:
   dos-cluster job set --defaults --keep-for 7d
   dos-cluster job set wordcount --use-defaults
 
-A worker of `run` can be restored at any time within --keep-for, as far as --keep-bytes allows. Of other workers, a checkpoint before
-the recovery line goes as soon as --keep-checkpoints or --keep-for is passed; the line itself, and what is newer, always stays. The
-bytes of a worker that `worker rm` has retired stay as long as --keep-for says.")]
+A worker of `run` can be restored to any time within --keep-for (point-in-time recovery), as far
+as --keep-bytes allows. For other workers, a checkpoint before the recovery line is deleted once
+it exceeds --keep-checkpoints or --keep-for. The recovery line and newer checkpoints are always
+kept. The bytes of a worker that `worker rm` has retired stay as long as --keep-for says.")]
     Set {
         /// The job
         #[arg(required_unless_present = "defaults")]
@@ -72,19 +73,20 @@ bytes of a worker that `worker rm` has retired stay as long as --keep-for says."
         /// Set it for all jobs that have no setting of their own
         #[arg(long, conflicts_with = "job")]
         defaults: bool,
-        /// Drop the job's own setting: the defaults count for it again
+        /// Drop the job's own setting: the defaults apply again
         #[arg(long, conflicts_with_all = ["defaults", "keep_checkpoints", "keep_for", "keep_bytes"])]
         use_defaults: bool,
-        /// Most checkpoints before the recovery line that each worker keeps
+        /// Maximum number of checkpoints before the recovery line that each worker keeps
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(Retention::ALL.checkpoints)))]
         keep_checkpoints: Option<u32>,
-        /// How far back the history reaches, such as 24h or 7d; or `forever`
+        /// Retention window: how long history is kept, such as 24h or 7d; or `forever`
         #[arg(long, value_name = "TIME", value_parser = keep_for)]
         keep_for: Option<u64>,
-        /// Most old history of each worker of `run`, such as 20GiB; or `auto`: 1 GiB, or twice the largest size of its files
+        /// Maximum size of the old history of each worker of `run`, such as 20GiB; or `auto`: 1
+        /// GiB, or twice the largest size of its files
         #[arg(long, value_name = "SIZE", value_parser = keep_bytes)]
         keep_bytes: Option<KeepBytes>,
-        /// Which of its workers the servers' --archive gets
+        /// Which of the job's workers are copied to the servers' --archive
         #[arg(long, value_enum, conflicts_with = "defaults")]
         archive: Option<Archived>,
     },

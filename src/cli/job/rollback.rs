@@ -31,7 +31,8 @@ pub(super) struct Rollback {
     /// The recovery line, a checkpoint or a savepoint
     #[arg(long, value_name = "line|ID|NAME", value_parser = when::at, default_value = "line")]
     at: At,
-    /// The worker that asks; if it was not restored since the last rollback, nothing changes
+    /// The worker that requests the rollback; if it was not restored since the last rollback,
+    /// nothing changes
     #[arg(long)]
     worker: Option<WorkerName>,
     /// The rollback epoch that has failed; if a rollback has ended it already, nothing changes

@@ -52,7 +52,8 @@ pub(in super::super) struct Append {
     /// Refuse unless the journal ends at this offset
     #[arg(long, value_name = "OFFSET")]
     at: Option<u64>,
-    /// Refuse unless the worker is at this epoch: nobody has taken it over since `worker open` or `restore` told it
+    /// Refuse unless the worker is at this epoch: nobody has taken it over since `worker open` or
+    /// `restore` printed it
     #[arg(long, value_name = "EPOCH")]
     epoch: Option<u64>,
 }

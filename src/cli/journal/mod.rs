@@ -60,7 +60,8 @@ Examples:
     },
     /// Remove a journal with its bytes, and the checkpoints that cover them
     ///
-    /// Fences whoever is appending to it. Cannot be undone. Tells which checkpoints go, and asks for it on a terminal.
+    /// Fences whoever is appending to it. Cannot be undone. Lists the affected checkpoints, and
+    /// asks for confirmation on a terminal.
     #[command(after_help = "Example:\n  dos-cluster journal rm wordcount/w1/w1.journal")]
     Rm {
         /// The journal
@@ -81,7 +82,7 @@ Exit code 4 if a checkpoint still needs the journal, or if --epoch is not the wo
         /// The journal
         #[arg(value_name = "JOB/WORKER/JOURNAL")]
         journal: JournalRef,
-        /// The worker's epoch, as `worker open` or `restore` told it
+        /// The worker's epoch, as `worker open` or `restore` printed it
         #[arg(long, value_name = "EPOCH")]
         epoch: u64,
     },

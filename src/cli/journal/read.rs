@@ -9,7 +9,7 @@ use crate::{
     domain::{JournalRef, Offset},
 };
 
-/// Write the verified bytes of a journal to stdout; without further options, everything acknowledged before
+/// Write the verified bytes of a journal to stdout; by default, everything acknowledged so far
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -32,7 +32,7 @@ pub(in super::super) struct Read {
     /// Offset after the last byte [default: the journal's end]
     #[arg(long, value_name = "OFFSET")]
     to: Option<u64>,
-    /// Go on with what is appended later; looks for it four times a second
+    /// Keep printing new data as it is appended, polling four times a second
     #[arg(long, conflicts_with_all = ["to", "stale", "min_index"])]
     follow: bool,
     #[command(flatten)]

@@ -45,11 +45,11 @@ When the worker is taken over, the mirror stops with exit code 4, and so does ev
 the file .dos-mirror-WORKER@JOB in it records the epoch and the cluster that it was mirrored to. A directory that cannot \
 be written is mirrored without that record, unless the worker was ever taken over; --state-dir keeps the record elsewhere.
 
-With --delete, a file that is removed from the directory is no failure, and its journal goes, too, with earlier checkpoints that \
-cover it, unless the recovery line or a newer checkpoint needs it. `checkpoint commit --files-in DIR` leaves such journals out. \
-Only a file that was mirrored from this very directory counts as gone, so the journals of an earlier host stay: --dry-run shows \
-both kinds. While the directory has \
-no file to mirror, nothing is removed.
+With --delete, a file that is removed from the directory is not an error, and its journal is removed
+too, with earlier checkpoints that cover it, unless the recovery line or a newer checkpoint needs
+it. `checkpoint commit --files-in DIR` leaves such journals out. Only a file that was mirrored from
+this very directory counts as gone, so the journals of an earlier host stay: --dry-run shows both
+kinds. While the directory has no file to mirror, nothing is removed.
 
 If several workers share a directory, run one mirror for each, with a pattern such as --journal '*-worker2*.journal'. \
 The journals of files *.evlog.journal have the kind raw, those of other files *.journal the kind ops, and all others raw.")]

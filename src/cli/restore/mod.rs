@@ -58,26 +58,32 @@ Examples:
     --control 10.0.0.7:3131 --data 10.0.0.7:3132
   dos-cluster restore --job wallaroo --all --to /tmp
 
-With --copy, nobody is fenced and nothing changes in the cluster. A copy of a worker of `run` may be of any time that
-`dos-cluster worker show` says it reaches back to: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
+With --copy, nobody is fenced and nothing changes in the cluster. For point-in-time recovery of a
+worker of `run`, give a time in its retention window, which `dos-cluster worker show` prints as
+'reaches back': '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
 
-Otherwise it first fences the old incarnation of the worker, which can then write nothing more. With --at line or --at ID the journals in the
-cluster are cut there, too, so that the new incarnation continues exactly from the restored state. Everything after that, newer
-checkpoints included, is gone for good. Exit code 6 if anything does not verify; 4 if the request does not fit what the cluster
-holds, such as an unknown --worker or --prefix; 1 if files in the directory are in the way, or the disk is too small. Until the
-old incarnation is fenced, a failure leaves it running.
+Otherwise it first fences the old instance (incarnation) of the worker, which can then write
+nothing more. With --at line or --at ID the journals in the cluster are truncated there, too, so
+that the new instance continues exactly from the restored state. Everything after that, newer
+checkpoints included, is gone for good. Exit code 6 if anything does not verify; 4 if the request
+does not fit what the cluster holds, such as an unknown --worker or --prefix; 1 if files in the
+directory are in the way, or the disk is too small. Until the old instance is fenced, a failure
+leaves it running.
 
 With --all, the job is first rolled back as by `job rollback`. Then the workers that the checkpoint consists of are restored. Stop
 all workers before that. Those that have a directory for themselves get DIR/WORKER.
 
-A worker counts as a legacy one if it has journals P.journal and P.evlog.journal, where P is APP-WORKER. Its files are put into the
-directory under their own names. Other workers may share that directory: only files of this worker are replaced, and only with
---force. The legacy protocol has no fencing, so a process of the old incarnation that is still alive may connect again and write:
-make sure that it is dead. If other workers of the job live, restore a legacy worker with --at latest: they do not go back to the
-recovery line. If the whole job is lost, use --all.
+A worker counts as a legacy one if it has journals P.journal and P.evlog.journal, where P is
+APP-WORKER. Its files are put into the directory under their own names. Other workers may share
+that directory: only files of this worker are replaced, and only with --force. The legacy
+protocol has no fencing, so a process of the old instance that is still alive may connect again
+and write: make sure that it is dead. If other workers of the job live, restore a legacy worker
+with --at latest: they do not roll back to the recovery line. If the whole job is lost, use
+--all.
 
-What root restores gets the owner of the directory, or of its nearest existing parent if it is new. A directory that cannot be replaced
-itself, such as a volume, stays, and gets the new content.")]
+Files that root restores get the owner of the directory, or of its nearest existing parent if it
+is new. A directory that cannot be replaced itself, such as a volume, stays, and gets the new
+content.")]
 pub(super) struct Restore {
     #[command(flatten)]
     named: Named,
@@ -90,11 +96,12 @@ pub(super) struct Restore {
     /// Directory for the files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: PathBuf,
-    /// Only copy the files: the worker goes on, and nothing changes in the cluster
+    /// Only copy the files: the worker keeps running, and nothing changes in the cluster
     #[arg(long, conflicts_with_all = ["all", "control", "data", "dry_run"])]
     copy: bool,
-    /// State to restore: everything durable, the job's recovery line, a checkpoint, or with --copy a time or bookmark; without --copy the journals
-    /// in the cluster are cut there, too [default: latest; with --all, line]
+    /// State to restore: everything durable, the job's recovery line, a checkpoint, or with --copy
+    /// a time or bookmark; without --copy the journals in the cluster are truncated there, too
+    /// [default: latest; with --all, line]
     #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
     at: Option<At>,
     /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated

@@ -18,12 +18,14 @@ use crate::{
 pub(super) struct Clients {
     /// Forward TCP from this host's PUBLIC address to the program's LOCAL one, on whichever host it runs; may be repeated
     ///
-    /// Such as `[::]:80=3000` for IPv4 and IPv6, or 80=3000 for 0.0.0.0:80=127.0.0.1:3000. An answer leaves only when all that the program
-    /// has written before is durable, unless ,gate=off follows. With ,from=host the program is connected from an address that is not
-    /// loopback, so it does not take clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY protocol.
+    /// Such as `[::]:80=3000` for IPv4 and IPv6, or 80=3000 for 0.0.0.0:80=127.0.0.1:3000. Each
+    /// response is held back until the program's earlier writes are durable, unless you append
+    /// ,gate=off. With ,from=host connections reach the program from a non-loopback address, so it
+    /// does not mistake clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY
+    /// protocol.
     #[arg(long, value_name = "PUBLIC=LOCAL", help_heading = "Ports")]
     pub(super) publish: Vec<Publish>,
-    /// Who waits until the cluster has what the program syncs
+    /// What waits until the program's synced writes are durable in the cluster
     #[arg(
         long,
         value_name = "MODE",
@@ -37,7 +39,8 @@ pub(super) struct Clients {
     /// Name or address at which standbys reach this host's published ports [default: the one from which it reaches the cluster]
     #[arg(long, value_name = "HOST", value_parser = host, requires = "publish", help_heading = "Ports")]
     advertise: Option<String>,
-    /// Shell command that exits with 0 while the program works; after repeated failures the program is ended and started anew
+    /// Shell command that exits with 0 while the program works; after repeated failures the program
+    /// is restarted
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = "Health checks")]
     check: Option<String>,
     /// Pause between two checks
@@ -55,7 +58,8 @@ pub(super) struct Clients {
     /// Address to serve /primary, /readyz and /metrics at [default: not served]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Health checks")]
     pub(super) http_listen: Option<SocketAddr>,
-    /// `none` serves these beyond loopback although there is an --identity: in plaintext, to everybody
+    /// `none` serves these on non-loopback addresses even with --identity: in plaintext, to
+    /// everybody
     #[arg(long, value_name = "none", requires = "http_listen", value_parser = HttpAuth::parse, help_heading = "Health checks")]
     http_auth: Option<HttpAuth>,
 }
@@ -64,7 +68,8 @@ pub(super) struct Clients {
 pub(super) enum Fsync {
     /// The program, in each fsync
     Wait,
-    /// Only its answers at published ports; whoever hears from it in another way may hear of data that is then lost
+    /// Only its responses on published ports; anything that it sends in another way may refer to
+    /// data that is later lost
     AtGate,
 }
 

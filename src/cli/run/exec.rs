@@ -32,11 +32,14 @@ Examples:
   dos-cluster exec shop/web --stopped -- rm server.pid
   dos-cluster exec --dir /srv/shop --if-holder -- {app}/send-invoices   # in every crontab
 
-The command runs on the holder of a deployed worker, through ssh; with --dir it runs on this host, for root and the program's user. It has
-the program's directory, user and variables, and your terminal. {app} stands for the copy of `deploy --copy`. `exec` exits with the command's
-code once all that it has written is durable. The command is frozen and killed with the program.
+The command runs on the primary of a deployed worker, through ssh; with --dir it runs on this
+host, for root and the program's user. It has the program's directory, user and environment
+variables, and your terminal. {app} stands for the copy of `deploy --copy`. `exec` exits with the
+command's code once all that it has written is durable. The command is frozen and killed with the
+program.
 
-Exit code 4 if the command was killed with the program, or the host is not the holder; 255 if ssh fails.")]
+Exit code 4 if the command was killed with the program, or the host is not the primary; 255 if
+ssh fails.")]
 pub(in crate::cli) struct Exec {
     /// A worker that was deployed
     #[arg(value_name = "JOB/WORKER")]
@@ -46,7 +49,7 @@ pub(in crate::cli) struct Exec {
     /// The directory that `run` was given on this host
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Do nothing, and exit with 0, if this host is not the holder
+    /// Do nothing, and exit with 0, if this host is not the primary (holder)
     #[arg(long, conflicts_with = "worker")]
     if_holder: bool,
     /// If the worker is stopped, take its lease and mount its files for this command, without starting the program

@@ -32,7 +32,7 @@ impl Args for RunFlags {
                 "freeze_for" => it.requires(Reset),
                 "advertise" => it.value_parser(advertise),
                 "workdir" => it.help("Working directory of the program [default: --dir]"),
-                "env_file" => it.help("File on this machine with variables for the program, its check and `exec`, in dotenv's syntax; on the hosts only --user may read it"),
+                "env_file" => it.help("File on this machine with environment variables for the program, its check and `exec`, in dotenv's syntax; on the hosts only --user may read it"),
                 "host_name" => it.help(
                     "Name under which `worker show` and messages list a host [default: {host}]",
                 ),

@@ -22,7 +22,8 @@ const FILE_BYTES_MAX: u64 = 64;
 
 #[derive(Debug, Args)]
 pub(super) struct MaxSize {
-    /// Refuse with ENOSPC what would make the files larger than this, such as 10GiB; `df` shows it
+    /// Fail with ENOSPC any write that would make the files larger than this, such as 10GiB; `df`
+    /// shows it
     #[arg(long, value_name = "SIZE", value_parser = arguments::bytes, help_heading = "Files")]
     max_size: Option<u64>,
     /// Take --max-size from this file, which is read again every second

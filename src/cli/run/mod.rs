@@ -36,7 +36,7 @@ use crate::{
 };
 pub(super) use exec::Exec;
 
-/// Run a program on a directory that the cluster keeps
+/// Run a program on a replicated directory, with optional failover
 ///
 /// What it has fsynced survives the loss of its host.
 #[derive(Debug, Args)]
@@ -51,7 +51,8 @@ Restores the files if this host lacks them, mounts them at DIR with FUSE, and st
 majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
 SIGTERM, and `run` exits with its code once all is durable.
 
-Exit code 4 if the worker has a live holder, the directory is refused, or another host has taken over.")]
+The host that runs the program is the primary, which messages call the holder. Exit code 4 if the
+worker already has a live primary, the directory is refused, or another host has taken over.")]
 pub(super) struct Run {
     #[command(flatten)]
     named: Named,
@@ -61,13 +62,14 @@ pub(super) struct Run {
     /// Working directory of the program, which may be in the mount [default: the current one]
     #[arg(long, value_name = "DIR")]
     workdir: Option<PathBuf>,
-    /// File with variables for the program, its check and `exec`, as NAME=VALUE in dotenv's syntax; ${NAME} gives the value of an earlier line
+    /// File with environment variables for the program, its check and `exec`, as NAME=VALUE in
+    /// dotenv's syntax; ${NAME} gives the value of an earlier line
     #[arg(long, value_name = "FILE")]
     env_file: Option<PathBuf>,
     /// Set by `deploy`: what it has given this host
     #[arg(long, hide = true, value_parser = ssh::deploy::parse_stamp)]
     deploy: Option<pb::Deploy>,
-    /// Take in the files that are in the directory, if the worker is new
+    /// Import the directory's existing files, if the worker is new
     #[arg(long, help_heading = "Files")]
     import: bool,
     /// Open the mount to other users, such as Docker, as far as the files' modes allow; needs `user_allow_other` in /etc/fuse.conf [default: only if `run` is root]
@@ -76,13 +78,15 @@ pub(super) struct Run {
     /// The program has no files by design, so do not warn if it serves without using any
     #[arg(long, help_heading = "Files")]
     stateless: bool,
-    /// Take the worker from a live holder, whose program is ended
+    /// Take the worker over from a live primary, whose program is ended
     #[arg(long, help_heading = "Failover")]
     take_over: bool,
-    /// Keep a copy while another host holds the worker, and start the program when that is lost; freeze it while the lease has run out
+    /// Keep a copy while another host is the primary, and start the program when that host is lost
+    /// (failover); freeze the program while this host's lease is expired
     #[arg(long, help_heading = "Failover")]
     standby: bool,
-    /// How long after its last contact with the cluster a holder counts as alive: 2s to 1h [default: 3.5s; up to 30s while commits are slow]
+    /// How long the primary counts as alive after its last contact with the cluster: 2s to 1h
+    /// [default: 3.5s; up to 30s while commits are slow]
     #[arg(long, value_name = "DURATION", value_parser = lease, help_heading = "Failover")]
     lease: Option<Duration>,
     /// How long the program stays frozen without a lease before it is killed; with 0 or --kill-command it is killed at once
@@ -91,21 +95,24 @@ pub(super) struct Run {
     /// Name under which `worker show` and messages list this host [default: its hostname]
     #[arg(long, value_name = "NAME", value_parser = host_name, help_heading = "Failover")]
     host_name: Option<String>,
-    /// Address that becomes the worker's endpoint when this host takes it; may be repeated
+    /// Address that becomes the worker's endpoint when this host becomes the primary; may be
+    /// repeated
     #[arg(long = "address", value_name = "ROLE=HOST:PORT", value_parser = arguments::role_and_address, help_heading = "Ports")]
     addresses: Vec<(String, String)>,
     /// Make each write to files with this name, or this path below DIR, wait like an fsync; may be repeated
     #[arg(long, value_name = "GLOB", value_parser = pattern, help_heading = "Files")]
     sync_writes: Vec<Pattern>,
-    /// Fail an fsync with EIO when the cluster has not answered for so long [default: wait]
+    /// Fail an fsync with EIO when the cluster has not responded for this long [default: wait]
     #[arg(long, value_name = "DURATION", value_parser = arguments::positive_duration, help_heading = "Files")]
     sync_timeout: Option<Duration>,
     #[command(flatten)]
     max_size: max_size::MaxSize,
-    /// Give up the lease when this host's disk has not answered for so long, and completes no other writes
+    /// Give up the lease when this host's disk has not responded for this long, and completes no
+    /// other writes
     #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "30s", help_heading = "Failover")]
     disk_timeout: Duration,
-    /// How often a standby compares every byte of its copy with the cluster
+    /// How often a standby scrubs its copy, comparing every byte with the cluster to find
+    /// corruption
     #[arg(long, value_name = "DURATION", value_parser = at_least_a_second, default_value = "24h", help_heading = "Files")]
     verify_every: Duration,
     #[command(flatten)]
@@ -143,7 +150,8 @@ struct Kill {
     /// It runs whenever the program ends, and is repeated until it exits with 0, which it must also do if nothing is left to end.
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = "Shutdown")]
     kill_command: Option<String>,
-    /// How long --kill-command may take, up to 1h; a standby waits so much longer for a holder that is lost
+    /// How long --kill-command may take, up to 1h; a standby waits this much longer before it
+    /// replaces a lost primary
     #[arg(long, value_name = "DURATION", value_parser = at_most_an_hour, default_value = "5s", requires = "kill_command", help_heading = "Shutdown")]
     kill_timeout: Duration,
 }

@@ -40,7 +40,8 @@ pub(super) struct Status {
     /// Also show endpoints that are not members: waiting nodes, and nodes of other clusters
     #[arg(long)]
     all_endpoints: bool,
-    /// Show it again and again, every 2s unless given, until interrupted; as JSON, one line each time
+    /// Refresh at this interval (2s by default) until interrupted; with -o json, print one line
+    /// each time
     #[arg(short, long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = interval)]
     watch: Option<Duration>,
 }

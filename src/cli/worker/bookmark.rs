@@ -12,7 +12,7 @@ use crate::{
     pb,
 };
 
-/// Name the files that a worker of `run` has now, and keep them until the name is removed
+/// Take a named snapshot (bookmark) of a worker of `run`, which is kept until you remove it
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -21,7 +21,8 @@ Examples:
   dos-cluster worker bookmark shop/db --list
   dos-cluster worker bookmark shop/db --rm before-migration
 
-A bookmark has exactly what is durable now, and every --at takes its name. It costs each server about what changes after it.
+A bookmark has exactly what is durable now, and every --at takes its name. On each server, it
+takes about as much space as the data that changes after it.
 
 Exit code 4 if the name is taken, the worker has 64 bookmarks, or the cluster is full.")]
 pub(super) struct Bookmark {

@@ -11,15 +11,16 @@ use crate::{
     domain::WorkerRef,
 };
 
-/// Show when names in the directory of a worker of `run` were created, renamed and removed
+/// Show when the files and directories of a worker of `run` were created, renamed and removed
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster worker changes shop/db uploads/
   dos-cluster restore --job shop --worker db --copy --at pos:81920 --path uploads/a.jpg --to ./found
 
-Each line has the --at of the files just before that change. Writes into files are not listed. The command reads all history that is
-still exact, as `worker show` reports it.")]
+Each line shows the --at value that restores the files as they were just before that change.
+Writes into files are not listed. The command reads all history that is still exact, as `worker
+show` reports it.")]
 pub(super) struct Changes {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]
@@ -27,7 +28,7 @@ pub(super) struct Changes {
     /// Only this file, or this directory with all below it; relative to the worker's directory
     #[arg(value_parser = arguments::inner_path())]
     path: Option<PathBuf>,
-    /// Show only so many of the newest changes
+    /// Show only this many of the newest changes
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     limit: u32,
 }

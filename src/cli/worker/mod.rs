@@ -57,8 +57,8 @@ enum Verb {
 Example:
   dos-cluster worker open wordcount/w1
 
-A script that keeps the epoch, and gives it to `journal append --epoch` and `checkpoint commit --epoch`, writes nothing any more
-once another incarnation has taken over.")]
+A script that keeps the epoch, and gives it to `journal append --epoch` and `checkpoint commit
+--epoch`, can no longer write once another instance has taken over.")]
     Open {
         /// The worker
         #[arg(value_name = "JOB/WORKER")]
@@ -72,7 +72,7 @@ once another incarnation has taken over.")]
         #[command(flatten)]
         floor: FloorArguments,
     },
-    /// Show one worker: its holder, standbys and size, and how far back its history reaches
+    /// Show one worker: its primary (holder), standbys, size and retention window
     #[command(after_help = "Example:\n  dos-cluster worker show shop/db")]
     Show {
         /// The worker
@@ -84,8 +84,9 @@ once another incarnation has taken over.")]
 Example:
   dos-cluster worker stop shop/db
 
-Returns when the program is gone, and all that it wrote is durable. The hosts' `run` keep waiting, through reboots too, until
-`worker start`. A stopped worker raises no alert, and can be rewound.")]
+Returns when the program is gone, and all that it wrote is durable. On each host, `run` keeps
+waiting, even across reboots, until `worker start`. A stopped worker raises no alert, and can be
+rewound.")]
     Stop(Control),
     /// Start the program of a stopped worker, and wait until it serves
     #[command(after_help = "Example:\n  dos-cluster worker start shop/db")]
@@ -105,7 +106,8 @@ Returns when the program is gone, and all that it wrote is durable. The hosts' `
     Changes(changes::Changes),
     Rewind(rewind::Rewind),
     Switchover(switchover::Switchover),
-    /// Fence the current incarnation of a worker for good, and cut its journals at a restore point; `restore` does this too
+    /// Fence the current instance (incarnation) of a worker permanently, and truncate its journals
+    /// at a restore point; `restore` does this too
     #[command(after_help = "\
 Examples:
   dos-cluster worker takeover wordcount/w1
@@ -116,22 +118,24 @@ Examples:
         /// The worker
         #[arg(value_name = "JOB/WORKER")]
         worker: WorkerRef,
-        /// Where to cut the journals: `latest` cuts nothing, `line` is the job's recovery line; or give a checkpoint id
+        /// Where to truncate the journals: `latest` keeps everything, `line` is the job's recovery
+        /// line; or give a checkpoint id
         #[arg(long, default_value = "latest", value_name = "latest|line|ID")]
         #[arg(value_parser = arguments::restore_point)]
         at: RestorePoint,
         /// Refuse unless this is the current epoch; makes the command safe to repeat
         #[arg(long, value_name = "EPOCH")]
         expect_epoch: Option<u64>,
-        /// Who takes over, as free text; the fenced incarnation is told
+        /// Who takes over, as free text; the fenced instance is told
         #[arg(long, value_name = "TEXT")]
         by: Option<String>,
-        /// Address of the new incarnation in a role; replaces the known addresses in the same command; may be repeated
+        /// Address of the new instance in a role; replaces the known addresses in the same command;
+        /// may be repeated
         #[arg(long = "endpoint", value_name = "ROLE=HOST:PORT")]
         #[arg(value_parser = arguments::role_and_address)]
         addresses: Vec<(String, String)>,
     },
-    /// Take a worker that is not needed any more out of its job, so that the recovery line no longer waits for it
+    /// Remove a worker from its job, so that the recovery line no longer waits for it
     ///
     /// Fences it. Its bytes stay as long as the job keeps them, unless --now is given; until then `restore` brings it back.
     #[command(after_help = "\

@@ -25,18 +25,20 @@ use crate::{
     quote::quoted,
 };
 
-/// Roll a program's files back to an earlier time; this can be undone
+/// Roll a program's files back to an earlier time (point-in-time recovery); this can be undone
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker rewind shop/db --at before-migration --yes
 
-The program goes on while its host fetches what differs. Then it is killed, and `run` starts it again on them. Standbys follow. The
-files that it had get a bookmark, and the command prints how to get them back. To look first, use `dos-cluster restore --copy`.
+The program keeps running while its host fetches the data that differs. Then it is killed, and
+`run` restarts it on the earlier files. Standbys follow. The replaced files get a bookmark, and
+the command prints how to get them back. To look first, use `dos-cluster restore --copy`.
 
-With a live holder, exit code 0 means that the program serves again. Exit code 4 means that nothing was stopped: the state is not kept
-exactly or is corrupt, a disk lacks the space, or the rewind is not confirmed. Ctrl-C ends only the wait, and prints the undo.")]
+With a live primary, exit code 0 means that the program serves again. Exit code 4 means that
+nothing was stopped: the state is not kept exactly or is corrupt, a disk lacks the space, or the
+rewind is not confirmed. Ctrl-C ends only the wait, and prints how to undo the rewind.")]
 pub(super) struct Rewind {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]

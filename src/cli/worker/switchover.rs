@@ -21,8 +21,9 @@ Examples:
   dos-cluster worker switchover shop/db
   dos-cluster worker switchover shop/db --to host2
 
-The holder stops the program gracefully, and becomes a standby. New connections to published ports wait meanwhile. The program serves when
-its --check has passed and it listens at its first published port, as far as it has those.
+The primary stops the program gracefully, and becomes a standby. New connections to published
+ports wait meanwhile. The program serves when its --check has passed and it listens at its first
+published port, where these are configured.
 
 Exit code 4 if there is no standby that has caught up, or the cluster is full; nothing is stopped then.")]
 pub(super) struct Switchover {

@@ -93,37 +93,37 @@ settings! {
     /// Folder with this node's tls.crt, tls.key and ca.crt, which are read again when they change; without it there is no TLS
     CERTS = "certs" "DIR" => certs: Option<PathBuf> = unset,
         "a path, such as /etc/dos-cluster/certs", |text| value::path(text).map(Some);
-    /// For a running cluster that changes over to --certs: `accept` TLS beside plaintext, then also `dial` it, then `require` it
+    /// Steps to enable --certs on a running cluster: `accept` TLS beside plaintext, then also `dial` it, then `require` it
     TLS_MODE = "tls_mode" "MODE" => tls_mode: TlsMode = "require",
         "accept, dial or require, such as require", TlsMode::parse;
-    /// With --certs, the role that the page and the metrics need from another machine: `viewer`, or `none`
+    /// With --certs, the role needed to read the status page and metrics from another machine: `viewer`, or `none`
     HTTP_AUTH = "http_auth" "ROLE" => http_auth: HttpAuth = "viewer",
         "viewer or none, such as viewer", HttpAuth::parse;
     /// How often a leader sends a heartbeat to its followers
     HEARTBEAT = "heartbeat" "DURATION" => heartbeat: Duration = "150ms",
         "10ms to 10s, such as 200ms", |text| value::duration(text, 10 * MS..=10 * SECOND);
-    /// How long a follower hears nothing from the leader, and up to a fifth longer, before it stands for election
+    /// How long a follower waits for a silent leader before it starts an election, plus up to 20%
     ELECTION_TIMEOUT = "election_timeout" "DURATION" => election_timeout: Duration = "900ms",
         "at least twice the heartbeat and at most 60s, such as 1s", |text| value::duration(text, 20 * MS..=60 * SECOND);
     /// `commits`: the server on whose host most commits are made becomes the leader, if that saves them time; `off`: the leader stays
     LEADER_FOLLOWS = "leader_follows" "WHAT" => leader_follows_commits: bool = "commits",
         "commits or off, such as off", |text| is_second(text, ["off", "commits"]);
-    /// How much log is written between two snapshots, at most
+    /// How much log is written between two Raft snapshots, at most
     SNAPSHOT_LOG_BYTES = "snapshot_log_bytes" "BYTES" => snapshot_log_bytes: u64 = "256MiB",
         "4MiB to 1TiB, not less than segment_bytes, such as 256MiB", |text| value::bytes(text, 4 * MIB..=TIB);
-    /// How many log entries are written between two snapshots, at most: a restart replays them
+    /// How many log entries are written between two Raft snapshots, at most: a restart replays them
     SNAPSHOT_LOG_ENTRIES = "snapshot_log_entries" "COUNT" => snapshot_log_entries: u64 = "100000",
         "1000 to 1000000000, such as 100000", |text| value::count(text, 1000..=1_000_000_000);
     /// Size of one file of the log
     SEGMENT_BYTES = "segment_bytes" "BYTES" => segment_bytes: u64 = "64MiB",
         "4MiB to 120MiB, such as 64MiB", |text| value::bytes(text, 4 * MIB..=SEGMENT_BYTES_MAX as u64);
-    /// Size of the pieces that a fold keeps or rewrites as a whole; a history of less than four is not folded
+    /// Size of the pieces that compaction keeps or rewrites whole; it needs at least four pieces
     PIECE_BYTES = "piece_bytes" "BYTES" => piece_bytes: u64 = "16MiB",
         "1KiB to 64MiB, such as 16MiB", |text| value::bytes(text, 1024..=64 * MIB);
     /// Memory that the node may use; by default what the machine has, or the container's limit
     MEMORY_BYTES = "memory_bytes" "BYTES" => memory_bytes: Option<u64> = unset,
         "128MiB to 1TiB, such as 1GiB", |text| value::bytes(text, 128 * MIB..=TIB).map(Some);
-    /// Most memory for the state store: at most a quarter of the node's
+    /// Memory limit of the state store, capped at a quarter of the node's memory
     STATE_MEMORY_BYTES = "state_memory_bytes" "BYTES" => state_memory_bytes: u64 = "128MiB",
         "8MiB to 64GiB, such as 128MiB", |text| value::bytes(text, 8 * MIB..=64 * 1024 * MIB);
     /// Free disk space below which the node warns; by default three times --disk-full-bytes
@@ -132,19 +132,19 @@ settings! {
     /// Free disk space below which the node takes no new data; by default a twentieth of the disk, 256MiB to 1GiB
     DISK_FULL_BYTES = "disk_full_bytes" "BYTES" => disk.full_below = unset,
         "0 to 1024TiB, such as 10GiB", disk_bytes;
-    /// Disk space set aside, and given back when nothing else is left; by default at most 64MiB
+    /// Reserved disk space, which is released when the disk is full; by default at most 64MiB
     DISK_RESERVE_BYTES = "disk_reserve_bytes" "BYTES" => disk.reserve = unset,
         "0 to 1024TiB, such as 64MiB", disk_bytes;
-    /// How often each worker is restored for a trial, into scratch space in the data directory; `off`: never
+    /// How often each worker gets a restore test (rehearsal), in scratch space in the data directory; `off`: never
     REHEARSE_EVERY = "rehearse_every" "DURATION" => rehearse_every: Option<Duration> = "24h",
         "off, or 1s to 365d, such as 24h", off_or_every;
-    /// How often this server reads all its data to find corruption; `off`: never
+    /// How often this server scrubs (reads all its data) to find corruption; `off`: never
     SCRUB_EVERY = "scrub_every" "DURATION" => scrub_every: Option<Duration> = "7d",
         "off, or 1s to 365d, such as 30d", off_or_every;
     /// How much a scrub reads in a second, at most
     SCRUB_RATE = "scrub_rate" "BYTES" => scrub_rate: u64 = "16MiB",
         "1MiB to 1TiB, such as 64MiB", |text| value::bytes(text, MIB..=TIB);
-    /// Where the changes of all workers are archived: s3://BUCKET/PREFIX with the usual AWS_* variables, or a directory that all servers share
+    /// Where the changes of all workers are archived: s3://BUCKET/PREFIX with the AWS_* environment variables, or a directory that all servers share
     ARCHIVE = "archive" "TARGET" => archive: Option<PathBuf> = unset,
         "a bucket or a path, such as s3://backups/archive", |text| value::path(text).map(Some);
     /// Key of `backup keygen` that encrypts the archive; the same on all servers
@@ -156,10 +156,10 @@ settings! {
     /// Credentials for the archive's bucket: `keys` in the environment, or without them the role of this `instance` or pod
     ARCHIVE_CREDENTIALS = "archive_credentials" "KIND" => archive_uses_instance: bool = "keys",
         "keys or instance, such as keys", |text| is_second(text, ["keys", "instance"]);
-    /// Age from which the newest backup is reported as old; `off`: never
+    /// Age at which the newest backup is reported as old; `off`: never
     BACKUP_OLD_AFTER = "backup_old_after" "DURATION" => backup_old_after: Option<Duration> = "26h",
         "off, or 1s to 365d, such as 8d", off_or_every;
-    /// How long a worker may lack a checkpoint that another of its job has before it is reported as late; `off`: for ever
+    /// How long a worker may lag behind another's checkpoint in its job before it is reported as late; `off`: no limit
     WORKER_LATE_AFTER = "worker_late_after" "DURATION" => worker_late_after: Option<Duration> = "1m",
         "off, or 1s to 365d, such as 10m", off_or_every;
     /// How long a request may take before it fails, with the reason

@@ -40,8 +40,8 @@ pub(super) enum Name {
     /// Time until a server with 4 GiB of journals is ready again after `kill -9`, and after the loss of its disk
     #[value(name = "T1")]
     T1,
-    /// Overwrite 16 MiB of files in pages of 64 KiB until there are 4 GiB of history, with W1 beside it: room, restores, and what
-    /// folding costs
+    /// Overwrite 16 MiB of files in pages of 64 KiB until there are 4 GiB of history, with W1
+    /// beside it: disk space, restores, and the cost of compaction
     #[value(name = "H1")]
     H1,
     /// A directory of `dos-cluster run` beside a plain one, W1 and W4: fsync, SQLite, writes, reads, memory, restart and promotion
@@ -50,7 +50,8 @@ pub(super) enum Name {
     /// The published ports of `dos-cluster run`: requests beside HAProxy, SQLite behind the gate, and the gaps of a failover and a switchover
     #[value(name = "P1")]
     P1,
-    /// The lag of a standby of `dos-cluster run`; then 1,000 idle holders with standbys: the leader's load, W1 beside them, and a killed leader
+    /// The lag of a standby of `dos-cluster run`; then 1,000 idle primaries with standbys: the
+    /// leader's load, W1 beside them, and a killed leader
     #[value(name = "L1")]
     L1,
     /// The archive: commits with and without it, the leader's memory with 1,000 workers, and what a restore reads

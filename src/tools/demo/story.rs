@@ -107,7 +107,7 @@ async fn run(
         say,
     };
     stage.tell(&format!(
-        "{SERVERS} servers form a cluster; {} ({} lines, {}) is to be counted by {WORKERS} workers",
+        "{SERVERS} servers form a cluster; {WORKERS} workers will count the words in {} ({} lines, {})",
         stage.input.from,
         stage.input.lines,
         bytes(stage.input.bytes)
@@ -270,7 +270,7 @@ impl Stage<'_> {
             Duration::from_micros(at(100)),
         );
         self.tell(&format!(
-            "{what}: {} checkpoints acknowledged by a majority's disks, {} each (the slowest {})",
+            "{what}: {} checkpoints committed to disk by a majority of the servers (median {}, slowest {})",
             acks.len(),
             millis(middle),
             millis(worst)
@@ -344,7 +344,7 @@ impl Stage<'_> {
         members.sort_unstable();
         members.dedup();
         self.tell(&format!(
-            "restored {} elsewhere at the recovery line, checkpoint {}, as epoch {}: {} of journal from {} of the survivors, {} files, {} in all, the election of a new leader included",
+            "restored {} elsewhere at the recovery line, checkpoint {}, as epoch {}: {} of journal from {} of the survivors, {} files, in {} including the leader election",
             Self::name(VICTIM)?,
             report.checkpoint.map_or_else(|| "none".to_owned(), |id| id.to_string()),
             report.epoch,
@@ -374,7 +374,7 @@ impl Stage<'_> {
             let (share, at, said) = self.listen(deadline).await?;
             match (share == VICTIM, said) {
                 (true, Said::Started { epoch, line }) => {
-                    self.tell(&format!("w2 starts where it was restored, as epoch {epoch}, and replays its input from line {line}"))?;
+                    self.tell(&format!("w2 starts on the restored files, as epoch {epoch}, and replays its input from line {line}"))?;
                 }
                 (true, Said::Acknowledged { .. }) => successor = successor.or(Some(at)),
                 (false, Said::Acknowledged { .. } | Said::Done { .. }) => {
@@ -405,7 +405,7 @@ impl Stage<'_> {
         let asked = Instant::now();
         let index = stage::bring_back(&self.client, layout, servers, number).await?;
         self.tell(&format!(
-            "{} is started again and has caught up, to log index {index}, in {}",
+            "{} has restarted and caught up to log index {index} in {}",
             NodeId(number as u64),
             millis(asked.elapsed())
         ))
@@ -428,7 +428,7 @@ impl Stage<'_> {
             return Err(Failure::new(Exit::Verification, message));
         }
         self.tell(&format!(
-            "counted {} words, {} different ones: the same as without the cluster. Nothing acknowledged was lost.",
+            "counted {} words, {} distinct: the same as without the cluster. Nothing acknowledged was lost.",
             wordcount::total(&found),
             found.len()
         ))

@@ -164,7 +164,7 @@ async fn the_page_follows_a_cluster_from_no_worker_to_3000() {
     phase("the page says when its server is gone, and goes on when it is back");
     cluster.nodes[1].kill9();
     browser
-        .shows("body", &["This server does not answer"])
+        .shows("body", &["This server does not respond"])
         .await;
     browser.look("offline").await;
     cluster.nodes[1].start();

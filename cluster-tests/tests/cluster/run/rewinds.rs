@@ -134,7 +134,7 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
         assert_eq!(host.sh("$RUN -- cat /srv/shop/f").await, "old\n");
     }
     let (_, page) = cluster.nodes[0].get("/").await.unwrap();
-    assert!(page.contains("Reaches back"), "{page}");
+    assert!(page.contains("Retention"), "{page}");
     cluster.finish().await;
 }
 
@@ -210,7 +210,7 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
             .await
             .unwrap()
             .1
-            .contains("whole states")
+            .contains("snapshots from")
     );
 
     phase("without any space for states, the reach is short, but the bookmark stays");

@@ -30,12 +30,12 @@ pub(super) fn findings(report: &Report, findings: &[Finding]) -> Html {
             .map(|node| node.address.as_str())
             .collect();
         html!(
-            "{}<p><small>{}For the commands: <code>export DOS_CLUSTER_ENDPOINTS={}{}</code></small></p>",
+            "{}<p><small>{}Before you run these commands: <code>export DOS_CLUSTER_ENDPOINTS={}{}</code></small></p>",
             all(wrong.into_iter().map(card)),
             if report.healthy {
-                "The cluster serves. "
+                "The cluster is available. "
             } else if !report.missing.is_empty() {
-                "If only this server is cut off, the pages of the others say so. "
+                "Check the other servers' pages: this one may just be cut off. "
             } else {
                 ""
             },

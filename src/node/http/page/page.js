@@ -34,9 +34,9 @@ async function refresh() {
 
 /** @param {Error} error */
 function showOffline(error) {
-  document.title = "No answer · dos-cluster";
+  document.title = "No response · dos-cluster";
   offline.textContent =
-    `This server does not answer (${error.message}). Below is what it said at ${answeredAt.toLocaleTimeString()}. ` +
+    `This server does not respond (${error.message}). Below is its status as of ${answeredAt.toLocaleTimeString()}. ` +
     "Open another member's page, or run: dos-cluster status";
   offline.hidden = false;
 }

@@ -90,10 +90,10 @@ impl Listing {
         let headers = [
             "Program",
             "State",
-            "Holder",
+            "Primary",
             "Standbys",
             "Ports",
-            "Reaches back",
+            "Retention",
             "Size",
         ];
         let section = (rows.count > 0).then(|| {
@@ -191,7 +191,7 @@ fn reach((history, is_short): (&History, bool), now: u64) -> Option<Html> {
         .collect();
     let thinned = (!states.is_empty()).then(|| {
         html!(
-            "<div><small>exact for {}; whole states of {} ago</small></div>",
+            "<div><small>any point in the last {}; snapshots from {} ago</small></div>",
             exact,
             states.join(", ")
         )

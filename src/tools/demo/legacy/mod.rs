@@ -24,17 +24,19 @@ use clap::Args;
 
 use crate::console::{Context, Exit, Failure};
 
-/// Restart and move workers that speak the original's protocol, kill them together with a server, and check that nothing is lost
+/// Restart and move workers that speak Wallaroo's protocol, kill them together with a server, and
+/// check that nothing is lost
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   dos-cluster demo legacy
   dos-cluster demo legacy --dir /tmp/demo
 
-Starts three servers on this machine and plays six acts: a restart in place, a move with two workers and with three, the loss
-of a worker and the leading server together, one worker moved three times, and the loss of a whole job. The workers are processes
-that speak only the original's TCP protocol, to a `dos-cluster gateway` beside each. A validator checks that no sequence number is lost, duplicated or out of order;
-exit code 6 if one is.")]
+Starts three servers on this machine and runs six scenarios (acts): a restart in place, a move
+with two workers and with three, the loss of a worker and the leading server together, one worker
+moved three times, and the loss of a whole job. The workers are processes that speak only
+Wallaroo's TCP protocol, to a `dos-cluster gateway` beside each. A validator checks that no
+sequence number is lost, duplicated or out of order; exit code 6 if one is.")]
 pub(super) struct Legacy {
     /// Directory for all data, which is kept [default: a temporary directory, removed at the end]
     #[arg(long, value_name = "DIR")]

@@ -86,7 +86,7 @@ const ACTS: [Act; 6] = [
     },
     Act {
         job: "whole-job",
-        title: "the host of all workers is lost, and the whole job goes back to the recovery line",
+        title: "the host of all workers is lost, and the whole job rolls back to the recovery line",
         workers: 2,
         blow: Blow::Job,
         hosts: &[1],
@@ -133,13 +133,13 @@ async fn run(
         began,
     };
     theatre.tell(&format!(
-        "{SERVERS} servers form a cluster; the workers keep the original's files and speak its protocol, each to a gateway beside it"
+        "{SERVERS} servers form a cluster; the workers use Wallaroo's files and protocol, each through its own gateway"
     ))?;
     for (act, number) in ACTS.iter().zip(1..) {
         theatre.play(act, number, servers, children).await?;
     }
     theatre.tell(&format!(
-        "all {} acts: no sequence lost, doubled or reordered",
+        "all {} acts: no sequence number lost, duplicated or reordered",
         ACTS.len()
     ))
 }
@@ -185,13 +185,13 @@ impl Theatre<'_> {
             if let Some(leader) = fallen.leader {
                 stage::bring_back(&self.client, &self.layout, servers, leader).await?;
                 let leader = NodeId(leader as u64);
-                self.tell(&format!("{leader} is started again and has caught up"))?;
+                self.tell(&format!("{leader} has restarted and caught up"))?;
             }
             crew.work(CHECKPOINTS).await?;
         }
         let verdict = crew.finish().await?;
         self.tell(&format!(
-            "verdict: {} numbers of {} keys, none lost, none doubled, none out of order",
+            "verdict: {} numbers of {} keys, none lost, none duplicated, none out of order",
             verdict.numbers, verdict.keys
         ))
     }
@@ -227,7 +227,7 @@ impl Theatre<'_> {
             remove_host(&crew.members[VICTIM].host)?;
             let released = crew.sink.released();
             self.tell(&format!(
-                "kill -9: all workers, while checkpoint {id} is under way; their host is lost, with their files and gateways; results up to checkpoint {released} are out"
+                "kill -9: all workers, while checkpoint {id} is under way; their host is lost, with their files and gateways; results up to checkpoint {released} were output"
             ))?;
             return Ok(Fallen { at, leader });
         }
@@ -247,7 +247,9 @@ impl Theatre<'_> {
             lost.push_str("; its host is lost, with its files and its gateway");
         }
         let released = crew.sink.released();
-        lost.push_str(&format!("; results up to checkpoint {released} are out"));
+        lost.push_str(&format!(
+            "; results up to checkpoint {released} were output"
+        ));
         self.tell(&lost)?;
         Ok(Fallen { at, leader })
     }
@@ -330,7 +332,7 @@ impl Theatre<'_> {
         crew.end_checkpoint(id).await?;
         crew.until_line(id).await?;
         self.tell(&format!(
-            "all {} workers went back to checkpoint {to}, {again} results came again; checkpoint {id} is in the recovery line {} after the kill",
+            "all {} workers rolled back to checkpoint {to}, {again} results were recomputed; checkpoint {id} is in the recovery line {} after the kill",
             crew.members.len(),
             millis(fallen.at.elapsed())
         ))
