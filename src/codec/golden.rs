@@ -185,7 +185,7 @@ fn history(fold: Option<Fold>) -> History {
             files_bytes: 10,
         }),
         size: SIZE,
-        problem: "why".into(),
+        problem: "why".to_owned().into(),
         shortened: Some(pb::Shortened {
             cause: pb::TrimCause::Bytes.into(),
             at_unix_ms: 4,
@@ -539,7 +539,7 @@ fn scanned_journal() -> Journal {
         }),
     ];
     for (index, open) in (1..).zip(opens) {
-        state.apply(index, 7, &open, &mut Vec::new()).unwrap();
+        state.execute(index, 7, &open, &mut Vec::new()).unwrap();
     }
     state.journals().next().unwrap().clone()
 }

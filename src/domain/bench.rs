@@ -3,8 +3,8 @@
 pub(in crate::domain) use bytes::Bytes;
 
 pub(in crate::domain) use super::{
-    Addresses, Change, CheckpointId, ClusterVersion, Endpoint, Epoch, FencingToken, JournalId,
-    JournalKind, Member, NodeId, Offset, OffsetRange, Rejected, Retention, State, TakeoverInfo,
+    Addresses, CheckpointId, ClusterVersion, Endpoint, Epoch, FencingToken, JournalId, JournalKind,
+    Member, NodeId, Offset, OffsetRange, Rejected, Retention, State, StoreChange, TakeoverInfo,
     WorkerId, Writer, commands::*, limits::*, recovery_line::JobCheckpoints, rejected::what,
     state::Counters,
 };
@@ -21,11 +21,11 @@ impl Bench {
     pub(in crate::domain) fn apply(
         &mut self,
         command: &Command,
-    ) -> (Result<Outcome, Rejected>, Vec<Change>) {
+    ) -> (Result<Outcome, Rejected>, Vec<StoreChange>) {
         self.index += 1;
         let before = self.state.clone();
         let mut changes = Vec::new();
-        let answer = self.state.apply(self.index, 7, command, &mut changes);
+        let answer = self.state.execute(self.index, 7, command, &mut changes);
         assert_ne!(self.state.counters.hash, before.counters.hash);
         for job in self.state.jobs.values() {
             let workers = job.workers.values().map(|id| &self.state.workers[id]);
@@ -267,7 +267,7 @@ pub(in crate::domain) fn prepared() -> Bench {
     let y = bench.open("j/a/y", 2);
     bench.append(&y, 0, "01234").unwrap();
     let Bench { state, index } = &mut bench;
-    state.follow_membership(*index, &[member(1, 11, "a:1")], &mut Vec::new());
+    state.apply_membership(*index, &[member(1, 11, "a:1")], &mut Vec::new());
     bench
 }
 

@@ -49,6 +49,7 @@ pub use recovery_line::Line;
 pub use rejected::Rejected;
 pub use retention::{JobRecord, Retention};
 pub use size::ByteSize;
+pub(crate) use state::StoreChange;
 pub use state::{Change, State};
 pub use token::{Epoch, FencingToken, Writer};
 pub use version::ClusterVersion;

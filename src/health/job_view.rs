@@ -2,9 +2,6 @@
 
 use crate::{domain::JobName, pb};
 
-/// How the problem of a node begins that goes on to name journals.
-pub(crate) const DAMAGED_COPY: &str = "its copy is damaged of";
-
 /// The fields of a status that say nothing about other jobs, and what the others say about this one. Findings are made of the result.
 ///
 /// Every field is named here, so a new one does not compile until somebody has decided what a writer sees of it.
@@ -69,8 +66,9 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
             0
         },
         no_new_data: without_other_jobs(&all.no_new_data, job),
-        problem: match all.problem.starts_with(DAMAGED_COPY) {
-            true => format!("{DAMAGED_COPY} some journals, which other members serve"),
+        problem_is_corrupt_journals: all.problem_is_corrupt_journals,
+        problem: match all.problem_is_corrupt_journals {
+            true => "its copy is damaged of some journals, which other members serve".to_owned(),
             false => all.problem,
         },
         late_workers: overdue(all.late_workers),
@@ -105,8 +103,10 @@ fn rehearsals_of(all: pb::Rehearsals, job: &JobName) -> pb::Rehearsals {
     }
 }
 
-/// The reason why a cluster takes no new data, without its clause about the largest job if that is another one. The leader sends
-/// the reason as text; a job's name may contain any of these words, so the outermost ones count.
+/// Removes another job's name from the reason why a cluster takes no new data.
+///
+/// Only a leader of an older release, or one that has no certificates yet, puts that name into the
+/// text. A job's name may contain any of these words, so the outermost ones count.
 fn without_other_jobs(text: &str, job: &JobName) -> String {
     let Some((before, rest)) = text.split_once("; job ") else {
         return text.to_owned();
@@ -157,7 +157,8 @@ mod tests {
             "shop holds 1 % of data; job secret",
         ] {
             let mut other = status(name);
-            other.problem = format!("{DAMAGED_COPY} {name}/w/log: other members serve that");
+            other.problem = format!("its copy is damaged of {name}/w/log");
+            other.problem_is_corrupt_journals = true;
             let other = for_job(other, &job);
             assert!(!format!("{other:?}").contains("secret"), "{other:?}");
             assert_eq!(other.no_new_data, "full; it goes on");

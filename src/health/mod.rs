@@ -14,7 +14,7 @@ pub(crate) use checks::findings;
 #[cfg(feature = "cli")]
 pub(crate) use checks::way_back;
 pub(crate) use finding::{Finding, Severity, Step};
-pub(crate) use job_view::{DAMAGED_COPY, for_job};
+pub(crate) use job_view::for_job;
 pub(crate) use report::Report;
 pub(crate) use rows::{DiskRow, NodeRow};
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::{
-    domain::{Change, JournalId, Offset, OffsetRange, State},
+    domain::{JournalId, Offset, OffsetRange, State, StoreChange},
     env::{
         sync::Mutex,
         time::{Duration, Instant},
@@ -53,14 +53,14 @@ impl Recent {
     }
 
     /// Follows what applied commands have changed; `state` is locked.
-    pub(super) fn follow(&self, state: &State, changes: &[Change]) {
+    pub(super) fn follow(&self, state: &State, changes: &[StoreChange]) {
         let kept = &mut *self.0.0.lock();
         if kept.bytes_max == 0 {
             return;
         }
         for change in changes {
             match change {
-                Change::Chunk { journal, at, data } => {
+                StoreChange::Chunk { journal, at, data } => {
                     if state
                         .journal_by_id(*journal)
                         .is_some_and(|it| state.is_volume(it))
@@ -72,7 +72,7 @@ impl Recent {
                     }
                     kept.applied += data.len() as u64 + CHUNK_BYTES;
                 }
-                Change::Cut { journal, .. } => kept.forget(*journal),
+                StoreChange::Cut { journal, .. } => kept.forget(*journal),
                 _ => {}
             }
         }
@@ -162,11 +162,11 @@ mod tests {
     fn a_cut_drops_them_and_so_do_the_bytes_of_other_journals() {
         let (at, data) = (Offset(6), vec![0; 1000].into());
         for change in [
-            Change::Cut {
+            StoreChange::Cut {
                 journal: JOURNAL,
                 at,
             },
-            Change::Chunk {
+            StoreChange::Chunk {
                 journal: JournalId(2),
                 at,
                 data,

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     codec::wire::decode_command,
-    domain::{Change, Member, NodeId, State},
+    domain::{Member, NodeId, State, StoreChange},
     env::{sync::RwLock, task},
     storage::{
         StorageError,
@@ -80,6 +80,10 @@ impl StateView {
     #[must_use]
     pub(super) fn members(&self) -> Arc<Members> {
         self.members.borrow().clone()
+    }
+
+    pub(super) fn watch_members(&self) -> watch::Receiver<Arc<Members>> {
+        self.members.clone()
     }
 
     /// The history of what is applied and the state's hash at its end, without waiting for an apply to finish.
@@ -307,7 +311,7 @@ impl StateMachine {
             }
             if changes
                 .iter()
-                .any(|change| matches!(change, Change::Member(_)))
+                .any(|change| matches!(change, StoreChange::Member(_)))
             {
                 self.members.send_replace(members_of(&state));
             }
@@ -329,7 +333,7 @@ impl StateMachine {
         let batch = {
             let state = self.state.read();
             self.worker_changes.follow(&state, &changes);
-            StateBatch::new(&state, changes, self.applied.encode()).brought_by(&payloads)
+            StateBatch::of(&state, changes, self.applied.encode()).brought_by(&payloads)
         };
         let end = end_of(self.applied.log_id.as_ref());
         Ok(self.writer.write(batch, end).await?)
@@ -390,14 +394,14 @@ pub(super) fn apply_entry(
     state: &mut State,
     entry: Entry,
     membership: &mut StoredMembership,
-    changes: &mut Vec<Change>,
+    changes: &mut Vec<StoreChange>,
 ) -> io::Result<Answer> {
     match entry.payload {
         EntryPayload::Blank => Ok(Answer(None)),
         EntryPayload::Normal(proposal) => {
             let digest = proposal.0.crc32c();
             let command = decode_command(proposal.0.into_bytes()).map_err(other)?;
-            Ok(Answer(Some(state.apply(
+            Ok(Answer(Some(state.execute(
                 entry.log_id.index,
                 digest,
                 &command,
@@ -409,7 +413,7 @@ pub(super) fn apply_entry(
                 .nodes()
                 .map(|(node, peer)| member(*node, peer))
                 .collect();
-            state.follow_membership(entry.log_id.index, &members, changes);
+            state.apply_membership(entry.log_id.index, &members, changes);
             *membership = StoredMembership::new(Some(entry.log_id), new);
             Ok(Answer(None))
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
 use crate::{
-    domain::{Change, State, WorkerId},
+    domain::{State, StoreChange, WorkerId},
     env::sync::Mutex,
 };
 
@@ -30,14 +30,14 @@ impl WorkerChanges {
         }
     }
 
-    pub(super) fn follow(&self, state: &State, changes: &[Change]) {
+    pub(super) fn follow(&self, state: &State, changes: &[StoreChange]) {
         let watched = self.0.lock();
         if watched.is_empty() {
             return;
         }
         let workers = changes.iter().filter_map(|change| match change {
-            Change::Worker(worker) => Some(*worker),
-            Change::Journal(journal) | Change::Chunk { journal, .. } => {
+            StoreChange::Worker(worker) => Some(*worker),
+            StoreChange::Journal(journal) | StoreChange::Chunk { journal, .. } => {
                 Some(state.journal_by_id(*journal)?.owner)
             }
             _ => None,
@@ -94,7 +94,7 @@ mod tests {
                 .each_mut()
                 .map(|it| it.changed().now_or_never().is_some())
         };
-        all.follow(&State::default(), &[Change::Worker(WorkerId(1))]);
+        all.follow(&State::default(), &[StoreChange::Worker(WorkerId(1))]);
         assert_eq!(woken(), [true, true, false]);
         assert_eq!(woken(), [false; 3]);
         all.wake_all();

@@ -30,8 +30,8 @@ use super::{Client, ClientOptions};
 use crate::{
     codec::{CodecError, wire},
     domain::{
-        Change, Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Outcome,
-        Rejected, State, WorkerRef,
+        Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Outcome,
+        Rejected, State, StoreChange, WorkerRef,
     },
     env::{
         net::{self, ChannelOptions},
@@ -81,18 +81,18 @@ impl FakeState {
     fn apply(&mut self, command: &Command) -> Result<Outcome, Rejected> {
         self.log_index += 1;
         let mut changes = Vec::new();
-        let outcome = self.state.apply(self.log_index, 0, command, &mut changes);
+        let outcome = self.state.execute(self.log_index, 0, command, &mut changes);
         for change in changes {
             match change {
-                Change::Chunk { journal, data, .. } => {
+                StoreChange::Chunk { journal, data, .. } => {
                     self.bytes.entry(journal).or_default().extend(&data);
                 }
-                Change::Cut { journal, at } => {
+                StoreChange::Cut { journal, at } => {
                     let at = usize::try_from(at.0).unwrap();
                     self.bytes.entry(journal).or_default().truncate(at);
                 }
                 // What is trimmed must not be read any more.
-                Change::Trim { journal, to } => {
+                StoreChange::Trim { journal, to } => {
                     let to = usize::try_from(to.0).unwrap();
                     self.bytes.entry(journal).or_default()[..to].fill(b'?');
                 }

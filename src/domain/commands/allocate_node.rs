@@ -18,17 +18,21 @@ mod tests {
     #[test]
     fn node_numbers_are_never_given_twice() {
         let mut bench = Bench::default();
-        let allocate =
-            |state: &mut State| match state.apply(1, 7, &Command::AllocateNode, &mut Vec::new()) {
-                Ok(Outcome::NodeAllocated(node)) => node.0,
-                other => panic!("{other:?}"),
-            };
+        let allocate = |state: &mut State| match state.execute(
+            1,
+            7,
+            &Command::AllocateNode,
+            &mut Vec::new(),
+        ) {
+            Ok(Outcome::NodeAllocated(node)) => node.0,
+            other => panic!("{other:?}"),
+        };
         let members = [member(1, 1, "a"), member(5, 5, "e")];
-        bench.state.follow_membership(1, &members, &mut Vec::new());
+        bench.state.apply_membership(1, &members, &mut Vec::new());
         assert_eq!(allocate(&mut bench.state), 6);
         bench
             .state
-            .follow_membership(2, &members[..1], &mut Vec::new());
+            .apply_membership(2, &members[..1], &mut Vec::new());
         assert_eq!(allocate(&mut bench.state), 7);
     }
 }

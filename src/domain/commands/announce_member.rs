@@ -1,13 +1,13 @@
 //! Updates the addresses of a member.
 
 use super::Outcome;
-use crate::domain::{Change, Member, Rejected, State};
+use crate::domain::{Member, Rejected, State, StoreChange};
 
 impl State {
     pub(in crate::domain) fn announce_member(
         &mut self,
         member: &Member,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         member.check()?;
         let known = self
@@ -19,7 +19,7 @@ impl State {
         }
         if known != member {
             known.clone_from(member);
-            changes.push(Change::Member(member.node));
+            changes.push(StoreChange::Member(member.node));
         }
         Ok(Outcome::MemberAnnounced)
     }
@@ -36,16 +36,19 @@ mod tests {
         let (one, two, three) = (member(1, 1, "a"), member(2, 2, "b"), member(3, 3, "c"));
         bench
             .state
-            .follow_membership(1, &[one.clone(), two.clone()], &mut changes);
+            .apply_membership(1, &[one.clone(), two.clone()], &mut changes);
         assert_eq!(
             changes,
-            [Change::Member(NodeId(1)), Change::Member(NodeId(2))]
+            [
+                StoreChange::Member(NodeId(1)),
+                StoreChange::Member(NodeId(2))
+            ]
         );
         let moved = member(2, 2, "moved");
         let announced = Command::AnnounceMember(moved.clone());
         let moves = (
             Ok(Outcome::MemberAnnounced),
-            vec![Change::Member(NodeId(2))],
+            vec![StoreChange::Member(NodeId(2))],
         );
         assert_eq!(bench.apply(&announced), moves);
         assert_eq!(
@@ -56,10 +59,13 @@ mod tests {
         changes.clear();
         bench
             .state
-            .follow_membership(2, &[two, three.clone()], &mut changes);
+            .apply_membership(2, &[two, three.clone()], &mut changes);
         assert_eq!(
             changes,
-            [Change::Member(NodeId(1)), Change::Member(NodeId(3))]
+            [
+                StoreChange::Member(NodeId(1)),
+                StoreChange::Member(NodeId(3))
+            ]
         );
         let found: Vec<_> = bench.state.members().cloned().collect();
         assert_eq!(found, [moved, three]);

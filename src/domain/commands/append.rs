@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     domain::{
-        Change, Epoch, FencingToken, JournalId, Offset, OffsetRange, Rejected, State, Writer,
+        Epoch, FencingToken, JournalId, Offset, OffsetRange, Rejected, State, StoreChange, Writer,
         journal::AppendDecision,
         wire::{CodecError, required},
     },
@@ -74,7 +74,7 @@ impl State {
         &mut self,
         log_index: u64,
         batch: &AppendBatch,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Vec<Result<Appended, Rejected>> {
         let mut touched = Touched::default();
         let answers = batch
@@ -90,7 +90,7 @@ impl State {
             touched.journals.extend(found);
         }
         for journal in touched.journals {
-            changes.push(Change::Journal(journal));
+            changes.push(StoreChange::Journal(journal));
             let unix_ms = self.date_in_job(journal, batch.at_unix_ms, changes);
             self.mark(journal, unix_ms, changes);
         }
@@ -101,7 +101,7 @@ impl State {
         &mut self,
         append: &Append,
         touched: &mut Touched,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Appended, Rejected> {
         let id = append.journal;
         let journal = self.journals.get_mut(&id);
@@ -123,7 +123,7 @@ impl State {
                         touched.ended.insert(id);
                     }
                 }
-                changes.push(Change::Chunk {
+                changes.push(StoreChange::Chunk {
                     journal: id,
                     at: range.from,
                     data: append.data.clone(),
@@ -281,7 +281,7 @@ mod tests {
             appended(0, 2, 4),
         ];
         assert_eq!(answer, Ok(Outcome::Appended(answers.to_vec())));
-        let chunk = |opened: &OpenedJournal, at, data: &'static str| Change::Chunk {
+        let chunk = |opened: &OpenedJournal, at, data: &'static str| StoreChange::Chunk {
             journal: opened.journal,
             at: Offset(at),
             data: Bytes::from_static(data.as_bytes()),
@@ -290,8 +290,8 @@ mod tests {
             chunk(&x, 0, "ab"),
             chunk(&y, 0, "y"),
             chunk(&x, 2, "cd"),
-            Change::Journal(x.journal),
-            Change::Journal(y.journal),
+            StoreChange::Journal(x.journal),
+            StoreChange::Journal(y.journal),
         ];
         assert_eq!(changes, expected);
     }

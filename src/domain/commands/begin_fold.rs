@@ -3,8 +3,8 @@
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset, Rejected,
-        State, history::Pending, journal::fold_copy, wire::message,
+        Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset, Rejected, State,
+        StoreChange, history::Pending, journal::fold_copy, wire::message,
     },
     pb,
 };
@@ -27,7 +27,7 @@ impl State {
     pub(in crate::domain) fn begin_fold(
         &mut self,
         begin: &BeginFold,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let done = Outcome::JournalFolded { needed_by: None };
         let worker = self.worker(&begin.journal.owner)?;
@@ -68,7 +68,7 @@ impl State {
         id: JournalId,
         at: Offset,
         rewind: Option<&pb::Rewind>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         self.abandon_fold(id, changes);
         self.drop_fold_copy(id, changes);
@@ -88,7 +88,11 @@ impl State {
     }
 
     /// Adds an empty journal that belongs to the history of another one.
-    pub(super) fn add_nameless(&mut self, of: JournalId, changes: &mut Vec<Change>) -> JournalId {
+    pub(super) fn add_nameless(
+        &mut self,
+        of: JournalId,
+        changes: &mut Vec<StoreChange>,
+    ) -> JournalId {
         let id = JournalId(self.counters.next_journal);
         self.counters.next_journal += 1;
         let journal = &self.journals[&of];
@@ -98,12 +102,12 @@ impl State {
             base_of: Some(of),
             ..Journal::empty(id, journal.owner, name, FencingToken::default())
         });
-        changes.push(Change::Journal(id));
+        changes.push(StoreChange::Journal(id));
         id
     }
 
     /// Nobody has asked a restored or recovered cluster for the rewinds that were under way in the old one.
-    pub(super) fn abandon_rewinds(&mut self, changes: &mut Vec<Change>) {
+    pub(super) fn abandon_rewinds(&mut self, changes: &mut Vec<StoreChange>) {
         let rewinding = self
             .histories
             .iter()
@@ -128,7 +132,7 @@ impl State {
     }
 
     /// Removes what a worker of an earlier release has copied for a fold of its own.
-    fn drop_fold_copy(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+    fn drop_fold_copy(&mut self, id: JournalId, changes: &mut Vec<StoreChange>) {
         let journal = &self.journals[&id];
         let (owner, name) = (journal.owner, fold_copy(&journal.name));
         let copy = name.and_then(|name| self.workers[&owner].journals.get(&name).copied());
@@ -139,7 +143,7 @@ impl State {
     }
 
     /// Gives the workers of `run` their histories, when the cluster reaches the version that has them.
-    pub(super) fn adopt_stores(&mut self, changes: &mut Vec<Change>) {
+    pub(super) fn adopt_stores(&mut self, changes: &mut Vec<StoreChange>) {
         let volumes = self.journals().filter(|journal| self.is_volume(journal));
         for id in volumes.map(|journal| journal.id).collect::<Vec<_>>() {
             self.drop_fold_copy(id, changes);

@@ -1,9 +1,9 @@
 //! Changes a [job as a whole](crate::domain::job).
 
-use super::{Outcome, set_endpoint::bounded};
+use super::{Decision, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, JobName, Rejected, State, TakeoverInfo,
+        JobName, Rejected, State, StoreChange, TakeoverInfo,
         history::{UNDO, is_bookmark_name},
         job::{JobRewind, Refusal, Rollback, Savepoint},
         wire::{CodecError, job_from_pb, required, worker_name_from_pb},
@@ -38,8 +38,8 @@ impl State {
         &mut self,
         log_index: u64,
         it: &ChangeJob,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let job = &it.job;
         let by = &TakeoverInfo {
             by: bounded(&it.by),
@@ -49,7 +49,7 @@ impl State {
         let plan = match self.plan_job_change(it, by) {
             Ok(plan) => plan,
             Err(Refusal::Rejected(rejected)) => return Err(rejected),
-            Err(Refusal::Other(_)) => return Ok(Outcome::JOB_UNCHANGED),
+            Err(Refusal::Other(_)) => return Ok(Decision::JobUnchanged),
         };
 
         match plan {
@@ -66,7 +66,7 @@ impl State {
                 self.change_recovery(job, changes, |it| it.archives_run_only = only);
             }
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 
     /// Why a step would be refused now.

@@ -1,9 +1,9 @@
 //! Acquires, renews or releases a worker's [lease](crate::domain::lease), or lists a standby in it.
 
-use super::{OpenWorker, Outcome, set_endpoint::bounded};
+use super::{Decision, OpenWorker, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, ClusterVersion, Epoch, Rejected, State, Worker, WorkerRef,
+        ClusterVersion, Epoch, Rejected, State, StoreChange, Worker, WorkerRef,
         lease::{Lease, Runner},
         limits::STANDBYS_MAX,
         wire::{CodecError, Field, required},
@@ -27,10 +27,10 @@ impl State {
         &mut self,
         log_index: u64,
         change: &ChangeLease,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let (epoch, holds) = self.decide_lease(log_index, change, changes)?;
-        Ok(Outcome::lease(epoch, holds))
+        Ok(Decision::Lease((epoch, holds)))
     }
 
     /// Returns the worker's epoch, and whether the runner holds the lease now.
@@ -38,7 +38,7 @@ impl State {
         &mut self,
         log_index: u64,
         change: &ChangeLease,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<(Epoch, bool), Rejected> {
         let is_first = change.action == Action::Acquire(0);
         if is_first {
@@ -52,7 +52,7 @@ impl State {
         if let Some(mut lease) = self.lease_or_new(worker, is_first) {
             holds = change.apply_to(&mut lease, log_index, self.version());
             self.put_lease(id, lease);
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
         Ok((epoch, holds))
     }
@@ -64,7 +64,7 @@ impl State {
         worker: &WorkerRef,
         epoch: Option<Epoch>,
         at_unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<(), Rejected> {
         if self.worker(worker).is_err() {
             let open = OpenWorker {
@@ -192,7 +192,7 @@ pub(super) mod tests {
     fn holds(bench: &mut Bench, id: u64, action: Action) -> bool {
         let answer = bench.accept(&change("j/a", id, action, None));
         let epoch = bench.state.workers[&WorkerId(1)].epoch;
-        answer == Outcome::lease(epoch, true)
+        answer == Decision::Lease((epoch, true)).into()
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Changes of many leases in one log entry.
 
-use super::{ChangeLease, Outcome};
+use super::{ChangeLease, Decision};
 use crate::{
     domain::{
-        Change, State,
+        State, StoreChange,
         wire::{Field, Wire, message},
     },
     pb,
@@ -22,13 +22,14 @@ impl State {
         &mut self,
         log_index: u64,
         all: &ChangeLeases,
-        changes: &mut Vec<Change>,
-    ) -> Outcome {
-        Outcome::leases(all.changes.iter().map(|change| {
+        changes: &mut Vec<StoreChange>,
+    ) -> Decision {
+        let decided = all.changes.iter().map(|change| {
             let mut change = change.clone();
             change.runner.seen_unix_ms = all.at_unix_ms;
             self.decide_lease(log_index, &change, changes)
-        }))
+        });
+        Decision::Leases(decided.collect())
     }
 }
 

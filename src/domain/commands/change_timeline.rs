@@ -1,9 +1,9 @@
 //! Changes the bookmarks and whole states of a worker of `run`. Each change is safe to repeat.
 
-use super::{Outcome, set_endpoint::bounded};
+use super::{Decision, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, ClusterVersion, JournalId, JournalName, Offset, Rejected, State, WorkerRef,
+        ClusterVersion, JournalId, JournalName, Offset, Rejected, State, StoreChange, WorkerRef,
         history::{UNDO, VOLUME_JOURNAL, changed, is_bookmark_name},
         limits::{BOOKMARKS_MAX, UNDOS_MAX},
         rejected::what,
@@ -28,8 +28,8 @@ impl State {
     pub(in crate::domain) fn change_timeline(
         &mut self,
         it: &ChangeTimeline,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let name = it
             .worker
             .journal(JournalName::new(VOLUME_JOURNAL).expect("a valid name"));
@@ -86,11 +86,11 @@ impl State {
             // IMPORTANT: appends that are dated rightly may have overtaken this command.
             Step::Redate(now) => self.redate(id, it.at_unix_ms.max(*now), changes),
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 
     /// Drops a whole state, unless a bookmark or a rewind needs it.
-    fn drop_state(&mut self, id: JournalId, base: u64, changes: &mut Vec<Change>) {
+    fn drop_state(&mut self, id: JournalId, base: u64, changes: &mut Vec<StoreChange>) {
         let history = &self.histories[&id];
         let read = history.pending.as_ref().map(|it| it.at.0);
         if history
@@ -129,7 +129,7 @@ impl State {
     }
 
     /// What is dated in the future has happened by now, but nobody knows when.
-    fn redate(&mut self, id: JournalId, now: u64, changes: &mut Vec<Change>) {
+    fn redate(&mut self, id: JournalId, now: u64, changes: &mut Vec<StoreChange>) {
         let tail = self.journals[&id].tail;
         let has_dating = self.version() >= ClusterVersion::DATING;
         let history = self.history_mut(id, changes);

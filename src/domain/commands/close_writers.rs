@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Change, FencingToken, JournalId, State,
+        FencingToken, JournalId, State, StoreChange,
         wire::{CodecError, writer_from_pb, writer_to_pb},
     },
     pb,
@@ -13,13 +13,13 @@ impl State {
     pub(in crate::domain) fn close_writers(
         &mut self,
         writers: &[(JournalId, FencingToken)],
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Outcome {
         for (id, token) in writers {
             if let Some(journal) = self.journals.get_mut(id)
                 && journal.close(*token)
             {
-                changes.push(Change::Journal(*id));
+                changes.push(StoreChange::Journal(*id));
             }
         }
         Outcome::WritersClosed

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::Outcome;
 use crate::{
     domain::{
-        Change, Checkpoint, CheckpointId, Epoch, JournalName, Offset, Rejected, State, WorkerRef,
+        Checkpoint, CheckpointId, Epoch, JournalName, Offset, Rejected, State, StoreChange,
+        WorkerRef,
         wire::{
             CodecError, checkpoint_id_from_pb, checkpoint_id_to_pb, journal_name_from_pb,
             worker_from_pb, worker_to_pb,
@@ -34,7 +35,7 @@ impl State {
         &mut self,
         log_index: u64,
         commit: &CommitCheckpoint,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&commit.worker)?;
         worker.fence(commit.epoch)?;
@@ -183,7 +184,7 @@ mod tests {
         }
         assert_eq!(bench.checkpoints("j/a").first(), Some(&1));
         let (_, changes) = bench.apply(&commit("j/a", 1, ONE_TOO_MANY, &[]));
-        let of = |number| Change::Checkpoint(WorkerId(1), checkpoint(number));
+        let of = |number| StoreChange::Checkpoint(WorkerId(1), checkpoint(number));
         assert_eq!(changes, [of(ONE_TOO_MANY), of(1)]);
         let expected: Vec<_> = (2..=ONE_TOO_MANY).collect();
         assert_eq!(bench.checkpoints("j/a"), expected);

@@ -1,8 +1,8 @@
 //! Stops, starts or restarts the program of a worker of `run`. The holder hears of it with its next renewal.
 
-use super::{Outcome, set_endpoint::bounded};
+use super::{Decision, set_endpoint::bounded};
 use crate::{
-    domain::{Change, Rejected, State, WorkerRef, wire::message},
+    domain::{Rejected, State, StoreChange, WorkerRef, wire::message},
     pb,
 };
 
@@ -21,8 +21,8 @@ impl State {
     pub(in crate::domain) fn control_program(
         &mut self,
         it: &ControlProgram,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let worker = self.worker(&it.worker)?;
         let (id, epoch) = (worker.id, worker.epoch);
         if let Some(lease) = self.leases.get_mut(&id) {
@@ -37,9 +37,9 @@ impl State {
             if let Some(copies) = lease.copies.as_mut().filter(|_| last.stopped || it.stopped) {
                 copies.failure = None;
             }
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
         if let Command::ChangeLease(it) = &mut command {
             it.runner.lease_ms = lease_ms;
         }
-        bench.accept(&command) == Outcome::lease(Epoch(1), true)
+        bench.accept(&command) == Decision::Lease((Epoch(1), true)).into()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Change, Checkpoint, JournalId, JournalRef, Offset, Rejected, State, WorkerId,
+        Checkpoint, JournalId, JournalRef, Offset, Rejected, State, StoreChange, WorkerId,
         wire::{CodecError, journal_from_pb, journal_to_pb},
     },
     pb,
@@ -15,7 +15,7 @@ impl State {
     pub(in crate::domain) fn delete_journal(
         &mut self,
         name: &JournalRef,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let journal = self.journal(name)?;
         let (id, owner) = (journal.id, journal.owner);
@@ -34,7 +34,7 @@ impl State {
         &mut self,
         owner: WorkerId,
         gone: &[JournalId],
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let worker = self.worker_mut(owner);
         worker.journals.retain(|_, id| !gone.contains(id));
@@ -42,13 +42,17 @@ impl State {
             let named = checkpoint.offsets.len();
             checkpoint.offsets.retain(|id, _| !gone.contains(id));
             if checkpoint.offsets.len() < named {
-                changes.push(Change::Checkpoint(owner, checkpoint.id));
+                changes.push(StoreChange::Checkpoint(owner, checkpoint.id));
             }
         }
     }
 
     /// Removes a journal that neither its worker nor a checkpoint names any more.
-    pub(in crate::domain) fn drop_journal(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn drop_journal(
+        &mut self,
+        id: JournalId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         let Some(journal) = self.journals.remove(&id) else {
             return;
         };
@@ -57,12 +61,12 @@ impl State {
         self.counters.last_deleted_writer =
             self.counters.last_deleted_writer.max(journal.token.writer);
         if journal.tail > Offset::ZERO {
-            changes.push(Change::Cut {
+            changes.push(StoreChange::Cut {
                 journal: id,
                 at: Offset::ZERO,
             });
         }
-        changes.push(Change::Journal(id));
+        changes.push(StoreChange::Journal(id));
         if let Some(fold) = journal.fold {
             self.drop_journal(fold.base, changes);
         }
@@ -102,12 +106,12 @@ mod tests {
         let (answer, changes) = bench.apply(&delete);
         assert_eq!(answer, Ok(Outcome::JournalDeleted));
         let worker = bench.state.worker(&"j/a".parse().unwrap()).unwrap();
-        let cut = Change::Cut {
+        let cut = StoreChange::Cut {
             journal: x.journal,
             at: Offset(0),
         };
-        let kept = |number| Change::Checkpoint(worker.id, checkpoint(number));
-        let gone = Change::Journal(x.journal);
+        let kept = |number| StoreChange::Checkpoint(worker.id, checkpoint(number));
+        let gone = StoreChange::Journal(x.journal);
         assert_eq!(changes, [kept(2), kept(1), cut, gone]);
         assert_eq!(bench.checkpoints("j/a"), [1]);
         let unknown = Rejected::UnknownJournalId { journal: x.journal };

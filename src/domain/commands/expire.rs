@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    domain::{Change, State, Worker, WorkerId},
+    domain::{State, StoreChange, Worker, WorkerId},
     pb,
 };
 
@@ -29,7 +29,7 @@ impl State {
     pub(in crate::domain) fn expire(
         &mut self,
         expire: &Expire,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Outcome {
         for id in &expire.workers {
             let Some(worker) = self.workers.get(id) else {

@@ -12,8 +12,8 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Change, Checkpoint, Epoch, Journal, JournalKind, JournalName, JournalRef, Offset, Rejected,
-        State, journal::Fold, limits::PADDING_BYTES_MIN, wire::message,
+        Checkpoint, Epoch, Journal, JournalKind, JournalName, JournalRef, Offset, Rejected, State,
+        StoreChange, journal::Fold, limits::PADDING_BYTES_MIN, wire::message,
     },
     pb,
 };
@@ -39,7 +39,7 @@ impl State {
     pub(in crate::domain) fn fold_journal(
         &mut self,
         fold: &FoldJournal,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let done = Outcome::JournalFolded { needed_by: None };
         let worker = self.worker(&fold.journal.owner)?;
@@ -72,7 +72,7 @@ impl State {
         if let Some(base) = self.journals.get_mut(&base) {
             base.base_of = Some(id);
         }
-        changes.push(Change::Journal(base));
+        changes.push(StoreChange::Journal(base));
         let before = self.journals.get_mut(&id).and_then(|journal| {
             journal.cuts += 1;
             let next = Fold {
@@ -84,8 +84,8 @@ impl State {
             };
             journal.fold.replace(next)
         });
-        changes.push(Change::Journal(id));
-        changes.push(Change::Trim {
+        changes.push(StoreChange::Journal(id));
+        changes.push(StoreChange::Trim {
             journal: id,
             to: fold.own_from,
         });
@@ -171,9 +171,9 @@ pub(in crate::domain) mod tests {
         let (answer, changes) = bench.apply(&command);
         assert_eq!(answer, Ok(DONE));
         let expected = [
-            Change::Journal(base.journal),
-            Change::Journal(x.journal),
-            Change::Trim {
+            StoreChange::Journal(base.journal),
+            StoreChange::Journal(x.journal),
+            StoreChange::Trim {
                 journal: x.journal,
                 to: Offset(60),
             },

@@ -14,6 +14,7 @@ mod change_timeline;
 mod close_writers;
 mod commit_checkpoint;
 mod control_program;
+mod decision;
 mod delete_journal;
 mod expire;
 mod fold_journal;
@@ -30,7 +31,6 @@ mod report_copy;
 mod report_repair;
 mod report_usage;
 mod reset_retention;
-mod reused_outcomes;
 mod revoke_certificate;
 mod set_endpoint;
 mod set_keep_bytes;
@@ -51,6 +51,7 @@ pub use change_leases::ChangeLeases;
 pub use change_timeline::ChangeTimeline;
 pub use commit_checkpoint::CommitCheckpoint;
 pub use control_program::ControlProgram;
+pub(crate) use decision::Decision;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
 pub use note_deploy::NoteDeploy;
@@ -77,7 +78,8 @@ pub use tend_pieces::TendPieces;
 pub use truncate::Truncate;
 
 use super::{
-    Change, ClusterVersion, FencingToken, JobName, JournalId, JournalRef, Member, Rejected, State,
+    ClusterVersion, FencingToken, JobName, JournalId, JournalRef, Member, Rejected, State,
+    StoreChange,
 };
 use crate::{
     domain::wire::{CodecError, required},
@@ -107,9 +109,9 @@ macro_rules! commands {
                 }
             }
 
-            fn apply(&self, $state: &mut State, $log_index: u64, $changes: &mut Vec<Change>) -> Result<Outcome, Rejected> {
+            fn apply(&self, $state: &mut State, $log_index: u64, $changes: &mut Vec<StoreChange>) -> Result<Outcome, Rejected> {
                 match self {
-                    $(Self::$variant($it) => $apply,)*
+                    $(Self::$variant($it) => $apply.map(Into::into),)*
                     Self::AllocateNode => Ok($state.allocate_node()),
                 }
             }
@@ -232,22 +234,18 @@ impl Command {
 }
 
 impl State {
-    /// Applies one command; every member gets the same answer. `digest` is a checksum of the encoded command, and is chained into
-    /// [`Counters::hash`](super::state::Counters::hash). Adds to `changes` what has changed; nothing if the command is refused.
-    ///
-    /// # Errors
-    /// The rejection; then only the hash has changed.
-    pub fn apply(
+    /// As [`State::apply`], with the changes in the store's own form.
+    pub(crate) fn execute(
         &mut self,
         log_index: u64,
         digest: u32,
         command: &Command,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         self.counters.chain(log_index, digest);
         // A savepoint may have been added after the proposer's own check.
         if self.harm_to_savepoints(command).is_some() {
-            return Ok(Outcome::JOB_UNCHANGED);
+            return Ok(Decision::JobUnchanged.into());
         }
         command.apply(self, log_index, changes)
     }

@@ -1,9 +1,9 @@
 //! Records the deploys of a worker's hosts, so that no old version of a program takes over the files of a new one.
 
-use super::Outcome;
+use super::Decision;
 use crate::{
     domain::{
-        Change, Rejected, State, WorkerRef,
+        Rejected, State, StoreChange, WorkerRef,
         lease::{Lease, Runner},
         limits::STANDBYS_MAX,
         wire::{CodecError, Field},
@@ -27,8 +27,8 @@ impl State {
     pub(in crate::domain) fn note_deploy(
         &mut self,
         it: &NoteDeploy,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let id = self.worker(&it.worker)?.id;
         if let Some(lease) = self.leases.get_mut(&id) {
             match it.runner {
@@ -38,9 +38,9 @@ impl State {
                 }),
                 None => lease.set_current(it.deploy),
             }
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 }
 

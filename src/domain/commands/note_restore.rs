@@ -1,8 +1,8 @@
 //! Notes in each history that the cluster was restored or recovered.
 
-use super::Outcome;
+use super::Decision;
 use crate::{
-    domain::{Change, State, wire::message},
+    domain::{State, StoreChange, wire::message},
     pb,
 };
 
@@ -19,8 +19,8 @@ impl State {
     pub(in crate::domain) fn note_restore(
         &mut self,
         note: &NoteRestore,
-        changes: &mut Vec<Change>,
-    ) -> Outcome {
+        changes: &mut Vec<StoreChange>,
+    ) -> Decision {
         let dated = self
             .histories
             .iter()
@@ -37,7 +37,7 @@ impl State {
                     restored_unix_ms: note.at_unix_ms,
                 });
         }
-        Outcome::RECORDED
+        Decision::Recorded
     }
 }
 

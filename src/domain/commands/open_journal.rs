@@ -3,8 +3,8 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Change, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset, Rejected,
-        State, Writer, limits::JOURNALS_PER_WORKER_MAX, rejected::what, wire::message,
+        Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Offset, Rejected, State,
+        StoreChange, Writer, limits::JOURNALS_PER_WORKER_MAX, rejected::what, wire::message,
     },
     pb,
 };
@@ -43,7 +43,7 @@ impl State {
     pub(in crate::domain) fn open_journal(
         &mut self,
         open: &OpenJournal,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&open.journal.owner)?;
         worker.fence(open.epoch)?;
@@ -98,7 +98,7 @@ impl State {
         let token = journal.token;
         self.rejoin(journal.owner, changes);
         self.put_journal(journal);
-        changes.push(Change::Journal(id));
+        changes.push(StoreChange::Journal(id));
         Ok(Outcome::JournalOpened(OpenedJournal {
             journal: id,
             token,

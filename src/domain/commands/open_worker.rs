@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Outcome;
 use crate::{
     domain::{
-        Change, Epoch, Rejected, State, TakeoverInfo, Worker, WorkerId, WorkerRef,
+        Epoch, Rejected, State, StoreChange, TakeoverInfo, Worker, WorkerId, WorkerRef,
         limits::WORKERS_MAX, rejected::what, wire::message,
     },
     pb,
@@ -32,7 +32,7 @@ impl State {
         &mut self,
         log_index: u64,
         open: &OpenWorker,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         if let Ok(worker) = self.worker(&open.worker) {
             if let Some(held) = open.epoch {
@@ -75,7 +75,7 @@ impl State {
             checkpoints: BTreeMap::new(),
             retired_at_unix_ms: None,
         });
-        changes.push(Change::Worker(id));
+        changes.push(StoreChange::Worker(id));
         Ok(Outcome::WorkerOpened {
             epoch,
             created: true,
@@ -106,7 +106,7 @@ mod tests {
     fn a_worker_too_many_is_refused_and_the_known_go_on() {
         let mut state = State::default();
         let mut open =
-            |worker: &str| state.apply(1, 7, &open_worker(worker, None), &mut Vec::new());
+            |worker: &str| state.execute(1, 7, &open_worker(worker, None), &mut Vec::new());
         for number in 0..WORKERS_MAX {
             assert!(open(&format!("j{}/{number}", number % 7)).is_ok());
         }

@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    domain::{Change, Checkpoint, Epoch, JournalRef, Offset, Rejected, State, wire::message},
+    domain::{Checkpoint, Epoch, JournalRef, Offset, Rejected, State, StoreChange, wire::message},
     pb,
 };
 
@@ -20,7 +20,7 @@ impl State {
     pub(in crate::domain) fn prune_journal(
         &mut self,
         prune: &PruneJournal,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&prune.journal.owner)?;
         worker.fence(prune.epoch)?;

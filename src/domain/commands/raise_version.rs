@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    domain::{Change, ClusterVersion, Epoch, NodeId, State, wire::CodecError},
+    domain::{ClusterVersion, Epoch, NodeId, State, StoreChange, wire::CodecError},
     pb,
 };
 
@@ -22,7 +22,7 @@ impl State {
     pub(in crate::domain) fn raise_version(
         &mut self,
         raise: &RaiseVersion,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Outcome {
         if self.members.keys().eq(&raise.members) {
             if self.counters.version < ClusterVersion::RETENTION
@@ -94,7 +94,7 @@ mod tests {
         bench.open_worker("j/a");
         bench.take_over("j/a", RestorePoint::Latest);
         let members = [member(1, 1, "a")];
-        bench.state.follow_membership(1, &members, &mut Vec::new());
+        bench.state.apply_membership(1, &members, &mut Vec::new());
         let skip = |node| {
             Command::RaiseVersion(RaiseVersion {
                 to: ClusterVersion::NEWEST,

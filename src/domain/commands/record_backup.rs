@@ -1,8 +1,8 @@
 //! Records that a backup was made, or restored as a test.
 
-use super::Outcome;
+use super::Decision;
 use crate::{
-    domain::{Change, State, state::ClusterRecord, wire::message},
+    domain::{State, StoreChange, state::ClusterRecord, wire::message},
     pb,
 };
 
@@ -22,8 +22,8 @@ impl State {
     pub(in crate::domain) fn record_backup(
         &mut self,
         record: &RecordBackup,
-        changes: &mut Vec<Change>,
-    ) -> Outcome {
+        changes: &mut Vec<StoreChange>,
+    ) -> Decision {
         let mut times = self.backups();
         let taken = Some(record.taken_unix_ms.min(record.at_unix_ms));
         times.newest_unix_ms = times.newest_unix_ms.max(taken);
@@ -31,8 +31,8 @@ impl State {
             times.restored_unix_ms = times.restored_unix_ms.max(taken);
         }
         self.put_cluster_record(ClusterRecord::BACKUPS, ClusterRecord::Backups(times));
-        changes.push(Change::Job(ClusterRecord::BACKUPS));
-        Outcome::RECORDED
+        changes.push(StoreChange::Job(ClusterRecord::BACKUPS));
+        Decision::Recorded
     }
 }
 

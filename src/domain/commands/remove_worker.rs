@@ -2,7 +2,9 @@
 
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
-    domain::{Change, Epoch, Rejected, State, TakeoverInfo, WorkerId, WorkerRef, wire::message},
+    domain::{
+        Epoch, Rejected, State, StoreChange, TakeoverInfo, WorkerId, WorkerRef, wire::message,
+    },
     pb,
 };
 
@@ -27,7 +29,7 @@ impl State {
         &mut self,
         log_index: u64,
         remove: &RemoveWorker,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&remove.worker)?;
         if let Some(expected) = remove.expected_epoch {
@@ -59,7 +61,7 @@ impl State {
         &mut self,
         id: WorkerId,
         by: TakeoverInfo,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         self.leave_roster(id, changes);
         self.worker_mut(id).retired_at_unix_ms = Some(by.at_unix_ms);
@@ -67,18 +69,22 @@ impl State {
     }
 
     /// Notes that a worker is in use, which brings a retired one back. Returns whether it was retired.
-    pub(in crate::domain) fn rejoin(&mut self, id: WorkerId, changes: &mut Vec<Change>) -> bool {
+    pub(in crate::domain) fn rejoin(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) -> bool {
         self.note_active(id, changes);
         let was_retired = !self.workers[&id].is_in_roster();
         if was_retired {
             self.return_to_roster(id, changes);
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
         was_retired
     }
 
     /// Removes a worker with its journals and checkpoints; and its job, if it was the last.
-    pub(super) fn drop_worker(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
+    pub(super) fn drop_worker(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
         self.leave_roster(id, changes);
         let (_, of_job) = self.checkpoints_mut(id);
         let line = of_job.line().map(|it| it.id);
@@ -95,9 +101,9 @@ impl State {
         changes.extend(
             checkpoints
                 .iter()
-                .map(|checkpoint| Change::Checkpoint(id, *checkpoint)),
+                .map(|checkpoint| StoreChange::Checkpoint(id, *checkpoint)),
         );
-        changes.push(Change::Worker(id));
+        changes.push(StoreChange::Worker(id));
         // A new worker of this name must not get an epoch that an old incarnation may still hold.
         let next = Epoch(worker.epoch.0 + 1);
         self.counters.first_epoch = self.counters.first_epoch.max(next);
@@ -180,17 +186,17 @@ pub(super) mod tests {
         let changes_seen = bench.state.endpoint_changes(&"j".parse().unwrap());
         let removed = Outcome::WorkerRemoved { kept_until: None };
         let (answer, mut changes) = bench.apply(&remove_worker("j/b", true));
-        changes.retain(|it| !matches!(it, Change::Job(_)));
+        changes.retain(|it| !matches!(it, StoreChange::Job(_)));
         assert_eq!(answer, Ok(removed));
         let id = WorkerId(2);
         let expected = [
-            Change::Cut {
+            StoreChange::Cut {
                 journal: b.journal,
                 at: Offset(0),
             },
-            Change::Journal(b.journal),
-            Change::Checkpoint(id, checkpoint(1)),
-            Change::Worker(id),
+            StoreChange::Journal(b.journal),
+            StoreChange::Checkpoint(id, checkpoint(1)),
+            StoreChange::Worker(id),
         ];
         assert_eq!(changes, expected);
         assert_eq!(line(&bench), Some(3));

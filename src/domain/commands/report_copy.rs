@@ -1,9 +1,9 @@
 //! Records what the hosts of `run` say about their local copies and their programs, and the stages of a switchover.
 
-use super::{Outcome, set_endpoint::bounded};
+use super::{Decision, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, Rejected, State, WorkerRef,
+        Rejected, State, StoreChange, WorkerRef,
         lease::Lease,
         limits::PUBLISHED_PORTS_MAX,
         wire::{CodecError, Field, required},
@@ -28,8 +28,8 @@ impl State {
         &mut self,
         log_index: u64,
         report: &ReportCopy,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         // A restored cluster lacks the workers that are younger than its backup.
         let is_offer = matches!(report.report, Report::Offer(_));
         if is_offer {
@@ -40,9 +40,9 @@ impl State {
         if let Some(mut lease) = self.lease_or_new(worker, is_offer) {
             report.apply_to(&mut lease);
             self.put_lease(id, lease);
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 }
 

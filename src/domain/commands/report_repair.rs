@@ -1,9 +1,9 @@
 //! Records how far a host of `run` is with the repair of its copy.
 
-use super::{Outcome, set_endpoint::bounded};
+use super::{Decision, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, Rejected, State, WorkerRef,
+        Rejected, State, StoreChange, WorkerRef,
         limits::STANDBYS_MAX,
         wire::{CodecError, Field, required},
     },
@@ -22,8 +22,8 @@ impl State {
     pub(in crate::domain) fn report_repair(
         &mut self,
         it: &ReportRepair,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let id = self.worker(&it.worker)?.id;
         let new = pb::RepairStat {
             host: bounded(&it.repair.host),
@@ -43,9 +43,9 @@ impl State {
                 .retain(|it| it.host != new.host || it.rewind.is_some() != new.rewind.is_some());
             lease.repairs.truncate(STANDBYS_MAX);
             lease.repairs.insert(0, new);
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 }
 

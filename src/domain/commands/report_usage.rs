@@ -1,9 +1,9 @@
 //! Records whether a program that serves uses its worker's files.
 
-use super::Outcome;
+use super::Decision;
 use crate::{
     domain::{
-        Change, Rejected, State, WorkerRef,
+        Rejected, State, StoreChange, WorkerRef,
         wire::{CodecError, Field, required},
     },
     pb,
@@ -21,8 +21,8 @@ impl State {
     pub(in crate::domain) fn report_usage(
         &mut self,
         it: &ReportUsage,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let worker = self.worker(&it.worker)?;
         let id = worker.id;
         // A late report must not bring the finding back.
@@ -34,9 +34,9 @@ impl State {
             && let Some(lease) = self.leases.get_mut(&id).filter(|it| it.usage != Some(used))
         {
             lease.usage = Some(it.usage);
-            changes.push(Change::Worker(id));
+            changes.push(StoreChange::Worker(id));
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 }
 

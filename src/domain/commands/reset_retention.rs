@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Change, JobName, Rejected, State,
+        JobName, Rejected, State, StoreChange,
         wire::{CodecError, job_from_pb},
     },
     pb,
@@ -13,7 +13,7 @@ impl State {
     pub(in crate::domain) fn reset_retention(
         &mut self,
         name: &JobName,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let job = self.jobs.get_mut(name);
         let job = job.ok_or_else(|| Rejected::UnknownJob { job: name.clone() })?;

@@ -1,9 +1,9 @@
 //! Revokes a certificate.
 
-use super::Outcome;
+use super::Decision;
 use crate::{
     domain::{
-        Change, Rejected, State, limits::REVOKED_MAX, rejected::what, state::ClusterRecord,
+        Rejected, State, StoreChange, limits::REVOKED_MAX, rejected::what, state::ClusterRecord,
         wire::CodecError,
     },
     pb,
@@ -21,8 +21,8 @@ impl State {
     pub(in crate::domain) fn revoke_certificate(
         &mut self,
         revoke: &RevokeCertificate,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         if !self.is_revoked(&revoke.serial) {
             let count = self.revoked().len();
             if count >= REVOKED_MAX {
@@ -33,9 +33,9 @@ impl State {
             }
             let id = ClusterRecord::revocation(count);
             self.put_cluster_record(id, ClusterRecord::Revoked(revoke.serial.clone()));
-            changes.push(Change::Job(id));
+            changes.push(StoreChange::Job(id));
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 }
 

@@ -3,8 +3,8 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Addresses, Change, Endpoint, Rejected, State, WorkerId, WorkerRef, limits::NAME_BYTES_MAX,
-        wire::message,
+        Addresses, Endpoint, Rejected, State, StoreChange, WorkerId, WorkerRef,
+        limits::NAME_BYTES_MAX, wire::message,
     },
     pb,
 };
@@ -29,7 +29,7 @@ impl State {
     pub(in crate::domain) fn set_endpoint(
         &mut self,
         set: &SetEndpoint,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&set.worker)?;
         let current = worker.endpoint_generation();
@@ -51,7 +51,7 @@ impl State {
         }
         let id = worker.id;
         self.replace_endpoint(id, &set.addresses, &set.by, set.at_unix_ms);
-        changes.push(Change::Worker(id));
+        changes.push(StoreChange::Worker(id));
         Ok(Outcome::EndpointSet {
             generation: current + 1,
         })

@@ -2,7 +2,7 @@
 
 use super::{Outcome, SetRetention};
 use crate::{
-    domain::{Change, JobId, JobName, Rejected, State, wire::message},
+    domain::{JobId, JobName, Rejected, State, StoreChange, wire::message},
     pb,
 };
 
@@ -20,7 +20,7 @@ impl State {
     pub(in crate::domain) fn set_keep_bytes(
         &mut self,
         set: &SetKeepBytes,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let unchanged = SetRetention {
             job: set.job.clone(),

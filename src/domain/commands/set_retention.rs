@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    domain::{Change, JobId, JobName, JobRecord, Rejected, Retention, State, wire::message},
+    domain::{JobId, JobName, JobRecord, Rejected, Retention, State, StoreChange, wire::message},
     pb,
 };
 
@@ -21,7 +21,7 @@ impl State {
     pub(in crate::domain) fn set_retention(
         &mut self,
         set: &SetRetention,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let (id, before) = match &set.job {
             Some(name) => {
@@ -47,12 +47,12 @@ impl State {
             job: set.job.clone(),
             retention,
         });
-        changes.push(Change::Job(id));
+        changes.push(StoreChange::Job(id));
         Ok(Outcome::RetentionSet(retention))
     }
 
     /// Lets the jobs that are there keep all checkpoints that there is room for, until somebody sets their retention.
-    pub(super) fn keep_all_checkpoints(&mut self, changes: &mut Vec<Change>) {
+    pub(super) fn keep_all_checkpoints(&mut self, changes: &mut Vec<StoreChange>) {
         let jobs: Vec<_> = self.jobs.keys().cloned().collect();
         for job in jobs {
             let all = SetRetention {

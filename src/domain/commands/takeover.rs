@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Addresses, Change, Checkpoint, CheckpointId, Endpoint, Epoch, JournalId, JournalKind,
-        JournalName, Offset, Rejected, State, TakeoverInfo, Worker, WorkerId, WorkerRef,
+        Addresses, Checkpoint, CheckpointId, Endpoint, Epoch, JournalId, JournalKind, JournalName,
+        Offset, Rejected, State, StoreChange, TakeoverInfo, Worker, WorkerId, WorkerRef,
         wire::{
             CodecError, addresses_from_pb, addresses_to_pb, checkpoint_id_from_pb,
             checkpoint_id_to_pb, endpoint_from_pb, endpoint_to_pb, journal_name_from_pb,
@@ -68,7 +68,7 @@ impl State {
         &mut self,
         log_index: u64,
         takeover: &Takeover,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&takeover.worker)?;
         if let Some(expected) = takeover.expected_epoch {
@@ -174,7 +174,7 @@ impl State {
         &mut self,
         id: WorkerId,
         point: &Checkpoint,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let mut scope = self.scope(id, point);
         scope.retain(|journal| !self.is_only_saved(&self.workers[&id], *journal, point));
@@ -204,7 +204,7 @@ impl State {
         &mut self,
         owner: WorkerId,
         by: TakeoverInfo,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> BTreeMap<JournalName, (JournalId, JournalKind, Offset)> {
         let first_epoch = self.counters.first_epoch;
         if self.workers[&owner].epoch.era() < first_epoch.era() {
@@ -213,7 +213,7 @@ impl State {
         let worker = self.worker_mut(owner);
         worker.epoch = Epoch(worker.epoch.0 + 1).max(first_epoch);
         worker.succession = by;
-        changes.push(Change::Worker(owner));
+        changes.push(StoreChange::Worker(owner));
         let worker = &self.workers[&owner];
         let mut fenced = BTreeMap::new();
         for (name, id) in &worker.journals {
@@ -221,7 +221,7 @@ impl State {
                 if !planted::has(Bug::NoFence) {
                     journal.fence(journal.next_token(worker.epoch));
                 }
-                changes.push(Change::Journal(*id));
+                changes.push(StoreChange::Journal(*id));
                 fenced.insert(name.clone(), (*id, journal.kind, journal.tail));
             }
         }
@@ -359,18 +359,18 @@ mod tests {
         );
         let tails: Vec<_> = taken.journals.values().map(|(_, _, tail)| tail.0).collect();
         assert_eq!(tails, [2, 0, 0]);
-        let cut = |opened: &OpenedJournal, at| Change::Cut {
+        let cut = |opened: &OpenedJournal, at| StoreChange::Cut {
             journal: opened.journal,
             at: Offset(at),
         };
         let expected = [
-            Change::Checkpoint(WorkerId(1), checkpoint(2)),
+            StoreChange::Checkpoint(WorkerId(1), checkpoint(2)),
             cut(&x, 2),
             cut(&y, 0),
-            Change::Worker(WorkerId(1)),
-            Change::Journal(x.journal),
-            Change::Journal(y.journal),
-            Change::Journal(z.journal),
+            StoreChange::Worker(WorkerId(1)),
+            StoreChange::Journal(x.journal),
+            StoreChange::Journal(y.journal),
+            StoreChange::Journal(z.journal),
         ];
         assert_eq!(changes, expected);
         // Every stream of before is fenced, also of the journal that was not cut.

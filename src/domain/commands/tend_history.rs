@@ -3,9 +3,9 @@
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Change, Checkpoint, CheckpointId, Journal, JournalId, Offset, Rejected, State,
+        Checkpoint, CheckpointId, Journal, JournalId, Offset, Rejected, State, StoreChange,
         TakeoverInfo,
-        history::{Generation, Item, List, Pending, StoredRange, UNDO, changed},
+        history::{Generation, Item, List, Pending, Problem, StoredRange, UNDO, changed},
         journal::Fold,
         limits::{GENERATIONS_MAX, PADDING_BYTES_MIN},
         wire::{CodecError, required},
@@ -32,7 +32,7 @@ impl State {
         &mut self,
         log_index: u64,
         tend: &TendHistory,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let (id, mut needed_by) = (tend.journal, None);
         if self.history(id).is_none() {
@@ -66,7 +66,7 @@ impl State {
                     Some(rewind) => {
                         (history.timeline.refused_rewind, history.timeline.refusal) = (rewind, why)
                     }
-                    None => history.problem = why,
+                    None => history.problem = why.into(),
                 }
             }
         }
@@ -86,7 +86,7 @@ impl State {
         found.ok_or(Rejected::UnknownJournalId { journal })
     }
 
-    fn measure(&mut self, id: JournalId, size: pb::FilesSize, changes: &mut Vec<Change>) {
+    fn measure(&mut self, id: JournalId, size: pb::FilesSize, changes: &mut Vec<StoreChange>) {
         // A size from before a rewind is that of other files.
         if size.at >= self.journals[&id].own_from().0 {
             let known = &mut self.history_mut(id, changes).size;
@@ -99,7 +99,7 @@ impl State {
         &mut self,
         id: JournalId,
         extend: &Extend,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<(), Rejected> {
         let (pending, base) = self.pending(id, extend.base)?;
         let at = Offset(extend.at);
@@ -117,8 +117,8 @@ impl State {
             pending.crc32c = extend.crc32c;
         }
         let data = extend.data.clone();
-        changes.push(Change::Chunk { journal, at, data });
-        changes.push(Change::Journal(journal));
+        changes.push(StoreChange::Chunk { journal, at, data });
+        changes.push(StoreChange::Journal(journal));
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl State {
         id: JournalId,
         finish: &Finish,
         (log_index, unix_ms): (u64, u64),
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Option<CheckpointId>, Rejected> {
         let (pending, base) = self.pending(id, finish.base)?;
         let list = self.finished_list(id, finish)?;
@@ -194,9 +194,9 @@ impl State {
         let journal = self.journal_mut(id);
         journal.cuts += 1;
         let replaced = journal.fold.replace(fold);
-        changes.extend([id, fold.base].map(Change::Journal));
+        changes.extend([id, fold.base].map(StoreChange::Journal));
         let history = self.history_mut(id, changes);
-        history.problem.clear();
+        history.problem = Problem::None;
         let peak_bytes = files_bytes.max(history.size.bytes);
         history.earlier.push(Generation {
             fold: replaced,
@@ -227,7 +227,7 @@ impl State {
         Ok(kept.map(|kept| kept.into_iter().chain([patch]).collect()))
     }
 
-    fn keep_pending(&mut self, id: JournalId, list: Option<List>, changes: &mut Vec<Change>) {
+    fn keep_pending(&mut self, id: JournalId, list: Option<List>, changes: &mut Vec<StoreChange>) {
         if let Some((pending, list)) = self.take_pending(id, changes).zip(list) {
             self.history_mut(id, changes)
                 .shared
@@ -242,7 +242,7 @@ impl State {
         id: JournalId,
         (base, base_end): (JournalId, Offset),
         moment: pb::Moment,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let (journal, at) = (&self.journals[&id], Offset(moment.position));
         let count = self.view(journal, at).journal.fold.map_or(0, |it| it.count);
@@ -271,7 +271,7 @@ impl State {
         rewind: pb::Rewind,
         bytes: u64,
         (log_index, unix_ms): (u64, u64),
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let undone = self.has_bookmarks().then_some(self.journals[&id].tail.0);
         let journal = self.journal_mut(id);
@@ -312,7 +312,7 @@ impl State {
     }
 
     /// Keeps to the limit by dropping one base: the generation before it makes the same files from more records.
-    fn merge_generations(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+    fn merge_generations(&mut self, id: JournalId, changes: &mut Vec<StoreChange>) {
         let earlier = &self.histories[&id].earlier;
         if earlier.len() <= GENERATIONS_MAX {
             return;
@@ -353,7 +353,7 @@ impl State {
         id: JournalId,
         trim: &Trim,
         unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         if self.histories[&id].marks.first().is_none() {
             self.mark(id, unix_ms, changes); // a worker from before histories were kept
@@ -386,7 +386,7 @@ impl State {
         id: JournalId,
         keep_from: Offset,
         cause: TrimCause,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> bool {
         let (journal, history) = (&self.journals[&id], &self.histories[&id]);
         let to = history.droppable_to(journal, keep_from);

@@ -1,9 +1,9 @@
 //! The steps by which the bases of a [history](crate::domain::history) come to share their bytes. Each is safe to repeat, by any member.
 
-use super::Outcome;
+use super::Decision;
 use crate::{
     domain::{
-        Change, Journal, JournalId, Offset, Rejected, State,
+        Journal, JournalId, Offset, Rejected, State, StoreChange,
         history::{Item, Piece, StoredRange},
         wire::{CodecError, required},
     },
@@ -28,8 +28,8 @@ impl State {
     pub(in crate::domain) fn tend_pieces(
         &mut self,
         tend: &TendPieces,
-        changes: &mut Vec<Change>,
-    ) -> Result<Outcome, Rejected> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Decision, Rejected> {
         let id = tend.journal;
         if self.history(id).is_none() {
             return Err(Rejected::UnknownJournalId { journal: id });
@@ -43,14 +43,14 @@ impl State {
             }),
             Step::Choose(choice) => self.choose(id, choice, changes)?,
         }
-        Ok(Outcome::RECORDED)
+        Ok(Decision::Recorded)
     }
 
     fn add_index(
         &mut self,
         id: JournalId,
         add: &AddIndex,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<(), Rejected> {
         let range = StoredRange::from(add.range.unwrap_or_default());
         let journal = &self.journals[&id];
@@ -86,12 +86,12 @@ impl State {
             },
         );
         changes.extend([
-            Change::Chunk {
+            StoreChange::Chunk {
                 journal: indexes,
                 at,
                 data: add.index.clone(),
             },
-            Change::Journal(indexes),
+            StoreChange::Journal(indexes),
             Item::Piece(range).change(),
         ]);
         Ok(())
@@ -101,7 +101,7 @@ impl State {
         &mut self,
         id: JournalId,
         choice: &pb::BaseChoice,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<(), Rejected> {
         let (pending, base) = self.pending(id, choice.base)?;
         if self.histories[&id].shared.choice.is_some()

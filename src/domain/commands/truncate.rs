@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    domain::{Change, Epoch, JournalId, JournalRef, Offset, Rejected, State, wire::message},
+    domain::{Epoch, JournalId, JournalRef, Offset, Rejected, State, StoreChange, wire::message},
     pb,
 };
 
@@ -21,7 +21,7 @@ impl State {
     pub(in crate::domain) fn truncate(
         &mut self,
         truncate: &Truncate,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&truncate.journal.owner)?;
         worker.fence(truncate.epoch)?;
@@ -45,7 +45,7 @@ impl State {
             && let Some(journal) = self.journals.get_mut(&id)
         {
             journal.fence(journal.next_token(truncate.epoch));
-            changes.push(Change::Journal(id));
+            changes.push(StoreChange::Journal(id));
         }
         Ok(Outcome::Truncated { tail: at })
     }
@@ -55,14 +55,14 @@ impl State {
         &mut self,
         id: JournalId,
         at: Offset,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> bool {
         let Some(journal) = self.journals.get_mut(&id) else {
             return false;
         };
         let is_cut = journal.cut(at);
         if is_cut {
-            changes.push(Change::Cut { journal: id, at });
+            changes.push(StoreChange::Cut { journal: id, at });
             self.releasing(id, changes, |state, changes| {
                 state.cut_history(id, at, changes)
             });
@@ -91,11 +91,11 @@ mod tests {
         bench.append(&x, 4, "45").unwrap();
         let (answer, changes) = bench.apply(&truncate("j/a/x", 1, 3));
         assert_eq!(answer, Ok(Outcome::Truncated { tail: Offset(3) }));
-        let cut = Change::Cut {
+        let cut = StoreChange::Cut {
             journal: x.journal,
             at: Offset(3),
         };
-        assert_eq!(changes, [cut, Change::Journal(x.journal)]);
+        assert_eq!(changes, [cut, StoreChange::Journal(x.journal)]);
         assert!(bench.append(&x, 3, "on").is_err());
         // What is left is nobody's to retry.
         let x = bench.open("j/a/x", 1);

@@ -88,7 +88,7 @@ impl History {
         let has_pieces = self.shared.indexes.is_some();
         // A fold that has done only one step leaves a long base, and the next one is about to begin.
         let is_between_steps = has_pieces
-            && self.problem.is_empty()
+            && self.problem == super::Problem::None
             && journal
                 .fold
                 .is_some_and(|it| it.base_end.0 > files / 3 * 4 + FOLD_BYTES_MIN);

@@ -2,7 +2,7 @@
 
 use super::changed;
 use crate::{
-    domain::{Change, State, WorkerId},
+    domain::{State, StoreChange, WorkerId},
     pb::{Dating, Restoration, Setback},
 };
 
@@ -71,7 +71,7 @@ impl State {
         &mut self,
         worker: WorkerId,
         unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         for id in self.workers[&worker].journals.values() {
             if let Some(history) = self.histories.get_mut(id)

@@ -1,17 +1,14 @@
 //! The stored records of histories, and their keys.
 //!
-//! The kinds of [`Change`] and of stored keys are frozen. So these records are changed and stored like checkpoints, of workers with
-//! numbers that no worker reaches: the top four bits are 8 plus the kind, and the others are a journal's number.
+//! The kinds of stored keys are frozen. So these records have the keys of checkpoints, with worker
+//! ids that no worker reaches: the top four bits are 8 plus the kind, and the rest is a journal's id.
 
 use super::StoredRange;
 #[cfg(feature = "server")]
 use super::{History, List, Mark, Piece};
-use crate::domain::{Change, CheckpointId, JournalId, WorkerId};
+use crate::domain::{CheckpointId, JournalId, Offset, StoreChange, WorkerId};
 #[cfg(feature = "server")]
-use crate::{
-    domain::{Offset, State},
-    pb,
-};
+use crate::{domain::State, pb};
 
 const JOURNAL_BITS: u32 = 60;
 
@@ -47,7 +44,6 @@ impl Item {
     }
 
     /// `None` for the key of a real checkpoint.
-    #[cfg(feature = "server")]
     pub(crate) fn of_key(worker: WorkerId, id: CheckpointId) -> Option<Self> {
         let journal = JournalId(worker.0 % (1 << JOURNAL_BITS));
         let range = StoredRange::new(journal, Offset(id.rollback_epoch), Offset(id.number));
@@ -61,9 +57,8 @@ impl Item {
         })
     }
 
-    pub(crate) fn change(self) -> Change {
-        let (worker, id) = self.key();
-        Change::Checkpoint(worker, id)
+    pub(crate) fn change(self) -> StoreChange {
+        StoreChange::History(self)
     }
 
     /// The journal that has the history, or one of its nameless journals.
@@ -77,7 +72,7 @@ impl Item {
 }
 
 /// The change of a history's record (`number` 0), or of one of its marks.
-pub(in crate::domain) fn changed(journal: JournalId, number: u64) -> Change {
+pub(in crate::domain) fn changed(journal: JournalId, number: u64) -> StoreChange {
     Item::History(journal, number).change()
 }
 

@@ -17,6 +17,7 @@ mod item;
 mod marks;
 #[cfg(feature = "server")]
 pub(crate) mod plan;
+mod problem;
 mod ranges;
 #[cfg(feature = "cli")]
 mod revive;
@@ -31,6 +32,7 @@ pub(crate) use bounds::FOLD_BYTES_MIN;
 pub(crate) use item::Item;
 pub(in crate::domain) use item::changed;
 pub(crate) use marks::{Mark, Marks, SECOND_MS, SKEW_MS_MAX};
+pub(crate) use problem::Problem;
 pub(crate) use ranges::{List, RangeSet, StoredRange};
 #[cfg(feature = "cli")]
 pub(crate) use revive::Revived;
@@ -40,7 +42,7 @@ pub(crate) use timeline::{UNDO, is_bookmark_name};
 pub(crate) use {costs::NewBase, item::HistoryRecord, shared::Layout};
 
 use super::{
-    Change, ClusterVersion, Journal, JournalId, Offset, OffsetRange, State,
+    ClusterVersion, Journal, JournalId, Offset, OffsetRange, State, StoreChange,
     journal::Fold,
     wire::{Field, Wire, message},
 };
@@ -99,8 +101,7 @@ pub(crate) struct History {
     pub(crate) pending: Option<Pending>,
     /// Measured for workers of `run` only.
     pub(crate) size: pb::FilesSize,
-    /// What keeps it from being folded or dropped, for people.
-    pub(crate) problem: String,
+    pub(crate) problem: Problem,
     pub(crate) shortened: Option<pb::Shortened>,
     pub(crate) rewound: Option<pb::Rewound>,
     /// `replaced_at` of the newest dropped generation.
@@ -271,7 +272,7 @@ impl State {
     pub(in crate::domain) fn history_mut(
         &mut self,
         journal: JournalId,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> &mut History {
         changes.push(changed(journal, 0));
         self.histories.entry(journal).or_default()
@@ -282,7 +283,7 @@ impl State {
         &mut self,
         id: JournalId,
         mut unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let Some(journal) = self.journals.get(&id).filter(|it| self.is_volume(it)) else {
             return;
@@ -322,7 +323,11 @@ impl State {
     }
 
     /// Gives up the base that is being made, if any.
-    pub(in crate::domain) fn abandon_fold(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn abandon_fold(
+        &mut self,
+        id: JournalId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         if let Some(pending) = self.take_pending(id, changes) {
             self.drop_journal(pending.base, changes);
         }
@@ -332,7 +337,7 @@ impl State {
     pub(in crate::domain) fn take_pending(
         &mut self,
         id: JournalId,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Option<Pending> {
         let pending = self.histories.get_mut(&id)?.pending.take()?;
         let history = self.history_mut(id, changes);
@@ -352,7 +357,7 @@ impl State {
         &mut self,
         id: JournalId,
         at: Offset,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let pending = self.history(id).and_then(|it| it.pending.as_ref());
         if pending.is_some_and(|pending| at < pending.at) {
@@ -382,7 +387,11 @@ impl State {
     }
 
     /// Removes a history with its bases. The journal's own bytes are left to the caller.
-    pub(in crate::domain) fn drop_history(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn drop_history(
+        &mut self,
+        id: JournalId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         self.abandon_fold(id, changes);
         let Some(mut history) = self.histories.remove(&id) else {
             return;
@@ -417,7 +426,7 @@ impl From<&History> for pb::StoredHistory {
             earlier: history.earlier.iter().map(|it| (*it).into()).collect(),
             pending: history.pending.clone().map(Into::into),
             size: Some(history.size),
-            problem: history.problem.clone(),
+            problem: history.problem.text().to_owned(),
             shortened: history.shortened,
             rewound: history.rewound,
             dropped_at: history.dropped_at,
@@ -433,7 +442,7 @@ impl TryFrom<pb::StoredHistory> for History {
             earlier: earlier.collect::<Wire<_>>()?,
             pending: stored.pending.map(TryInto::try_into).transpose()?,
             size: stored.size.unwrap_or_default(),
-            problem: stored.problem,
+            problem: stored.problem.into(),
             shortened: stored.shortened,
             rewound: stored.rewound,
             dropped_at: stored.dropped_at,

@@ -90,91 +90,59 @@ impl FromIterator<StoredRange> for List {
 
 /// A set of stored bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RangeSet(
-    /// The end of each range by its beginning. No two touch.
-    BTreeMap<(JournalId, Offset), Offset>,
-);
+pub(crate) struct RangeSet(BTreeMap<JournalId, rangemap::RangeSet<Offset>>);
 
 impl RangeSet {
     /// Returns how many of the bytes are new.
     pub(crate) fn add(&mut self, ranges: impl IntoIterator<Item = StoredRange>) -> u64 {
-        ranges.into_iter().map(|range| self.add_one(range)).sum()
+        let mut new_bytes = 0;
+        for range in ranges.into_iter().filter(|it| it.from < it.to) {
+            new_bytes += range.bytes() - self.bytes_within(range);
+            self.0
+                .entry(range.holder)
+                .or_default()
+                .insert(range.from..range.to);
+        }
+        new_bytes
     }
 
-    fn add_one(&mut self, mut range: StoredRange) -> u64 {
-        if range.from >= range.to || self.contains(range) {
-            return 0;
-        }
-        let mut known_bytes = 0;
-        while let Some(known) = self
-            .last_from(range.holder, range.to)
-            .filter(|it| it.to >= range.from)
-        {
-            self.0.remove(&(known.holder, known.from));
-            known_bytes += known.bytes();
-            range.from = range.from.min(known.from);
-            range.to = range.to.max(known.to);
-        }
-        self.0.insert((range.holder, range.from), range.to);
-        range.bytes() - known_bytes
-    }
-
-    /// The last range that begins at `at` or before.
-    fn last_from(&self, holder: JournalId, at: Offset) -> Option<StoredRange> {
-        let ((_, from), to) = self
-            .0
-            .range((holder, Offset::ZERO)..=(holder, at))
-            .next_back()?;
-        Some(StoredRange::new(holder, *from, *to))
+    /// The parts of a range that the set has.
+    fn within(&self, range: StoredRange) -> impl Iterator<Item = StoredRange> {
+        let StoredRange { holder, from, to } = range;
+        let set = self.0.get(&holder).into_iter();
+        set.flat_map(move |set| set.overlapping(from..to))
+            .map(move |it| StoredRange::new(holder, it.start.max(from), it.end.min(to)))
     }
 
     pub(crate) fn contains(&self, range: StoredRange) -> bool {
-        self.last_from(range.holder, range.from)
-            .is_some_and(|it| it.to >= range.to)
+        self.bytes_within(range) == range.bytes()
     }
 
     /// The first bytes that the set has from `at` on.
     pub(crate) fn next(&self, holder: JournalId, at: Offset) -> Option<StoredRange> {
-        if let Some(around) = self.last_from(holder, at).filter(|it| it.to > at) {
-            return Some(StoredRange::new(holder, at, around.to));
-        }
-        let ((_, from), to) = self
-            .0
-            .range((holder, at)..=(holder, Offset(u64::MAX)))
-            .next()?;
-        Some(StoredRange::new(holder, *from, *to))
+        self.within(StoredRange::new(holder, at, Offset(u64::MAX)))
+            .next()
     }
 
     pub(crate) fn ranges(&self) -> impl Iterator<Item = StoredRange> {
-        self.0
-            .iter()
-            .map(|((holder, from), to)| StoredRange::new(*holder, *from, *to))
+        self.0.iter().flat_map(|(holder, set)| {
+            set.iter()
+                .map(|it| StoredRange::new(*holder, it.start, it.end))
+        })
     }
 
     /// All that the set lacks of a journal which ends at `tail`.
     pub(crate) fn gaps(&self, holder: JournalId, tail: Offset) -> Vec<StoredRange> {
-        let mut gaps = Vec::new();
-        let mut at = Offset::ZERO;
-        while at < tail {
-            let next = self
-                .next(holder, at)
-                .unwrap_or(StoredRange::new(holder, tail, tail));
-            if at < next.from {
-                gaps.push(StoredRange::new(holder, at, next.from.min(tail)));
-            }
-            at = next.to;
-        }
-        gaps
+        let empty = rangemap::RangeSet::new();
+        let set = self.0.get(&holder).unwrap_or(&empty);
+        set.gaps(&(Offset::ZERO..tail))
+            .map(|it| StoredRange::new(holder, it.start, it.end))
+            .collect()
     }
 
     /// How many bytes of a range the set has.
-    #[cfg(feature = "server")]
     pub(crate) fn bytes_within(&self, range: StoredRange) -> u64 {
-        let first = self.next(range.holder, range.from);
-        std::iter::successors(first, |last| self.next(range.holder, last.to))
-            .take_while(|it| it.from < range.to)
-            .map(|it| it.to.min(range.to).since(it.from))
-            .sum()
+        self.within(range).map(StoredRange::bytes).sum()
     }
 
     pub(crate) fn overlaps(&self, range: StoredRange) -> bool {

@@ -3,8 +3,8 @@
 use super::VOLUME_JOURNAL;
 use crate::{
     domain::{
-        Change, ClusterVersion, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalName,
-        Offset, OffsetRange, State, TakeoverInfo, Worker, WorkerId, WorkerRef, Writer,
+        ClusterVersion, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalName, Offset,
+        OffsetRange, State, StoreChange, TakeoverInfo, Worker, WorkerId, WorkerRef, Writer,
         journal::Fold, lease::Lease,
     },
     pb,
@@ -62,18 +62,18 @@ impl State {
         &mut self,
         id: JournalId,
         end: Offset,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         if let Some(fold) = &mut self.journal_mut(id).fold {
             fold.base_end = end;
             let base = fold.base;
             self.journal_mut(base).tail = end;
-            changes.extend([id, base].map(Change::Journal));
+            changes.extend([id, base].map(StoreChange::Journal));
         }
     }
 
     /// Returns the worker's journal, whose bytes the caller stores.
-    pub(crate) fn revive(&mut self, it: Revived, changes: &mut Vec<Change>) -> Journal {
+    pub(crate) fn revive(&mut self, it: Revived, changes: &mut Vec<StoreChange>) -> Journal {
         let counters = &mut self.counters;
         let (owner, id, base) = (
             WorkerId(counters.next_worker),
@@ -122,9 +122,9 @@ impl State {
         }
         self.put_journal(journal.clone());
         changes.extend([
-            Change::Worker(owner),
-            Change::Journal(id),
-            Change::Journal(base),
+            StoreChange::Worker(owner),
+            StoreChange::Journal(id),
+            StoreChange::Journal(base),
         ]);
         self.mark(id, it.unix_ms, changes);
         journal

@@ -11,7 +11,7 @@ use std::{
 
 use super::{History, Item, List, RangeSet, StoredRange};
 use crate::{
-    domain::{Change, Journal, JournalId, Offset, OffsetRange, State, journal::Fold},
+    domain::{Journal, JournalId, Offset, OffsetRange, State, StoreChange, journal::Fold},
     pb,
     planted::{self, Bug},
 };
@@ -169,8 +169,8 @@ impl State {
     pub(in crate::domain) fn releasing<T>(
         &mut self,
         id: JournalId,
-        changes: &mut Vec<Change>,
-        change: impl FnOnce(&mut Self, &mut Vec<Change>) -> T,
+        changes: &mut Vec<StoreChange>,
+        change: impl FnOnce(&mut Self, &mut Vec<StoreChange>) -> T,
     ) -> T {
         let before = self.needs(&self.journals[&id]);
         let result = change(self, changes);
@@ -194,7 +194,7 @@ impl State {
     }
 
     /// Removes the lists and pieces that nothing refers to.
-    fn forget_unneeded(&mut self, id: JournalId, changes: &mut Vec<Change>) {
+    fn forget_unneeded(&mut self, id: JournalId, changes: &mut Vec<StoreChange>) {
         let journal = &self.journals[&id];
         let needs = self.needs(journal);
         let Some(history) = self.histories.get_mut(&id) else {
@@ -218,7 +218,7 @@ impl State {
         &mut self,
         id: JournalId,
         shared: &Shared,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         changes.extend(shared.lists.keys().map(|base| Item::List(*base).change()));
         changes.extend(
@@ -239,9 +239,9 @@ impl State {
     }
 }
 
-fn release(gap: StoredRange) -> Change {
+fn release(gap: StoredRange) -> StoreChange {
     match gap.from == Offset::ZERO || planted::has(Bug::ReleasesEarly) {
-        true => Change::Trim {
+        true => StoreChange::Trim {
             journal: gap.holder,
             to: gap.to,
         },

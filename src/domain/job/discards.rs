@@ -6,7 +6,7 @@
 
 use super::{Recovery, has, insert};
 use crate::{
-    domain::{Change, CheckpointId, JobName, State, WorkerId, wire::message},
+    domain::{CheckpointId, JobName, State, StoreChange, WorkerId, wire::message},
     pb,
 };
 
@@ -68,7 +68,7 @@ impl State {
         worker: WorkerId,
         (to, newest): (CheckpointId, Option<CheckpointId>),
         log_index: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let job = &self.workers[&worker].name.job.clone();
         let rollback = self.recovery(job).rollback.as_ref();
@@ -103,7 +103,7 @@ impl State {
         job: &JobName,
         worker: WorkerId,
         id: CheckpointId,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         if !self
             .recovery(job)
@@ -131,7 +131,7 @@ impl State {
         &mut self,
         job: &JobName,
         from: Option<CheckpointId>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let resumed_at = self.line_id(job).map(first_of_epoch);
         let is_known = |it: &Discard| it.after == from && it.resumed_at >= resumed_at;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Recovery, sorted};
 use crate::domain::{
-    Change, ClusterVersion, Epoch, JobId, JobName, JobRecord, Journal, JournalId, JournalKind,
-    Retention, State, Worker, WorkerId, Writer,
+    ClusterVersion, Epoch, JobId, JobName, JobRecord, Journal, JournalId, JournalKind, Retention,
+    State, StoreChange, Worker, WorkerId, Writer,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl State {
     pub(crate) fn import_job(
         &mut self,
         mut it: JobExport,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> BTreeMap<JournalId, Journal> {
         let counters = &mut self.counters;
         counters.version = ClusterVersion::NEWEST;
@@ -147,9 +147,9 @@ impl State {
                 let offsets = checkpoint.offsets.iter();
                 checkpoint.offsets = offsets.map(|(id, end)| (journals[id].id, *end)).collect();
                 checkpoint.log_index = 0;
-                changes.push(Change::Checkpoint(worker.id, checkpoint.id));
+                changes.push(StoreChange::Checkpoint(worker.id, checkpoint.id));
             }
-            changes.push(Change::Worker(worker.id));
+            changes.push(StoreChange::Worker(worker.id));
             self.register(worker);
         }
 
@@ -174,7 +174,7 @@ impl State {
             if let Some((id, (retention, keep_bytes))) = id.zip(setting) {
                 self.put_job_record(JobRecord { id, job, retention });
                 self.put_keep_bytes(id, keep_bytes);
-                changes.push(Change::Job(id));
+                changes.push(StoreChange::Job(id));
             }
         }
         journals
@@ -184,7 +184,7 @@ impl State {
         &mut self,
         old: &Journal,
         owner: WorkerId,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Journal {
         let id = JournalId(self.counters.next_journal);
         let base = JournalId(id.0 + 1);
@@ -205,7 +205,7 @@ impl State {
             });
         }
         self.put_journal(journal.clone());
-        changes.extend([id, base].map(Change::Journal));
+        changes.extend([id, base].map(StoreChange::Journal));
         journal
     }
 }

@@ -36,7 +36,7 @@ pub(crate) use {
 };
 
 use super::{
-    Change, CheckpointId, ClusterVersion, JobId, JobName, Rejected, State, Worker, WorkerId,
+    CheckpointId, ClusterVersion, JobId, JobName, Rejected, State, StoreChange, Worker, WorkerId,
     wire::message,
 };
 use crate::pb;
@@ -112,7 +112,7 @@ impl State {
     pub(in crate::domain) fn change_recovery(
         &mut self,
         name: &JobName,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
         change: impl FnOnce(&mut Recovery),
     ) {
         let Some(job) = self.jobs.get(name).filter(|_| self.has_job_recovery()) else {
@@ -131,7 +131,7 @@ impl State {
             .unwrap_or_default();
         change(&mut recovery);
         self.put_recovery(id, name.clone(), recovery);
-        changes.push(Change::Job(id));
+        changes.push(StoreChange::Job(id));
     }
 
     /// A job's workers, retired ones too. An unknown job has none.

@@ -6,7 +6,7 @@
 use super::{Refusal, Savepoint, sorted};
 use crate::{
     domain::{
-        Change, ControlProgram, JobName, Rejected, State, TakeoverInfo, Worker, WorkerId,
+        ControlProgram, JobName, Rejected, State, StoreChange, TakeoverInfo, Worker, WorkerId,
         history::UNDO, wire::message,
     },
     pb,
@@ -134,7 +134,7 @@ impl State {
         job: &JobName,
         (rewind, stopped): (JobRewind, bool),
         by: &TakeoverInfo,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Result<(), Rejected> {
         let concerned = self
             .programs_of(job)

@@ -5,7 +5,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use super::{Discard, Refusal, has, sorted};
 use crate::{
     domain::{
-        Change, CheckpointId, JobName, Offset, Rejected, State, TakeoverInfo, Worker, WorkerId,
+        CheckpointId, JobName, Offset, Rejected, State, StoreChange, TakeoverInfo, Worker,
+        WorkerId,
         token::EPOCHS_SKIPPED,
         wire::{checkpoint_id_from_pb, message},
     },
@@ -197,7 +198,7 @@ impl State {
         job: &JobName,
         plan: Rollback,
         by: &TakeoverInfo,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         if self.recovery(job).rollback.as_ref() == Some(&plan) {
             return;
@@ -252,7 +253,7 @@ impl State {
         &mut self,
         id: WorkerId,
         last: Option<CheckpointId>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let later = self.workers[&id]
             .checkpoints
@@ -262,7 +263,7 @@ impl State {
     }
 
     /// Returns a worker to a checkpoint that it has, or to its beginning.
-    fn cut_back(&mut self, id: WorkerId, to: Option<CheckpointId>, changes: &mut Vec<Change>) {
+    fn cut_back(&mut self, id: WorkerId, to: Option<CheckpointId>, changes: &mut Vec<StoreChange>) {
         if let Some(to) = to {
             let point = self.workers[&id].checkpoints[&to].clone();
             return self.roll_back(id, &point, changes);
@@ -274,7 +275,11 @@ impl State {
     }
 
     /// Lets a worker that a rollback has retired join again, without the discarded run's writes.
-    pub(in crate::domain) fn reset_if_left_out(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn reset_if_left_out(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         let worker = &self.workers[&id];
         if has(&self.recovery(&worker.name.job).left_out, id) && !self.leases.contains_key(&id) {
             self.cut_back(id, newest(worker), changes);
@@ -283,13 +288,13 @@ impl State {
                     .journals
                     .values()
                     .copied()
-                    .map(Change::Journal),
+                    .map(StoreChange::Journal),
             );
         }
     }
 
     /// Notes that a worker was restored or opened.
-    pub(in crate::domain) fn note_active(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn note_active(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
         let job = &self.workers[&id].name.job;
         let recovery = self.recovery(job);
         if has(&recovery.left_out, id) || recovery.rollback.iter().any(|it| has(&it.waiting, id)) {

@@ -5,7 +5,9 @@
 
 use super::{Recovery, has, insert, sorted};
 use crate::{
-    domain::{Change, CheckpointId, JobName, State, TakeoverInfo, Worker, WorkerId, wire::message},
+    domain::{
+        CheckpointId, JobName, State, StoreChange, TakeoverInfo, Worker, WorkerId, wire::message,
+    },
     pb,
 };
 
@@ -86,7 +88,11 @@ impl State {
     }
 
     /// Records the checkpoints that the present roster has completed.
-    pub(in crate::domain) fn record_roster(&mut self, job: &JobName, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn record_roster(
+        &mut self,
+        job: &JobName,
+        changes: &mut Vec<StoreChange>,
+    ) {
         let found = self.jobs.get(job).filter(|_| self.has_job_recovery());
         let Some((first, last)) = found.and_then(|it| it.checkpoints.unrecorded()) else {
             return;
@@ -101,7 +107,11 @@ impl State {
         });
     }
 
-    pub(in crate::domain) fn return_to_roster(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn return_to_roster(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         // A removed job returns one worker at a time. The first has completed nothing alone.
         let job = self.workers[&id].name.job.clone();
         if !self.recovery(&job).is_removed {
@@ -114,7 +124,7 @@ impl State {
     }
 
     /// Stops waiting for a worker, which the caller then retires or deletes.
-    pub(in crate::domain) fn leave_roster(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn leave_roster(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
         if !self.line_waits_for(&self.workers[&id]) {
             return;
         }
@@ -150,7 +160,7 @@ impl State {
         &mut self,
         job: &JobName,
         by: &TakeoverInfo,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let line = self.line_id(job).map(|id| Roster {
             first: id,
@@ -203,7 +213,7 @@ impl State {
         worker: WorkerId,
         id: CheckpointId,
         line: Option<CheckpointId>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         if !self.has_job_recovery() || !self.line_waits_for(&self.workers[&worker]) {
             return;
@@ -229,7 +239,7 @@ impl State {
         (job, worker): (&JobName, WorkerId),
         dropped: &[CheckpointId],
         line: Option<CheckpointId>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         self.lose_savepoints(job, worker, dropped, changes);
         if let Some(roster) = self.recovery(job).rosters.last()
@@ -244,7 +254,12 @@ impl State {
     }
 
     /// Ends the rosters at the newest checkpoint up to `limit` that all its workers still have.
-    fn shorten_rosters(&mut self, job: &JobName, limit: CheckpointId, changes: &mut Vec<Change>) {
+    fn shorten_rosters(
+        &mut self,
+        job: &JobName,
+        limit: CheckpointId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         let newest_of = |roster: &Roster| {
             let workers = roster.workers.iter().filter_map(|it| self.workers.get(it));
             let ids = workers.clone().next()?.checkpoints.keys().copied();

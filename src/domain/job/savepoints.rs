@@ -4,7 +4,7 @@
 use super::{Refusal, has, sorted};
 use crate::{
     domain::{
-        Change, Checkpoint, CheckpointId, JobName, JournalId, Offset, State, Worker, WorkerId,
+        Checkpoint, CheckpointId, JobName, JournalId, Offset, State, StoreChange, Worker, WorkerId,
         history::UNDO, limits::BOOKMARKS_MAX, wire::message,
     },
     pb,
@@ -176,7 +176,7 @@ impl State {
         &mut self,
         job: &JobName,
         new: Savepoint,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let volumes = self.programs_of(job).filter_map(|it| self.volume_of(it));
         for (journal, tail) in volumes.map(|(it, _)| (it.id, it.tail)).collect::<Vec<_>>() {
@@ -201,7 +201,7 @@ impl State {
         &mut self,
         job: &JobName,
         old: &Savepoint,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         for worker in &old.workers {
             if let Some(journal) = self.bookmarked(old, *worker) {
@@ -219,7 +219,7 @@ impl State {
         job: &JobName,
         worker: WorkerId,
         dropped: &[CheckpointId],
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let is_hit = |it: &Savepoint| {
             it.checkpoint.is_some_and(|id| dropped.contains(&id)) && has(&it.workers, worker)

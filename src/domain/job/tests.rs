@@ -118,7 +118,7 @@ impl Job {
             id,
             step,
         };
-        self.accept(&Command::ChangeJob(change)) == Outcome::RECORDED
+        self.accept(&Command::ChangeJob(change)) == Decision::Recorded.into()
     }
 
     fn roll_back(&mut self, edit: impl FnOnce(&mut RollbackTarget)) -> Option<Rollback> {
@@ -393,7 +393,7 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
     let journal: crate::domain::JournalRef = "j/a/log".parse().unwrap();
     assert_eq!(
         it.accept(&Command::DeleteJournal(journal.clone())),
-        Outcome::JOB_UNCHANGED
+        Decision::JobUnchanged.into()
     );
     let prune = Command::PruneJournal(PruneJournal {
         journal,

@@ -5,7 +5,7 @@
 //! within a second is one only if no worker has appended later in that second.
 
 use crate::domain::{
-    Change, JournalId, State,
+    JournalId, State, StoreChange,
     history::{SECOND_MS, SKEW_MS_MAX},
 };
 
@@ -16,7 +16,7 @@ impl State {
         &mut self,
         journal: JournalId,
         unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> u64 {
         let Some(journal) = self.journals.get(&journal).filter(|it| self.is_volume(it)) else {
             return unix_ms;

@@ -10,7 +10,7 @@ use super::{
     journals::{CheckpointIdsEntry, CompleteFamily, name_of},
     scan::JournalScan,
 };
-use crate::domain::{Change, Checkpoint, JournalId, Offset, State};
+use crate::domain::{Checkpoint, JournalId, Offset, State, StoreChange};
 
 impl State {
     /// Creates the checkpoints that new bytes of a scanned journal have completed. Returns the journals whose findings were used.
@@ -19,7 +19,7 @@ impl State {
         journal: JournalId,
         log_index: u64,
         at_unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Vec<JournalId> {
         let mut settled = Vec::new();
         let Some(family) = self.waiting_family(journal) else {
@@ -173,7 +173,7 @@ impl State {
     pub(in crate::domain) fn forget_run(
         &mut self,
         journal: JournalId,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) -> Vec<JournalId> {
         let Some((owner, family)) = self.family_of(journal) else {
             return Vec::new();

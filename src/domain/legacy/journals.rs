@@ -7,7 +7,7 @@ use super::{
     scan::{Finding, JournalScan},
 };
 use crate::domain::{
-    Change, CheckpointId, Journal, JournalId, JournalName, Offset, State, Worker, WorkerId,
+    CheckpointId, Journal, JournalId, JournalName, Offset, State, StoreChange, Worker, WorkerId,
 };
 
 /// The journals of one application and worker, the ops journal among them.
@@ -135,7 +135,11 @@ impl State {
     }
 
     /// Cuts the journals of a legacy worker so that it can restart.
-    pub(in crate::domain) fn cut_to_restart(&mut self, id: WorkerId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn cut_to_restart(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         for (journal, at) in self.restart_cuts(&self.workers[&id]) {
             self.cut_journal(journal, at, changes);
         }

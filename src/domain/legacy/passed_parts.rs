@@ -4,7 +4,9 @@
 //! read by nobody who goes back to this checkpoint, or to a later one.
 
 use super::{LegacyFamily, scan::JournalScan};
-use crate::domain::{Change, ClusterVersion, Journal, JournalId, Offset, State, Worker, WorkerId};
+use crate::domain::{
+    ClusterVersion, Journal, JournalId, Offset, State, StoreChange, Worker, WorkerId,
+};
 
 impl State {
     /// The parts of a worker's event logs that none of its kept checkpoints needs, and to which nobody appends.
@@ -55,7 +57,7 @@ impl State {
     pub(in crate::domain) fn drop_passed_parts(
         &mut self,
         owner: WorkerId,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let passed = self.passed_parts(&self.workers[&owner]);
         if passed.is_empty() {

@@ -1,6 +1,6 @@
 //! Checkpoints: limits their number, and finds the recovery line.
 
-use super::{Change, State};
+use super::{State, StoreChange};
 use crate::domain::{
     Checkpoint, CheckpointId, ClusterVersion, JobName, Line, Rejected, Worker, WorkerId,
     limits::{CHECKPOINTS_PER_WORKER_MAX, LATE_WORKERS_NAMED_MAX},
@@ -58,7 +58,7 @@ impl State {
         &mut self,
         owner: WorkerId,
         checkpoint: Checkpoint,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         // Its date may be in the future where clocks disagree, so it ages nothing.
         let ages = self.version() < ClusterVersion::AGREED_TIME;
@@ -66,7 +66,7 @@ impl State {
         let (worker, of_job) = self.checkpoints_mut(owner);
         let (id, line) = (checkpoint.id, of_job.line().map(|it| it.id));
         of_job.add(owner, &checkpoint);
-        changes.push(Change::Checkpoint(owner, id));
+        changes.push(StoreChange::Checkpoint(owner, id));
         worker.checkpoints.insert(id, checkpoint);
         self.note_checkpoint(owner, id, line, changes);
 
@@ -105,7 +105,7 @@ impl State {
         &mut self,
         owner: WorkerId,
         now_unix_ms: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let expired = self.expired_checkpoints(&self.workers[&owner], now_unix_ms);
         self.drop_checkpoints(owner, expired, changes);
@@ -116,7 +116,7 @@ impl State {
         &mut self,
         owner: WorkerId,
         dropped: impl IntoIterator<Item = CheckpointId>,
-        changes: &mut Vec<Change>,
+        changes: &mut Vec<StoreChange>,
     ) {
         let (worker, of_job) = self.checkpoints_mut(owner);
         let line = of_job.line().map(|it| it.id);
@@ -126,7 +126,7 @@ impl State {
                 if worker.is_in_roster() {
                     of_job.remove(owner, &checkpoint);
                 }
-                changes.push(Change::Checkpoint(owner, id));
+                changes.push(StoreChange::Checkpoint(owner, id));
             }
         }
 

@@ -5,6 +5,7 @@ mod checkpoints;
 mod cluster_records;
 mod counters;
 mod members;
+mod released_change;
 #[cfg(test)]
 pub(in crate::domain) mod tests;
 
@@ -13,9 +14,10 @@ use std::{
     ops::Bound::{Included, Unbounded},
 };
 
-pub use change::Change;
+pub(crate) use change::StoreChange;
 pub(crate) use cluster_records::ClusterRecord;
 pub use counters::Counters;
+pub use released_change::Change;
 
 use super::{
     Checkpoint, ClusterVersion, JobId, JobName, JobRecord, Journal, JournalId, JournalRef, Member,
@@ -286,11 +288,15 @@ impl State {
         self.job_records.insert(record.id, record);
     }
 
-    pub(in crate::domain) fn drop_job_record(&mut self, record: JobId, changes: &mut Vec<Change>) {
+    pub(in crate::domain) fn drop_job_record(
+        &mut self,
+        record: JobId,
+        changes: &mut Vec<StoreChange>,
+    ) {
         self.job_records.remove(&record);
         self.keep_bytes.remove(&record);
         self.recoveries.remove(&record);
-        changes.push(Change::Job(record));
+        changes.push(StoreChange::Job(record));
     }
 
     pub(in crate::domain) fn worker_mut(&mut self, id: WorkerId) -> &mut Worker {

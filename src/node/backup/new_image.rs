@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{BackupError, FileEntry, Manifest, OldCluster, Restoring, STATE_BYTES};
 use crate::{
     domain::{
-        Change, ClusterId, Journal, JournalId, NodeId, Offset, State, history::Revived,
+        ClusterId, Journal, JournalId, NodeId, Offset, State, StoreChange, history::Revived,
         job::JobExport,
     },
     env::{fs, task},
@@ -113,7 +113,7 @@ impl NewImage {
         let chunks = (at.0..).step_by(CHUNK_BYTES).zip(data.chunks(CHUNK_BYTES));
         self.write(
             chunks
-                .map(|(at, chunk)| Change::Chunk {
+                .map(|(at, chunk)| StoreChange::Chunk {
                     journal,
                     at: Offset(at),
                     data: data.slice_ref(chunk),
@@ -123,10 +123,10 @@ impl NewImage {
         .await
     }
 
-    async fn write(&self, changes: Vec<Change>) -> Result<(), BackupError> {
+    async fn write(&self, changes: Vec<StoreChange>) -> Result<(), BackupError> {
         let (store, batch) = (
             self.store.clone(),
-            StateBatch::new(&self.state, changes, mark_of_image(LAST)),
+            StateBatch::of(&self.state, changes, mark_of_image(LAST)),
         );
         Ok(task::blocking(move || store.write(batch)).await?)
     }

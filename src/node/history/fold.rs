@@ -211,7 +211,9 @@ impl Fold {
                 )
                 .await;
         } else {
-            self.keeper.report(id, problem, Some(base)).await;
+            self.keeper
+                .report(id, super::Problem::Failed(problem), Some(base))
+                .await;
         }
     }
 

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::watch;
 
-use super::{
-    Keeper, ROUND_EVERY, WaitingStates, due::Candidate, source::Stop, trim::is_about_readers,
-};
+use super::{Keeper, Problem, ROUND_EVERY, WaitingStates, due::Candidate, source::Stop};
 use crate::{
     codec::ops::fold::{Count, Urgency, Usage, Walk},
     domain::{BeginFold, Command, Journal, JournalId, JournalRef, Offset},
@@ -107,7 +105,7 @@ pub(super) async fn run(keeper: Keeper, waiting_states: watch::Receiver<WaitingS
                     .filter(|to| *to > journal.own_from()),
                 is_folding: history.pending.is_some(),
                 state_waits: waiting_states.borrow().contains(&journal.id),
-                has_failed: !history.problem.is_empty() && !is_about_readers(&history.problem),
+                has_failed: matches!(history.problem, Problem::Failed(_)),
             })
         });
         let found = found.await;
@@ -201,7 +199,7 @@ impl Followed {
         if !matches!(stop, Stop::Changed) {
             self.not_before = Instant::now() + RETRY_AFTER;
             keeper
-                .report(found.journal.id, stop.to_string(), None)
+                .report(found.journal.id, Problem::Failed(stop.to_string()), None)
                 .await;
         }
         false
@@ -328,12 +326,12 @@ impl Followed {
             Ok(Urgency::None) => {
                 self.useful_since = None;
                 if found.has_failed {
-                    keeper.report(journal.id, String::new(), None).await;
+                    keeper.report(journal.id, Problem::None, None).await;
                 }
                 false
             }
             Err(why) => {
-                keeper.report(journal.id, why, None).await;
+                keeper.report(journal.id, Problem::Failed(why), None).await;
                 false
             }
         };

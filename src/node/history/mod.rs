@@ -49,7 +49,10 @@ use super::{
     status::NodeError,
 };
 use crate::{
-    domain::{ChangeTimeline, Command, Journal, JournalId, State, TendHistory, history::History},
+    domain::{
+        ChangeTimeline, Command, Journal, JournalId, State, TendHistory, history::History,
+        history::Problem,
+    },
     env::{
         sync::Mutex,
         task,
@@ -157,7 +160,7 @@ impl Keeper {
     }
 
     /// Records what keeps a history from being folded or dropped, and gives up the new base `base`, if any.
-    async fn report(&self, journal: JournalId, problem: String, base: Option<JournalId>) {
+    async fn report(&self, journal: JournalId, problem: Problem, base: Option<JournalId>) {
         let (name, is_new) = {
             let state = self.view().read();
             let name = state.journal_by_id(journal);
@@ -165,6 +168,7 @@ impl Keeper {
             let known = state.history(journal).map(|history| &history.problem);
             (name, known.is_some_and(|known| *known != problem))
         };
+        let problem = problem.text().to_owned();
         if let Some(name) = name.filter(|_| is_new && !problem.is_empty()) {
             tracing::warn!(journal = %name, "the history cannot be shortened: {problem}");
         }

@@ -188,8 +188,8 @@ pub(in crate::node) fn problem(state: &State, worker: &Worker) -> Option<String>
 }
 
 fn problem_of(state: &State, journal: &Journal, history: &History) -> Option<String> {
-    if !history.problem.is_empty() {
-        return Some(history.problem.clone());
+    if history.problem != super::Problem::None {
+        return Some(history.problem.text().to_owned());
     }
     (state.is_volume(journal) && history.has_outgrown_folds(journal)).then(|| {
         format!(

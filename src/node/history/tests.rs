@@ -161,10 +161,12 @@ impl Run {
     fn apply(&mut self, command: Command) {
         self.log_index += 1;
         let mut changes = Vec::new();
-        let applied = self.state.apply(self.log_index, 0, &command, &mut changes);
+        let applied = self
+            .state
+            .execute(self.log_index, 0, &command, &mut changes);
         assert!(applied.is_ok(), "{command:?}: {applied:?}");
         for change in &changes {
-            if let Change::Chunk { journal, at, data } = change
+            if let StoreChange::Chunk { journal, at, data } = change
                 && !data.is_empty()
             {
                 self.chunks.push(StoredRange::new(
@@ -175,7 +177,7 @@ impl Run {
             }
         }
         self.store
-            .write(StateBatch::new(&self.state, changes, Bytes::new()))
+            .write(StateBatch::of(&self.state, changes, Bytes::new()))
             .unwrap();
     }
 

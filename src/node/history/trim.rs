@@ -11,7 +11,7 @@ use crate::{
     domain::{
         Journal, JournalId, NodeId, Offset, State,
         history::{
-            Generation, History, Marks,
+            Generation, History, Marks, Problem,
             plan::{self, Facts, Plan},
         },
     },
@@ -31,12 +31,6 @@ const MEMBER_WITHIN: Duration = Duration::from_millis(500);
 /// How long readers may keep a history beyond its bound before that is a problem.
 const READERS_FOR: Duration = Duration::from_secs(60);
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(60);
-const READERS: &str = "a slow restore, standby or reader keeps old history from being dropped";
-
-/// Whether a history's problem is the one that this task reports and clears.
-pub(super) fn is_about_readers(problem: &str) -> bool {
-    problem == READERS
-}
 
 #[derive(Debug, Default)]
 struct Trimmer {
@@ -181,8 +175,8 @@ impl Trimmer {
                 facts.keep_for_ms,
             );
             let marks = facts.is_volume && has_marks_due(state, journal, history, (now, thins));
-            let has_work =
-                history.problem == READERS || history.plan(journal, &facts) != Plan::default();
+            let has_work = history.problem == Problem::Readers
+                || history.plan(journal, &facts) != Plan::default();
             (marks || has_work).then_some((journal.id, facts, Expiry { now, is_due: marks }))
         });
         let due = due.await;
@@ -307,10 +301,10 @@ impl Trimmer {
             .map(|it| it.problem.clone());
         match (
             known.is_some_and(|(_, at)| at.elapsed() >= READERS_FOR),
-            problem.as_deref(),
+            problem,
         ) {
-            (true, Some("")) => keeper.report(id, READERS.to_owned(), None).await,
-            (false, Some(READERS)) => keeper.report(id, String::new(), None).await,
+            (true, Some(Problem::None)) => keeper.report(id, Problem::Readers, None).await,
+            (false, Some(Problem::Readers)) => keeper.report(id, Problem::None, None).await,
             _ => {}
         }
     }

@@ -14,7 +14,6 @@ use super::{
 use crate::{
     domain::{Member, NodeId, State},
     env::time,
-    health::DAMAGED_COPY,
     pb,
     raft::{GroupStatus, MemberProgress, Role},
 };
@@ -217,9 +216,11 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
             1 => "no other member has a copy; if this lasts, restore a backup",
             _ => "other members serve that, and it is being refilled from them",
         };
-        response.problem = format!("{DAMAGED_COPY} {damaged}: {cure}");
+        response.problem = format!("its copy is damaged of {damaged}: {cure}");
+        response.problem_is_corrupt_journals = true;
     }
     if let Some(why) = group.peers().replacement() {
+        response.problem_is_corrupt_journals = false;
         // Raft may still name a leader, which takes nothing.
         (response.leader_id, response.leader_address) = (0, String::new());
         response.set_state(pb::NodeState::Starting);

@@ -293,7 +293,7 @@ mod tests {
             at_unix_ms: 2,
         });
         for command in [open, set] {
-            state.apply(1, 0, &command, &mut Vec::new()).unwrap();
+            state.execute(1, 0, &command, &mut Vec::new()).unwrap();
         }
     }
 

@@ -221,7 +221,7 @@ mod tests {
                 epoch: None,
                 at_unix_ms: 1,
             });
-            state.apply(1, 0, &open, &mut Vec::new()).unwrap();
+            state.execute(1, 0, &open, &mut Vec::new()).unwrap();
         }
         state
     }

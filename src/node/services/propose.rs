@@ -63,7 +63,7 @@ pub(super) async fn decide_until<A>(
     // Boxed, or each call that awaits it would contain all of it.
     let proposed = Box::pin(active.router.propose(command, until)).await?;
     let decided = proposed.answer.map_err(NodeError::from)?;
-    if is_of_worker && decided == crate::domain::Outcome::JOB_UNCHANGED {
+    if is_of_worker && decided == crate::domain::Decision::JobUnchanged.into() {
         let why = "that would destroy a new savepoint; `dos-cluster job bookmark --list` shows it";
         return Err(NodeError::Refused(why.into()).into());
     }

@@ -11,7 +11,7 @@ use crate::{
         value,
     },
     domain::{
-        Change, JournalId, Offset, State,
+        JournalId, Offset, State, StoreChange,
         history::{Item, RangeSet, StoredRange},
     },
     storage::wal::{LogId, PayloadPlace, Wal},
@@ -90,47 +90,59 @@ impl StateBatch {
     /// # Panics
     /// If a chunk begins before the one before it ends, which [`State::apply`] never does.
     #[must_use]
-    pub fn new(state: &State, changes: Vec<Change>, applied: Bytes) -> Self {
+    pub fn new(state: &State, changes: Vec<crate::domain::Change>, applied: Bytes) -> Self {
+        Self::of(
+            state,
+            changes.into_iter().map(Into::into).collect(),
+            applied,
+        )
+    }
+
+    /// As [`Self::new`], with the changes in the store's own form.
+    pub(crate) fn of(state: &State, changes: Vec<StoreChange>, applied: Bytes) -> Self {
         let mut batch = Self {
             records: BTreeMap::new(),
             journals: BTreeMap::new(),
         };
         for change in changes {
             match change {
-                Change::Chunk { journal, at, data } => {
+                StoreChange::Chunk { journal, at, data } => {
                     let logged = Logged::Unknown;
                     let piece = Piece { at, data, logged };
                     batch.journals.entry(journal).or_default().append(piece);
                 }
-                Change::Cut { journal, at } => {
+                StoreChange::Cut { journal, at } => {
                     batch.journals.entry(journal).or_default().cut(at);
                 }
-                Change::Trim { journal, to } => {
+                StoreChange::Trim { journal, to } => {
                     batch.release(StoredRange::new(journal, Offset::ZERO, to))
                 }
-                Change::Worker(id) => batch.record(Key::Worker(id), || {
+                StoreChange::Worker(id) => batch.record(Key::Worker(id), || {
                     Some(value::encode_leased_worker(
                         state.worker_by_id(id)?,
                         state.lease(id),
                     ))
                 }),
-                Change::Journal(id) => batch.record(Key::Journal(id), || {
+                StoreChange::Journal(id) => batch.record(Key::Journal(id), || {
                     state.journal_by_id(id).map(value::encode_journal)
                 }),
-                Change::Checkpoint(worker, id) => match Item::of_key(worker, id) {
-                    Some(Item::Release(range)) => batch.release(range),
-                    Some(item) => batch.record(Key::Checkpoint(worker, id), || {
+                StoreChange::History(Item::Release(range)) => batch.release(range),
+                StoreChange::History(item) => {
+                    let (worker, id) = item.key();
+                    batch.record(Key::Checkpoint(worker, id), || {
                         value::history::encode_item(state, item)
-                    }),
-                    None => batch.record(Key::Checkpoint(worker, id), || {
+                    })
+                }
+                StoreChange::Checkpoint(worker, id) => {
+                    batch.record(Key::Checkpoint(worker, id), || {
                         let worker = state.worker_by_id(worker)?;
                         worker.checkpoints.get(&id).map(value::encode_checkpoint)
-                    }),
-                },
-                Change::Job(id) => {
+                    })
+                }
+                StoreChange::Job(id) => {
                     batch.record(Key::Job(id), || value::encode_under_job_key(state, id))
                 }
-                Change::Member(node) => batch.record(Key::Member(node), || {
+                StoreChange::Member(node) => batch.record(Key::Member(node), || {
                     state.member(node).map(value::encode_member)
                 }),
             }
@@ -326,23 +338,23 @@ pub(super) fn chunk_key(journal: JournalId, at: Offset) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn chunk(at: u64, data: &'static str) -> Change {
-        Change::Chunk {
+    fn chunk(at: u64, data: &'static str) -> StoreChange {
+        StoreChange::Chunk {
             journal: JournalId(1),
             at: Offset(at),
             data: data.into(),
         }
     }
 
-    fn cut(at: u64) -> Change {
-        Change::Cut {
+    fn cut(at: u64) -> StoreChange {
+        StoreChange::Cut {
             journal: JournalId(1),
             at: Offset(at),
         }
     }
 
-    fn change_of(changes: Vec<Change>) -> (Option<Offset>, Vec<(u64, String)>) {
-        let batch = StateBatch::new(&State::default(), changes, Bytes::from_static(b"mark"));
+    fn change_of(changes: Vec<StoreChange>) -> (Option<Offset>, Vec<(u64, String)>) {
+        let batch = StateBatch::of(&State::default(), changes, Bytes::from_static(b"mark"));
         let change = &batch.journals[&JournalId(1)];
         let joined = change.runs().map(|run| {
             let data: Vec<_> = run.iter().flat_map(|piece| piece.data.to_vec()).collect();
@@ -362,13 +374,13 @@ mod tests {
     fn a_joined_chunk_stays_within_the_bound() {
         let data = Bytes::from(vec![7; JOINED_BYTES_MAX / 2 + 1]);
         let changes = (0..4)
-            .map(|nth| Change::Chunk {
+            .map(|nth| StoreChange::Chunk {
                 journal: JournalId(1),
                 at: Offset(nth * data.len() as u64),
                 data: data.clone(),
             })
             .collect();
-        let batch = StateBatch::new(&State::default(), changes, Bytes::from_static(b"mark"));
+        let batch = StateBatch::of(&State::default(), changes, Bytes::from_static(b"mark"));
         assert_eq!(batch.chunk_puts().count(), 4);
     }
 
@@ -388,8 +400,8 @@ mod tests {
         assert_eq!(chunks, [(4, "UVZ".to_owned())]);
     }
 
-    fn trim(to: u64) -> Change {
-        Change::Trim {
+    fn trim(to: u64) -> StoreChange {
+        StoreChange::Trim {
             journal: JournalId(1),
             to: Offset(to),
         }
@@ -410,10 +422,10 @@ mod tests {
         joins_to_the_whole(&[trim(14), cut(0), chunk(0, "abc"), chunk(3, "def"), trim(6)]);
     }
 
-    fn joins_to_the_whole(changes: &[Change]) {
+    fn joins_to_the_whole(changes: &[StoreChange]) {
         for split in 0..=changes.len() {
-            let part = |changes: &[Change], mark| {
-                StateBatch::new(
+            let part = |changes: &[StoreChange], mark| {
+                StateBatch::of(
                     &State::default(),
                     changes.to_vec(),
                     Bytes::from_static(mark),

@@ -431,7 +431,7 @@ mod tests {
             backup(5, true),
             lease,
         ] {
-            state.apply(1, 0, &command, &mut changes).unwrap();
+            state.execute(1, 0, &command, &mut changes).unwrap();
         }
         assert_eq!(state.revoked().collect::<Vec<_>>(), ["a", "b"]);
         let times = state.backups();
@@ -440,7 +440,7 @@ mod tests {
             (Some(9), Some(5))
         );
         let mut loader = Loader::default();
-        for (key, raw) in StateBatch::new(&state, changes, Bytes::new()).records {
+        for (key, raw) in StateBatch::of(&state, changes, Bytes::new()).records {
             loader.take(&key, raw.unwrap().into()).unwrap();
         }
         assert_eq!(loader.finish(Path::new("")).unwrap(), state);

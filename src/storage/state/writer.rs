@@ -187,7 +187,7 @@ mod tests {
 
     fn batch(mark: u64) -> StateBatch {
         let mark = Bytes::copy_from_slice(&mark.to_le_bytes());
-        StateBatch::new(&State::default(), Vec::new(), mark)
+        StateBatch::of(&State::default(), Vec::new(), mark)
     }
 
     #[tokio::test]

@@ -141,14 +141,14 @@ impl Run {
         let (answer, changes) = self.bench.apply(command);
         for change in changes {
             match change {
-                Change::Chunk { journal, at, data } => {
+                StoreChange::Chunk { journal, at, data } => {
                     self.bytes
                         .extend((at.0..).map(|at| (journal, at)).zip(data));
                 }
-                Change::Cut { journal, at } => {
+                StoreChange::Cut { journal, at } => {
                     self.bytes.retain(|key, _| key.0 != journal || key.1 < at.0)
                 }
-                Change::Trim { journal, to } => self
+                StoreChange::Trim { journal, to } => self
                     .bytes
                     .retain(|key, _| key.0 != journal || key.1 >= to.0),
                 change => self.store.follow(&self.bench.state, change),

@@ -66,7 +66,7 @@ struct Both {
 
 impl Both {
     fn apply(&mut self, command: &Command) -> Result<Outcome, Rejected> {
-        self.state.apply(1, 7, command, &mut Vec::new())
+        self.state.execute(1, 7, command, &mut Vec::new())
     }
 
     fn open(&mut self) {
@@ -169,7 +169,7 @@ fn a_commit_costs_the_same_however_far_a_worker_is_behind() {
         let mut state = State::default();
         for worker in 0..WORKERS {
             let open = open_worker(&format!("j/{worker:03}"), None);
-            state.apply(1, 7, &open, &mut Vec::new()).unwrap();
+            state.execute(1, 7, &open, &mut Vec::new()).unwrap();
         }
         let full = CHECKPOINTS_PER_WORKER_MAX as u64;
         for worker in 0..WORKERS {
@@ -180,7 +180,7 @@ fn a_commit_costs_the_same_however_far_a_worker_is_behind() {
             };
             for number in 1..=newest {
                 let commit = commit(&format!("j/{worker:03}"), 1, number, &[]);
-                state.apply(1, 7, &commit, &mut Vec::new()).unwrap();
+                state.execute(1, 7, &commit, &mut Vec::new()).unwrap();
             }
         }
         state
@@ -190,7 +190,7 @@ fn a_commit_costs_the_same_however_far_a_worker_is_behind() {
         let began = Instant::now();
         for worker in 0..WORKERS - 1 {
             let commit = commit(&format!("j/{worker:03}"), 1, number, &[]);
-            state.apply(1, 7, &commit, &mut Vec::new()).unwrap();
+            state.execute(1, 7, &commit, &mut Vec::new()).unwrap();
         }
         began.elapsed()
     };

@@ -19,7 +19,7 @@ fn the_hash_tells_histories_apart() {
     let hash_of = |entries: &[(u64, u32)]| {
         let mut state = State::default();
         for (log_index, digest) in entries {
-            let _ = state.apply(*log_index, *digest, &Command::AllocateNode, &mut Vec::new());
+            let _ = state.execute(*log_index, *digest, &Command::AllocateNode, &mut Vec::new());
         }
         state.counters().hash
     };

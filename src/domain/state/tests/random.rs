@@ -49,11 +49,11 @@ impl Run {
         match &entry {
             Entry::Membership(members) => {
                 self.state
-                    .follow_membership(log_index, members, &mut changes);
-                self.model.follow_membership(log_index, members);
+                    .apply_membership(log_index, members, &mut changes);
+                self.model.apply_membership(log_index, members);
             }
             Entry::Command(command) => {
-                let answer = self.state.apply(log_index, 7, command, &mut changes);
+                let answer = self.state.execute(log_index, 7, command, &mut changes);
                 let expected = self.model.apply(log_index, command);
                 prop_assert_eq!(&answer, &expected, "{:?}", command);
                 self.check_answer(&before, command, &answer, &changes)?;
@@ -76,7 +76,7 @@ impl Run {
         before: &State,
         command: &Command,
         answer: &Result<Outcome, Rejected>,
-        changes: &[Change],
+        changes: &[StoreChange],
     ) -> Result<(), TestCaseError> {
         let without_hash = |state: &State| {
             let mut state = state.clone();
@@ -183,10 +183,10 @@ impl Run {
             let mut changes = Vec::new();
             match entry {
                 Entry::Membership(members) => {
-                    other.follow_membership(log_index, members, &mut changes);
+                    other.apply_membership(log_index, members, &mut changes);
                 }
                 Entry::Command(command) => {
-                    let _ = other.apply(log_index, 7, command, &mut changes);
+                    let _ = other.execute(log_index, 7, command, &mut changes);
                 }
             }
         }

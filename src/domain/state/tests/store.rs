@@ -38,38 +38,37 @@ fn all<'a, K, T: 'a>(
 }
 
 impl Store {
-    pub(in crate::domain) fn follow(&mut self, state: &State, change: Change) {
+    pub(in crate::domain) fn follow(&mut self, state: &State, change: StoreChange) {
+        assert_eq!(StoreChange::from(Change::from(change.clone())), change);
         match change {
-            Change::Worker(id) => {
+            StoreChange::Worker(id) => {
                 let encode = |worker| value::encode_leased_worker(worker, state.lease(id));
                 put(&mut self.workers, id, state.worker_by_id(id).map(encode));
             }
-            Change::Journal(id) => {
+            StoreChange::Journal(id) => {
                 let record = state.journal_by_id(id).map(value::encode_journal);
                 put(&mut self.journals, id, record);
             }
-            Change::Checkpoint(worker, id) => match Item::of_key(worker, id) {
-                Some(item) => put(
-                    &mut self.histories,
+            StoreChange::History(item) => put(
+                &mut self.histories,
+                item.key(),
+                value::history::encode_item(state, item),
+            ),
+            StoreChange::Checkpoint(worker, id) => {
+                let kept = state
+                    .worker_by_id(worker)
+                    .and_then(|it| it.checkpoints.get(&id));
+                put(
+                    &mut self.checkpoints,
                     (worker, id),
-                    value::history::encode_item(state, item),
-                ),
-                None => {
-                    let kept = state
-                        .worker_by_id(worker)
-                        .and_then(|it| it.checkpoints.get(&id));
-                    put(
-                        &mut self.checkpoints,
-                        (worker, id),
-                        kept.map(value::encode_checkpoint),
-                    );
-                }
-            },
-            Change::Member(node) => {
+                    kept.map(value::encode_checkpoint),
+                );
+            }
+            StoreChange::Member(node) => {
                 let record = state.member(node).map(value::encode_member);
                 put(&mut self.members, node, record);
             }
-            Change::Job(id) => {
+            StoreChange::Job(id) => {
                 let records = if id >= Recovery::FIRST {
                     &mut self.recoveries
                 } else {
@@ -77,17 +76,17 @@ impl Store {
                 };
                 put(records, id, value::encode_under_job_key(state, id));
             }
-            Change::Chunk { journal, at, data } => {
+            StoreChange::Chunk { journal, at, data } => {
                 let bytes = self.bytes.entry(journal).or_default();
                 assert_eq!(at.0, bytes.len() as u64, "a chunk begins at the tail");
                 bytes.extend_from_slice(&data);
             }
-            Change::Cut { journal, at } => {
+            StoreChange::Cut { journal, at } => {
                 let bytes = self.bytes.entry(journal).or_default();
                 assert!(at.0 < bytes.len() as u64, "a cut takes something");
                 bytes.truncate(usize::try_from(at.0).unwrap());
             }
-            Change::Trim { journal, to } => {
+            StoreChange::Trim { journal, to } => {
                 let bytes = self.bytes.entry(journal).or_default();
                 bytes[..usize::try_from(to.0).unwrap()].fill(b'?');
             }

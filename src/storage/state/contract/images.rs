@@ -179,15 +179,15 @@ pub(super) fn a_damaged_image_is_refused_and_the_old_state_stays(open: &impl Fn(
 }
 
 pub(super) fn an_image_that_lacks_bytes_of_a_journal_is_refused(open: &impl Fn(&Path) -> Opened) {
-    let chunk = |journal, at, data| Change::Chunk {
+    let chunk = |journal, at, data| StoreChange::Chunk {
         journal,
         at: Offset(at),
         data: Bytes::from_static(data),
     };
-    let wrongs: [&dyn Fn(JournalId) -> Change; 4] = [
+    let wrongs: [&dyn Fn(JournalId) -> StoreChange; 4] = [
         &|journal| chunk(journal, 12, b"behind a hole"),
         &|journal| chunk(journal, 10, b"behind the tail"),
-        &|journal| Change::Cut {
+        &|journal| StoreChange::Cut {
             journal,
             at: Offset(7),
         },
@@ -201,7 +201,7 @@ pub(super) fn an_image_that_lacks_bytes_of_a_journal_is_refused(open: &impl Fn(&
         let (good, bad) = (dir.path().join("good"), dir.path().join("bad"));
         driver.store.snapshot(&good).unwrap();
         driver.store.verify(&good).unwrap();
-        let batch = StateBatch::new(&driver.model.state, vec![wrong(journal)], mark(1));
+        let batch = StateBatch::of(&driver.model.state, vec![wrong(journal)], mark(1));
         driver.store.write(batch).unwrap();
         driver.store.snapshot(&bad).unwrap();
         let error = driver.store.verify(&bad).unwrap_err();

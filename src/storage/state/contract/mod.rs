@@ -18,8 +18,8 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
 use crate::domain::{
-    Append, AppendBatch, Change, CheckpointId, Command, CommitCheckpoint, Epoch, FoldJournal,
-    JournalKind, Member, NodeId, OpenJournal, OpenWorker, Outcome, RestorePoint, Takeover,
+    Append, AppendBatch, CheckpointId, Command, CommitCheckpoint, Epoch, FoldJournal, JournalKind,
+    Member, NodeId, OpenJournal, OpenWorker, Outcome, RestorePoint, StoreChange, Takeover,
     Truncate, WorkerRef, limits::PADDING_BYTES_MIN,
 };
 use crate::env::fs;
@@ -85,10 +85,10 @@ impl Log {
     }
 
     /// Appends chunks, durably; returns the entries' payloads.
-    fn append(&mut self, changes: &[Change]) -> Vec<(LogId, Bytes)> {
+    fn append(&mut self, changes: &[StoreChange]) -> Vec<(LogId, Bytes)> {
         let mut payloads = Vec::new();
         for change in changes {
-            let Change::Chunk { data, .. } = change else {
+            let StoreChange::Chunk { data, .. } = change else {
                 continue;
             };
             self.index += 1;
@@ -131,7 +131,7 @@ pub(super) struct Driver {
     pub(super) log: Log,
     model: Model,
     log_index: u64,
-    pending: Vec<Change>,
+    pending: Vec<StoreChange>,
     /// The model after each batch, by the batch's log index.
     pub(super) history: BTreeMap<u64, Model>,
 }
@@ -159,16 +159,16 @@ impl Driver {
         let outcome = self
             .model
             .state
-            .apply(self.log_index, 7, command, &mut changes)
+            .execute(self.log_index, 7, command, &mut changes)
             .unwrap();
         for change in &changes {
             match change {
-                Change::Chunk { journal, at, data } => {
+                StoreChange::Chunk { journal, at, data } => {
                     let bytes = self.model.journals.entry(*journal).or_default();
                     assert_eq!(bytes.len() as u64, at.0);
                     bytes.extend_from_slice(data);
                 }
-                Change::Cut { journal, at } => {
+                StoreChange::Cut { journal, at } => {
                     let bytes = self.model.journals.entry(*journal).or_default();
                     bytes.truncate(usize::try_from(at.0).unwrap());
                 }
@@ -187,7 +187,7 @@ impl Driver {
     pub(super) fn try_write(&mut self) -> Result<(), StorageError> {
         let changes = std::mem::take(&mut self.pending);
         let payloads = self.log.append(&changes);
-        let batch = StateBatch::new(&self.model.state, changes, mark(self.log_index));
+        let batch = StateBatch::of(&self.model.state, changes, mark(self.log_index));
         let mut batch = batch.brought_from(1, &payloads);
         batch.find_in(&self.log.wal);
         self.store.write(batch)?;
@@ -490,7 +490,7 @@ fn records_come_back_through_load(open: &impl Fn(&Path) -> Opened) {
     };
     let log_index = driver.log_index;
     let (state, pending) = (&mut driver.model.state, &mut driver.pending);
-    state.follow_membership(log_index, &[member(1), member(2)], pending);
+    state.apply_membership(log_index, &[member(1), member(2)], pending);
     driver.write();
     driver.check();
     driver.flush_and_reopen(dir.path(), open);
@@ -724,12 +724,12 @@ fn a_read_past_the_end_or_over_a_hole_is_damage(open: &impl Fn(&Path) -> Opened)
     assert_eq!(hole_at(journal, 500, 600), 500);
     assert_eq!(hole_at(JournalId(77), 0, 1), 0);
     // A hole inside, which no command makes.
-    let lost = Change::Chunk {
+    let lost = StoreChange::Chunk {
         journal,
         at: Offset(20),
         data: Bytes::from_static(b"xyz"),
     };
-    let batch = StateBatch::new(&driver.model.state, vec![lost], mark(1));
+    let batch = StateBatch::of(&driver.model.state, vec![lost], mark(1));
     driver.store.write(batch).unwrap();
     let hole_at = |from, to| match driver.store.read(journal, range(from, to), 1000) {
         Err(StorageError::JournalDamaged { at, .. }) => at.0,

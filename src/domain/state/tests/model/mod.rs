@@ -671,7 +671,7 @@ impl Model {
         world
     }
 
-    pub(super) fn follow_membership(&mut self, log_index: u64, members: &[Member]) {
+    pub(super) fn apply_membership(&mut self, log_index: u64, members: &[Member]) {
         let fact = Fact::Membership(members.to_vec());
         self.accepted.push((log_index, fact));
     }

@@ -1,38 +1,50 @@
 //! The answers of commands that are younger than [`Outcome`].
 //!
-//! Programs match that enum whole, so it gets no new variant. These commands reuse old ones, and no other file says which.
+//! That enum is frozen, and servers of all releases exchange its wire form. So a [`Decision`] is
+//! encoded in its old variants when it leaves the state. Only this file knows that encoding.
 
 use super::{Appended, Outcome};
 use crate::domain::{Epoch, Offset, OffsetRange, Rejected};
 
-impl Outcome {
-    /// The answer of a command that only stores something: a revocation, the time of a backup, a host's report.
-    pub(crate) const RECORDED: Self = Self::Expired;
+/// A worker's epoch, and whether the caller holds its lease now.
+type LeaseAnswer = (Epoch, bool);
 
-    /// The answer to a change of a job that is refused for a reason that [`Rejected`] lacks.
-    pub(crate) const JOB_UNCHANGED: Self = Self::WritersClosed;
+#[derive(Debug)]
+pub(crate) enum Decision {
+    /// The command only stores something: a revocation, the time of a backup, a host's report.
+    Recorded,
+    /// A change of a job is refused, for a reason that [`Rejected`] lacks.
+    JobUnchanged,
+    Lease(LeaseAnswer),
+    Leases(Vec<Result<LeaseAnswer, Rejected>>),
+}
 
-    /// The answer to a change of a lease: the worker's epoch, and whether the runner holds the lease now.
-    pub(crate) fn lease(epoch: Epoch, holds: bool) -> Self {
-        Self::WorkerOpened {
-            epoch,
-            created: holds,
-        }
-    }
-
-    /// The answers to several such changes.
-    pub(crate) fn leases(answers: impl Iterator<Item = Result<(Epoch, bool), Rejected>>) -> Self {
-        let carried = |(epoch, holds): (Epoch, bool)| Appended {
+impl From<Decision> for Outcome {
+    fn from(decision: Decision) -> Self {
+        let encode = |(epoch, holds): LeaseAnswer| Appended {
             range: OffsetRange {
                 from: Offset::ZERO,
                 to: Offset(holds.into()),
             },
             tail: Offset(epoch.0),
         };
-        Self::Appended(answers.map(|answer| answer.map(carried)).collect())
-    }
 
-    #[cfg(feature = "server")]
+        match decision {
+            Decision::Recorded => Self::Expired,
+            Decision::JobUnchanged => Self::WritersClosed,
+            Decision::Lease((epoch, holds)) => Self::WorkerOpened {
+                epoch,
+                created: holds,
+            },
+            Decision::Leases(all) => {
+                Self::Appended(all.into_iter().map(|it| it.map(encode)).collect())
+            }
+        }
+    }
+}
+
+#[cfg(feature = "server")]
+impl Outcome {
     pub(crate) fn into_leases(
         self,
     ) -> Option<Vec<Result<crate::pb::ChangeLeaseResponse, Rejected>>> {
