@@ -373,7 +373,8 @@ impl Promises {
 
     /// Whether any other member has been heard of.
     pub(super) fn knows_others(&self) -> bool {
-        !self.memory.lock().others.is_empty()
+        let memory = self.memory.lock();
+        !memory.others.is_empty() || memory.members.iter().any(|it| it.node_id != self.me.0)
     }
 
     /// The members when this node last knew them: one whose state was emptied finds them by that, wherever it is itself.
@@ -464,13 +465,26 @@ fn read(path: &Path) -> Result<Memory, StorageError> {
 }
 
 /// Keeps the file up to date until `stop` is notified.
-pub(super) fn keep(promises: Promises, peers: PeerBook, stop: Arc<tokio::sync::Notify>) {
+///
+/// A change of the members is saved at once. If the state turns out to be corrupt, only this file
+/// tells whether another member can refill it.
+pub(super) fn keep(
+    promises: Promises,
+    peers: PeerBook,
+    view: &super::StateView,
+    stop: Arc<tokio::sync::Notify>,
+) {
+    let mut members = view.watch_members();
     task::spawn(async move {
+        let mut stopped = std::pin::pin!(stop.notified());
         loop {
             tokio::select! {
-                () = time::sleep(SAVE_EVERY) => promises.try_to_save(&peers).await,
-                () = stop.notified() => return,
+                biased;
+                () = &mut stopped => return,
+                () = time::sleep(SAVE_EVERY) => {}
+                Ok(()) = members.changed() => {}
             }
+            promises.try_to_save(&peers).await;
         }
     });
 }

@@ -321,3 +321,23 @@ async fn a_leader_with_a_corrupt_table_lets_a_healthy_member_refill_the_third() 
     .await;
     finish(cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_state_is_lost_right_after_init_is_refilled() {
+    let mut cluster = TestCluster::start_with(ClusterOptions::new(3)).await;
+    cluster.allow("is damaged");
+    cluster.allow("it was emptied to be refilled");
+    append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
+    cluster.converged().await;
+
+    let victim = cluster.leader().await;
+    let node = &mut cluster.nodes[victim];
+    node.kill9();
+    std::fs::write(node.data_dir.join("state/CURRENT_STATE"), "rot").unwrap();
+    node.start();
+    assert_ne!(node.ended().await, 0);
+    assert!(node.data_dir.join("REFILL").exists(), "{}", node.log());
+
+    node.start();
+    finish(cluster).await;
+}

@@ -56,7 +56,7 @@ fn image(index: u64) -> (SnapshotMeta, String, Vec<u8>) {
         }),
         ..AppliedMark::default()
     };
-    let batch = StateBatch::new(&State::default(), Vec::new(), applied.encode());
+    let batch = StateBatch::of(&State::default(), Vec::new(), applied.encode());
     store.write(batch).unwrap();
     let image = dir.path().join("image");
     store.snapshot(&image).unwrap();
