@@ -58,6 +58,9 @@ pub(crate) struct VolumeCopy {
     is_rewritten: bool,
     /// Spares the first examination and repair their work. Nothing may have changed the copy since that turn.
     pub(crate) last_turn: Option<LastTurn>,
+    /// From [`LastTurn::take_checksums`]. Without them, a server would scan the journal for the
+    /// former primary just while the new one is being promoted.
+    pub(crate) last_checksums: Option<(Offset, Box<format::TableChecksums>)>,
 }
 
 impl VolumeCopy {
@@ -73,6 +76,7 @@ impl VolumeCopy {
             hold: None,
             is_rewritten: false,
             last_turn: None,
+            last_checksums: None,
         }
     }
 
@@ -93,6 +97,12 @@ impl VolumeCopy {
                     self.last_turn.take(),
                 ))
                 .await?;
+                if let Some((end, checksums)) = self.last_checksums.take()
+                    && let LocalVolume::Follows(replica) = &mut found.volume
+                    && replica.end() == end
+                {
+                    replica.checksums = Some(checksums);
+                }
                 self.former = found.former.or(self.former);
                 self.note_damage(found.damage.take());
                 found

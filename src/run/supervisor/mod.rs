@@ -150,7 +150,8 @@ impl Supervisor<'_> {
             let mut copy = self.copy();
             match self.last_turn.take() {
                 // Freeing the tables takes long with many files, and clients wait until this host forwards them.
-                Some(turn) if seized.is_none() => {
+                Some(mut turn) if seized.is_none() => {
+                    copy.last_checksums = turn.take_checksums();
                     drop(std::thread::Builder::new().spawn(|| drop(turn)))
                 }
                 turn => copy.last_turn = turn,

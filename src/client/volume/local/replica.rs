@@ -342,7 +342,7 @@ impl Replica {
         self.identity.epoch
     }
 
-    fn end(&mut self) -> Offset {
+    pub(in crate::client) fn end(&mut self) -> Offset {
         self.local().journal.length()
     }
 

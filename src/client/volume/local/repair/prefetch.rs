@@ -54,6 +54,11 @@ impl LastTurn {
         }
     }
 
+    /// The checksums of the tables, and the journal's offset at which they hold.
+    pub(crate) fn take_checksums(&mut self) -> Option<(Offset, Box<TableChecksums>)> {
+        Some((self.end.as_ref()?.at, self.checksums.take()?))
+    }
+
     /// The end of the journal, if the repair can do without its records.
     pub(in crate::client::volume::local) fn take_end(&mut self) -> Option<Beginning> {
         self.end.take().filter(|_| self.prefetched.is_some())
