@@ -90,6 +90,8 @@ bench: release ## measure a cluster on this machine
 build: packages
 	$(call cargo_build,$(WORKSPACE) --examples)
 
+# One code generation unit takes the least CPU time, and RocksDB keeps a second core busy meanwhile.
+release python-bench: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS ?= $(if $(filter 1 2,$(shell nproc)),1,16)
 release: ROCKSDB_OPT = -O2
 release: packages
 	$(call cargo_build,--release)

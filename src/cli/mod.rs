@@ -4,6 +4,7 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use futures::FutureExt;
 
 mod backup;
 
@@ -267,6 +268,7 @@ fn threads_of_node() -> usize {
     (processors / 2).max(1)
 }
 
+/// Each command is boxed, because one future that contains all of them is slow to compile.
 async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure> {
     signals::survive_file_size_limit()?;
     // These wait for their children themselves.
@@ -284,39 +286,59 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         children::reap()?;
     }
     match command {
-        Command::Serve(command) => command.run().await,
-        Command::Init(command) => command.run(context).await,
-        Command::Join(command) => command.run(context).await,
-        Command::Deploy(command) => Box::pin(command.run(context)).await,
-        Command::SshHelper(command) => command.run(context).await,
-        Command::Status(command) => command.run(context).await,
-        Command::Member(command) => command.run(context).await,
-        Command::Leader(command) => command.run(context).await,
-        Command::Certs(command) => command.run(context).await,
-        Command::Recover(command) => command.run(context).await,
-        Command::Backup(command) => command.run(context).await,
+        Command::Serve(command) => command.run().boxed_local().await,
+        Command::Init(command) => command.run(context).boxed_local().await,
+        Command::Join(command) => command.run(context).boxed_local().await,
+        Command::Deploy(command) => command.run(context).boxed_local().await,
+        Command::SshHelper(command) => command.run(context).boxed_local().await,
+        Command::Status(command) => command.run(context).boxed_local().await,
+        Command::Member(command) => command.run(context).boxed_local().await,
+        Command::Leader(command) => command.run(context).boxed_local().await,
+        Command::Certs(command) => command.run(context).boxed_local().await,
+        Command::Recover(command) => command.run(context).boxed_local().await,
+        Command::Backup(command) => command.run(context).boxed_local().await,
         Command::Journal(command) if command.is_offline() => {
             let context = context.clone();
             task::blocking(move || command.run_offline(&context)).await
         }
-        Command::Journal(command) => command.run(context).await,
-        Command::Job(command) => command.run(context).await,
-        Command::Worker(command) => command.run(context).await,
-        Command::Checkpoint(command) => command.run(context).await,
-        Command::Endpoint(command) => command.run(context).await,
+        Command::Journal(command) => command.run(context).boxed_local().await,
+        Command::Job(command) => command.run(context).boxed_local().await,
+        Command::Worker(command) => command.run(context).boxed_local().await,
+        Command::Checkpoint(command) => command.run(context).boxed_local().await,
+        Command::Endpoint(command) => command.run(context).boxed_local().await,
         Command::Run(_) | Command::RunGuard(_) | Command::Exec(_) => {
             unreachable!("`main` runs them")
         }
-        Command::Logs(command) => command.run(context).await,
-        Command::Export(command) => command.run(context).await,
-        Command::Restore(command) => command.run(context).await,
-        Command::Gateway(command) => command.run(context).await,
-        Command::Mirror(command) => command.run(context).await,
-        Command::Dev(command) => command.run(&context.with_identity(None)).await,
-        Command::Bench(command) => command.run(context, certs::for_loopback).await,
-        Command::Demo(command) => command.run(&context.with_identity(None)).await,
-        Command::DemoWorker(command) => command.run(&context.with_identity(None)).await,
-        Command::DemoLegacyWorker(command) => command.run(context).await,
+        Command::Logs(command) => command.run(context).boxed_local().await,
+        Command::Export(command) => command.run(context).boxed_local().await,
+        Command::Restore(command) => command.run(context).boxed_local().await,
+        Command::Gateway(command) => command.run(context).boxed_local().await,
+        Command::Mirror(command) => command.run(context).boxed_local().await,
+        Command::Dev(command) => {
+            command
+                .run(&context.with_identity(None))
+                .boxed_local()
+                .await
+        }
+        Command::Bench(command) => {
+            command
+                .run(context, certs::for_loopback)
+                .boxed_local()
+                .await
+        }
+        Command::Demo(command) => {
+            command
+                .run(&context.with_identity(None))
+                .boxed_local()
+                .await
+        }
+        Command::DemoWorker(command) => {
+            command
+                .run(&context.with_identity(None))
+                .boxed_local()
+                .await
+        }
+        Command::DemoLegacyWorker(command) => command.run(context).boxed_local().await,
         Command::Help(command) => command.run(context),
         Command::Completions(command) => command.run(context, Cli::command()),
         Command::ManPages(command) => command.run(context),

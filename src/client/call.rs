@@ -2,6 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use tonic::{Request, Status};
 
 use super::{
@@ -74,6 +75,13 @@ macro_rules! stub {
 }
 pub(super) use stub;
 
+type AnyResponse = Box<dyn std::any::Any + Send>;
+type Attempt<'a> = dyn Fn(NodeCall) -> BoxFuture<'a, Result<AnyResponse, Status>> + Sync + 'a;
+
+fn erase(response: impl Send + 'static) -> AnyResponse {
+    Box::new(response)
+}
+
 /// The attempts of one call so far.
 struct Attempts {
     plan: Plan,
@@ -123,9 +131,32 @@ impl Client {
         attempt: F,
     ) -> Result<(T, String), ClientError>
     where
-        F: Fn(NodeCall) -> A,
-        A: Future<Output = Result<T, Status>>,
+        T: Send + 'static,
+        F: Fn(NodeCall) -> A + Sync,
+        A: Future<Output = Result<T, Status>> + Send,
     {
+        let attempt = |call| attempt(call).map_ok(erase).boxed();
+        let (response, address) = self.call_erased(plan, &attempt).await?;
+        Ok((
+            *response.downcast().expect("the attempt returns this type"),
+            address,
+        ))
+    }
+
+    /// Not generic, and boxed, so that the retries are compiled once instead of in each caller.
+    fn call_erased<'a>(
+        &'a self,
+        plan: Plan,
+        attempt: &'a Attempt<'a>,
+    ) -> BoxFuture<'a, Result<(AnyResponse, String), ClientError>> {
+        self.call_with_retries(plan, attempt).boxed()
+    }
+
+    async fn call_with_retries(
+        &self,
+        plan: Plan,
+        attempt: &Attempt<'_>,
+    ) -> Result<(AnyResponse, String), ClientError> {
         let mut attempts = Attempts::new(plan);
         let mut backoff = Backoff::of_calls();
         let mut queue = Vec::new();

@@ -175,9 +175,9 @@ impl Client {
         join: impl Fn(&mut T, T),
     ) -> Result<(T, String), ClientError>
     where
-        T: Default,
-        F: Fn(NodeCall) -> A,
-        A: Future<Output = Result<Parts<T>, Status>>,
+        T: Default + 'static,
+        F: Fn(NodeCall) -> A + Sync,
+        A: Future<Output = Result<Parts<T>, Status>> + Send,
     {
         let began = Instant::now();
         let plan = Plan {

@@ -11,7 +11,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    tokio::spawn(future)
+    // Boxed, so that the runtime's code is compiled for each output type, and not for each future.
+    tokio::spawn(futures::FutureExt::boxed(future))
 }
 
 /// Runs blocking work (disk, compression) without delaying other tasks: on a thread of its own, or in a simulation at once. A
@@ -23,21 +24,31 @@ where
 {
     #[cfg(not(sim))]
     {
-        let work = || {
-            waits::allow();
-            work()
-        };
-        match tokio::task::spawn_blocking(work).await {
-            Ok(value) => value,
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => std::future::pending().await,
-            },
-        }
+        let result = run_blocking(Box::new(|| Box::new(work()))).await;
+        *result.downcast().expect("the work returns this type")
     }
     #[cfg(sim)]
     {
         work()
+    }
+}
+
+#[cfg(not(sim))]
+type AnyResult = Box<dyn std::any::Any + Send>;
+
+/// Not generic, so that the runtime's code is compiled once instead of hundreds of times.
+#[cfg(not(sim))]
+async fn run_blocking(work: Box<dyn FnOnce() -> AnyResult + Send>) -> AnyResult {
+    let work = || {
+        waits::allow();
+        work()
+    };
+    match tokio::task::spawn_blocking(work).await {
+        Ok(value) => value,
+        Err(error) => match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => std::future::pending().await,
+        },
     }
 }
 

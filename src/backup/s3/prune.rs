@@ -37,7 +37,7 @@ pub(crate) struct Keep {
     /// Keep the newest backup of each of the last N weeks (from Monday) that have one
     #[arg(long, value_name = "N")]
     keep_weekly: Option<usize>,
-    /// In an archive, keep every state of this last period [default: 7d]
+    /// Retention window of an archive: keep every state that is newer than this [default: 7d]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub(crate) keep_within: Option<std::time::Duration>,
 }
