@@ -5,6 +5,7 @@ mod compression;
 #[path = "../../../src/backup/archive/format.rs"]
 mod format;
 
+use dos_cluster::domain::Offset;
 use format::{Header, PART_BYTES, Parts, Segment};
 use prost::Message;
 
@@ -38,7 +39,7 @@ pub fn check(input: &[u8]) {
             header
                 .marks
                 .iter()
-                .all(|it| (segment.from..=segment.to).contains(&it.offset))
+                .all(|it| (segment.from..=segment.to).contains(&it.position()))
         );
         let again = [header.encode_length_delimited_to_vec(), records.to_vec()].concat();
         assert_eq!(

@@ -130,7 +130,7 @@ impl Head {
             .header
             .bookmarks
             .iter()
-            .filter(|it| index.has(it.mark.offset));
+            .filter(|it| index.has(it.mark.position()));
         Ok(Reach {
             periods: index.periods(),
             bookmarks: bookmarks.map(|it| it.name.clone()).collect(),

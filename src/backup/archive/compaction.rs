@@ -69,7 +69,7 @@ impl Download {
 impl Compaction {
     /// Begins to compact the records of a state up to an offset.
     pub(super) async fn begin(found: &Found, to: Offset) -> Result<Box<Self>, Error> {
-        let extents = found.extents(found.mark.offset).await?;
+        let extents = found.extents(found.mark.position()).await?;
         Ok(Box::new(Self {
             compactor: Compactor::new(found.padding(), to, BOUNDS),
             download: Download {
@@ -96,7 +96,7 @@ impl Compaction {
     /// The padding that a state has at least after a compaction; `None` if that saves nothing.
     pub(super) async fn measure(found: &Found) -> Result<Option<OffsetRange>, Error> {
         let to = Offset(found.mark.offset.saturating_sub(KEPT_BYTES));
-        if to.0 <= found.base().valid_from {
+        if to <= found.base().valid_from {
             return Ok(None);
         }
 

@@ -4,7 +4,7 @@
 //! present, proves the first. Without that proof the second is assumed, because it never gives a later state than was asked for.
 
 use super::format::Segment;
-use crate::client::history::SKEW_MS_MAX;
+use crate::{client::history::SKEW_MS_MAX, domain::Offset};
 
 /// A date and the time of its upload agree if they differ by no more than this.
 const LAG_MS_MAX: u64 = 60_000;
@@ -112,7 +112,7 @@ pub(super) fn judge(uploads: impl Iterator<Item = Upload>, floor_ms: u64, now: u
 }
 
 /// The last segment that has a state which was reached by the time `at`, and is not after the position `limit`.
-pub(super) fn find(all: &[Dated], at: u64, limit: u64) -> Option<Dated> {
+pub(super) fn find(all: &[Dated], at: u64, limit: Offset) -> Option<Dated> {
     let passes = all
         .iter()
         .position(|it| it.upload.segment.last_ms > at && !it.was_ahead);
@@ -128,7 +128,7 @@ pub(super) fn find(all: &[Dated], at: u64, limit: u64) -> Option<Dated> {
 }
 
 /// A segment after a position that may have been reached by the time `at`, because some date is wrong.
-pub(super) fn rival(all: &[Dated], position: u64, at: u64, now: u64) -> Option<Segment> {
+pub(super) fn rival(all: &[Dated], position: Offset, at: u64, now: u64) -> Option<Segment> {
     let later = &all[all.partition_point(|it| it.upload.segment.to <= position)..];
     let next = later.first()?;
     if next.was_ahead || next.upload.lead_ms(now) > LAG_MS_MAX {
@@ -186,10 +186,10 @@ mod tests {
                 .zip(written)
                 .map(|((from, date), written)| Upload {
                     segment: Segment {
-                        to: from + 1,
+                        to: Offset(from + 1),
                         number: from,
-                        from,
-                        after: Some(from),
+                        from: Offset(from),
+                        after: Some(Offset(from)),
                         first_ms: date * MINUTE,
                         last_ms: date * MINUTE,
                     },
@@ -197,8 +197,9 @@ mod tests {
                 });
             let now = 200 * MINUTE;
             let all = judge(uploads, 0, now);
-            let found = find(&all, at * MINUTE, u64::MAX).map_or(0, |it| it.upload.segment.to);
-            assert_eq!(found, position, "{case}");
+            let found = find(&all, at * MINUTE, Offset(u64::MAX))
+                .map_or(Offset::ZERO, |it| it.upload.segment.to);
+            assert_eq!(found, Offset(position), "{case}");
             assert_eq!(
                 rival(&all, found, at * MINUTE, now).is_some(),
                 has_rival,

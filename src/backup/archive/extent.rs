@@ -9,7 +9,10 @@ use super::{
     chain::Chain,
     format::{Base, MAP, Parts, Segment},
 };
-use crate::backup::{Error, Flaw, s3::Folder};
+use crate::{
+    backup::{Error, Flaw, s3::Folder},
+    domain::Offset,
+};
 
 /// Fewer bytes are not worth a request of their own: they get no map, and a base uploads them again with their neighbours.
 pub(super) const REQUEST_WORTH_BYTES: u64 = 256 << 10;
@@ -75,10 +78,10 @@ pub(super) struct Source {
 }
 
 impl Extent {
-    pub(super) fn of_records(segment: Segment, range: Range<u64>) -> Self {
+    pub(super) fn of_records(segment: Segment, range: Range<Offset>) -> Self {
         Self {
             unit: segment.parts().map_or(Unit::Inline(segment), Unit::Parts),
-            range,
+            range: range.start.0..range.end.0,
             holder_bytes: 0,
         }
     }
@@ -220,10 +223,10 @@ mod tests {
     #[test]
     fn a_list_keeps_its_bytes_and_must_fit_its_base_and_its_units() {
         let unit = Unit::Parts(Parts::Piece {
-            at: 99,
+            at: Offset(99),
             holder: 7,
-            from: 10,
-            to: 20,
+            from: Offset(10),
+            to: Offset(20),
         });
         let list = |range| {
             vec![Extent {

@@ -5,6 +5,8 @@ use std::{fmt, ops::Range};
 use bytes::{Buf, Bytes};
 use prost::Message;
 
+use super::Offset;
+
 /// No object has more of a journal.
 pub(crate) const PART_BYTES: u64 = 4 << 20;
 /// Enough for all marks of a history.
@@ -19,13 +21,13 @@ pub(crate) const MAP: &str = "map";
 /// The name of a *segment*: the records between two offsets. Both are *settled*: no takeover cuts a journal before them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Segment {
-    pub(crate) to: u64,
+    pub(crate) to: Offset,
     /// Counts the segments of a chain, for some have only a new header.
     pub(crate) number: u64,
-    pub(crate) from: u64,
+    pub(crate) from: Offset,
     /// Where the previous one ends: at `from`, or before it after a rewind. `None` for the first, and after a gap.
     /// In a gap the records may go on, if only their times are lost.
-    pub(crate) after: Option<u64>,
+    pub(crate) after: Option<Offset>,
     /// The times of its first and last mark.
     pub(crate) first_ms: u64,
     pub(crate) last_ms: u64,
@@ -35,9 +37,9 @@ pub(crate) struct Segment {
 impl fmt::Display for Segment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            to,
+            to: Offset(to),
             number,
-            from,
+            from: Offset(from),
             after,
             first_ms,
             last_ms,
@@ -47,7 +49,7 @@ impl fmt::Display for Segment {
             "{:016x}-{:016x}-{from:x}-{:x}-{first_ms:x}-{last_ms:x}",
             !to,
             !number,
-            after.map_or(0, |it| it + 1)
+            after.map_or(0, |it| it.0 + 1)
         )
     }
 }
@@ -56,26 +58,26 @@ impl Segment {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let [to, number, from, after, first_ms, last_ms] = numbers(name)?;
         let it = Self {
-            to: !to,
+            to: Offset(!to),
             number: !number,
-            from,
-            after: after.checked_sub(1),
+            from: Offset(from),
+            after: after.checked_sub(1).map(Offset),
             first_ms,
             last_ms,
         };
-        let is_in_order = it.after <= Some(from) && from <= it.to && first_ms <= last_ms;
-        (is_in_order && it.to.max(it.number).max(last_ms) < NUMBER_END && it.to_string() == name)
+        let is_in_order = it.after <= Some(it.from) && it.from <= it.to && first_ms <= last_ms;
+        (is_in_order && it.to.0.max(it.number).max(last_ms) < NUMBER_END && it.to_string() == name)
             .then_some(it)
     }
 
     /// Its records, if they are too long for its own object.
     pub(crate) fn parts(self) -> Option<Parts> {
-        (self.to - self.from > PART_BYTES).then_some(Parts::Records(self.from, self.to))
+        (self.to.0 - self.from.0 > PART_BYTES).then_some(Parts::Records(self.from, self.to))
     }
 
     /// The length of the records in its own object.
     pub(crate) fn inline_bytes(self) -> u64 {
-        self.parts().map_or(self.to - self.from, |_| 0)
+        self.parts().map_or(self.to.0 - self.from.0, |_| 0)
     }
 }
 
@@ -83,8 +85,8 @@ impl Segment {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Base {
     /// The first offset whose files it makes. It is after `at` only if a worker has folded by itself.
-    pub(crate) valid_from: u64,
-    pub(crate) at: u64,
+    pub(crate) valid_from: Offset,
+    pub(crate) at: Offset,
     pub(crate) bytes: u64,
     /// The number of its journal in the cluster.
     pub(crate) id: u64,
@@ -97,8 +99,8 @@ impl fmt::Display for Base {
         write!(
             f,
             "{:x}-{:x}-{:x}-{:x}{}",
-            self.at,
-            self.valid_from,
+            self.at.0,
+            self.valid_from.0,
             self.bytes,
             self.id,
             if self.is_list { LIST } else { "" }
@@ -110,8 +112,8 @@ impl Base {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let [at, valid_from, bytes, id] = numbers(name.trim_end_matches(LIST))?;
         let it = Self {
-            valid_from,
-            at,
+            valid_from: Offset(valid_from),
+            at: Offset(at),
             bytes,
             id,
             is_list: name.ends_with(LIST),
@@ -125,13 +127,13 @@ impl Base {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parts {
     Base(Base),
-    Records(u64, u64),
+    Records(Offset, Offset),
     /// Whole records that the base `at` an offset was the first to need. The servers store them under this `holder` and these offsets.
     Piece {
-        at: u64,
+        at: Offset,
         holder: u64,
-        from: u64,
-        to: u64,
+        from: Offset,
+        to: Offset,
     },
 }
 
@@ -139,12 +141,12 @@ impl fmt::Display for Parts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Base(base) => base.fmt(f),
-            Self::Records(from, to) => write!(f, "{from:x}-{to:x}"),
+            Self::Records(Offset(from), Offset(to)) => write!(f, "{from:x}-{to:x}"),
             Self::Piece {
-                at,
+                at: Offset(at),
                 holder,
-                from,
-                to,
+                from: Offset(from),
+                to: Offset(to),
             } => write!(f, "{PIECE}{at:x}-{holder:x}-{from:x}-{to:x}"),
         }
     }
@@ -160,12 +162,12 @@ impl Parts {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let parts = match (name.strip_prefix(PIECE).and_then(numbers), numbers(name)) {
             (Some([at, holder, from, to]), _) => Self::Piece {
-                at,
+                at: Offset(at),
                 holder,
-                from,
-                to,
+                from: Offset(from),
+                to: Offset(to),
             },
-            (_, Some([from, to])) => Self::Records(from, to),
+            (_, Some([from, to])) => Self::Records(Offset(from), Offset(to)),
             _ => return Base::parse(name).map(Self::Base),
         };
         (!parts.range().is_empty() && parts.range().end < NUMBER_END).then_some(parts)
@@ -175,7 +177,7 @@ impl Parts {
         match self {
             Self::Base(base) if base.is_list => 0..0,
             Self::Base(base) => 0..base.bytes,
-            Self::Records(from, to) | Self::Piece { from, to, .. } => from..to,
+            Self::Records(from, to) | Self::Piece { from, to, .. } => from.0..to.0,
         }
     }
 
@@ -252,6 +254,12 @@ pub(crate) struct Mark {
     pub(crate) offset: u64,
 }
 
+impl Mark {
+    pub(crate) fn position(self) -> Offset {
+        Offset(self.offset)
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Bookmark {
     #[prost(string, tag = "1")]
@@ -282,17 +290,17 @@ impl Header {
         }
         let header = Self::decode(content.copy_to_bytes(bytes)).ok()?;
         let (first, last) = (header.marks.first()?, header.marks.last()?);
-        let fits = (first.unix_ms, last.unix_ms, last.offset)
+        let fits = (first.unix_ms, last.unix_ms, last.position())
             == (segment.first_ms, segment.last_ms, segment.to)
-            && first.offset >= segment.from
+            && first.position() >= segment.from
             && header
                 .marks
                 .is_sorted_by(|a, b| a.offset <= b.offset && a.unix_ms <= b.unix_ms)
             && header
                 .bookmarks
                 .iter()
-                .all(|it| it.mark.offset <= segment.to)
-            && segment.to.checked_sub(header.end_from)? <= PART_BYTES;
+                .all(|it| it.mark.position() <= segment.to)
+            && segment.to.0.checked_sub(header.end_from)? <= PART_BYTES;
         fits.then_some((header, content))
     }
 }

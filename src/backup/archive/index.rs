@@ -12,6 +12,7 @@ use crate::{
         s3::{Folder, Object},
     },
     client::history::SKEW_MS_MAX,
+    domain::Offset,
 };
 
 pub(super) struct Index {
@@ -19,7 +20,7 @@ pub(super) struct Index {
     pub(super) segments: Vec<Segment>,
     pub(super) bases: Vec<Base>,
     /// The first segment and the end of each stretch of records without a hole.
-    stretches: Vec<(Segment, u64)>,
+    stretches: Vec<(Segment, Offset)>,
     /// When each segment was uploaded.
     written_ms: BTreeMap<Segment, u64>,
     /// Whether a segment is listed in a cold storage class.
@@ -28,7 +29,7 @@ pub(super) struct Index {
 
 impl Index {
     pub(super) fn new(mut segments: Vec<Segment>, mut bases: Vec<Base>) -> Self {
-        let mut stretches = Vec::<(Segment, u64)>::new();
+        let mut stretches = Vec::<(Segment, Offset)>::new();
         segments.sort_by_key(|it| (it.from, it.number));
         for segment in &segments {
             match stretches.last_mut() {
@@ -100,7 +101,7 @@ impl Index {
             })
     }
 
-    pub(super) fn base_for(&self, offset: u64) -> Base {
+    pub(super) fn base_for(&self, offset: Offset) -> Base {
         self.bases[..self.bases.partition_point(|it| it.valid_from <= offset)]
             .last()
             .copied()
@@ -108,7 +109,7 @@ impl Index {
     }
 
     /// The earliest segment from which the records reach an offset without a hole.
-    pub(super) fn start_of(&self, offset: u64) -> Option<Segment> {
+    pub(super) fn start_of(&self, offset: Offset) -> Option<Segment> {
         let (first, _) = self
             .stretches
             .get(self.stretches.partition_point(|(_, end)| *end < offset))?;
@@ -116,12 +117,12 @@ impl Index {
     }
 
     /// Whether the files at an offset can be made.
-    pub(super) fn has(&self, offset: u64) -> bool {
+    pub(super) fn has(&self, offset: Offset) -> bool {
         self.start_of(offset).map_or(offset, |it| it.from) <= self.base_for(offset).at
     }
 
     /// The last segment up to an offset at whose end the files can be made.
-    pub(super) fn last_state(&self, offset: u64) -> Option<Segment> {
+    pub(super) fn last_state(&self, offset: Offset) -> Option<Segment> {
         self.segments
             .iter()
             .copied()
@@ -129,7 +130,7 @@ impl Index {
     }
 
     /// The segment that follows a hole at this offset. A rewind is no hole.
-    pub(super) fn hole_at(&self, offset: u64) -> Option<Segment> {
+    pub(super) fn hole_at(&self, offset: Offset) -> Option<Segment> {
         // The records go on across a gap in which the servers had dropped only their times.
         let next = self
             .segments
@@ -144,7 +145,7 @@ impl Index {
     }
 
     /// What to read of which segments, after the base, for an offset that it [has](Self::has).
-    pub(super) fn records(&self, offset: u64) -> Vec<(Segment, Range<u64>)> {
+    pub(super) fn records(&self, offset: Offset) -> Vec<(Segment, Range<Offset>)> {
         let (mut at, mut records) = (self.base_for(offset).at, Vec::new());
         for segment in &self.segments {
             if at < offset && (segment.from..segment.to).contains(&at) {
@@ -185,10 +186,10 @@ pub(super) mod tests {
     /// Each offset is its own time.
     pub(in crate::backup) fn index(segments: &[(Option<u64>, u64, u64)], bases: &[u64]) -> Index {
         let segments = segments.iter().map(|&(after, from, to)| Segment {
-            to,
+            to: Offset(to),
             number: from,
-            from,
-            after,
+            from: Offset(from),
+            after: after.map(Offset),
             first_ms: from + 1,
             last_ms: to,
         });
@@ -197,8 +198,8 @@ pub(super) mod tests {
             bases
                 .iter()
                 .map(|&at| Base {
-                    valid_from: at,
-                    at,
+                    valid_from: Offset(at),
+                    at: Offset(at),
                     bytes: 1,
                     id: at,
                     is_list: false,
@@ -237,7 +238,10 @@ pub(super) mod tests {
             (vec![part(), segment(0)], None),
         ] {
             assert_eq!(
-                index.without(&lost).last_state(30).map(|it| it.to),
+                index
+                    .without(&lost)
+                    .last_state(Offset(30))
+                    .map(|it| it.to.0),
                 last,
                 "{lost:?}"
             );
@@ -259,15 +263,15 @@ pub(super) mod tests {
         );
         assert_eq!(
             index
-                .records(19)
+                .records(Offset(19))
                 .into_iter()
-                .map(|it| it.1)
+                .map(|(_, it)| it.start.0..it.end.0)
                 .collect::<Vec<_>>(),
             [0..10, 10..15, 15..17, 17..19]
         );
         assert!(
             (0..100)
-                .filter(|it| index.has(*it))
+                .filter(|it| index.has(Offset(*it)))
                 .eq((0..=20).chain(50..=60).chain(75..=80))
         );
         assert_eq!(index.periods(), [(1, 60), (80, 80)]);

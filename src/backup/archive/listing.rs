@@ -8,9 +8,12 @@ use super::{
     format::{Base, Parts, Segment},
     index::Index,
 };
-use crate::backup::{
-    Error, Unreadable,
-    s3::{Folder, Object},
+use crate::{
+    backup::{
+        Error, Unreadable,
+        s3::{Folder, Object},
+    },
+    domain::Offset,
 };
 
 /// Objects with other names are left out.
@@ -45,7 +48,7 @@ impl Lack {
 
 impl Listing {
     /// Lists a chain, but for the segments that end before the offset `from`.
-    pub(super) async fn of(chain: &Chain, from: u64) -> Result<Self, Error> {
+    pub(super) async fn of(chain: &Chain, from: Offset) -> Result<Self, Error> {
         let place = chain.place();
         let is_last = |name: &str| Segment::parse(name).is_some_and(|it| it.to < from);
         // IMPORTANT: an object is written after those that it needs, so it is listed before them.
@@ -67,7 +70,9 @@ impl Listing {
             .iter()
             .flatten()
             .filter(|it| matches!(it.unit, Unit::Inline(_)));
-        let from = inline.map(|it| it.range.start).fold(base.at, u64::min);
+        let from = inline
+            .map(|it| Offset(it.range.start))
+            .fold(base.at, Offset::min);
         let mut listing = Self::of(chain, from).await?;
         listing.note_list(base, list.as_deref());
         Ok((listing, list.unwrap_or_default()))
@@ -140,7 +145,7 @@ impl Listing {
         }
         let hole = (reached < last.to).then(|| Lack {
             folder: Folder::Segments,
-            name: format!("*-*-{reached:x}-*"),
+            name: format!("*-*-{:x}-*", reached.0),
             is_cold: false,
         });
         self.lack_in_base(base)
@@ -186,10 +191,10 @@ pub(super) mod tests {
 
     pub(in crate::backup) fn segment(from: u64, to: u64) -> Segment {
         Segment {
-            to,
+            to: Offset(to),
             number: from,
-            from,
-            after: Some(from),
+            from: Offset(from),
+            after: Some(Offset(from)),
             first_ms: 0,
             last_ms: 0,
         }
@@ -197,8 +202,8 @@ pub(super) mod tests {
 
     pub(in crate::backup) fn base(at: u64) -> Base {
         Base {
-            valid_from: at,
-            at,
+            valid_from: Offset(at),
+            at: Offset(at),
             bytes: 1,
             id: at,
             is_list: false,

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     backup::{Error, Unreadable, s3::Folder},
     client::history::{When, exact_time},
+    domain::Offset,
     pb::{self, Dating},
 };
 
@@ -22,13 +23,13 @@ pub(super) struct Answer {
     /// Why the worker may have had later files.
     pub(super) inexact: Option<String>,
     /// Without a mark: the state is at this position or after it, but an unreadable object hides where.
-    pub(super) hidden_from: Option<u64>,
+    pub(super) hidden_from: Option<Offset>,
     /// The object that hides the state, or that its listing lacks.
     pub(super) obstacle: Option<Unreadable>,
 }
 
 impl Answer {
-    fn hidden(from: u64, object: Unreadable) -> Self {
+    fn hidden(from: Offset, object: Unreadable) -> Self {
         Self {
             hidden_from: Some(from),
             obstacle: Some(object),
@@ -37,8 +38,8 @@ impl Answer {
     }
 
     /// The position of the state, or the earliest that it can have.
-    pub(super) fn position(&self) -> Option<u64> {
-        self.mark.map(|it| it.offset).or(self.hidden_from)
+    pub(super) fn position(&self) -> Option<Offset> {
+        self.mark.map(Mark::position).or(self.hidden_from)
     }
 
     /// Adds a reason, unless it has one.
@@ -60,7 +61,7 @@ impl Segment {
     pub(super) fn end(self) -> Mark {
         Mark {
             unix_ms: self.last_ms,
-            offset: self.to,
+            offset: self.to.0,
         }
     }
 }
@@ -69,7 +70,10 @@ impl Reader {
     pub(super) async fn latest(&mut self) -> Result<Answer, Error> {
         let index = self.index(false).await?;
         let Some(&segment) = index.segments.last() else {
-            return Ok(Answer::hidden(0, self.missing(Folder::Segments, "*")));
+            return Ok(Answer::hidden(
+                Offset::ZERO,
+                self.missing(Folder::Segments, "*"),
+            ));
         };
         let mut answer = Answer {
             mark: Some(segment.end()),
@@ -88,7 +92,7 @@ impl Reader {
         Ok(answer)
     }
 
-    pub(super) async fn by_position(&mut self, offset: u64) -> Result<Answer, Error> {
+    pub(super) async fn by_position(&mut self, offset: Offset) -> Result<Answer, Error> {
         let index = self.index(true).await?;
         let Some(&segment) = index.segments.iter().find(|it| it.to >= offset) else {
             return Ok(Answer::default());
@@ -97,29 +101,32 @@ impl Reader {
         let reaching = header
             .iter()
             .flat_map(|it| &it.marks)
-            .find(|it| it.offset >= offset);
+            .find(|it| it.position() >= offset);
         let unix_ms = reaching.map_or(segment.last_ms, |it| it.unix_ms);
         let obstacle = match header {
             _ if index.has(offset) => None,
             Ok(header) => match self.why_not(&index, segment, &header, unix_ms) {
-                Err(object) if offset >= header.span.offset => Some(object),
+                Err(object) if offset >= header.span.position() => Some(object),
                 _ => return Ok(Answer::default()),
             },
             Err(object) => Some(object),
         };
         Ok(Answer {
-            mark: Some(Mark { unix_ms, offset }),
+            mark: Some(Mark {
+                unix_ms,
+                offset: offset.0,
+            }),
             obstacle,
             ..Answer::default()
         })
     }
 
     /// Looks no further than the position `limit`.
-    pub(super) async fn by_time(&mut self, time: Time, mut limit: u64) -> Result<Answer, Error> {
+    pub(super) async fn by_time(&mut self, time: Time, mut limit: Offset) -> Result<Answer, Error> {
         let index = self.index(true).await?;
         let all = dates::judge(index.changes(), time.floor_ms, time.now);
         let mut answer = Answer::default();
-        while limit > 0
+        while limit > Offset::ZERO
             && let Some(dated) = dates::find(&all, time.at, limit)
         {
             let segment = dated.upload.segment;
@@ -128,45 +135,53 @@ impl Reader {
                 Err(object) => return Ok(self.by_name(&dated, time, limit, object)),
             };
             let mut marks = header.marks.iter().copied();
-            let Some(mark) = marks.rfind(|it| it.unix_ms <= time.at && it.offset <= limit) else {
+            let Some(mark) = marks.rfind(|it| it.unix_ms <= time.at && it.position() <= limit)
+            else {
                 limit = segment.from;
                 continue;
             };
             if let Some(earlier) = misdated(&dated, &header, mark, time) {
-                answer.doubt(wrong_dates(mark.offset));
+                answer.doubt(wrong_dates(mark.position()));
                 limit = earlier;
                 continue;
             }
-            if !index.has(mark.offset) {
+            if !index.has(mark.position()) {
                 match self.why_not(&index, segment, &header, time.at) {
                     Ok(why) => {
                         answer.doubt(why);
-                        limit = index.last_state(mark.offset).map_or(0, |it| it.to);
+                        limit = index
+                            .last_state(mark.position())
+                            .map_or(Offset::ZERO, |it| it.to);
                         continue;
                     }
                     Err(object) => answer.obstacle = Some(object),
                 }
             }
             answer.mark = Some(mark);
-            if let Some(rival) = dates::rival(&all, mark.offset, time.at, time.now) {
+            if let Some(rival) = dates::rival(&all, mark.position(), time.at, time.now) {
                 answer.doubt(wrong_dates(rival.to));
             }
             return match limit {
-                u64::MAX => self.qualify(answer, segment, &header, time.at).await,
+                Offset(u64::MAX) => self.qualify(answer, segment, &header, time.at).await,
                 _ => Ok(answer),
             };
         }
         match index.segments.first().map(|it| self.hole(*it, time.at)) {
             _ if answer.inexact.is_some() => {}
             Some(Ok(why)) => answer.doubt(why),
-            Some(Err(object)) => return Ok(Answer::hidden(0, object)),
-            None => return Ok(Answer::hidden(0, self.missing(Folder::Segments, "*"))),
+            Some(Err(object)) => return Ok(Answer::hidden(Offset::ZERO, object)),
+            None => {
+                return Ok(Answer::hidden(
+                    Offset::ZERO,
+                    self.missing(Folder::Segments, "*"),
+                ));
+            }
         }
         Ok(answer)
     }
 
     /// Answers without a segment's header. Its name still dates its end, unless the clocks went back.
-    fn by_name(&self, dated: &Dated, time: Time, limit: u64, object: Unreadable) -> Answer {
+    fn by_name(&self, dated: &Dated, time: Time, limit: Offset, object: Unreadable) -> Answer {
         let segment = dated.upload.segment;
         let has_setbacks = self
             .known_head()
@@ -232,7 +247,7 @@ impl Reader {
                 "the archive has a gap until {}",
                 exact_time(next.first_ms)
             )),
-            Some(end) => Err(self.missing(Folder::Segments, &format!("{:016x}-*", !end))),
+            Some(end) => Err(self.missing(Folder::Segments, &format!("{:016x}-*", !end.0))),
         }
     }
 
@@ -245,10 +260,10 @@ impl Reader {
         at: u64,
     ) -> Result<String, Unreadable> {
         let start = index.start_of(segment.to).unwrap_or(segment);
-        if start.from > header.span.offset || at < self.chain.pruned_ms() {
+        if start.from > header.span.position() || at < self.chain.pruned_ms() {
             return self.hole(start, at);
         }
-        let base = self.missing(Folder::Bases, &format!("{:x}-*", start.from));
+        let base = self.missing(Folder::Bases, &format!("{:x}-*", start.from.0));
         match header.based_since {
             Some(_) => Err(base),
             None => Ok(format!("the upload of {} was not finished", base.url)),
@@ -257,9 +272,15 @@ impl Reader {
 }
 
 /// If a mark may be later than its date says, and than the time that was asked for: the position at which the search goes on.
-fn misdated(dated: &Dated, header: &Header, mark: Mark, time: Time) -> Option<u64> {
+fn misdated(dated: &Dated, header: &Header, mark: Mark, time: Time) -> Option<Offset> {
     if !dated.is_reached(mark.unix_ms, time.at) {
-        return Some(dated.upload.segment.from.min(mark.offset.saturating_sub(1)));
+        return Some(
+            dated
+                .upload
+                .segment
+                .from
+                .min(Offset(mark.offset.saturating_sub(1))),
+        );
     }
     // The listing does not show a setback of changes that were uploaded only afterwards.
     let mut dating = header.dating();
@@ -267,19 +288,21 @@ fn misdated(dated: &Dated, header: &Header, mark: Mark, time: Time) -> Option<u6
     dating
         .setbacks
         .retain(|it| !is_confirmed && !dated.is_uploaded(it.peak_unix_ms, time.at));
-    dating.limit(
-        pb::Moment {
-            position: mark.offset,
-            unix_ms: mark.unix_ms,
-        },
-        time.at,
-        time.now,
-    )
+    dating
+        .limit(
+            pb::Moment {
+                position: mark.offset,
+                unix_ms: mark.unix_ms,
+            },
+            time.at,
+            time.now,
+        )
+        .map(Offset)
 }
 
-fn wrong_dates(position: u64) -> String {
+fn wrong_dates(position: Offset) -> String {
     format!(
         "the clocks disagreed, so the times of the changes up to {} are not known",
-        When::Position(position)
+        When::Position(position.0)
     )
 }

@@ -43,7 +43,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{Error, Key, Kind, Place, Unreadable, s3::Folder, sealing};
-use crate::domain::WorkerRef;
+use crate::domain::{Offset, WorkerRef};
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
 pub(crate) use job::{ArchivedJob, Cuts, JobState, second_before};

@@ -14,7 +14,7 @@ use crate::{backup::Error, client::restore::DryReplay, domain::Offset};
 impl Found {
     /// Makes a volume that has these paths. Returns false if the state ends within a group, which only a whole restore can leave out.
     pub(super) async fn replay_only(&self, dir: PathBuf, only: &[PathBuf]) -> Result<bool, Error> {
-        let extents = self.extents(self.mark.offset).await?;
+        let extents = self.extents(self.mark.position()).await?;
         let tables = DryReplay::begin(self.worker.clone(), dir).await?;
         let tables = self.feed(tables, extents.clone()).await?;
         let Some(content) = tables.go_on_with(only.to_vec()).await? else {

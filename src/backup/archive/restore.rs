@@ -92,7 +92,7 @@ impl Placed {
 }
 
 /// Those of the base, and of the records up to `end`.
-async fn extents(chain: &Chain, index: &Index, end: u64) -> Result<Vec<Placed>, Error> {
+async fn extents(chain: &Chain, index: &Index, end: Offset) -> Result<Vec<Placed>, Error> {
     let chain = Arc::new(chain.clone());
     let base = index.base_for(end);
     let mut all = Vec::<Placed>::new();
@@ -111,7 +111,7 @@ async fn extents(chain: &Chain, index: &Index, end: u64) -> Result<Vec<Placed>, 
             .into_iter()
             .map(|(segment, range)| Placed {
                 chain: chain.clone(),
-                at: range.start,
+                at: range.start.0,
                 extent: Extent::of_records(segment, range),
                 base: None,
             }),
@@ -128,7 +128,7 @@ pub(super) fn journal(extents: Vec<Placed>) -> BoxStream<'static, Result<(Offset
 }
 
 /// Reads all objects of the state at an offset, and keeps nothing.
-pub(super) async fn check(chain: &Chain, index: &Index, offset: u64) -> Result<(), Error> {
+pub(super) async fn check(chain: &Chain, index: &Index, offset: Offset) -> Result<(), Error> {
     let mut pieces = journal(extents(chain, index, offset).await?);
     while pieces.try_next().await?.is_some() {}
     Ok(())
@@ -148,7 +148,7 @@ impl Found {
     /// Of its base and its records.
     pub(crate) fn bytes(&self) -> u64 {
         let base = self.base();
-        base.bytes + self.mark.offset - base.at
+        base.bytes + self.mark.offset - base.at.0
     }
 
     /// The offsets between its base and its records.
@@ -156,7 +156,7 @@ impl Found {
         let base = self.base();
         OffsetRange {
             from: Offset(base.bytes),
-            to: Offset(base.at),
+            to: base.at,
         }
     }
 
@@ -175,8 +175,8 @@ impl Found {
                 epoch: Epoch(header.epoch),
                 first_epoch: Epoch(header.first_epoch),
                 padding: compacted.unwrap_or(self.padding()),
-                cut_min: Offset(self.base().valid_from).max(compacted_to),
-                tail: Offset(self.mark.offset),
+                cut_min: self.base().valid_from.max(compacted_to),
+                tail: self.mark.position(),
                 unix_ms: self.mark.unix_ms,
                 stopped_by: header.stopped_by.clone(),
                 retired_at_unix_ms: header.retired_ms,
@@ -204,7 +204,7 @@ impl Found {
             image.end_base(revived.id, end).await?;
         }
 
-        let mut extents = self.extents(self.mark.offset).await?;
+        let mut extents = self.extents(self.mark.position()).await?;
         extents.retain_mut(|it| {
             let skipped = compacted_to.0.saturating_sub(it.at).min(it.extent.bytes());
             it.at += skipped;
@@ -220,17 +220,17 @@ impl Found {
     }
 
     pub(super) fn base(&self) -> Base {
-        self.index.base_for(self.mark.offset)
+        self.index.base_for(self.mark.position())
     }
 
-    pub(super) async fn extents(&self, end: u64) -> Result<Vec<Placed>, Error> {
+    pub(super) async fn extents(&self, end: Offset) -> Result<Vec<Placed>, Error> {
         extents(&self.chain, &self.index, end).await
     }
 
     /// Checks the state without writing the content of its files, and returns their number.
     async fn replay_dry(&self, dir: PathBuf) -> Result<u64, Error> {
         let mut replay = DryReplay::begin(self.worker.clone(), dir).await?;
-        let mut journal = journal(self.extents(self.mark.offset).await?);
+        let mut journal = journal(self.extents(self.mark.position()).await?);
         while let Some((at, data)) = journal.try_next().await? {
             replay = replay.push(at, data).await?;
         }
@@ -244,13 +244,13 @@ impl Found {
         only: &[PathBuf],
         progress: impl Fn(u64) + Sync,
     ) -> Result<u64, Error> {
-        let (base, mut end) = (self.base(), self.mark.offset);
+        let (base, mut end) = (self.base(), self.mark.position());
         let replay = VolumeReplay::begin(self.worker.clone(), to).await?;
         if !only.is_empty() && Box::pin(self.replay_only(replay.directory(), only)).await? {
             return Ok(replay.finish(only.to_vec()).await?);
         }
         loop {
-            let (pieces, replayed) = replay.replay(self.padding(), Offset(end));
+            let (pieces, replayed) = replay.replay(self.padding(), end);
             let feed = async {
                 let (pieces, mut journal, mut done) =
                     (pieces, journal(self.extents(end).await?), 0);
@@ -266,7 +266,7 @@ impl Found {
             let (fed, replayed) = futures::join!(feed, replayed);
             fed?;
             match replayed? {
-                Some(group) if group.0 >= base.valid_from => end = group.0,
+                Some(group) if group >= base.valid_from => end = group,
                 Some(_) => {
                     return Err(self.chain.damage(
                         Folder::Bases,

@@ -16,7 +16,7 @@ use crate::{
     backup::{Error, Unreadable},
     client::history::{SKEW_MS_MAX, When, exact_time},
     console::Failure,
-    domain::{ClusterId, JobName, WorkerRef, token::EPOCHS_SKIPPED},
+    domain::{ClusterId, JobName, Offset, WorkerRef, token::EPOCHS_SKIPPED},
     env::time,
 };
 
@@ -38,7 +38,7 @@ pub(crate) enum Fallback {
 pub(super) enum Request {
     Latest,
     Time(Time),
-    Position(u64),
+    Position(Offset),
     Bookmark(String),
 }
 
@@ -168,7 +168,7 @@ impl Search {
             Some(When::At(at)) => time(at),
             Some(When::Ago(ago)) => time(now.saturating_sub(time::millis(ago))),
             Some(When::Bookmark(name)) => Request::Bookmark(name),
-            Some(When::Position(offset)) => Request::Position(offset),
+            Some(When::Position(offset)) => Request::Position(Offset(offset)),
             Some(When::Checkpoint(_)) => return Err(self.lacks(None)),
         };
         Box::pin(self.search()).await
@@ -308,7 +308,7 @@ impl Search {
             }
             Request::Time(time) => {
                 let time = self.time_in(nth, choice, time);
-                let mut answer = self.readers[nth].by_time(time, u64::MAX).await?;
+                let mut answer = self.readers[nth].by_time(time, Offset(u64::MAX)).await?;
                 answer.inexact = answer
                     .inexact
                     .or(self.beyond_end(nth, time.at).map(String::from));
@@ -325,7 +325,7 @@ impl Search {
                 else {
                     return Ok(Answer::default());
                 };
-                let answer = self.readers[nth].by_position(mark.offset).await?;
+                let answer = self.readers[nth].by_position(mark.position()).await?;
                 Ok(Answer {
                     mark: answer.mark.and(wanted),
                     ..answer
@@ -409,7 +409,7 @@ impl Search {
         };
         for nth in [&choice.later[..], &choice.earlier].concat() {
             if nth != asked
-                && let Some(same) = self.readers[nth].by_position(mark.offset).await?.mark
+                && let Some(same) = self.readers[nth].by_position(mark.position()).await?.mark
                 && same.unix_ms.abs_diff(mark.unix_ms) < MARK_MS
                 && let Some(found) = self.source(nth, answer).await?
             {
@@ -427,11 +427,12 @@ impl Search {
         loop {
             let reader = &mut self.readers[nth];
             let index = reader.usable(false).await?;
-            if !index.has(mark.offset) {
+            if !index.has(mark.position()) {
                 return Ok(None);
             }
             if self.checks
-                && let Err(object) = Error::split(check(&reader.chain, &index, mark.offset).await)?
+                && let Err(object) =
+                    Error::split(check(&reader.chain, &index, mark.position()).await)?
             {
                 match reader.avoid(&object) {
                     true => continue,
@@ -462,8 +463,8 @@ impl Search {
         let reaching = index
             .segments
             .iter()
-            .find(|it| it.to >= mark.offset)
-            .map_or(mark.offset, |it| it.to);
+            .find(|it| it.to >= mark.position())
+            .map_or(mark.position(), |it| it.to);
         let end = index.segments.partition_point(|it| it.to <= reaching);
         for segment in index.segments[..end].iter().rev().take(HEADS_MAX) {
             if header.is_none() {
@@ -508,7 +509,7 @@ impl Search {
         &mut self,
         asked: usize,
         choice: &Choice,
-        position: u64,
+        position: Offset,
         mut obstacle: Unreadable,
     ) -> Result<Found, Error> {
         if self.fallback == Fallback::Fail {
@@ -519,7 +520,7 @@ impl Search {
         for &nth in &choice.earlier {
             let reader = &self.readers[nth];
             let limit = match self.request {
-                Request::Latest | Request::Time(_) => u64::MAX,
+                Request::Latest | Request::Time(_) => Offset(u64::MAX),
                 _ if reader
                     .chain
                     .id
@@ -555,9 +556,9 @@ impl Search {
         &mut self,
         nth: usize,
         choice: &Choice,
-        mut limit: u64,
+        mut limit: Offset,
     ) -> Result<Option<Found>, Error> {
-        while limit > 0
+        while limit > Offset::ZERO
             && let Some(segment) = self.readers[nth].usable(true).await?.last_state(limit)
         {
             let answer = match self.request {
@@ -578,8 +579,8 @@ impl Search {
             let index = reader.usable(true).await?;
             limit = answer
                 .position()
-                .unwrap_or(0)
-                .min(segment.to.saturating_sub(1));
+                .unwrap_or(Offset::ZERO)
+                .min(Offset(segment.to.0.saturating_sub(1)));
             if let Some(next) = index
                 .last_state(limit)
                 .filter(|_| answer.obstacle.is_some())

@@ -27,7 +27,7 @@ pub(crate) struct Cuts<'a>(Vec<&'a JobState>);
 fn may_be_thinned(found: &Found, at: u64) -> bool {
     let mut uploads = found.index.changes();
     uploads
-        .find(|it| it.segment.to > found.mark.offset)
+        .find(|it| it.segment.to > found.mark.position())
         .is_some_and(|next| {
             let step = Marks::step_ms(next.written_ms.saturating_sub(at));
             step > SECOND_MS

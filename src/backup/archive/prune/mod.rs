@@ -20,6 +20,7 @@ use crate::{
         s3::{Folder, Keep, Object},
     },
     console::Failure,
+    domain::Offset,
     env::time,
 };
 pub(crate) use plan::Fate;
@@ -249,10 +250,10 @@ impl Run {
             now_ms: self.now_ms,
             since_ms: self.since_ms,
             end: head.segment.to,
-            bookmarks: bookmarks.map(|it| it.mark.offset).collect(),
+            bookmarks: bookmarks.map(|it| it.mark.position()).collect(),
         };
 
-        let mut listing = Listing::of(chain, 0).await?;
+        let mut listing = Listing::of(chain, Offset::ZERO).await?;
         let (mut unreadable, mut read) = (Vec::from_iter(head.damage.clone()), HashSet::new());
         let plan = loop {
             unreadable.iter().for_each(|it| listing.note_unreadable(it));
@@ -298,7 +299,7 @@ impl Run {
 
     /// Removes a whole chain. Its notes go last, so that the worker stays removed after an interruption.
     async fn discard(&mut self, chain: &Chain) -> Result<(), Error> {
-        let listing = Listing::of(chain, 0).await?;
+        let listing = Listing::of(chain, Offset::ZERO).await?;
         if !self.rules.dry_run {
             self.hand_on_notes(chain).await?;
         }

@@ -20,7 +20,7 @@ use crate::{
         s3::{Condition, Folder, Keep, Object},
     },
     client::history::SKEW_MS_MAX,
-    domain::ClusterId,
+    domain::{ClusterId, Offset},
 };
 
 /// What the thinning of a chain depends on beside its objects.
@@ -30,8 +30,8 @@ pub(super) struct Facts {
     /// Every state from this time on stays.
     pub(super) since_ms: u64,
     /// The offset up to which the bookmarks are known.
-    pub(super) end: u64,
-    pub(super) bookmarks: Vec<u64>,
+    pub(super) end: Offset,
+    pub(super) bookmarks: Vec<Offset>,
 }
 
 pub(super) struct Plan<'a> {
@@ -50,7 +50,7 @@ impl Plan<'_> {
     pub(super) fn spare(&mut self, base: Base, extents: Option<&[Extent]>) {
         let names = |it: &Extent| it.sources().map(|it| it.name).chain(it.unit.map_name());
         let needed: Option<HashSet<_>> = extents.map(|all| all.iter().flat_map(names).collect());
-        let earlier = Kept(vec![(0, base.at)]);
+        let earlier = Kept(vec![(Offset::ZERO, base.at)]);
         let is_needed = |name: &String| match &needed {
             Some(needed) => needed.contains(name),
             None => {
@@ -72,13 +72,16 @@ pub(super) struct Removal<'a> {
 }
 
 /// Ranges with both their ends, each from a base to a state.
-struct Kept(Vec<(u64, u64)>);
+struct Kept(Vec<(Offset, Offset)>);
 
 impl Kept {
     /// Keeps the states at some `offsets`, and all from the last one that is not after `recent`.
-    fn new(index: &Index, offsets: impl Iterator<Item = u64>, recent: u64) -> Self {
+    fn new(index: &Index, offsets: impl Iterator<Item = Offset>, recent: Offset) -> Self {
         let last = index.last_state(recent);
-        let all = (last.map_or(0, |it| index.base_for(it.to).at), u64::MAX);
+        let all = (
+            last.map_or(Offset::ZERO, |it| index.base_for(it.to).at),
+            Offset(u64::MAX),
+        );
         Self(
             offsets
                 .map(|it| (index.base_for(it).at, it))
@@ -139,13 +142,11 @@ pub(super) fn thin<'a>(listing: &'a Listing, facts: &Facts) -> Plan<'a> {
         .iter()
         .filter(|it| it.changed_ms.max(it.uploaded_ms) > facts.since_ms)
         .map(|it| {
-            it.segment
-                .from
-                .saturating_sub(1)
-                .max(it.segment.after.unwrap_or(0))
+            Offset(it.segment.from.0.saturating_sub(1))
+                .max(it.segment.after.unwrap_or(Offset::ZERO))
         })
-        .fold(facts.end, u64::min);
-    let offsets = |states: &[Dated]| -> Vec<u64> {
+        .fold(facts.end, Offset::min);
+    let offsets = |states: &[Dated]| -> Vec<Offset> {
         states
             .iter()
             .map(|it| it.segment.to)
@@ -325,8 +326,8 @@ mod tests {
                 keep,
                 now_ms: 100 * DAY_MS,
                 since_ms: 99 * DAY_MS,
-                end: 60,
-                bookmarks: bookmarks.to_vec(),
+                end: Offset(60),
+                bookmarks: bookmarks.iter().copied().map(Offset).collect(),
             },
         )
     }
@@ -335,7 +336,7 @@ mod tests {
     fn removed(plan: &Plan<'_>) -> String {
         let objects = plan.removals.iter().flat_map(|it| &it.objects);
         objects
-            .filter_map(|it| Some((Segment::parse(&it.name)?.to / 10).to_string()))
+            .filter_map(|it| Some((Segment::parse(&it.name)?.to.0 / 10).to_string()))
             .collect()
     }
 
@@ -387,7 +388,7 @@ mod tests {
         let listing = chain(RIGHT, RIGHT);
         let base = crate::backup::archive::listing::tests::base(25);
         let second = *listing.segments.keys().nth(1).unwrap();
-        let list = [Extent::of_records(second, 12..15)];
+        let list = [Extent::of_records(second, Offset(12)..Offset(15))];
         for (list, expected) in [(Some(&list[..]), "134"), (None, "4")] {
             let mut plan = planned(&listing, "--keep-last=1", &[]);
             plan.spare(base, list);
@@ -444,12 +445,12 @@ mod tests {
         ) {
             let segments: Vec<_> = ranges.iter().map(|&(from, bytes)| (Some(from), from, from + bytes)).collect();
             let listed = index(&segments[unlisted.min(segments.len())..], &bases[unlisted.min(bases.len())..]);
-            let (kept, all) = (Kept::new(&listed, offsets.iter().copied(), recent), index(&segments, &bases));
+            let (kept, all) = (Kept::new(&listed, offsets.iter().copied().map(Offset), Offset(recent)), index(&segments, &bases));
             let segments = all.segments.iter().copied().filter(|it| kept.needs(Parts::Records(it.from, it.to)));
             let left = Index::new(segments.collect(), all.bases.iter().copied().filter(|it| kept.needs(Parts::Base(*it))).collect());
-            for offset in offsets.into_iter().chain(recent..110).filter(|it| all.has(*it)) {
+            for offset in offsets.into_iter().chain(recent..110).map(Offset).filter(|it| all.has(*it)) {
                 prop_assert!(left.has(offset));
-                prop_assert_eq!(left.records(offset).iter().map(|(_, it)| it.end - it.start).sum::<u64>(), offset - left.base_for(offset).at);
+                prop_assert_eq!(left.records(offset).iter().map(|(_, it)| it.end.0 - it.start.0).sum::<u64>(), offset.0 - left.base_for(offset).at.0);
             }
         }
     }

@@ -8,16 +8,19 @@ use std::collections::{BTreeMap, HashSet};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::plan::Plan;
-use crate::backup::{
-    Error, Unreadable,
-    archive::{
-        READS_MAX,
-        chain::Chain,
-        extent::{Extent, Unit},
-        format::{Base, Parts},
-        index::Index,
-        listing::Listing,
+use crate::{
+    backup::{
+        Error, Unreadable,
+        archive::{
+            READS_MAX,
+            chain::Chain,
+            extent::{Extent, Unit},
+            format::{Base, Parts},
+            index::Index,
+            listing::Listing,
+        },
     },
+    domain::Offset,
 };
 
 /// Returns those that cannot be read. `read` has the names of the objects that this run has tried.
@@ -52,7 +55,7 @@ pub(super) async fn find_unreadable(
 }
 
 /// The kept base after each removed state, with the offset of the oldest base that it replaces.
-fn replacing_bases(listing: &Listing, plan: &Plan<'_>) -> BTreeMap<Base, u64> {
+fn replacing_bases(listing: &Listing, plan: &Plan<'_>) -> BTreeMap<Base, Offset> {
     let removed: HashSet<_> = plan
         .removals
         .iter()
@@ -73,20 +76,25 @@ fn replacing_bases(listing: &Listing, plan: &Plan<'_>) -> BTreeMap<Base, u64> {
         .chain(before.bases.iter().map(|it| it.valid_from));
     for state in states.filter(|it| before.has(*it) && !after.has(*it)) {
         if let Some(next) = after.bases.iter().find(|it| it.valid_from > state) {
-            let from = replacing.entry(*next).or_insert(u64::MAX);
+            let from = replacing.entry(*next).or_insert(Offset(u64::MAX));
             // Any base from which the records reach this state is a way around later objects.
             let start = before.start_of(state).map_or(state, |it| it.from);
-            let mut bases = [0].into_iter().chain(before.bases.iter().map(|it| it.at));
-            *from = bases.find(|at| *at >= start).unwrap_or(0).min(*from);
+            let mut bases = [Offset::ZERO]
+                .into_iter()
+                .chain(before.bases.iter().map(|it| it.at));
+            *from = bases
+                .find(|at| *at >= start)
+                .unwrap_or(Offset::ZERO)
+                .min(*from);
         }
     }
     replacing
 }
 
 /// The offset by which the journal had an extent's bytes.
-fn position(extent: &Extent) -> u64 {
+fn position(extent: &Extent) -> Offset {
     match extent.unit {
         Unit::Parts(Parts::Base(Base { at, .. }) | Parts::Piece { at, .. }) => at,
-        Unit::Parts(Parts::Records(..)) | Unit::Inline(_) => extent.range.end,
+        Unit::Parts(Parts::Records(..)) | Unit::Inline(_) => Offset(extent.range.end),
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         s3::Folder,
     },
     codec::ops::OpenGroup,
-    domain::{Journal, State, history::StoredRange},
+    domain::{Journal, Offset, State, history::StoredRange},
 };
 
 /// Whole records, by the place where the servers store them.
@@ -123,9 +123,9 @@ impl Shared {
     ) -> Result<Extent, Stop> {
         let Range { start: from, end } = records.range;
         let piece = |to| Parts::Piece {
-            at: view.own_from().0,
+            at: view.own_from(),
             holder: records.holder,
-            from,
+            from: Offset(from),
             to,
         };
         let mapper = Mapper::new(from, OpenGroup::default());
@@ -135,7 +135,7 @@ impl Shared {
         let parts = piece(if scanned.has_more {
             scanned.settled
         } else {
-            end
+            Offset(end)
         });
         self.put_parts(chain, view, parts, at).await?;
         Ok(Extent {
@@ -215,17 +215,19 @@ mod tests {
             range,
         };
         let unit = Unit::Parts(Parts::Piece {
-            at: 9,
+            at: Offset(9),
             holder: 7,
-            from: 0,
-            to: 50,
+            from: Offset(0),
+            to: Offset(50),
         });
         let piece = |range| Extent {
             unit,
             range,
             holder_bytes: 50,
         };
-        let records = |to, range| Extent::of_records(segment(10, to), range);
+        let records = |to, Range { start, end }| {
+            Extent::of_records(segment(10, to), Offset(start)..Offset(end))
+        };
         let base = [
             stored(OWN, 0, 0..40),
             stored(7, 50, 25..45),
@@ -263,7 +265,7 @@ mod tests {
         listing.segments.get_mut(&cold).unwrap().is_archived = true;
         assert_eq!(
             shareable(&listing, base(2 * M), Vec::new()),
-            [Extent::of_records(around, 2 * M..3 * M)]
+            [Extent::of_records(around, Offset(2 * M)..Offset(3 * M))]
         );
     }
 }

@@ -129,7 +129,7 @@ async fn first_upload_ms(chain: &Chain) -> Result<Option<u64>, Error> {
     // The first by position, because a clock that was behind may have dated any other.
     let first_base = bases
         .iter()
-        .min_by_key(|it| Base::parse(&it.name).map_or(u64::MAX, |it| it.at));
+        .min_by_key(|it| Base::parse(&it.name).map_or(u64::MAX, |it| it.at.0));
     Ok(segments
         .last()
         .into_iter()

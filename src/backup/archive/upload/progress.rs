@@ -36,7 +36,7 @@ pub(super) struct Held {
 impl Progress {
     /// The bytes at the journal's end that the last complete upload has left out.
     pub(super) fn unsettled(&self) -> Option<std::ops::Range<u64>> {
-        let uploaded = self.newest.as_ref().map_or(0, |it| it.segment.to);
+        let uploaded = self.newest.as_ref().map_or(0, |it| it.segment.to.0);
         Some(uploaded..self.complete?.tail).filter(|it| !it.is_empty())
     }
 

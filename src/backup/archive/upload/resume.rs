@@ -133,14 +133,14 @@ impl ChainUploader {
         })?;
         let is_same = match view {
             Some(view) => {
-                view.tail.0 >= last.to
-                    && self.shared.checksum(&view, from.0..last.to).await? == header.end_crc
+                view.tail >= last.to
+                    && self.shared.checksum(&view, from.0..last.to.0).await? == header.end_crc
             }
-            None => self.with(|_, journal, _| journal.tail.0 >= last.to)?,
+            None => self.with(|_, journal, _| journal.tail >= last.to)?,
         };
         let bases = bases.into_iter().chain([Base::default()]);
         let base = bases
-            .filter(|it| it.at >= header.span.offset && it.valid_from <= last.to)
+            .filter(|it| it.at >= header.span.position() && it.valid_from <= last.to)
             .max();
         if base.is_none() && header.based_since.is_some() {
             chain.note(DAMAGED).await?;

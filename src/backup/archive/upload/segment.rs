@@ -107,7 +107,7 @@ impl OpenChain {
     /// The marks of a segment. The last one dates its end.
     fn marks(&self, history: &History, start: Start, to: Offset) -> Option<Vec<Mark>> {
         let from = Offset(start.offset().0 + u64::from(!start.begins_span()));
-        let unix_ms = match self.end.segment.filter(|it| it.to == to.0) {
+        let unix_ms = match self.end.segment.filter(|it| it.to == to) {
             Some(last) => last.last_ms,
             None => history.marks.reaching(to).or(history.marks.last())?.unix_ms,
         };
@@ -140,7 +140,7 @@ impl OpenChain {
         let base_mark = self
             .end
             .base
-            .and_then(|it| history.marks.reaching(Offset(it.valid_from)));
+            .and_then(|it| history.marks.reaching(it.valid_from));
         let base_ms = base_mark.map_or(segment.last_ms, |it| it.unix_ms);
         let bookmarks = history
             .timeline
@@ -196,7 +196,7 @@ impl OpenChain {
             .take()
             .filter(|(_, group)| group.0 == Some(from));
         let (at, group) = scanned.unwrap_or((from.0, OpenGroup::default()));
-        let unit = |to| Parts::Records(from.0, to);
+        let unit = |to| Parts::Records(from, to);
         let scanned = shared
             .scan(
                 &self.chain,
@@ -208,7 +208,7 @@ impl OpenChain {
             .await?;
         self.scanned = Some((scanned.end, scanned.group));
         Ok(Records {
-            to: Offset(scanned.settled),
+            to: scanned.settled,
             epoch: Epoch(scanned.tag >> EPOCH_SHIFT),
             has_more: scanned.has_more,
         })
@@ -233,8 +233,12 @@ impl OpenChain {
         let Some((segment, mut header)) = described.filter(|_| records.to > Offset::ZERO) else {
             return Ok(false);
         };
-        let Segment { from, to, .. } = segment;
-        if segment.after == Some(to)
+        let Segment {
+            from: Offset(from),
+            to: Offset(to),
+            ..
+        } = segment;
+        if segment.after == Some(segment.to)
             && self.end.header
                 == (Header {
                     marks: Vec::new(),
@@ -243,7 +247,7 @@ impl OpenChain {
         {
             return Ok(false);
         }
-        if segment.after != Some(to) {
+        if segment.after != Some(segment.to) {
             header.end_from = to.saturating_sub(END_BYTES).max(from);
             header.end_crc = shared.checksum(&next.view, header.end_from..to).await?;
         }

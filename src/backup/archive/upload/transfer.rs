@@ -20,7 +20,7 @@ use crate::{
     },
     codec::ops::OpenGroup,
     console::Failure,
-    domain::Journal,
+    domain::{Journal, Offset},
 };
 
 /// A backlog and a base are cut into units of about this length.
@@ -169,7 +169,7 @@ impl Shared {
         view: &Journal,
         mut unread: Range<u64>,
         mut mapper: Mapper,
-        unit: impl Fn(u64) -> Parts,
+        unit: impl Fn(Offset) -> Parts,
     ) -> Result<Scanned, Stop> {
         let _memory = self
             .limits
@@ -189,7 +189,7 @@ impl Shared {
             unread.start = to;
         }
         let scanned = Scanned {
-            settled: settled(&mapper),
+            settled: Offset(settled(&mapper)),
             end: mapper.end(),
             group: mapper.group,
             tag: mapper.tag,
@@ -210,7 +210,7 @@ impl Shared {
 pub(super) struct Scanned {
     /// The end of the last whole record, and of the last one that is in no unfinished `group`.
     pub(super) end: u64,
-    pub(super) settled: u64,
+    pub(super) settled: Offset,
     pub(super) group: OpenGroup,
     /// The highest of their tags.
     pub(super) tag: u64,

@@ -275,8 +275,8 @@ impl ChainUploader {
             return Ok(());
         };
         let base = Base {
-            valid_from: fold.cut_min.max(fold.own_from).0,
-            at: fold.own_from.0,
+            valid_from: fold.cut_min.max(fold.own_from),
+            at: fold.own_from,
             bytes: fold.base_end.0,
             id: fold.base.0,
             // Until then a leader of 0.3.0 may go on with the chain.
@@ -308,7 +308,7 @@ impl ChainUploader {
     async fn ask_for_fold(&self, open: &OpenChain) -> Result<(), Stop> {
         let end = &open.end;
         let is_due = self.with(|state, journal, history| {
-            end.base.is_some_and(|it| it.at == journal.own_from().0)
+            end.base.is_some_and(|it| it.at == journal.own_from())
                 && end.has_many_segments(if state.has_pieces() {
                     0
                 } else {

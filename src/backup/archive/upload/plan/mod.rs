@@ -63,7 +63,7 @@ impl Start {
 
 impl End {
     pub(super) fn offset(&self) -> Offset {
-        Offset(self.segment.map_or(0, |it| it.to))
+        self.segment.map_or(Offset::ZERO, |it| it.to)
     }
 
     pub(super) fn next(&self, stored: &Stored) -> Start {
@@ -86,16 +86,16 @@ impl End {
         let end = marks.last()?;
         // Marks expire before their records do, and no time finds a state whose mark is gone.
         let lacks_times = |last: &Segment| {
-            last.to < end.offset.min(oldest.offset)
+            last.to < end.position().min(oldest.position())
                 && oldest.unix_ms.abs_diff(last.last_ms) > MARK_MS
         };
         let previous = self
             .segment
             .filter(|it| !matches!(start, Start::AfterGap(_)) && !lacks_times(it));
         Some(Segment {
-            to: end.offset,
+            to: end.position(),
             number: self.segment.map_or(0, |it| it.number + 1),
-            from: start.offset().0,
+            from: start.offset(),
             after: previous.map(|it| it.to),
             first_ms: marks.first()?.unix_ms,
             last_ms: end.unix_ms,
@@ -112,11 +112,11 @@ impl End {
             }
             header.span = Mark {
                 unix_ms: segment.first_ms,
-                offset: segment.from,
+                offset: segment.from.0,
             };
-            header.based_since = (segment.from == 0).then_some(segment.number);
+            header.based_since = (segment.from == Offset::ZERO).then_some(segment.number);
         } else if let Some(base) = self.base.filter(|_| self.is_base_new) {
-            if header.based_since.is_none() && base.at > span.offset {
+            if header.based_since.is_none() && base.at > span.position() {
                 note_gap(&mut header, span.unix_ms, base_ms);
             }
             header.based_since = Some(segment.number);
@@ -147,7 +147,7 @@ impl End {
     /// The offset whose base is of most use: the span's beginning while that has no base, and then its end.
     pub(super) fn base_wanted_at(&self) -> Offset {
         self.base
-            .map_or(Offset(self.header.span.offset), |_| self.offset())
+            .map_or(self.header.span.position(), |_| self.offset())
     }
 
     /// Whether to upload a base: the span has none, or a restore would read too much.
@@ -156,7 +156,7 @@ impl End {
             return false;
         };
         self.base.is_none_or(|old| {
-            let read_bytes = old.bytes + last.to - old.at;
+            let read_bytes = old.bytes + last.to.0 - old.at.0;
             old.at < new.at
                 && (read_bytes >= 3 * new.bytes + SLACK_BYTES
                     || self.has_many_segments(if new.is_list { 0 } else { new.bytes }))

@@ -14,8 +14,8 @@ fn mark(second: u64, offset: u64) -> Mark {
 
 fn base(at: u64, bytes: u64) -> Base {
     Base {
-        valid_from: at,
-        at,
+        valid_from: Offset(at),
+        at: Offset(at),
         bytes,
         id: 1,
         is_list: false,
@@ -26,10 +26,10 @@ fn base(at: u64, bytes: u64) -> Base {
 fn end() -> End {
     End {
         segment: Some(Segment {
-            to: 200,
+            to: Offset(200),
             number: 5,
-            from: 150,
-            after: Some(150),
+            from: Offset(150),
+            after: Some(Offset(150)),
             first_ms: 15_000,
             last_ms: 20_000,
         }),
@@ -101,7 +101,7 @@ fn lost_records_times_and_bases_are_gaps() {
     for (case, mut end, start, to, oldest, after, gap, based_since) in table {
         let segment = end.next_segment(start, &[mark(90, to)], oldest).unwrap();
         let header = end.next_header(start, segment, 17_000);
-        assert_eq!(segment.after, after, "{case}");
+        assert_eq!(segment.after, after.map(Offset), "{case}");
         assert_eq!(
             header.gap.map(|it| it.from_ms / 1000..it.to_ms / 1000),
             gap,
@@ -136,7 +136,7 @@ fn a_base_is_due_if_there_is_none_or_a_restore_would_read_too_much() {
         let mut end = end();
         end.base = old.map(|at: u64| base(at * MIB, size * MIB));
         end.segment = end.segment.map(|it| Segment {
-            to: to * MIB,
+            to: Offset(to * MIB),
             number: 1 + segments,
             ..it
         });
