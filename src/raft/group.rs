@@ -287,7 +287,13 @@ impl Group {
         stop: Arc<Notify>,
         reclaims: Arc<AtomicBool>,
     ) -> Self {
-        promises::keep(promises.clone(), timers.peers.clone(), &view, stop.clone());
+        promises::keep(
+            promises.clone(),
+            timers.peers.clone(),
+            &timers.raft,
+            &view,
+            stop.clone(),
+        );
         let metrics = timers.raft.metrics();
         let leads = move || metrics.borrow_watched().state == ServerState::Leader;
         greetings::keep_in_touch(

@@ -17,7 +17,10 @@ use std::{
     time::Duration,
 };
 
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{
+    async_runtime::WatchReceiver,
+    raft::{VoteRequest, VoteResponse},
+};
 use prost::Message;
 
 use super::{
@@ -193,6 +196,8 @@ struct Memory {
     is_log_given_up: bool,
     /// The members when it last knew them.
     members: Vec<pb::Member>,
+    /// Then the file names no other member: learners cannot elect a leader to refill this node.
+    is_sole_voter: bool,
     is_saved: bool,
     /// Members that were starting when this node greeted them, and until when it waits for them.
     awaited: BTreeMap<NodeId, Instant>,
@@ -371,6 +376,13 @@ impl Promises {
             .collect()
     }
 
+    fn note_voters(&self, voters: impl Iterator<Item = u64>) {
+        let is_sole_voter = voters.eq([self.me.0]);
+        let mut memory = self.memory.lock();
+        memory.is_saved &= memory.is_sole_voter == is_sole_voter;
+        memory.is_sole_voter = is_sole_voter;
+    }
+
     /// Whether any other member has been heard of.
     pub(super) fn knows_others(&self) -> bool {
         let memory = self.memory.lock();
@@ -409,12 +421,14 @@ impl Promises {
             if std::mem::replace(&mut memory.is_saved, true) {
                 return Ok(());
             }
-            let others = memory.others.iter();
+            let is_kept = |node: u64| node == self.me.0 || !memory.is_sole_voter;
+            let others = memory.others.iter().filter(|(node, _)| is_kept(**node));
+            let members = memory.members.iter().filter(|it| is_kept(it.node_id));
             pb::StoredPromises {
                 promises: others.map(|(node, promise)| promise.to_pb(*node)).collect(),
                 replaced_by: memory.replaced_by.map(leader_to_pb),
                 lost: Some(memory.lost.to_pb(self.me.0)),
-                members: memory.members.clone(),
+                members: members.cloned().collect(),
             }
         };
         let path = self.path.clone();
@@ -459,6 +473,7 @@ fn read(path: &Path) -> Result<Memory, StorageError> {
         lost: stored.lost.map(Into::into).unwrap_or_default(),
         is_log_given_up: false,
         members: stored.members,
+        is_sole_voter: false,
         is_saved: true,
         awaited: BTreeMap::new(),
     })
@@ -471,10 +486,11 @@ fn read(path: &Path) -> Result<Memory, StorageError> {
 pub(super) fn keep(
     promises: Promises,
     peers: PeerBook,
+    raft: &super::RaftHandle,
     view: &super::StateView,
     stop: Arc<tokio::sync::Notify>,
 ) {
-    let mut members = view.watch_members();
+    let (mut members, metrics) = (view.watch_members(), raft.server_metrics());
     task::spawn(async move {
         let mut stopped = std::pin::pin!(stop.notified());
         loop {
@@ -484,6 +500,7 @@ pub(super) fn keep(
                 () = time::sleep(SAVE_EVERY) => {}
                 Ok(()) = members.changed() => {}
             }
+            promises.note_voters(metrics.borrow_watched().membership_config.voter_ids());
             promises.try_to_save(&peers).await;
         }
     });
@@ -493,6 +510,30 @@ pub(super) fn keep(
 mod tests {
     use super::*;
     use crate::storage::{WriteGate, wal::WalOptions};
+
+    #[tokio::test]
+    async fn a_sole_voter_expects_no_refill_from_a_learner() {
+        let dir = tempfile::tempdir().unwrap();
+        let (wal, _) = Wal::open(
+            &dir.path().join("log"),
+            WalOptions::default(),
+            WriteGate::new(),
+        )
+        .unwrap();
+        let open = || Promises::open(dir.path().join("PROMISES"), NodeId(1), wal.clone());
+        let promises = open();
+        promises.note(NodeId(2), Promise::default());
+        promises.memory.lock().members = vec![pb::Member {
+            node_id: 2,
+            ..Default::default()
+        }];
+
+        for voters in [2, 1, 2] {
+            promises.note_voters(1..=voters);
+            promises.write().await.unwrap();
+            assert_eq!(open().knows_others(), voters > 1);
+        }
+    }
 
     #[tokio::test]
     async fn a_later_save_keeps_what_was_given_up_for_a_refill() {
