@@ -59,7 +59,7 @@ fn find(node: &TestNode, dir: &str, extension: &str) -> (PathBuf, u64) {
     let (needle, mut all) = (pattern(SEED, 300_000, 32), Vec::new());
     files(&node.data_dir.join(dir), extension, &mut all);
     let found = all.into_iter().find_map(|path| {
-        let bytes = std::fs::read(&path).unwrap();
+        let bytes = std::fs::read(&path).ok()?;
         Some((path, bytes.windows(32).position(|it| it == needle)? as u64))
     });
     found.expect("no file has the bytes")
@@ -68,6 +68,19 @@ fn find(node: &TestNode, dir: &str, extension: &str) -> (PathBuf, u64) {
 async fn is_removed(file: PathBuf) {
     eventually("the corrupt file is gone", 3 * SETTLE_WITHIN, async || {
         check(!file.exists(), || file.display().to_string())
+    })
+    .await;
+}
+
+/// Restarts servers meanwhile, because one ends if a compaction meets the corruption first.
+async fn is_refilled(cluster: &mut TestCluster, place: usize) {
+    eventually("the server is refilled", 3 * SETTLE_WITHIN, async || {
+        cluster.nodes.iter_mut().for_each(TestNode::keep_running);
+        let node = &cluster.nodes[place];
+        check(
+            node.log().contains("this node has everything again"),
+            || node.name.clone(),
+        )
     })
     .await;
 }
@@ -128,8 +141,8 @@ async fn a_start_notices_a_short_file() {
 async fn a_bad_sector_that_is_met_while_space_is_freed_stops_no_server() {
     let (mut cluster, victim) = with_old_data().await;
     let (file, at) = find(&cluster.nodes[victim], "state", "blob");
-    cluster.nodes[victim].start_preloaded();
     let _sector = cluster.nodes[victim].fail_reads(&file, at);
+    cluster.nodes[victim].start_preloaded();
     cluster.ready().await;
 
     let _ = cluster
@@ -206,8 +219,7 @@ async fn a_server_with_a_corrupt_table_gets_a_new_state_by_itself() {
             .unwrap();
     }
     node.resume();
-    node.logs(&["this node has everything again"], SETTLE_WITHIN)
-        .await;
+    is_refilled(&mut cluster, victim).await;
     finish(cluster).await;
 }
 
@@ -289,36 +301,27 @@ async fn a_leader_with_a_corrupt_table_lets_a_healthy_member_refill_the_third() 
     let leader = cluster.leader().await;
 
     // A compaction may have replaced the snapshot's tables. The next snapshot shares them again.
-    let table = eventually("the snapshot shares a table", SETTLE_WITHIN, async || {
-        let mut tables = Vec::new();
-        files(
-            &cluster.nodes[leader].data_dir.join("state"),
-            "sst",
-            &mut tables,
-        );
-        tables.retain(|it| it.metadata().is_ok_and(|it| it.nlink() > 1));
+    eventually("the snapshot shares a table", SETTLE_WITHIN, async || {
+        let (node, mut tables) = (&cluster.nodes[leader], Vec::new());
+        node.pause();
+        files(&node.data_dir.join("state"), "sst", &mut tables);
+        tables.retain(|it| it.metadata().unwrap().nlink() > 1);
+        for table in &tables {
+            let table = File::options().write(true).open(table).unwrap();
+            table.write_all_at(b"rot", 10).unwrap();
+        }
+        node.resume();
+
         if tables.is_empty() {
             append(&cluster, "job/other/log", &vec![1; 2 << 20]).await;
         }
-        tables.pop().ok_or_else(|| "none".to_owned())
+        check(!tables.is_empty(), String::new)
     })
     .await;
-    let table = File::options().write(true).open(table).unwrap();
-    table.write_all_at(b"rot", 10).unwrap();
 
     std::fs::remove_file(find(&cluster.nodes[emptied], "state", "blob").0).unwrap();
-    eventually("both are refilled", 3 * SETTLE_WITHIN, async || {
-        // The leader ends too if a compaction meets the corruption first.
-        cluster.nodes.iter_mut().for_each(TestNode::keep_running);
-        [emptied, leader].into_iter().try_for_each(|place| {
-            let node = &cluster.nodes[place];
-            check(
-                node.log().contains("this node has everything again"),
-                || node.name.clone(),
-            )
-        })
-    })
-    .await;
+    is_refilled(&mut cluster, emptied).await;
+    is_refilled(&mut cluster, leader).await;
     finish(cluster).await;
 }
 
@@ -331,6 +334,18 @@ async fn a_member_whose_state_is_lost_right_after_init_is_refilled() {
     cluster.converged().await;
 
     let victim = cluster.leader().await;
+    // Shorter than the period of the regular saves.
+    eventually(
+        "the members are saved",
+        std::time::Duration::from_secs(1),
+        async || {
+            check(
+                cluster.nodes[victim].data_dir.join("PROMISES").exists(),
+                String::new,
+            )
+        },
+    )
+    .await;
     let node = &mut cluster.nodes[victim];
     node.kill9();
     std::fs::write(node.data_dir.join("state/CURRENT_STATE"), "rot").unwrap();

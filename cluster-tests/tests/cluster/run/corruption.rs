@@ -11,7 +11,7 @@ use dos_cluster_tests::{
 
 use super::{
     archive::{caught_up, restore_cluster, start},
-    site::{Host, WITHIN, is_possible, noise, setting, two_hosts},
+    site::{Host, WITHIN, is_possible, next_second, noise, setting, two_hosts},
     sizes::{SMALL_PIECES, SUM, change, uploads},
 };
 
@@ -223,7 +223,7 @@ async fn what_a_corrupt_archive_restores_before_a_prune_it_restores_afterwards()
     if !is_possible() {
         return;
     }
-    let cluster = start(ClusterOptions::new(1).with(&SMALL_PIECES), None).await;
+    let mut cluster = start(ClusterOptions::new(1).with(&SMALL_PIECES), None).await;
     let host = Host::new(&cluster, 1);
     host.sh(BUILD_PRELOAD).await;
     for round in 0..3 {
@@ -240,6 +240,8 @@ async fn what_a_corrupt_archive_restores_before_a_prune_it_restores_afterwards()
     change(&host, "echo last >> orders").await;
     caught_up(&cluster).await;
 
+    // Later uploads must not change the archive while it is being copied.
+    cluster.nodes[0].terminate().await;
     let on_copy = |verb| format!("{PRELOAD} $BIN backup {verb} /srv/copy --key-file key");
     let restore = format!("{} --nearest", on_copy("restore"));
     let newest = |pattern| format!("$(ls -t {pattern} | head -n1)");
@@ -300,6 +302,9 @@ async fn a_prune_reads_new_objects_once_and_a_restore_beside_it_reports_no_damag
     host.sh("$BIN worker bookmark shop/db new; $BIN worker rewind shop/db --at new --yes")
         .await;
     change(&host, "echo later > later").await;
+    // The retention ends at the newest upload, which S3 dates in whole seconds.
+    caught_up(&cluster).await;
+    next_second().await;
     host.sh(
         "for it in $($BIN worker bookmark shop/db --list -o json | jq -r '.bookmarks[].name'); do
         $BIN worker bookmark shop/db $it --rm; done",

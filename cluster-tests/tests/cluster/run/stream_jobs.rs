@@ -138,8 +138,10 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
         cd $it; [ $(ls | wc -l) = 1 ] || truncate -s -1 $(ls | head -n1); cd - >&2; done";
     let restore = "$BIN backup restore copy --key-file key --data-dir";
     caught_up(&cluster).await;
-    host.fails(&format!("{corrupt}; {restore} strict"), 6, &[])
-        .await;
+    cluster.nodes[0].pause();
+    host.sh(corrupt).await;
+    cluster.nodes[0].resume();
+    host.fails(&format!("{restore} strict"), 6, &[]).await;
     host.fails(
         &format!("{restore} nearest --nearest"),
         0,
@@ -148,7 +150,7 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
     .await;
 
     phase("a prune keeps the latest state");
-    host.sh("find archive -type f -exec touch -d '1 hour ago' {} +; echo more | $BIN journal append other/w/small").await;
+    host.sh("find archive -ignore_readdir_race -type f -exec touch -c -d '1 hour ago' {} +; echo more | $BIN journal append other/w/small").await;
     caught_up(&cluster).await;
     host.sh("sh a prune --keep-within 1m; sh a verify; test -z \"$(find archive -size +2M)\"")
         .await;
@@ -307,7 +309,7 @@ async fn no_change_waits_for_the_upload_of_a_compacted_journal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_state_of_a_job_replaces_no_other_and_the_older_ones_are_pruned() {
-    let Some((cluster, host)) = site().await else {
+    let Some((mut cluster, host)) = site().await else {
         return;
     };
     for id in 1..=3 {
@@ -318,6 +320,8 @@ async fn a_corrupt_state_of_a_job_replaces_no_other_and_the_older_ones_are_prune
         .await;
     caught_up(&cluster).await;
 
+    // Later uploads must not change the archive while it is being copied.
+    cluster.nodes[0].terminate().await;
     let on_copy = |verb| format!("$BIN backup {verb} /srv/copy --key-file key");
     let restored = format!(
         "rm -rf back; {} j/a --nearest --to back >&2; cksum back/*",
