@@ -190,7 +190,9 @@ recipes: build runner programs
 # Tests that keep both cores busy for long.
 HEAVY = test(/^(backup::buckets::no_wrong|bounded::many_fast|bench::the_cost_of_a_history|legacy_protocol::a_listing_is_never)/) | \
 	test(/^(bench::what_grows|legacy_edges::a_catch_up_of|many::a_list_longer|monitoring::page::the_page_follows|run::command::m1_)/) | \
-	test(/^run::(mishaps::each_restore|moments::.*_from_the_archive|operator::after_any_command|sizes::a_server_without_room)/)
+	test(/^run::(mishaps::each_restore|moments::.*_from_the_archive|operator::after_any_command|sizes::a_server_without_room)/) | \
+	test(/^run::(sizes::.*_with_240_mib|repairs::.*_of_80_mib|archive_sizes::.*_of_60_mib|clients::the_renewals_of_many)/) | \
+	test(/^bounded::a_follower_and_a_reader/)
 heavy: build runner programs
 	@$(TEST) --test cluster -E '$(HEAVY)'
 
