@@ -9,11 +9,13 @@ It listens on port 3000, and keeps its files in the working directory.
 
 import os
 import re
+import signal
 import sqlite3
 import uuid
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 
 BODY_BYTES_MAX = 10 << 20
 UPLOAD = re.compile(r"/uploads/\w[\w.-]{0,99}")
@@ -49,7 +51,7 @@ def route(method: str, path: str, body: bytes) -> tuple[int, bytes]:
 
 
 class Handler(BaseHTTPRequestHandler):
-    timeout = 30
+    timeout = 5
 
     def respond(self) -> None:
         length = self.headers.get("Content-Length", "0")
@@ -73,4 +75,8 @@ class Handler(BaseHTTPRequestHandler):
 
 Path("uploads").mkdir(exist_ok=True)
 query("CREATE TABLE IF NOT EXISTS orders(item TEXT)")
-ThreadingHTTPServer(("127.0.0.1", 3000), Handler).serve_forever()
+with ThreadingHTTPServer(("127.0.0.1", 3000), Handler) as server:
+    # A switchover sends SIGTERM. The shop then finishes its open requests, and exits.
+    server.daemon_threads = False
+    signal.signal(signal.SIGTERM, lambda *_: Thread(target=server.shutdown).start())
+    server.serve_forever(poll_interval=0.05)
