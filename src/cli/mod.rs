@@ -285,6 +285,8 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
     ) {
         children::reap()?;
     }
+
+    let anonymous = || context.with_identity(None);
     match command {
         Command::Serve(command) => command.run().boxed_local().await,
         Command::Init(command) => command.run(context).boxed_local().await,
@@ -314,30 +316,15 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Restore(command) => command.run(context).boxed_local().await,
         Command::Gateway(command) => command.run(context).boxed_local().await,
         Command::Mirror(command) => command.run(context).boxed_local().await,
-        Command::Dev(command) => {
-            command
-                .run(&context.with_identity(None))
-                .boxed_local()
-                .await
-        }
+        Command::Dev(command) => command.run(&anonymous()).boxed_local().await,
         Command::Bench(command) => {
             command
                 .run(context, certs::for_loopback)
                 .boxed_local()
                 .await
         }
-        Command::Demo(command) => {
-            command
-                .run(&context.with_identity(None))
-                .boxed_local()
-                .await
-        }
-        Command::DemoWorker(command) => {
-            command
-                .run(&context.with_identity(None))
-                .boxed_local()
-                .await
-        }
+        Command::Demo(command) => command.run(&anonymous()).boxed_local().await,
+        Command::DemoWorker(command) => command.run(&anonymous()).boxed_local().await,
         Command::DemoLegacyWorker(command) => command.run(context).boxed_local().await,
         Command::Help(command) => command.run(context),
         Command::Completions(command) => command.run(context, Cli::command()),
