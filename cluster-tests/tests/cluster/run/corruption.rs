@@ -268,9 +268,10 @@ async fn what_a_corrupt_archive_restores_before_a_prune_it_restores_afterwards()
         }
         assert_eq!(restored(&host, &restore).await, before);
 
-        // A corrupt piece may be part of all bases. Otherwise a later base has replaced the first.
+        // A corrupt object may be part of all bases, so that few orders or none are restored.
+        // Otherwise a later base has replaced the first.
         host.sh("count() { find $1 -type f ! -path '*/notes/*' | wc -l; }
-            [ $(wc -l < /srv/out/orders) -lt 3 ] || [ $(count /srv/copy) -lt $(count archive) ]")
+            [ $(cat /srv/out/orders | wc -l) -lt 3 ] || [ $(count /srv/copy) -lt $(count archive) ]")
             .await;
     }
     cluster.finish().await;

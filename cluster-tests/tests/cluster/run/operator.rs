@@ -375,6 +375,23 @@ async fn after_any_command_the_program_serves_and_every_bookmark_has_its_files()
     shop.cluster.finish().await;
 }
 
+/// A host learns of an order from the response to a renewal of its lease.
+async fn await_renewals(cluster: &TestCluster) {
+    let (client, mut renewals) = (cluster.client(), std::collections::HashSet::new());
+    eventually("the lease is renewed or released", WITHIN, async || {
+        let mut list = client
+            .list_workers(None, Floor::Linearizable)
+            .await
+            .unwrap();
+        let Some(holder) = list.workers.remove(0).lease.unwrap().holder else {
+            return Ok(());
+        };
+        renewals.insert(holder.seen_unix_ms);
+        check(renewals.len() > 3, || format!("{renewals:?}"))
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_command_during_a_slow_repair_keeps_its_effect() {
     const SERVE: &str = "--lease 4s -- sh -c 'echo holding; cat'";
@@ -436,6 +453,9 @@ async fn a_command_during_a_slow_repair_keeps_its_effect() {
             check(orders().await != before, String::new)
         })
         .await;
+        if order == "stop" {
+            await_renewals(&cluster).await;
+        }
         a.receive_at("1gbit");
         given.exits_with(0, "").await;
         if order == "rm --yes" {
