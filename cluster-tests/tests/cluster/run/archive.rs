@@ -62,11 +62,11 @@ pub(super) async fn add_archive(cluster: &mut TestCluster, s3: Option<&S3>) {
 
 /// Waits until the archive has all that is committed now.
 pub(super) async fn caught_up(cluster: &TestCluster) -> pb::ArchiveUploadStat {
-    let applied = cluster
-        .status(cluster.leader().await)
-        .await
-        .unwrap()
-        .applied_index;
+    let applied = eventually("the leader answers", WITHIN, async || {
+        cluster.status(cluster.leader().await).await
+    })
+    .await
+    .applied_index;
     eventually("the archive catches up", WITHIN, async || {
         let uploads = cluster
             .status(cluster.leader().await)

@@ -1,10 +1,10 @@
 //! Money moves between three workers of one job. Every restore that does not warn has the right total.
 
-use dos_cluster_tests::{ClusterOptions, load::scramble, phase};
+use dos_cluster_tests::{ClusterOptions, eventually, load::scramble, phase, wait::check};
 
 use super::{
     archive::{caught_up, restore_cluster, start},
-    site::{Host, is_possible, next_second, setting},
+    site::{Host, WITHIN, is_possible, next_second, setting},
 };
 
 const HISTORY: &str = "$BIN restore --copy";
@@ -31,6 +31,22 @@ async fn restored(host: &Host, restore: &str, at: &str) -> Option<u64> {
     ))
 }
 
+/// Waits until each of the three ledgers has so many archived segments that end after now.
+async fn await_segments(host: &Host, count: usize) {
+    let now = host.sh("date +%s%3N").await;
+    // A segment's name ends with the time of its last change.
+    let script = format!(
+        "for it in archive/*/*/segments/*; do [ $((0x${{it##*-}})) -le {} ] || echo ${{it%/*}}; done |
+        uniq -c | awk '$1 >= {count}'",
+        now.trim()
+    );
+    eventually("new transfers are archived", WITHIN, async || {
+        let chains = host.sh(&script).await;
+        check(chains.lines().count() >= 3, || chains)
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_total_is_right_in_every_restore_that_does_not_warn() {
     if !is_possible() {
@@ -49,14 +65,22 @@ async fn the_total_is_right_in_every_restore_that_does_not_warn() {
         "python3 $PROGRAMS/bank.py move {seed} /srv/a /srv/b /srv/c"
     ));
     bank.says("moving").await;
+    // These segments reach beyond a whole second at which all workers have a state.
+    next_second().await;
+    await_segments(&host, 1).await;
+    host.sh("ls archive/*/*/segments >early").await;
+
     let mut times = Vec::new();
     for nth in 0..4 {
         let millis = 950 + scramble(seed + nth) % 50;
         times.push(next_second().await.replace('Z', &format!(".{millis}Z")));
     }
+    await_segments(&host, 1).await;
     host.sh("$BIN job bookmark bank saved").await;
     next_second().await;
     next_second().await;
+    // One worker will lose two of these.
+    await_segments(&host, 3).await;
 
     // This copy is the archive of a disaster in the middle of the transfers.
     cluster.nodes[0].pause();
@@ -124,7 +148,7 @@ async fn the_total_is_right_in_every_restore_that_does_not_warn() {
 
     phase("a worker that lags by more than an interval, and times that were uploaded late");
     let restore = "$BIN backup restore lost --key-file key --data-dir";
-    host.sh("for it in $(du -s lost/*/*/segments | sort -n | tail -n1 | cut -f2); do cd $it; rm $(ls | head -n-3); done").await;
+    host.sh("for it in $(du -s lost/*/*/segments | sort -n | tail -n1 | cut -f2); do late=$(ls $it | grep -vxFf early); cd $it; rm $late; done").await;
     host.fails(
         &format!("{restore} lagging"),
         0,
@@ -132,6 +156,8 @@ async fn the_total_is_right_in_every_restore_that_does_not_warn() {
     )
     .await;
     host.sh("touch -d '2 hours' archive/*/*/segments/*").await;
-    assert_eq!(restored(&host, ARCHIVE, &times[0]).await, None);
+    // Thinning affects a time only if a transfer follows in the same minute.
+    let at = times.iter().min_by_key(|it| it.rsplit(':').next()).unwrap();
+    assert_eq!(restored(&host, ARCHIVE, at).await, None);
     cluster.finish().await;
 }

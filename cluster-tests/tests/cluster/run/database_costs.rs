@@ -56,10 +56,8 @@ async fn a_lease_renewal_takes_one_sync() {
     let host = Host::new(&cluster, 1);
     let holder = host.hold("--standby --lease 30s", "", "").await;
     let counts = async || {
-        (
-            cluster.status(0).await.unwrap().applied_index,
-            cluster.nodes[0].counted_syncs(),
-        )
+        let status = eventually("it answers", WITHIN, async || cluster.status(0).await).await;
+        (status.applied_index, cluster.nodes[0].counted_syncs())
     };
 
     let before = counts().await;

@@ -167,7 +167,8 @@ async fn a_stale_pid_file_is_removed_from_a_stopped_worker() {
     let program = "$RUN --standby -- sh -ec 'set -C; echo $$ >/srv/shop/pid; echo up; cat'";
     let mut first = a.start(program);
     first.says("up\n").await;
-    let _second = b.start(program);
+    let mut second = b.start(program);
+    second.says("has caught up").await;
     a.sh("$BIN worker stop shop/db").await;
     a.fails(&format!("{EXEC} -- rm pid"), 4, &["exec --stopped"])
         .await;
