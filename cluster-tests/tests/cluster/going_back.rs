@@ -119,7 +119,7 @@ async fn await_promises(cluster: &TestCluster, place: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_lost_synced_writes_follows_again() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = TestCluster::start_with(crate::steady_leader()).await;
     let leader = cluster.leader().await;
     let victim = cluster.follower().await;
     cluster.allow(LOST_ENTRIES);

@@ -97,7 +97,7 @@ async fn through_one_follower_the_status_is_that_of_the_whole_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_metrics_and_reflection_say_what_is_so() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = TestCluster::start_with(crate::steady_leader()).await;
     let leader = cluster.leader().await;
     let appended = cli_with_stdin(
         &cluster.endpoints(),

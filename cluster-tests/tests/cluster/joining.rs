@@ -43,7 +43,7 @@ async fn of_two_inits_at_once_one_forms_the_cluster_and_the_other_names_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_that_ended_half_way_is_taken_further_by_the_next() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = TestCluster::start_with(crate::steady_leader()).await;
     let leader = cluster.leader().await;
     let fresh = cluster.add_node();
     cluster.answers(fresh).await;
@@ -103,7 +103,7 @@ async fn a_join_that_ended_half_way_is_taken_further_by_the_next() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_is_not_removed_when_that_would_end_the_majority() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = TestCluster::start_with(crate::steady_leader()).await;
     let leader = cluster.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[dead].kill9();
@@ -137,7 +137,7 @@ async fn a_voter_is_not_removed_when_that_would_end_the_majority() {
 /// A command that the log would refuse stops Raft on the leader, and on the next one when it is tried again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_of_any_size_is_answered_and_no_node_dies_of_it() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = TestCluster::start_with(crate::steady_leader()).await;
     let leader = cluster.leader().await;
     let (_, created) = cluster
         .client()

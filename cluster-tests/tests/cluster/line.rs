@@ -41,7 +41,7 @@ async fn checkpoints(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_at_the_line_cuts_the_journal_and_drops_later_checkpoints() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = TestCluster::start_with(crate::steady_leader()).await;
     let client = cluster.client();
     let (fast, slow) = (journal("job/fast/log"), journal("job/slow/log"));
     let job = fast.owner.job.clone();

@@ -62,10 +62,21 @@ mod timed;
 mod worker;
 
 use dos_cluster::domain::JournalRef;
-use dos_cluster_tests::{Load, TestCluster, assert_pattern, cli_with_stdin, raw};
+use dos_cluster_tests::{ClusterOptions, Load, TestCluster, assert_pattern, cli_with_stdin, raw};
 
 fn journal(name: &str) -> JournalRef {
     name.parse().unwrap()
+}
+
+/// Three nodes whose leader outlasts a stall of a busy machine, for tests that rely on who leads.
+fn steady_leader() -> ClusterOptions {
+    let mut options = ClusterOptions::new(3);
+    let flag = options
+        .flags
+        .iter()
+        .position(|flag| flag == "--election-timeout");
+    options.flags[flag.unwrap() + 1] = "3s".into();
+    options
 }
 
 /// Reads a journal at one node, everything acknowledged before now included, and checks every byte; answers its length.

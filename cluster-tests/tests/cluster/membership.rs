@@ -224,7 +224,7 @@ async fn a_leader_that_is_removed_hands_over_and_does_not_come_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_does_not_count_on_a_member_that_was_lost_a_moment_ago() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = TestCluster::start_with(crate::steady_leader()).await;
     let leader = cluster.leader().await;
     let [lost, other] = [1, 2].map(|step| (leader + step) % 3);
     let [lost_name, other_name] = [lost, other].map(|place| format!("n{}", place + 1));

@@ -211,10 +211,11 @@ async fn two_of_three_machines_are_lost_and_the_third_ones_data_become_a_new_clu
 #[tokio::test(flavor = "multi_thread")]
 async fn where_no_log_is_whole_a_new_cluster_begins_with_what_can_be_read() {
     let mut cluster = TestCluster::start(3).await;
-    let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
-    load.advance(2 << 20).await;
-    let (journal, seed) = (load.journal().clone(), load.seed());
-    let total = load.stop().await;
+    // A fixed amount in several entries: all are in one segment, and some follow the damage.
+    let (journal, seed, total) = (crate::journal("job/w/log"), 1, 2_u64 << 20);
+    for part in pattern(seed, 0, 2 << 20).chunks(256 << 10) {
+        crate::append(&cluster, "job/w/log", part).await;
+    }
     cluster.converged().await;
     cluster.kill9_all();
     let mut newest = Vec::new();

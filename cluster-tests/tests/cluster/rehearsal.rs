@@ -7,7 +7,7 @@ use dos_cluster::{
     domain::{Epoch, JournalKind},
 };
 use dos_cluster_tests::{
-    ClusterOptions, TestCluster, eventually,
+    TestCluster, eventually,
     load::{Load, LoadOptions},
     phase,
     wait::check,
@@ -23,7 +23,7 @@ async fn restores(cluster: &TestCluster) -> serde_json::Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_restores_every_worker_for_a_trial_and_harms_none() {
-    let options = ClusterOptions::new(3).with(&["--rehearse-every", "1s"]);
+    let options = crate::steady_leader().with(&["--rehearse-every", "1s"]);
     let mut cluster = TestCluster::start_with(options).await;
     let client = cluster.client();
     // A server rests nine times as long as a trial took, so the journal must stay short on a busy machine too.

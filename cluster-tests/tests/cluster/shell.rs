@@ -208,7 +208,7 @@ async fn a_journal_is_followed_through_outages_until_its_end_is_cut_off() {
         "job/w/log",
         "--follow",
         "--timeout",
-        "1s",
+        "4s",
     ];
     let leader = cluster.leader().await;
     let mut follower = Watcher::run(&cluster, leader, "followed", &follow);

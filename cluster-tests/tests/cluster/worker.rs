@@ -162,6 +162,7 @@ async fn the_worker_process() {
             Ok(receipt) => assert_eq!(receipt.id, id),
             Err(error) => panic!("checkpoint {id}: {error}"),
         }
-        writeln!(acks, "{number}").unwrap();
+        // One write, so that a kill leaves no line without its end.
+        acks.write_all(format!("{number}\n").as_bytes()).unwrap();
     }
 }

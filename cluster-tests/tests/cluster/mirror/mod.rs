@@ -556,6 +556,11 @@ async fn with_delete_a_removed_file_takes_its_journal_along_and_a_new_one_may_ha
     })
     .await;
     let removed = "removed journal a.journal: its file is gone";
+    eventually("it has reported both removals", WITHIN, async || {
+        let said = mirror.said();
+        check(said.matches(removed).count() >= 2, || said)
+    })
+    .await;
     mirror.signal(Signal::TERM);
     assert_eq!(mirror.ended().await, 0);
     assert_eq!(mirror.said().matches(removed).count(), 2);
