@@ -8,7 +8,6 @@ use crate::{journal, verify_at, verify_everywhere};
 async fn any_node_takes_appends_and_serves_reads_and_restores_while_one_is_down() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let leader = cluster.leader().await;
 
     phase("append through each node alone");
     let journals: Vec<_> = (0..3)
@@ -17,6 +16,7 @@ async fn any_node_takes_appends_and_serves_reads_and_restores_while_one_is_down(
     for (place, journal) in journals.iter().enumerate() {
         let (epoch, created) = client.open_worker(&journal.owner, None).await.unwrap();
         assert!(created);
+        let leader = cluster.leader().await;
         let address = cluster.nodes[place].address();
         let mut stream = RawAppend::open(address, journal, epoch.0, Some(0))
             .await

@@ -9,7 +9,8 @@ use dos_cluster_tests::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-const SHORT: [&str; 4] = ["--warm-up", "200ms", "--measure", "1s"];
+/// Longer than a stall of a busy machine, so that some operations are counted.
+const SHORT: [&str; 4] = ["--warm-up", "200ms", "--measure", "3s"];
 
 fn lines(stdout: &str) -> Vec<serde_json::Value> {
     let lines = stdout.lines();
@@ -88,7 +89,11 @@ const QUICK: [&str; 6] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_legacy_port_is_measured_as_its_workers_use_it() {
-    let arguments = [&["bench", "W6", "--writers", "4"][..], &QUICK].concat();
+    let arguments = [
+        &["bench", "W6", "--writers", "4", "--start-nodes", "3"][..],
+        &SHORT,
+    ]
+    .concat();
     let run = measured(&arguments).await;
     assert_eq!(run["workload"], "W6");
     assert_eq!((&run["errors"], &run["conns"]), (&0.into(), &4.into()));
@@ -136,7 +141,11 @@ async fn the_leader_is_killed_and_every_acknowledged_byte_is_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checkpoints_of_many_workers_are_measured() {
-    let arguments = [&["bench", "C1", "--writers", "4"][..], &QUICK].concat();
+    let arguments = [
+        &["bench", "C1", "--writers", "4", "--start-nodes", "3"][..],
+        &SHORT,
+    ]
+    .concat();
     let run = measured(&arguments).await;
     let number = |field: &str| run[field].as_f64().unwrap();
     assert_eq!((number("errors"), number("writers")), (0.0, 4.0));

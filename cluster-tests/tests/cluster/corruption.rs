@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     os::unix::fs::{FileExt, MetadataExt},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use dos_cluster_tests::{
@@ -65,6 +65,19 @@ fn find(node: &TestNode, dir: &str, extension: &str) -> (PathBuf, u64) {
     found.expect("no file has the bytes")
 }
 
+/// Whether RocksDB's manifest names a table. The output of an interrupted compaction is not there.
+fn is_in_manifest(table: &Path) -> bool {
+    let current = std::fs::read_to_string(table.with_file_name("CURRENT")).unwrap();
+    let manifest = std::fs::read(table.with_file_name(current.trim())).unwrap();
+    let number = table.file_stem().unwrap().to_str().unwrap();
+
+    // An entry has the table's number and then its length, both as varints.
+    let mut entry = Vec::<u8>::new();
+    prost::encoding::encode_varint(number.parse().unwrap(), &mut entry);
+    prost::encoding::encode_varint(table.metadata().unwrap().len(), &mut entry);
+    manifest.windows(entry.len()).any(|it| it == entry)
+}
+
 async fn is_removed(file: PathBuf) {
     eventually("the corrupt file is gone", 3 * SETTLE_WITHIN, async || {
         check(!file.exists(), || file.display().to_string())
@@ -106,11 +119,12 @@ async fn a_scrub_repairs_what_nobody_reads_and_its_time_survives_a_restart() {
     node.variables.pop();
     node.start();
     cluster.ready().await;
-    let (_, metrics) = cluster.nodes[victim].get("/metrics").await.unwrap();
-    assert!(
-        metrics.contains("\ndos_scrub_finished_timestamp_seconds "),
-        "{metrics}"
-    );
+    eventually("the time is loaded", SETTLE_WITHIN, async || {
+        let (_, metrics) = cluster.nodes[victim].get("/metrics").await?;
+        let is_loaded = metrics.contains("\ndos_scrub_finished_timestamp_seconds ");
+        check(is_loaded, || metrics)
+    })
+    .await;
     let status = cluster.cli(&["status", "-o", "json"]).await.done().json();
     for row in status["nodes"].as_array().unwrap() {
         let is_victim = row["address"] == cluster.nodes[victim].address();
@@ -161,8 +175,8 @@ async fn a_bad_sector_beside_the_data_keeps_no_member_from_joining() {
     let (mut cluster, victim) = with_old_data().await;
     cluster.allow("a snapshot was refused");
     let (file, _) = find(&cluster.nodes[victim], "state", "blob");
-    cluster.nodes[victim].start_preloaded();
     let _sector = cluster.nodes[victim].fail_reads(&file, 0);
+    cluster.nodes[victim].start_preloaded();
     cluster.ready().await;
     let name = format!("n{}", cluster.status(victim).await.unwrap().node_id);
     let _ = cluster.cli(&["leader", "transfer", &name]).await.done();
@@ -230,6 +244,7 @@ async fn an_unreadable_table_is_given_up_only_while_the_others_are_healthy() {
     cluster.kill9_all();
     let (node, mut tables) = (&cluster.nodes[victim], Vec::new());
     files(&node.data_dir.join("state"), "sst", &mut tables);
+    tables.retain(|it| is_in_manifest(it));
     // Each start reads the column family of this name.
     tables.retain(|it| {
         std::fs::read(it)

@@ -77,8 +77,8 @@ async fn a_short_absence_costs_no_snapshot_and_an_idle_log_keeps_no_spares() {
     append(&cluster, "job/old/log", &vec![1; 16 << 20]).await;
     append(&cluster, "job/w/log", &pattern(3, 0, 6 << 20)).await;
     cluster.converged().await;
-    let (leader, absent) = (cluster.leader().await, cluster.follower().await);
-    let next = 3 - leader - absent;
+    let leader = cluster.leader().await;
+    let (absent, next) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[absent].terminate().await;
 
     phase("the follower frees the space of a removal, and then leads");

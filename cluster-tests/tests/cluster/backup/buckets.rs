@@ -219,7 +219,7 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
     let Some(site) = site().await else { return };
     let list = async |variables: &str| {
         cli::run(
-            site.shell(&format!("{variables} $BIN backup list --timeout 1s {URL}")),
+            site.shell(&format!("{variables} $BIN backup list --timeout 5s {URL}")),
             &[],
         )
         .await

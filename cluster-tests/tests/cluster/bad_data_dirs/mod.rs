@@ -12,7 +12,7 @@ use dos_cluster_tests::{
     phase, wait::check,
 };
 
-use crate::{allow_a_node_to_stop, stop_and_verify};
+use crate::{allow_a_node_to_stop, stop_and_verify, verify_at};
 
 /// The node with this data directory does not start, and says all of `words`.
 async fn refuses(node: &TestNode, words: &[&str]) {
@@ -102,8 +102,8 @@ async fn of_a_node_and_its_copy_one_ends_and_names_both_cures() {
         "is a copy",
         "start this node again",
     ];
+    let says = |node: &TestNode| node.line_since(0, &words).is_some();
     let copy_ends = eventually("one ends", SETTLE_WITHIN, async || {
-        let says = |node: &TestNode| node.line_since(0, &words).is_some();
         let (copy, node) = (says(&copy), says(&cluster.nodes[victim]));
         check(copy || node, || "both run".to_owned()).map(|()| copy)
     })
@@ -112,9 +112,19 @@ async fn of_a_node_and_its_copy_one_ends_and_names_both_cures() {
     phase("without the copy the node goes on");
     if copy_ends {
         assert_eq!(copy.ended().await, 1);
-    } else {
+    }
+    // Both end if each has heard of the other.
+    drop(copy);
+    let node_ends = eventually("it ends or is ready", SETTLE_WITHIN, async || {
+        if says(&cluster.nodes[victim]) {
+            return Ok(true);
+        }
+        let (code, text) = cluster.nodes[victim].get("/readyz").await?;
+        check(code == 200, || text).map(|()| false)
+    })
+    .await;
+    if node_ends {
         assert_eq!(cluster.nodes[victim].ended().await, 1);
-        copy.kill9();
         cluster.nodes[victim].start();
     }
     cluster.ready().await;
@@ -233,6 +243,8 @@ async fn a_node_whose_synced_log_was_damaged_refuses_to_vote_and_the_others_go_o
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     load.advance(1 << 20).await;
     let victim = cluster.follower().await;
+    // The majority may have been the other two.
+    verify_at(&cluster, victim, load.journal(), load.seed(), 1 << 20).await;
 
     phase("a byte in the middle of the log flips while the node is stopped");
     cluster.nodes[victim].terminate().await;
@@ -344,7 +356,7 @@ async fn a_corrupt_table_that_fails_a_write_is_repaired_without_an_operator() {
     };
     let retired = Load::start(&cluster.client(), "old/w/log", small).await;
     retired.advance(100_000).await;
-    retired.stop().await;
+    stop_and_verify(&cluster, retired).await;
     let victim = cluster.follower().await;
     for words in [
         "it was emptied to be refilled",

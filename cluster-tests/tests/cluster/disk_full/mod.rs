@@ -124,8 +124,8 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
         let words = ["--timeout", "3s", "journal", "append", journal];
         cli_with_stdin(&cluster.endpoints(), &words, &[7; 100_000]).await
     };
-    let _ = append(&cluster, "bids/w/log").await.done();
-    let _ = append(&cluster, "bids/v/log").await.done();
+    crate::append(&cluster, "bids/w/log", &[7; 100_000]).await;
+    crate::append(&cluster, "bids/v/log", &[7; 100_000]).await;
     let client = cluster.client();
     let load = Load::start(&client, "clicks/w/log", LoadOptions::default()).await;
     load.advance(1).await;
@@ -135,19 +135,15 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
     cluster.nodes[leader].kill9();
     cluster.nodes[leader].start_after(SPENT);
     cluster.ready().await;
-    eventually("another node leads", WITHIN, async || {
-        check(cluster.leader().await != leader, String::new)
+    let successor = eventually("another node leads", WITHIN, async || {
+        let now = cluster.leader().await;
+        check(now != leader, String::new).map(|()| now)
     })
     .await;
     load.advance(MIB).await;
 
     phase("with two of them a writer waits, and is told why");
-    let second = cluster.follower().await;
-    let second = if second == leader {
-        3 - leader - cluster.leader().await
-    } else {
-        second
-    };
+    let second = 3 - leader - successor;
     cluster.nodes[second].kill9();
     cluster.nodes[second].start_after(SPENT);
     eventually("no new data is taken", WITHIN, async || {
@@ -177,7 +173,7 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
     cluster.nodes[second].start();
     load.advance(MIB).await;
     assert!(load.durable() > durable);
-    let _ = append(&cluster, "bids/w/log").await.done();
+    crate::append(&cluster, "bids/w/log", &[7; 100_000]).await;
     let written = load.stop().await;
     let read = ["journal", "stat", "clicks/w/log", "-o", "json"];
     let read = cluster.cli(&read).await.done().json();
