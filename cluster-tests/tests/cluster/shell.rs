@@ -225,8 +225,12 @@ async fn a_journal_is_followed_through_outages_until_its_end_is_cut_off() {
     follower.wrote(&followed, "a\nb\n").await;
 
     phase("so are all others, for longer than a call may take");
+    let later = follow.map(|it| if it == "job/w/log" { "other/w/log" } else { it });
+    let mut early = Watcher::run(&cluster, (leader + 1) % 3, "early", &later);
+    early.talked(&["there is no journal"]).await;
     cluster.kill9_all();
     follower.talked(&["waiting for the cluster"]).await;
+    early.talked(&["waiting for the cluster"]).await;
     for node in &mut cluster.nodes {
         node.start();
     }
@@ -235,6 +239,9 @@ async fn a_journal_is_followed_through_outages_until_its_end_is_cut_off() {
     let _ = cluster.cli(&commit).await.done();
     append(&cluster, "job/w/log", "c\n").await;
     follower.wrote(&followed, "a\nb\nc\n").await;
+    append(&cluster, "other/w/log", "first\n").await;
+    early.wrote(&early.stdout.clone(), "first\n").await;
+    drop(early);
 
     phase("a takeover that cuts nothing off, and one that does");
     let _ = cluster.cli(&["worker", "takeover", "job/w"]).await.done();

@@ -50,8 +50,14 @@ pub(super) struct Follower<'a> {
     reader: Option<JournalReader>,
     /// The journal's number and how often it was cut, once it was found. If they change, bytes that were returned may be gone.
     found: Option<pb::JournalStat>,
-    /// Whether it was said what the follower is waiting for.
-    told: bool,
+    /// The reason for waiting that was last printed.
+    told: Option<WaitsFor>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum WaitsFor {
+    Cluster,
+    Journal,
 }
 
 impl<'a> Follower<'a> {
@@ -72,7 +78,7 @@ impl<'a> Follower<'a> {
             },
             reader: None,
             found: None,
-            told: false,
+            told: None,
         }
     }
 
@@ -85,7 +91,7 @@ impl<'a> Follower<'a> {
         loop {
             match self.look().await {
                 Ok(bytes) => {
-                    self.told = false;
+                    self.told = None;
                     if let Some(bytes) = bytes {
                         return Ok(bytes);
                     }
@@ -180,17 +186,20 @@ impl<'a> Follower<'a> {
     fn wait_out(&mut self, error: ClientError) -> Result<(), ClientError> {
         let is_outage = error.kind().is_outage();
         let is_missing = error.rejected().is_some_and(is_unknown);
-        let note = match self.found {
-            Some(_) if is_outage => format!("note: waiting for the cluster: {error}"),
-            None if is_missing => {
-                format!(
-                    "note: there is no journal {} yet: waiting for it",
-                    self.journal
-                )
-            }
-            _ => return Err(error),
+        // If the cluster has never answered, the endpoints may be wrong.
+        let has_answered = self.found.is_some() || self.told.is_some();
+        let (reason, note) = if is_outage && has_answered {
+            let note = format!("note: waiting for the cluster: {error}");
+            (WaitsFor::Cluster, note)
+        } else if is_missing && self.found.is_none() {
+            let journal = self.journal;
+            let note = format!("note: there is no journal {journal} yet: waiting for it");
+            (WaitsFor::Journal, note)
+        } else {
+            return Err(error);
         };
-        if !std::mem::replace(&mut self.told, true) {
+
+        if self.told.replace(reason) != Some(reason) {
             self.context.output.talk(&note);
         }
         Ok(())
