@@ -20,7 +20,8 @@ def play() -> None:
         sh(f"cp -r $DOS_TEST_RELEASED {ROOT}/deploy {CA}/{it.name} {it.root}/root")
         it.sh(f"""sed -n 's/^#   //p' deploy/dos-cluster.service | sh -e
             install -D -o dos-cluster -m 600 -t /etc/dos-cluster/certs {it.name}/*
-            sed -i '6,10s/^# //; s/n1.example.org/{it.name}/' /etc/dos-cluster.toml; systemctl restart dos-cluster""")
+            sed -i '/^# listen =/,/^# certs =/s/^# //; s/n1.example.org/{it.name}/' /etc/dos-cluster.toml
+            systemctl restart dos-cluster""")
     by_hand = f"export DOS_CLUSTER_IDENTITY={CA}/admin.pem DOS_CLUSTER_ENDPOINTS=n1:7420,n2:7420,n3:7420"
     sh(f"{by_hand}; $DOS_TEST_RELEASED init; echo kept | $DOS_TEST_RELEASED journal append old/w/log")
     copy_shop(n1, n2)
