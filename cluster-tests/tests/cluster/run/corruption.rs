@@ -54,9 +54,11 @@ fn rot(text: &str) -> String {
         while IFS=: read file at _; do printf A | dd of=$file bs=1 seek=$at conv=notrunc; done < places")
 }
 
+/// The directory may be empty: if the first segment with data is corrupt, `--nearest` restores the
+/// state before the first file.
 async fn files(host: &Host, directory: &str) -> String {
-    host.sh(&format!("cd {directory}; {METADATA}; cksum *"))
-        .await
+    let list = format!(r#"cd {directory}; if [ -n "$(ls)" ]; then {METADATA}; cksum *; fi"#);
+    host.sh(&list).await
 }
 
 async fn restored(host: &Host, restore: &str) -> String {
