@@ -37,7 +37,7 @@ const PASSED: [&str; 9] = [
 
 #[derive(Debug, Args)]
 pub(crate) struct ArchiveFlags {
-    /// Archive all workers of `run` there, encrypted: s3://BUCKET/PREFIX with the AWS_* environment
+    /// Archive all workers there, encrypted: s3://BUCKET/PREFIX with the AWS_* environment
     /// variables of this shell, or a directory that all servers share
     #[arg(
         long,
