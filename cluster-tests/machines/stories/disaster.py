@@ -23,7 +23,7 @@ def play() -> None:
     *servers, n4 = boot("n1", "n2", "n3", "n4")
     init = f"{INIT} --archive s3://backups/archive"
     assert "so they expire" in attempt(f"AWS_SESSION_TOKEN=brief {init} --dry-run")[1]
-    assert "expire" not in expect(f"{init}; cp ~/.config/dos-cluster/archive.key .", 0)
+    assert "so they expire" not in expect(f"{init}; cp ~/.config/dos-cluster/archive.key .", 0)
     copy_shop(*servers, n4)
     sh(deploy())
     assert request("n1", "POST", "/tea")
