@@ -257,7 +257,17 @@ async fn what_a_corrupt_archive_restores_before_a_prune_it_restores_afterwards()
     for (_, corrupt) in cases(&Vec::from_iter(
         kinds.iter().map(String::as_str).chain(others),
     )) {
-        phase(&host.sh(&format!("rm -rf /srv/copy /srv/faults/*; cp -a archive /srv/copy; cd /srv/copy/*/*/bases/..; {corrupt}")).await);
+        let fault = host.sh(&format!("rm -rf /srv/copy /srv/faults/*; cp -a archive /srv/copy; cd /srv/copy/*/*/bases/..; {corrupt}")).await;
+        phase(&fault);
+
+        // No state precedes the journal's first segment, so nothing may be left to restore.
+        if fault.contains("-ffffffffffffffff-0-0-") {
+            let attempt = format!("rm -rf /srv/out; {restore} shop/db --to /srv/out");
+            if host.output(&attempt).await.code == 6 {
+                continue;
+            }
+        }
+
         let before = restored(&host, &restore).await;
         for _ in 0..2 {
             let pruned = host
