@@ -55,7 +55,10 @@ SOAK = NEXTEST_PROFILE=soak $(TEST) --test cluster --no-capture
 export TEST_FEATURES = --features tokio/test-util,serde/alloc
 export PROPTEST_RNG_SEED ?= 1
 STORIES = $(shell grep '^[a-z]' cluster-tests/stories.txt)
+HEAVY = $(shell grep '^[a-z]' cluster-tests/heavy.txt)
 WITH_CARGO_DEB = PATH="$(CARGO_DEB)/bin:$$PATH"
+# The program under test. The tests in Rust read DOS_CLUSTER_BIN themselves.
+PROGRAM = $(or $(DOS_CLUSTER_BIN),$(CARGO_TARGET_DIR)/debug/dos-cluster)
 BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
@@ -121,8 +124,10 @@ test: story-programs ## run the unit tests and one end-to-end test for each feat
 test-long: python ## run the other tests of CI
 	@$(RUNNER) parts runner-test monitoring-check python-test python-package-wheel csi tools api-check upgrade-test sim power-cuts timed cluster machines-test
 
+# The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
+test-release: export DOS_CLUSTER_BIN = $(CARGO_TARGET_DIR)/release/dos-cluster
 test-release: python ## run the slowest tests, which take hours
-	@$(RUNNER) parts features sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test python-package-git machines-release
+	@$(RUNNER) parts release features doc-all sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test python-package-git machines-release
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -136,8 +141,11 @@ clippy:
 	cargo clippy --locked --package dos-csi --package dos-python --all-targets -- -D warnings
 	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
 
-doc: packages
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps $(WORKSPACE) $(TEST_FEATURES)
+# The library and its manual. `doc-all` adds the tests' crates, for which the library is checked once more.
+doc: DOCUMENTED = --lib
+doc-all: DOCUMENTED = $(WORKSPACE)
+doc doc-all: packages
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps $(DOCUMENTED) $(TEST_FEATURES)
 
 lint-shell:
 	@.ci/packages shellcheck=shellcheck
@@ -193,18 +201,12 @@ MORE_RECIPES = test(/^run::recipes::(etcd|git|mosquitto|prometheus|redis|nginx_l
 recipes: build runner programs
 	@$(TEST) --test cluster -E '$(MORE_RECIPES)'
 
-# Tests that keep both cores busy for long.
-HEAVY = test(/^(backup::buckets::no_wrong|bounded::many_fast|bench::the_cost_of_a_history|legacy_protocol::a_listing_is_never)/) | \
-	test(/^(bench::what_grows|legacy_edges::a_catch_up_of|many::a_list_longer|monitoring::page::the_page_follows|run::command::m1_)/) | \
-	test(/^run::(mishaps::each_restore|moments::.*_from_the_archive|operator::after_any_command|sizes::a_server_without_room)/) | \
-	test(/^run::(sizes::.*_with_240_mib|repairs::.*_of_80_mib|archive_sizes::.*_of_60_mib|clients::the_renewals_of_many)/) | \
-	test(/^bounded::a_follower_and_a_reader/)
 heavy: build runner programs
-	@$(TEST) --test cluster -E '$(HEAVY)'
+	@$(TEST) --test cluster -- --exact $(HEAVY)
 
 # All other tests on real processes.
 cluster: build runner programs
-	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) | $(HEAVY) $(foreach story,$(STORIES),| test(=$(story))))'
+	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) $(foreach name,$(STORIES) $(HEAVY),| test(=$(name))))'
 
 # make one T=NAME runs the tests that have NAME in their path, and compiles only their kinds.
 one: runner ## run the tests that match T=NAME
@@ -264,28 +266,27 @@ csi-program: packages
 # Procedures are killed at a step and resumed, and then the power fails. As root.
 power-cuts: POWER_CUTS = --sample 2
 power-cuts power-cuts-all: build
-	cluster-tests/power-cuts/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster $(POWER_CUTS)
+	cluster-tests/power-cuts/test.sh $(PROGRAM) $(POWER_CUTS)
 
 # `init --ssh` and `deploy` on machines with a real systemd and sshd, as root.
 machines-test: build
-	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster first_weeks
+	cluster-tests/machines/test.sh $(PROGRAM) first_weeks
 
 MACHINES_STORIES = obstacles upgrades deploys rollbacks applications archive disaster mishaps recipe_compose recipe_https recipe_address
 machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
 machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB) $(DOS_TEST_SERVERS)
 	@.ci/packages dpkg-shlibdeps=dpkg-dev
-	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/debug/dos-cluster $(DOS_TEST_PACKAGE) --fast
-	cluster-tests/machines/test.sh $(CARGO_TARGET_DIR)/debug/dos-cluster $(MACHINES_STORIES)
+	$(WITH_CARGO_DEB) .ci/deb $(PROGRAM) $(DOS_TEST_PACKAGE) --fast
+	cluster-tests/machines/test.sh $(PROGRAM) $(MACHINES_STORIES)
 
 # On three real nodes, as root: the manual's installation, and one round of each fault under SQLite and PostgreSQL.
-KUBERNETES_PROGRAM = $(CARGO_TARGET_DIR)/debug/dos-cluster
 kubernetes-test: KUBERNETES_STORIES = failover
 # The same with ten rounds, and all other stories.
 kubernetes-soak: KUBERNETES_STORIES = volumes outages neighbours servers ipv6 containers many failover
 kubernetes-soak: export DOS_TEST_ROUNDS = 10
 kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/installed
-	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(KUBERNETES_PROGRAM) $(CARGO_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
+	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(PROGRAM) $(CARGO_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
 
 # Real programs under `run`, on a plain disk, on GlusterFS and dqlite, and with PostgreSQL's own replication, near and at a distance.
 # As root; 40 minutes.
@@ -327,8 +328,10 @@ install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 	cluster-tests/install/cargo.sh
 	$(WITH_CARGO_DEB) cluster-tests/install/debian.sh $(CARGO_TARGET_DIR)/debug/dos-cluster
 
+# One code generation unit takes the least CPU time, but makes every later edit slow to compile.
+SIM_PROFILE = $(if $(CI),--config profile.dev.package.dos-cluster.codegen-units=1)
 sim-build: packages
-	$(IN_SIM) cargo build --locked --bins --tests
+	$(IN_SIM) cargo build --locked --bins --tests $(SIM_PROFILE)
 
 # For CI. The linters mostly keep one core busy, so the simulation is compiled on the other.
 lint-beside-sim-build: packages
@@ -337,7 +340,7 @@ lint-beside-sim-build: packages
 sim: SIM_SEEDS = 25
 sim-soak: SIM_SEEDS = 100
 sim sim-soak: runner sim-build
-	@$(IN_SIM) $(NEXTEST)
+	@$(IN_SIM) $(NEXTEST) $(SIM_PROFILE)
 	$(LIMITED) $(DOS_SIM) --seeds 0..$(SIM_SEEDS) --seconds 20
 	$(LIMITED) $(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
 	$(LIMITED) $(DOS_SIM) --seed 1 --links
@@ -466,8 +469,7 @@ $(CARGO_DEB):
 	$(INSTALL_TOOL) cargo-deb --version 3.8.0
 
 $(CARGO_DENY):
-	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $@ --channel conda-forge cargo-deny=0.19.0; } || \
-		$(INSTALL_TOOL) cargo-deny --version 0.19.0
+	FROM_CONDA=cargo-deny=0.19.0 $(INSTALL_TOOL) cargo-deny --version 0.19.0
 
 $(SEMVER_CHECKS):
 	$(INSTALL_TOOL) cargo-semver-checks --version 0.51.0
