@@ -333,9 +333,10 @@ SIM_PROFILE = $(if $(CI),--config profile.dev.package.dos-cluster.codegen-units=
 sim-build: packages
 	$(IN_SIM) cargo build --locked --bins --tests $(SIM_PROFILE)
 
-# For CI. The linters mostly keep one core busy, so the simulation is compiled on the other.
-lint-beside-sim-build: packages
-	@$(MAKE) --silent sim-build & sim=$$!; $(MAKE) --silent lint; lint=$$?; wait $$sim && exit $$lint
+# For CI. The simulation is compiled on one core, beside the tests and the linters. The linters come last, because clippy must wait for the
+# simulation's build directory.
+build-and-lint: packages
+	@$(MAKE) --silent sim-build & sim=$$!; $(RUNNER) parts test-build lint; others=$$?; wait $$sim && exit $$others
 
 sim: SIM_SEEDS = 25
 sim-soak: SIM_SEEDS = 100
