@@ -145,6 +145,12 @@ impl Compaction {
             } else if purge.looked_at.elapsed() < MEMBERS_PERIOD {
                 continue;
             }
+
+            // The disk may run short just after a snapshot of the last entry. A full cluster takes
+            // no appends, so no later snapshot would release the log.
+            if is_short && self.entries_since_snapshot() == 0 {
+                purge.marks.allowed = purge.marks.newest;
+            }
             self.purge(&mut purge, start.log_bytes).await?;
 
             if synced - synced_when_busy >= BUSY_BYTES {

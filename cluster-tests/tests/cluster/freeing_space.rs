@@ -16,11 +16,8 @@ fn free_bytes(dir: &Path) -> u64 {
     dos_cluster::env::fs::available_bytes(dir).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_gets_back_a_quarter_of_its_small_commits() {
-    if !mounts::are_allowed() {
-        return;
-    }
+/// One server with 200 MiB, which is full when less than 20 MiB are free.
+async fn on_a_small_disk() -> TestCluster {
     let flags = ["--disk-full-bytes", "20MiB", "--disk-reserve-bytes", "1MiB"];
     let mut cluster = TestCluster::waiting(ClusterOptions::that_purges_soon(1).with(&flags)).await;
     cluster.allow("the disk is");
@@ -30,6 +27,43 @@ async fn a_full_disk_gets_back_a_quarter_of_its_small_commits() {
     cluster.nodes[0].start_with_disk(&image);
     cluster.answers(0).await;
     cluster.init().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_fills_after_a_snapshot_of_the_last_entry_gets_its_log_back() {
+    if !mounts::are_allowed() {
+        return;
+    }
+    let cluster = on_a_small_disk().await;
+
+    // The last of these bytes make a snapshot due.
+    append(&cluster, "job/w/log", &vec![7; 4 << 20]).await;
+    eventually("a snapshot is built", SETTLE_WITHIN, async || {
+        let status = cluster.status(0).await?;
+        check(status.snapshot_index > 0, || format!("{status:?}"))
+    })
+    .await;
+
+    let node = &cluster.nodes[0];
+    let ballast_bytes = free_bytes(&node.on_disk("state")) - 18 * MIB;
+    dos_cluster::env::fs::set_aside(&node.on_disk("ballast"), ballast_bytes).unwrap();
+    eventually("the log is purged", SETTLE_WITHIN, async || {
+        let status = cluster.status(0).await?;
+        check(status.purged_index == status.last_log_index, || {
+            format!("{status:?}")
+        })
+    })
+    .await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_gets_back_a_quarter_of_its_small_commits() {
+    if !mounts::are_allowed() {
+        return;
+    }
+    let cluster = on_a_small_disk().await;
 
     let small = |piece| LoadOptions {
         piece,
