@@ -137,7 +137,7 @@ impl Compaction {
                 built_at = Instant::now();
                 purge.marks.allowed = purge.marks.newest;
                 purge.marks.newest = self.snapshot_index();
-                if self.reclaims.swap(false, Ordering::Relaxed) || is_short {
+                if self.reclaims.swap(false, Ordering::Relaxed) {
                     purge.marks.allowed = purge.marks.newest;
                 }
                 purge.image_bytes = self.image_bytes().await;
@@ -146,9 +146,8 @@ impl Compaction {
                 continue;
             }
 
-            // The disk may run short just after a snapshot of the last entry. A full cluster takes
-            // no appends, so no later snapshot would release the log.
-            if is_short && self.entries_since_snapshot() == 0 {
+            // Do not wait for a later snapshot: none may fit, and a full cluster takes no appends.
+            if is_short {
                 purge.marks.allowed = purge.marks.newest;
             }
             self.purge(&mut purge, start.log_bytes).await?;

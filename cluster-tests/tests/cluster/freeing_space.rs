@@ -19,14 +19,9 @@ fn free_bytes(dir: &Path) -> u64 {
 /// One server with 200 MiB, which is full when less than 20 MiB are free.
 async fn on_a_small_disk() -> TestCluster {
     let flags = ["--disk-full-bytes", "20MiB", "--disk-reserve-bytes", "1MiB"];
-    let mut cluster = TestCluster::waiting(ClusterOptions::that_purges_soon(1).with(&flags)).await;
+    let options = ClusterOptions::that_purges_soon(1).with(&flags);
+    let mut cluster = crate::disk_full::on_disks(options, [Some(200 * MIB), None, None]).await;
     cluster.allow("the disk is");
-    let image = cluster.dir().join("disk");
-    mounts::make_disk(&image, 200 * MIB);
-    cluster.nodes[0].terminate().await;
-    cluster.nodes[0].start_with_disk(&image);
-    cluster.answers(0).await;
-    cluster.init().await;
     cluster
 }
 
