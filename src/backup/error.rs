@@ -99,7 +99,7 @@ impl fmt::Display for Unreadable {
         let url = &self.url;
         let what = match self.flaw {
             Flaw::Missing => "is missing",
-            Flaw::Changed => "was changed, or swapped with another object",
+            Flaw::Changed => "was changed or corrupted, or swapped with another object",
             Flaw::Malformed => "is malformed",
             Flaw::Cold => {
                 return write!(
