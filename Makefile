@@ -120,14 +120,23 @@ lint: python ## run all linters
 test: story-programs ## run the unit tests and one end-to-end test for each feature
 	@$(RUNNER) parts test-build unit stories compat
 
-# The cheap checks come first.
 test-long: python ## run the other tests of CI
-	@$(RUNNER) parts runner-test monitoring-check python-test python-package-wheel csi tools api-check upgrade-test sim power-cuts timed cluster machines-test
+	@$(RUNNER) parts runner-test tools long-lanes upgrade-test timed cluster
+
+# Alone, each of these lanes would leave a core idle: the first mostly waits, and the others mostly
+# compile one crate. CI adds the linters to the last. `tools` installs all that the lanes share.
+long-lanes: runner
+	@$(RUNNER) lanes 'machines-test power-cuts' sim \
+		'monitoring-check api-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
 
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
 test-release: export DOS_CLUSTER_BIN = $(CARGO_TARGET_DIR)/release/dos-cluster
-test-release: python ## run the slowest tests, which take hours
-	@$(RUNNER) parts release features doc-all sim-soak power-cuts-all jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) install-test python-package-git machines-release
+test-release: python ## run the slowest tests, before a release
+	@$(RUNNER) parts release release-tools release-lanes jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES)))
+
+release-tools: build programs $(CARGO_DEB) $(RELEASED)-$(LAST_RELEASE)/dos-cluster
+release-lanes: runner
+	@$(RUNNER) lanes machines-release power-cuts-all 'install-test features doc-all python-package-git sim-soak'
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -331,12 +340,7 @@ install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 # One code generation unit takes the least CPU time, but makes every later edit slow to compile.
 SIM_PROFILE = $(if $(CI),--config profile.dev.package.dos-cluster.codegen-units=1)
 sim-build: packages
-	$(IN_SIM) cargo build --locked --bins --tests $(SIM_PROFILE)
-
-# For CI. The simulation is compiled on one core, beside the tests and the linters. The linters come last, because clippy must wait for the
-# simulation's build directory.
-build-and-lint: packages
-	@$(MAKE) --silent sim-build & sim=$$!; $(RUNNER) parts test-build lint; others=$$?; wait $$sim && exit $$others
+	$(IN_SIM) nice -n 5 cargo build --locked --bins --tests $(SIM_PROFILE)
 
 sim: SIM_SEEDS = 25
 sim-soak: SIM_SEEDS = 100

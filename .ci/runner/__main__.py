@@ -1,6 +1,7 @@
 """Runs tests for the Makefile, and ends with one summary that says what has failed, and why.
 
 runner parts TARGET...    makes each target, also after one has failed
+runner lanes TARGETS...   runs `parts` for each quoted list of targets, all at once
 runner tests ARGUMENT...  is `cargo nextest run`, and counts a test that could not run as skipped
 runner kinds NAME         prints the kinds of tests that may have this name, for `make one`
 
@@ -13,6 +14,7 @@ import sys
 from pathlib import Path
 
 import kinds
+import lanes
 import nextest
 import parts
 import summary
@@ -32,7 +34,7 @@ def main(command: str, *arguments: str) -> int:
     os.environ["DOS_TEST_RESULTS"] = str(results.directory)
     before = len(results.all())
     try:
-        {"parts": parts.run, "tests": nextest.run}[command](arguments, results)
+        {"parts": parts.run, "lanes": lanes.run, "tests": nextest.run}[command](arguments, results)
     except KeyboardInterrupt:
         return 130
     finally:

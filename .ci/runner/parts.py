@@ -1,4 +1,4 @@
-"""Makes targets one after the other, so that no compiler runs beside a test."""
+"""Makes targets one after the other."""
 
 import re
 import time

@@ -23,6 +23,12 @@ passes breaks hangs skips renamed:
 \t@$(RUNNER) tests -- --exact passes $@
 nested:
 \t@$(RUNNER) parts breaks noisy
+side-by-side:
+\t@mkfifo pipe; $(RUNNER) lanes 'script-fails writes' reads
+writes:
+\t@echo | timeout 60 tee pipe
+reads:
+\t@timeout 60 cat pipe
 noisy:
 \t@seq 100
 script-fails:
@@ -61,6 +67,9 @@ class Runner(unittest.TestCase):
 
     def test_a_failed_script_is_named_with_its_last_lines(self) -> None:
         self.ends_with("script-fails noisy", 1, "FAILED: make script-fails", "the cause")
+
+    def test_lanes_run_at_once_and_fail_separately(self) -> None:
+        self.ends_with("side-by-side", 1, "FAILED: make script-fails", f"{'reads':18} ok", "2 passed, 1 failed")
 
     def test_a_story_that_does_not_exist_fails(self) -> None:
         self.ends_with("renamed", 1, "FAILED: renamed")

@@ -1,0 +1,26 @@
+"""Makes several lists of targets side by side, for work that would leave a core idle."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from results import Result, Results
+
+
+def run(lanes: Sequence[str], results: Results) -> None:
+    # Each lane has its own results, or a part would be blamed for another lane's failure.
+    started = []
+    for lane in lanes:
+        own = Results.create(results.directory / "lanes")
+        command = [sys.executable, "-B", str(Path(__file__).parent), "parts", *lane.split()]
+        child = subprocess.Popen(command, env=os.environ | {"DOS_TEST_RESULTS": str(own.directory)})
+        started.append((lane, own, child))
+
+    for lane, own, child in started:
+        code = child.wait()
+        for result in own.all():
+            results.add(result)
+        if code != 0 and not any(it.verdict == "FAILED" for it in own.all()):
+            results.add(Result("part", lane, "FAILED", reason=[f"the lane's runner exited with {code}"]))
