@@ -57,8 +57,8 @@ export PROPTEST_RNG_SEED ?= 1
 STORIES = $(shell grep '^[a-z]' cluster-tests/stories.txt)
 HEAVY = $(shell grep '^[a-z]' cluster-tests/heavy.txt)
 WITH_CARGO_DEB = PATH="$(CARGO_DEB)/bin:$$PATH"
-# The program under test. The tests in Rust read DOS_CLUSTER_BIN themselves.
-PROGRAM = $(or $(DOS_CLUSTER_BIN),$(CARGO_TARGET_DIR)/debug/dos-cluster)
+# The program under test. The tests in Rust read DOS_TEST_PROGRAM themselves.
+PROGRAM = $(or $(DOS_TEST_PROGRAM),$(CARGO_TARGET_DIR)/debug/dos-cluster)
 BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
@@ -130,13 +130,13 @@ long-lanes: runner
 		'monitoring-check api-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
 
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
-test-release: export DOS_CLUSTER_BIN = $(CARGO_TARGET_DIR)/release/dos-cluster
+test-release: export DOS_TEST_PROGRAM = $(CARGO_TARGET_DIR)/release/dos-cluster
 test-release: python ## run the slowest tests, before a release
-	@$(RUNNER) parts release release-tools release-lanes jepsen-short heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES)))
+	@$(RUNNER) parts release release-tools jepsen-short release-lanes heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES)))
 
 release-tools: build programs $(CARGO_DEB) $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 release-lanes: runner
-	@$(RUNNER) lanes machines-release power-cuts-all 'install-test features doc-all python-package-git sim-soak'
+	@$(RUNNER) lanes machines-release power-cuts-all 'python-package-git install-test features doc-all sim-soak'
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -316,7 +316,7 @@ DISK_BENCH = 32,0,1024,10 2048,0,4096,5 10240,1000000,1024,5
 disk-bench: build runner programs
 	$(MAKE) release
 	@set -e; for case in $(DISK_BENCH); do IFS=,; set -- $$case; \
-		DOS_CLUSTER_BIN=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_SMALL_FILES=$$2 \
+		DOS_TEST_PROGRAM=$(CARGO_TARGET_DIR)/release/dos-cluster DOS_TEST_FILES_MIB=$$1 DOS_TEST_SMALL_FILES=$$2 \
 			DOS_TEST_KEEP_MIB=$$3 DOS_TEST_FOLDS=$$4 $(SOAK) run::space::a_servers_disk; \
 	done
 	NEXTEST_PROFILE=soak $(TEST) --lib --run-ignored only the_most_files
@@ -330,7 +330,7 @@ $(RELEASES:%=upgrade-from-%): upgrade-from-%: $(RELEASED)-%/dos-cluster build ru
 
 # make archive-COMMIT has a release store what cluster-tests/compat/data/new.tar.xz then holds.
 $(RELEASES:%=archive-%): archive-%: $(RELEASED)-%/dos-cluster runner story-programs
-	@DOS_CLUSTER_BIN=$< $(TEST) --test compat --run-ignored only make_an_archive
+	@DOS_TEST_PROGRAM=$< $(TEST) --test compat --run-ignored only make_an_archive
 
 # As strangers install it: by cargo, from a package and from a repository, and by apt on a clean Debian.
 install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)

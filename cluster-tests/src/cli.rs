@@ -64,7 +64,7 @@ impl CliOutput {
     }
 }
 
-/// The program under test: `DOS_CLUSTER_BIN`, or the one that `cargo build` left beside this test.
+/// The program under test: `DOS_TEST_PROGRAM`, or the one that `cargo build` left beside this test.
 ///
 /// # Panics
 /// When it is missing, or older than its sources.
@@ -72,7 +72,7 @@ impl CliOutput {
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
-        if let Some(given) = std::env::var_os("DOS_CLUSTER_BIN") {
+        if let Some(given) = std::env::var_os("DOS_TEST_PROGRAM") {
             return given.into();
         }
         let test = std::env::current_exe().unwrap();

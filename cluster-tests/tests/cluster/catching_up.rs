@@ -57,7 +57,7 @@ async fn a_new_member_catches_up_while_workers_write_over_a_link_that_breaks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "the same with default settings and 4 GiB: takes eight minutes with a release build in DOS_CLUSTER_BIN, and 25 GB of disk"]
+#[ignore = "the same with default settings and 4 GiB: takes eight minutes with a release build in DOS_TEST_PROGRAM, and 25 GB of disk"]
 async fn a_new_member_catches_up_with_4_gib() {
     let story = Story {
         options: ClusterOptions {
