@@ -243,7 +243,7 @@ def stream(site: Site) -> Figures:
 
 # Each with its places. The hosts of those named `far` are a round trip apart.
 WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
-    "postgres": (postgres, "run standbys gluster"),
+    "postgres": (postgres, "run at-gate standbys gluster"),
     "uncached": (uncached_postgres, "run standbys"),
     "far-postgres": (postgres, "run standbys"),
     "far-fsync": (fsync, "run"),
