@@ -253,7 +253,7 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "stream": (stream, "plain run gluster"),
     "large": (large, "run"),
 }
-# `large` needs 60 GB of disk, so it runs only when it is named.
+# `large` needs 70 GB of disk, so it runs only when it is named.
 USUAL = [it for it in WORKLOADS if it != "large"]
 
 
