@@ -43,7 +43,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("archive_second_writer", Warning, "Another cluster writes to the archive", archive::second_writer),
     ("archive_unpruned", Warning, "The archive is not pruned", archive::unpruned),
     ("backup_old", Warning, "The newest backup is old", backup_old),
-    ("restore_skipped", Warning, "A restore was not rehearsed", restore_skipped),
+    ("restore_skipped", Warning, "A restore test was skipped", restore_skipped),
     ("plaintext_clients", Warning, "Clients connect without TLS", plaintext_clients),
     ("not_reachable", Note, "Members", not_reachable),
     ("history_short", Note, "History", history_short),
@@ -453,7 +453,7 @@ fn standby_lost(report: &Report, found: &mut Finding) {
         );
     }
     found.advise("add a host with `dos-cluster deploy` or `run --standby`, or read the log of the standby that is missing");
-    found.advise("if no standby is wanted any more, start the holder without --standby");
+    found.advise("if no standby is wanted any more, start the primary without --standby");
 }
 
 fn history_unbounded(report: &Report, found: &mut Finding) {

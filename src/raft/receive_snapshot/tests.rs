@@ -289,7 +289,7 @@ async fn a_file_that_an_own_image_shares_is_never_continued() {
     assert_eq!(fs::read(own.join("1.sst")).unwrap(), b"own");
 }
 
-/// An offer used to remove every other received image, also one that Raft was about to install.
+/// An offer must not remove a received image that Raft is about to install.
 #[tokio::test]
 async fn a_received_image_stays_until_nobody_uses_it() {
     let dir = TempDir::new().unwrap();
@@ -332,7 +332,7 @@ async fn send_and_meanwhile(
     (receiver, sent.unwrap())
 }
 
-/// It used to remove the files that were being read, and the sender was accused of damage.
+/// Otherwise the offer would remove files that are being read, which looks like corruption.
 #[tokio::test]
 async fn an_offer_waits_until_the_image_before_it_is_verified() {
     let dir = TempDir::new().unwrap();
