@@ -81,7 +81,7 @@ struct FetchContext<'a> {
 pub(super) async fn fetch(
     client: &Client,
     options: &RestoreOptions,
-    members: Vec<String>,
+    (members, floor): (Vec<String>, Floor),
     taken: &TakenOver,
     folds: &Folds,
     (directory, notes): (&Path, Option<Notes>),
@@ -96,7 +96,7 @@ pub(super) async fn fetch(
         done: AtomicU64::new(0),
         on_bytes,
         total: ranges.iter().map(|range| range.to.since(range.from)).sum(),
-        floor: Floor::LogIndex(taken.log_index),
+        floor,
         notes: notes.map(Arc::new),
     };
     on_bytes(0, context.total);

@@ -16,7 +16,7 @@ use super::{
     takeover,
 };
 use crate::{
-    client::{Client, ClientError, identity::Provenance},
+    client::{Client, ClientError, Floor, identity::Provenance},
     domain::TakenOver,
     env::task,
 };
@@ -136,6 +136,8 @@ pub(super) struct Sources {
     /// It names the base that is restored.
     client: Client,
     members: Vec<String>,
+    /// A member has that base once it has applied the log up to here.
+    base_index: u64,
     pub(super) folds: Folds,
     pub(super) in_segments: Segmented,
 }
@@ -151,15 +153,18 @@ impl Sources {
         let Self {
             client,
             members,
+            base_index,
             folds,
             in_segments,
         } = self;
         let options = &restore.options;
+        let floor = Floor::LogIndex(taken.log_index.max(*base_index));
         let notes = Notes::open(
             (client, &options.worker),
             staging,
             taken,
             (folds, in_segments),
+            floor,
         )
         .await?;
         staging.create_journals(taken, folds, in_segments)?;
@@ -168,7 +173,7 @@ impl Sources {
         fetch::fetch(
             client,
             options,
-            members.clone(),
+            (members.clone(), floor),
             taken,
             folds,
             (&journals, notes),
@@ -210,6 +215,7 @@ impl Restore<'_> {
         let folds = folds::find(client, &options.worker, taken).await?;
         let own_from = folds.values().map(|padding| padding.to).max();
         let client = &client.with_beginning(own_from.unwrap_or_default());
+        let base_index = folds::register_reader(client, &options.worker, taken).await?;
         let foldable = folds::foldable(taken);
         let _kept = foldable.map(|(name, _)| client.hold(options.worker.journal(name.clone())));
         let journals = taken
@@ -223,6 +229,7 @@ impl Restore<'_> {
         let sources = Sources {
             client: client.clone(),
             members,
+            base_index,
             folds,
             in_segments,
         };

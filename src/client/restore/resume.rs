@@ -54,13 +54,14 @@ impl Notes {
         staging: &Staging,
         taken: &TakenOver,
         (folds, in_segments): (&Folds, &Segmented),
+        floor: Floor,
     ) -> Result<Option<Self>, ClientError> {
         let tails: u64 = taken.journals.values().map(|(_, _, tail)| tail.0).sum();
         let padding: u64 = folds.values().map(|it| it.to.since(it.from)).sum();
         let is_worth = staging.is_resumable() && tails.saturating_sub(padding) >= BYTES_MIN;
         let (mut journals, mut head) = (BTreeMap::new(), client.cluster_id().filter(|_| is_worth));
         if let Some(head) = &mut head {
-            let listed = client.list_journals(None, Some(worker), Floor::LogIndex(taken.log_index));
+            let listed = client.list_journals(None, Some(worker), floor);
             for stat in listed.await?.journals {
                 let name = stat
                     .journal

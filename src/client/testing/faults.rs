@@ -32,6 +32,9 @@ pub(in crate::client) struct Faults {
     pub(in crate::client) break_reads_after: Option<u32>,
     /// The node says that it knows no leader.
     pub(in crate::client) no_leader: bool,
+    /// The node stays at the next takeover, while the others finish the worker's pending folds.
+    /// It catches up when the floor of a read asks for that.
+    pub(in crate::client) lags_after_takeover: bool,
     /// Watches are refused with this error code, without effect.
     pub(in crate::client) refuse_watches: Option<&'static str>,
     /// Watches answer with a malformed message.
@@ -53,6 +56,7 @@ pub(in crate::client) struct Fired {
     pub(in crate::client) broken_reads: u32,
     /// Commands and opens that were refused because no leader is known.
     pub(in crate::client) no_leader: u32,
+    pub(in crate::client) lags: u32,
     pub(in crate::client) refused_watches: u32,
     pub(in crate::client) malformed_watches: u32,
 }

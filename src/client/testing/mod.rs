@@ -6,6 +6,7 @@ mod checkpoints;
 mod cluster;
 mod faults;
 mod fold;
+mod lag;
 mod ports;
 mod workers;
 
@@ -66,6 +67,8 @@ struct FakeState {
     connections: Vec<u32>,
     /// Commands that wait for the disk.
     unsynced: u64,
+    /// The older states of the nodes that lag.
+    lagging: BTreeMap<usize, FakeState>,
 }
 
 impl FakeState {
@@ -448,9 +451,10 @@ impl pb::journals_server::Journals for Node {
         let mut shared = self.shared();
         let faults = shared.faults[self.node].clone();
         let mut fired = shared.fired[self.node].clone();
-        let found = shared.state.journal(&journal).map_err(rejected)?;
-        let stat = self.stat(&shared, found);
-        let bytes = found.whole(&shared.bytes);
+        let applied = shared.applied_by(self.node, request.floor);
+        let found = applied.state.journal(&journal).map_err(rejected)?;
+        let stat = self.stat(applied, found);
+        let bytes = found.whole(&applied.bytes);
         let to = request.to.unwrap_or(stat.tail);
         if to > stat.tail || request.from > to {
             return Err(failed(
@@ -462,7 +466,7 @@ impl pb::journals_server::Journals for Node {
         }
         let mut answers = vec![Ok(read_response::Response::Header(pb::ReadHeader {
             stat: Some(stat),
-            applied_index: shared.log_index,
+            applied_index: applied.log_index,
             stale: false,
         }))];
         let range = usize::try_from(request.from).unwrap()..usize::try_from(to).unwrap();
@@ -495,9 +499,12 @@ impl pb::journals_server::Journals for Node {
         &self,
         request: Request<pb::StatRequest>,
     ) -> Result<Response<pb::StatResponse>, Status> {
+        let keeps_base = request.metadata().contains_key(wire::metadata::BEGINNING);
         let journal = wire::journal_from_pb(request.into_inner().journal).map_err(bad_request)?;
         let mut shared = self.shared();
-        shared.fold(&journal);
+        if !keeps_base {
+            shared.fold(&journal);
+        }
         let found = shared.state.journal(&journal).map_err(rejected)?;
         Ok(Response::new(pb::StatResponse {
             stat: Some(self.stat(&shared, found)),
@@ -524,8 +531,9 @@ impl pb::journals_server::Journals for Node {
         &self,
         request: Request<pb::ListJournalsRequest>,
     ) -> Result<Response<pb::ListJournalsResponse>, Status> {
-        let pb::ListJournalsRequest { job, worker, .. } = request.into_inner();
+        let pb::ListJournalsRequest { job, worker, floor } = request.into_inner();
         let shared = self.shared();
+        let shared = shared.applied_by(self.node, floor);
         let owner = if worker.is_empty() {
             None
         } else {
@@ -541,7 +549,7 @@ impl pb::journals_server::Journals for Node {
                 .journals()
                 .filter(|journal| journal.base_of.is_none())
                 .filter(|journal| owner.is_none_or(|owner| journal.owner == owner))
-                .map(|j| self.stat(&shared, j))
+                .map(|j| self.stat(shared, j))
                 .collect(),
             applied_index: shared.log_index,
             stale: false,

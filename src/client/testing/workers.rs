@@ -139,7 +139,10 @@ impl pb::workers_server::Workers for Node {
             .command(request.into_inner(), Command::Takeover)
             .await?
         {
-            Outcome::TakenOver(taken) => Ok(Response::new(taken.into())),
+            Outcome::TakenOver(taken) => {
+                self.shared().lag_after_takeover();
+                Ok(Response::new(taken.into()))
+            }
             other => panic!("{other:?}"),
         }
     }

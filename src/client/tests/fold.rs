@@ -9,7 +9,7 @@ use super::super::{
 };
 use super::{checkpoint, journal, one_node, pattern};
 use crate::{
-    domain::{ClusterVersion, Command, RaiseVersion, SetRetention},
+    domain::{BeginFold, ClusterVersion, Command, Offset, RaiseVersion, SetRetention},
     env::time::{self, Instant},
     pb,
 };
@@ -118,6 +118,47 @@ async fn a_history_that_has_outgrown_its_files_is_folded_and_the_worker_goes_on(
     dir.checkpoint(checkpoint(3)).await.unwrap();
     folded(&client, 3).await;
     dir.close().await.unwrap();
+}
+
+/// Restores from node 1, while one node has not applied a fold that ends just after the takeover.
+async fn restore_across_a_fold(lagging: usize) {
+    let cluster = FakeCluster::start(2).await;
+    let client = cluster.client(&[0]);
+    let temp = tempfile::tempdir().unwrap();
+    let [here, there] = ["here", "there"].map(|name| temp.path().join(name));
+    let options = JournaledDirOptions::default();
+    let dir = JournaledDir::open(&client, &worker(), &here, options)
+        .await
+        .unwrap();
+    overwrite(&dir);
+    dir.close().await.unwrap();
+
+    let fold = BeginFold {
+        journal: journal(),
+        epoch: None,
+        cuts: None,
+        at: Offset(cluster.journal(&journal()).0.len() as u64),
+        rewind: None,
+    };
+    cluster.apply(&Command::BeginFold(fold)).unwrap();
+    cluster.fault(lagging, |it| it.lags_after_takeover = true);
+
+    let mut options = RestoreOptions::new(worker(), &there, "test");
+    options.from = Some(cluster.address(1));
+    client.restore(options, &|_| {}).await.unwrap();
+    assert_eq!(cluster.fired(lagging).lags, 1);
+    let pages = |dir: &Path| std::fs::read(dir.join("pages")).unwrap();
+    assert!(pages(&there) == pages(&here));
+}
+
+#[tokio::test]
+async fn a_restore_waits_until_its_source_has_the_newest_fold() {
+    restore_across_a_fold(1).await;
+}
+
+#[tokio::test]
+async fn a_restore_does_not_choose_a_base_that_only_a_lagging_member_has() {
+    restore_across_a_fold(0).await;
 }
 
 #[tokio::test]

@@ -123,11 +123,13 @@ impl pb::journals_server::Journals for Journals {
         let wanted = Wanted::of(&call, request.floor)?;
         let served = reads::reach(&active, request.floor, until).await?;
         let installs = active.router.group().view().installs();
-        let (view, stat, range) = {
+        let (view, stat, range, applied_index) = {
             let state = active.router.group().view().read();
             let (view, range) = wanted.range(&state, &journal, (request.from, request.to))?;
             let stat = view_stat(&state, &view);
-            (view.journal, stat, range)
+            // Taken under the lock: a reader expects this base of any member with this index.
+            let applied_index = active.router.group().view().applied_index();
+            (view.journal, stat, range, applied_index)
         };
         let reading = self.context.readers.enter(&view);
         // Restores read the disk, so that a restore test finds corruption.
@@ -143,7 +145,7 @@ impl pb::journals_server::Journals for Journals {
         let (output, answers) = mpsc::channel(READ_AHEAD);
         let header = pb::ReadHeader {
             stat: Some(stat.clone()),
-            applied_index: served.applied_index,
+            applied_index,
             stale: served.stale,
         };
         let header = pb::ReadResponse {
@@ -194,13 +196,13 @@ impl pb::journals_server::Journals for Journals {
         let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
         let (view, served) = reads::view(&self.context, &call, request.floor).await?;
         let state = view.read();
+        let (applied_index, stale) = (view.applied_index(), served.stale);
         let wanted = Wanted::of(&call, request.floor)?;
         let view = wanted.view(&state, state.journal(&journal).map_err(NodeError::from)?);
         if wanted.named.is_some() {
             drop(self.context.readers.enter(&view.journal));
         }
         let stat = view_stat(&state, &view);
-        let (applied_index, stale) = (served.applied_index, served.stale);
         Ok(Response::new(pb::StatResponse {
             stat: Some(stat),
             applied_index,
