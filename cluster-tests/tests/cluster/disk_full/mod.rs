@@ -326,6 +326,9 @@ async fn disks_that_are_full_to_the_last_byte_leave_a_cluster_that_can_make_room
     retired.advance(MIB).await;
     retired.stop().await;
     let fill = |place: usize| {
+        // The server may release its reserve during this loop. The open file keeps those blocks
+        // allocated until the loop ends, so that the filler cannot take them too.
+        let _reserve = File::open(cluster.nodes[place].on_disk("RESERVE")).unwrap();
         let path = cluster.nodes[place].on_disk("FILLER");
         let mut bytes = 400 * MIB;
         while bytes > 4096 {
