@@ -3,42 +3,51 @@
 //! Where the dates go back, the clocks were ahead before or behind afterwards. A date that is later than its own upload, or than the
 //! present, proves the first. Without that proof the second is assumed, because it never gives a later state than was asked for.
 
-use super::format::Segment;
+use super::format::{Segment, UnixMs};
 use crate::{client::history::SKEW_MS_MAX, domain::Offset};
 
 /// A date and the time of its upload agree if they differ by no more than this.
 const LAG_MS_MAX: u64 = 60_000;
 
+impl UnixMs {
+    fn plus_ms(self, ms: u64) -> Self {
+        Self(self.0.saturating_add(ms))
+    }
+
+    /// Returns 0 if `earlier` is in fact later.
+    fn ms_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
 /// A segment, with the time of its upload by the store's clock. A copy of the archive has later times.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Upload {
     pub(super) segment: Segment,
-    pub(super) written_ms: u64,
+    pub(super) written: UnixMs,
 }
 
 impl Upload {
     /// Returns the upload time if `date` is implausibly later.
-    pub(super) fn believed(self, date: u64) -> u64 {
-        if date > self.written_ms.saturating_add(LAG_MS_MAX) {
-            self.written_ms
+    pub(super) fn believed(self, date: UnixMs) -> UnixMs {
+        if date > self.written.plus_ms(LAG_MS_MAX) {
+            self.written
         } else {
             date
         }
     }
 
     /// Whether the store's clock agrees with a date in this segment.
-    pub(super) fn confirms(self, date: u64) -> bool {
-        self.written_ms.abs_diff(date) <= LAG_MS_MAX
+    pub(super) fn confirms(self, date: UnixMs) -> bool {
+        self.written.0.abs_diff(date.0) <= LAG_MS_MAX
     }
 
     fn lag_ms(self) -> u64 {
-        self.written_ms.saturating_sub(self.segment.last_ms)
+        self.written.ms_since(self.segment.last_date)
     }
 
-    fn lead_ms(self, now: u64) -> u64 {
-        self.segment
-            .last_ms
-            .saturating_sub(self.written_ms.min(now))
+    fn lead_ms(self, now: UnixMs) -> u64 {
+        self.segment.last_date.ms_since(self.written.min(now))
     }
 }
 
@@ -47,26 +56,30 @@ impl Upload {
 pub(super) struct Dated {
     pub(super) upload: Upload,
     /// Its dates before this time are too early.
-    floor_ms: u64,
+    floor: UnixMs,
     /// Its last date is too late, and the clocks were put right afterwards.
     was_ahead: bool,
 }
 
 impl Dated {
     /// Whether its state with this date was reached by the time `at`.
-    pub(super) fn is_reached(&self, date: u64, at: u64) -> bool {
-        date <= at && (date >= self.floor_ms || self.is_uploaded(self.floor_ms, at))
+    pub(super) fn is_reached(&self, date: UnixMs, at: UnixMs) -> bool {
+        date <= at && (date >= self.floor || self.is_uploaded(self.floor, at))
     }
 
     /// Whether it was uploaded between two times. An earlier upload shows that the store has shared the wrong clock.
-    pub(super) fn is_uploaded(&self, from_ms: u64, to_ms: u64) -> bool {
+    pub(super) fn is_uploaded(&self, from: UnixMs, to: UnixMs) -> bool {
         // Stores count whole seconds.
-        (from_ms..=to_ms).contains(&self.upload.written_ms.saturating_add(1000))
+        (from..=to).contains(&self.upload.written.plus_ms(1000))
     }
 }
 
-/// Judges the dates of segments that are in the order of their positions. No change of the chain is earlier than `floor_ms`.
-pub(super) fn judge(uploads: impl Iterator<Item = Upload>, floor_ms: u64, now: u64) -> Vec<Dated> {
+/// Judges the dates of segments that are in the order of their positions. No change of the chain is earlier than `floor`.
+pub(super) fn judge(
+    uploads: impl Iterator<Item = Upload>,
+    floor: UnixMs,
+    now: UnixMs,
+) -> Vec<Dated> {
     let mut all = Vec::<Dated>::new();
     // The places of the segments whose dates are believed, and grow.
     let mut peaks = Vec::<usize>::new();
@@ -77,11 +90,11 @@ pub(super) fn judge(uploads: impl Iterator<Item = Upload>, floor_ms: u64, now: u
         let goes_back = |peak: Segment| {
             // The segments of two leaders may overlap.
             let date = if peak.to <= segment.from {
-                segment.first_ms
+                segment.first_date
             } else {
-                segment.last_ms
+                segment.last_date
             };
-            date + SKEW_MS_MAX < peak.last_ms
+            date.plus_ms(SKEW_MS_MAX) < peak.last_date
         };
         while let Some(nth) = peaks.pop_if(|nth| {
             goes_back(all[*nth].upload.segment) && all[*nth].upload.lead_ms(now) > SKEW_MS_MAX
@@ -89,22 +102,22 @@ pub(super) fn judge(uploads: impl Iterator<Item = Upload>, floor_ms: u64, now: u
             all[nth].was_ahead = true;
         }
         let peak = peaks.last().map(|nth| all[*nth].upload.segment);
-        let mut floor_ms = peak
+        let mut floor = peak
             .filter(|it| goes_back(*it))
-            .map_or(floor_ms, |it| it.last_ms + 1);
-        behind_ms = match segment.last_ms < floor_ms {
+            .map_or(floor, |it| it.last_date.plus_ms(1));
+        behind_ms = match segment.last_date < floor {
             true => Some(upload.lag_ms()).filter(|it| *it > LAG_MS_MAX),
             false => behind_ms.filter(|it| it.abs_diff(upload.lag_ms()) < LAG_MS_MAX / 2),
         };
         if behind_ms.is_some() {
-            floor_ms = floor_ms.max(segment.last_ms + 1);
+            floor = floor.max(segment.last_date.plus_ms(1));
         }
-        if segment.last_ms >= floor_ms {
+        if segment.last_date >= floor {
             peaks.push(all.len());
         }
         all.push(Dated {
             upload,
-            floor_ms,
+            floor,
             was_ahead: false,
         });
     }
@@ -112,23 +125,23 @@ pub(super) fn judge(uploads: impl Iterator<Item = Upload>, floor_ms: u64, now: u
 }
 
 /// The last segment that has a state which was reached by the time `at`, and is not after the position `limit`.
-pub(super) fn find(all: &[Dated], at: u64, limit: Offset) -> Option<Dated> {
+pub(super) fn find(all: &[Dated], at: UnixMs, limit: Offset) -> Option<Dated> {
     let passes = all
         .iter()
-        .position(|it| it.upload.segment.last_ms > at && !it.was_ahead);
+        .position(|it| it.upload.segment.last_date > at && !it.was_ahead);
     all[..passes.map_or(all.len(), |nth| nth + 1)]
         .iter()
         .copied()
         .rfind(|it| {
             let segment = it.upload.segment;
             (segment.from < limit || segment.to == limit)
-                && segment.first_ms <= at
-                && it.is_reached(segment.last_ms.min(at), at)
+                && segment.first_date <= at
+                && it.is_reached(segment.last_date.min(at), at)
         })
 }
 
 /// A segment after a position that may have been reached by the time `at`, because some date is wrong.
-pub(super) fn rival(all: &[Dated], position: Offset, at: u64, now: u64) -> Option<Segment> {
+pub(super) fn rival(all: &[Dated], position: Offset, at: UnixMs, now: UnixMs) -> Option<Segment> {
     let later = &all[all.partition_point(|it| it.upload.segment.to <= position)..];
     let next = later.first()?;
     if next.was_ahead || next.upload.lead_ms(now) > LAG_MS_MAX {
@@ -136,13 +149,13 @@ pub(super) fn rival(all: &[Dated], position: Offset, at: u64, now: u64) -> Optio
     }
     // The store has seen the next change in time, and its own clock did not go back afterwards.
     let is_refuted = |it: &Dated| {
-        next.upload.confirms(next.upload.segment.last_ms)
-            && next.floor_ms <= next.upload.segment.first_ms
-            && it.is_uploaded(it.floor_ms, u64::MAX)
+        next.upload.confirms(next.upload.segment.last_date)
+            && next.floor <= next.upload.segment.first_date
+            && it.is_uploaded(it.floor, UnixMs(u64::MAX))
     };
     let is_rival = |it: &&Dated| {
-        let first_ms = it.upload.segment.first_ms;
-        first_ms <= at && first_ms < it.floor_ms && !is_refuted(it)
+        let first_date = it.upload.segment.first_date;
+        first_date <= at && first_date < it.floor && !is_refuted(it)
     };
     later.iter().rfind(is_rival).map(|it| it.upload.segment)
 }
@@ -190,18 +203,18 @@ mod tests {
                         number: from,
                         from: Offset(from),
                         after: Some(Offset(from)),
-                        first_ms: date * MINUTE,
-                        last_ms: date * MINUTE,
+                        first_date: UnixMs(date * MINUTE),
+                        last_date: UnixMs(date * MINUTE),
                     },
-                    written_ms: written * MINUTE,
+                    written: UnixMs(written * MINUTE),
                 });
-            let now = 200 * MINUTE;
-            let all = judge(uploads, 0, now);
-            let found = find(&all, at * MINUTE, Offset(u64::MAX))
+            let now = UnixMs(200 * MINUTE);
+            let all = judge(uploads, UnixMs(0), now);
+            let found = find(&all, UnixMs(at * MINUTE), Offset(u64::MAX))
                 .map_or(Offset::ZERO, |it| it.upload.segment.to);
             assert_eq!(found, Offset(position), "{case}");
             assert_eq!(
-                rival(&all, found, at * MINUTE, now).is_some(),
+                rival(&all, found, UnixMs(at * MINUTE), now).is_some(),
                 has_rival,
                 "{case}"
             );

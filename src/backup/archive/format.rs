@@ -18,6 +18,10 @@ const PIECE: &str = "piece-";
 /// Takes the place of the offset in the name of a map.
 pub(crate) const MAP: &str = "map";
 
+/// A date, in milliseconds since 1970. Unlike a duration, a date cannot be added to another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UnixMs(pub(crate) u64);
+
 /// The name of a *segment*: the records between two offsets. Both are *settled*: no takeover cuts a journal before them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Segment {
@@ -29,8 +33,8 @@ pub(crate) struct Segment {
     /// In a gap the records may go on, if only their times are lost.
     pub(crate) after: Option<Offset>,
     /// The times of its first and last mark.
-    pub(crate) first_ms: u64,
-    pub(crate) last_ms: u64,
+    pub(crate) first_date: UnixMs,
+    pub(crate) last_date: UnixMs,
 }
 
 /// The newest is listed first.
@@ -41,8 +45,8 @@ impl fmt::Display for Segment {
             number,
             from: Offset(from),
             after,
-            first_ms,
-            last_ms,
+            first_date: UnixMs(first_ms),
+            last_date: UnixMs(last_ms),
         } = self;
         write!(
             f,
@@ -62,8 +66,8 @@ impl Segment {
             number: !number,
             from: Offset(from),
             after: after.checked_sub(1).map(Offset),
-            first_ms,
-            last_ms,
+            first_date: UnixMs(first_ms),
+            last_date: UnixMs(last_ms),
         };
         let is_in_order = it.after <= Some(it.from) && it.from <= it.to && first_ms <= last_ms;
         (is_in_order && it.to.0.max(it.number).max(last_ms) < NUMBER_END && it.to_string() == name)
@@ -255,6 +259,10 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
+    pub(crate) fn date(self) -> UnixMs {
+        UnixMs(self.unix_ms)
+    }
+
     pub(crate) fn position(self) -> Offset {
         Offset(self.offset)
     }
@@ -290,8 +298,8 @@ impl Header {
         }
         let header = Self::decode(content.copy_to_bytes(bytes)).ok()?;
         let (first, last) = (header.marks.first()?, header.marks.last()?);
-        let fits = (first.unix_ms, last.unix_ms, last.position())
-            == (segment.first_ms, segment.last_ms, segment.to)
+        let fits = (first.date(), last.date(), last.position())
+            == (segment.first_date, segment.last_date, segment.to)
             && first.position() >= segment.from
             && header
                 .marks

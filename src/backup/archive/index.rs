@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use super::{
     dates::Upload,
-    format::{Base, Parts, Segment},
+    format::{Base, Parts, Segment, UnixMs},
 };
 use crate::{
     backup::{
@@ -97,7 +97,7 @@ impl Index {
             .filter(|(it, _)| it.after != Some(it.to) || self.start_of(it.to) == Some(**it))
             .map(|(&segment, &written_ms)| Upload {
                 segment,
-                written_ms,
+                written: UnixMs(written_ms),
             })
     }
 
@@ -165,11 +165,13 @@ impl Index {
                 self.has(segment.to),
                 periods.last_mut(),
             ) {
-                (true, true, Some((_, to))) if goes_on && *to <= segment.last_ms + SKEW_MS_MAX => {
-                    *to = segment.last_ms
+                (true, true, Some((_, to)))
+                    if goes_on && *to <= segment.last_date.0 + SKEW_MS_MAX =>
+                {
+                    *to = segment.last_date.0
                 }
-                (true, true, _) => periods.push((segment.first_ms, segment.last_ms)),
-                (false, true, _) => periods.push((segment.last_ms, segment.last_ms)),
+                (true, true, _) => periods.push((segment.first_date.0, segment.last_date.0)),
+                (false, true, _) => periods.push((segment.last_date.0, segment.last_date.0)),
                 (_, false, _) => {}
             }
             goes_on = self.has(segment.to) && self.hole_at(segment.to).is_none();
@@ -190,8 +192,8 @@ pub(super) mod tests {
             number: from,
             from: Offset(from),
             after: after.map(Offset),
-            first_ms: from + 1,
-            last_ms: to,
+            first_date: UnixMs(from + 1),
+            last_date: UnixMs(to),
         });
         Index::new(
             segments.collect(),

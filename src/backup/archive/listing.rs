@@ -188,6 +188,7 @@ fn by_name<T: Ord>(objects: Vec<Object>, parse: fn(&str) -> Option<T>) -> BTreeM
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::backup::archive::format::UnixMs;
 
     pub(in crate::backup) fn segment(from: u64, to: u64) -> Segment {
         Segment {
@@ -195,8 +196,8 @@ pub(super) mod tests {
             number: from,
             from: Offset(from),
             after: Some(Offset(from)),
-            first_ms: 0,
-            last_ms: 0,
+            first_date: UnixMs(0),
+            last_date: UnixMs(0),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::{
     dates::{self, Dated},
-    format::{Header, Mark, Segment},
+    format::{Header, Mark, Segment, UnixMs},
     index::Index,
     reader::Reader,
 };
@@ -51,16 +51,16 @@ impl Answer {
 /// A request for the newest state that is not later than a time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Time {
-    pub(super) at: u64,
-    pub(super) now: u64,
+    pub(super) at: UnixMs,
+    pub(super) now: UnixMs,
     /// No change of the chain is earlier, whatever its date.
-    pub(super) floor_ms: u64,
+    pub(super) floor: UnixMs,
 }
 
 impl Segment {
     pub(super) fn end(self) -> Mark {
         Mark {
-            unix_ms: self.last_ms,
+            unix_ms: self.last_date.0,
             offset: self.to.0,
         }
     }
@@ -102,7 +102,7 @@ impl Reader {
             .iter()
             .flat_map(|it| &it.marks)
             .find(|it| it.position() >= offset);
-        let unix_ms = reaching.map_or(segment.last_ms, |it| it.unix_ms);
+        let unix_ms = reaching.map_or(segment.last_date.0, |it| it.unix_ms);
         let obstacle = match header {
             _ if index.has(offset) => None,
             Ok(header) => match self.why_not(&index, segment, &header, unix_ms) {
@@ -124,7 +124,7 @@ impl Reader {
     /// Looks no further than the position `limit`.
     pub(super) async fn by_time(&mut self, time: Time, mut limit: Offset) -> Result<Answer, Error> {
         let index = self.index(true).await?;
-        let all = dates::judge(index.changes(), time.floor_ms, time.now);
+        let all = dates::judge(index.changes(), time.floor, time.now);
         let mut answer = Answer::default();
         while limit > Offset::ZERO
             && let Some(dated) = dates::find(&all, time.at, limit)
@@ -135,7 +135,7 @@ impl Reader {
                 Err(object) => return Ok(self.by_name(&dated, time, limit, object)),
             };
             let mut marks = header.marks.iter().copied();
-            let Some(mark) = marks.rfind(|it| it.unix_ms <= time.at && it.position() <= limit)
+            let Some(mark) = marks.rfind(|it| it.date() <= time.at && it.position() <= limit)
             else {
                 limit = segment.from;
                 continue;
@@ -146,7 +146,7 @@ impl Reader {
                 continue;
             }
             if !index.has(mark.position()) {
-                match self.why_not(&index, segment, &header, time.at) {
+                match self.why_not(&index, segment, &header, time.at.0) {
                     Ok(why) => {
                         answer.doubt(why);
                         limit = index
@@ -162,11 +162,11 @@ impl Reader {
                 answer.doubt(wrong_dates(rival.to));
             }
             return match limit {
-                Offset(u64::MAX) => self.qualify(answer, segment, &header, time.at).await,
+                Offset(u64::MAX) => self.qualify(answer, segment, &header, time.at.0).await,
                 _ => Ok(answer),
             };
         }
-        match index.segments.first().map(|it| self.hole(*it, time.at)) {
+        match index.segments.first().map(|it| self.hole(*it, time.at.0)) {
             _ if answer.inexact.is_some() => {}
             Some(Ok(why)) => answer.doubt(why),
             Some(Err(object)) => return Ok(Answer::hidden(Offset::ZERO, object)),
@@ -186,7 +186,7 @@ impl Reader {
         let has_setbacks = self
             .known_head()
             .is_some_and(|it| !it.header.dating().setbacks.is_empty());
-        if has_setbacks || segment.to > limit || !dated.is_reached(segment.last_ms, time.at) {
+        if has_setbacks || segment.to > limit || !dated.is_reached(segment.last_date, time.at) {
             return Answer::hidden(segment.after.unwrap_or(segment.from).min(limit), object);
         }
         Answer {
@@ -211,7 +211,7 @@ impl Reader {
             || self
                 .known_head()
                 .is_some_and(|it| it.header.dating().has_missed(at));
-        if at > segment.last_ms
+        if at > segment.last_date.0
             && let Some(&next) = index.segments.iter().find(|it| it.to > segment.to)
         {
             match index.hole_at(segment.to).map(|it| self.hole(it, at)) {
@@ -245,7 +245,7 @@ impl Reader {
             _ if at < self.chain.pruned_ms() => Ok(THINNED.into()),
             None => Ok(format!(
                 "the archive has a gap until {}",
-                exact_time(next.first_ms)
+                exact_time(next.first_date.0)
             )),
             Some(end) => Err(self.missing(Folder::Segments, &format!("{:016x}-*", !end.0))),
         }
@@ -273,7 +273,7 @@ impl Reader {
 
 /// If a mark may be later than its date says, and than the time that was asked for: the position at which the search goes on.
 fn misdated(dated: &Dated, header: &Header, mark: Mark, time: Time) -> Option<Offset> {
-    if !dated.is_reached(mark.unix_ms, time.at) {
+    if !dated.is_reached(mark.date(), time.at) {
         return Some(
             dated
                 .upload
@@ -284,18 +284,18 @@ fn misdated(dated: &Dated, header: &Header, mark: Mark, time: Time) -> Option<Of
     }
     // The listing does not show a setback of changes that were uploaded only afterwards.
     let mut dating = header.dating();
-    let is_confirmed = !header.is_doubtful && dated.upload.confirms(mark.unix_ms);
+    let is_confirmed = !header.is_doubtful && dated.upload.confirms(mark.date());
     dating
         .setbacks
-        .retain(|it| !is_confirmed && !dated.is_uploaded(it.peak_unix_ms, time.at));
+        .retain(|it| !is_confirmed && !dated.is_uploaded(UnixMs(it.peak_unix_ms), time.at));
     dating
         .limit(
             pb::Moment {
                 position: mark.offset,
                 unix_ms: mark.unix_ms,
             },
-            time.at,
-            time.now,
+            time.at.0,
+            time.now.0,
         )
         .map(Offset)
 }

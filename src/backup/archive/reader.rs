@@ -9,7 +9,7 @@ use super::{
     chain::{Chain, PRUNED_MEANWHILE, REMOVED},
     choice::ChainFacts,
     dates::Upload,
-    format::{Header, Segment},
+    format::{Header, Segment, UnixMs},
     index::Index,
 };
 use crate::{
@@ -32,7 +32,7 @@ impl From<&Head> for Reader {
     fn from(head: &Head) -> Self {
         let newest = Upload {
             segment: head.segment,
-            written_ms: head.written_ms,
+            written: UnixMs(head.written_ms),
         };
         Self {
             head: Some(Ok(head.clone())),
@@ -68,7 +68,7 @@ impl Reader {
             .first()
             .map(|&(segment, written_ms)| Upload {
                 segment,
-                written_ms,
+                written: UnixMs(written_ms),
             });
         let has_begun = newest.is_some() || !chain.bases().await?.is_empty();
         Ok(has_begun.then(|| Self::new(chain, newest)))
@@ -83,13 +83,15 @@ impl Reader {
         ChainFacts {
             id: self.chain.id.clone(),
             is_removed: self.chain.has_note(REMOVED),
-            last_ms: self.newest.map_or(0, |it| it.believed(it.segment.last_ms)),
+            last_ms: self
+                .newest
+                .map_or(0, |it| it.believed(it.segment.last_date).0),
             since_ms: self.known_head().map(since_ms),
         }
     }
 
     pub(super) fn believed(&self, date: u64) -> u64 {
-        self.newest.map_or(date, |it| it.believed(date))
+        self.newest.map_or(date, |it| it.believed(UnixMs(date)).0)
     }
 
     pub(super) fn known_head(&self) -> Option<&Head> {

@@ -6,7 +6,7 @@ use super::{
     Found, Head,
     chain::{Chain, HEADS_MAX, PRUNED_MEANWHILE, REMOVED},
     choice::{self, Choice},
-    format::{Header, Mark},
+    format::{Header, Mark, UnixMs},
     index::Index,
     locate::{Answer, Time},
     reader::Reader,
@@ -144,17 +144,17 @@ impl Search {
             .readers
             .iter()
             .filter_map(|it| it.newest)
-            .fold(now, |last, it| last.max(it.segment.last_ms));
+            .fold(now, |last, it| last.max(it.segment.last_date.0));
         // A time after the present shows that this machine's clock is no judge of dates.
         let time = |at| {
             Request::Time(Time {
-                at,
-                now: if at > now + SKEW_MS_MAX {
+                at: UnixMs(at),
+                now: UnixMs(if at > now + SKEW_MS_MAX {
                     u64::MAX
                 } else {
                     now
-                },
-                floor_ms: 0,
+                }),
+                floor: UnixMs(0),
             })
         };
         self.when.clone_from(&when);
@@ -259,7 +259,7 @@ impl Search {
         for nth in (0..self.readers.len()).rev() {
             let head = self.readers[nth].head().await?;
             let at = match &self.request {
-                Request::Time(time) => Some(time.at),
+                Request::Time(time) => Some(time.at.0),
                 Request::Latest | Request::Position(_) => None,
                 Request::Bookmark(name) => {
                     unreadable = unreadable.or(head
@@ -311,7 +311,7 @@ impl Search {
                 let mut answer = self.readers[nth].by_time(time, Offset(u64::MAX)).await?;
                 answer.inexact = answer
                     .inexact
-                    .or(self.beyond_end(nth, time.at).map(String::from));
+                    .or(self.beyond_end(nth, time.at.0).map(String::from));
                 Ok(answer)
             }
             // Another cluster uses the same positions for other states.
@@ -344,13 +344,16 @@ impl Search {
         } else {
             0
         };
-        Time { floor_ms, ..time }
+        Time {
+            floor: UnixMs(floor_ms),
+            ..time
+        }
     }
 
     /// Why a chain cannot answer for a time after its last change.
     fn beyond_end(&self, nth: usize, at: u64) -> Option<&'static str> {
         let reader = &self.readers[nth];
-        let last_ms = reader.newest?.segment.last_ms;
+        let last_ms = reader.newest?.segment.last_date.0;
         if at <= last_ms {
             None
         } else if reader.chain.has_note(REMOVED) {

@@ -29,10 +29,10 @@ fn may_be_thinned(found: &Found, at: u64) -> bool {
     uploads
         .find(|it| it.segment.to > found.mark.position())
         .is_some_and(|next| {
-            let step = Marks::step_ms(next.written_ms.saturating_sub(at));
+            let step = Marks::step_ms(next.written.0.saturating_sub(at));
             step > SECOND_MS
                 && !at.is_multiple_of(step)
-                && next.segment.first_ms <= at.next_multiple_of(step)
+                && next.segment.first_date.0 <= at.next_multiple_of(step)
         })
 }
 

@@ -207,7 +207,7 @@ fn dated(listing: &Listing, now_ms: u64) -> Vec<Dated> {
         if is_after(uploaded_ms, now_ms) {
             uploaded_ms = next.map_or(uploaded_ms, |it| it.uploaded_ms);
         }
-        let mut changed_ms = segment.last_ms;
+        let mut changed_ms = segment.last_date.0;
         let next_ms = next.map_or(now_ms, |it| it.changed_ms);
         if is_after(changed_ms, uploaded_ms) && is_after(changed_ms, next_ms) {
             changed_ms = uploaded_ms;
@@ -293,6 +293,7 @@ mod tests {
 
     use super::*;
     use crate::backup::archive::{
+        format::UnixMs,
         index::tests::index,
         listing::tests::{listing, segment},
     };
@@ -305,7 +306,7 @@ mod tests {
         let segments: Vec<_> = (1..)
             .zip(changed)
             .map(|(nth, day)| Segment {
-                last_ms: day * DAY_MS,
+                last_date: UnixMs(day * DAY_MS),
                 ..segment(nth * 10 - 10, nth * 10)
             })
             .collect();

@@ -308,7 +308,7 @@ impl Shared {
             if are_all_archived {
                 stat.archived_journal = id.0;
             }
-            let date = |it: &Witness| it.segment.last_ms;
+            let date = |it: &Witness| it.segment.last_date.0;
             if progress.newest.as_ref().map(date) > newest.as_ref().map(date) {
                 newest.clone_from(&progress.newest);
             }

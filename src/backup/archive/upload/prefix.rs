@@ -88,7 +88,9 @@ impl Survey {
         // Copying a prefix renews the times of all its objects, so the writer's own dates must agree.
         match chain.head().await {
             Err(error) if error.is_unreadable() => Ok(uploaded),
-            head => Ok(uploaded.min(head?.map(|it| it.segment.last_ms.max(it.header.since_ms)))),
+            head => {
+                Ok(uploaded.min(head?.map(|it| it.segment.last_date.0.max(it.header.since_ms))))
+            }
         }
     }
 

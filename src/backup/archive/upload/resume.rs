@@ -54,13 +54,13 @@ impl ChainUploader {
         for chain in self.shared.archive.chains(Some(name)).await? {
             let head = match chain.head().await {
                 Err(error) if error.is_unreadable() => {
-                    last_ms = last_ms.max(chain.newest().await?.first().map(|it| it.0.last_ms));
+                    last_ms = last_ms.max(chain.newest().await?.first().map(|it| it.0.last_date.0));
                     None
                 }
                 head => head?,
             };
             let Some(head) = head else { continue };
-            last_ms = last_ms.max(Some(head.segment.last_ms.max(head.header.since_ms)));
+            last_ms = last_ms.max(Some(head.segment.last_date.0.max(head.header.since_ms)));
             if chain.id.next() == *new {
                 lost_from_ms = head.header.span.unix_ms;
             }

@@ -108,7 +108,7 @@ impl OpenChain {
     fn marks(&self, history: &History, start: Start, to: Offset) -> Option<Vec<Mark>> {
         let from = Offset(start.offset().0 + u64::from(!start.begins_span()));
         let unix_ms = match self.end.segment.filter(|it| it.to == to) {
-            Some(last) => last.last_ms,
+            Some(last) => last.last_date.0,
             None => history.marks.reaching(to).or(history.marks.last())?.unix_ms,
         };
         let marks = history.marks.within(from, to).map(archived);
@@ -141,7 +141,7 @@ impl OpenChain {
             .end
             .base
             .and_then(|it| history.marks.reaching(it.valid_from));
-        let base_ms = base_mark.map_or(segment.last_ms, |it| it.unix_ms);
+        let base_ms = base_mark.map_or(segment.last_date.0, |it| it.unix_ms);
         let bookmarks = history
             .timeline
             .bookmarks

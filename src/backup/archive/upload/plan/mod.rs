@@ -87,7 +87,7 @@ impl End {
         // Marks expire before their records do, and no time finds a state whose mark is gone.
         let lacks_times = |last: &Segment| {
             last.to < end.position().min(oldest.position())
-                && oldest.unix_ms.abs_diff(last.last_ms) > MARK_MS
+                && oldest.unix_ms.abs_diff(last.last_date.0) > MARK_MS
         };
         let previous = self
             .segment
@@ -97,8 +97,8 @@ impl End {
             number: self.segment.map_or(0, |it| it.number + 1),
             from: start.offset(),
             after: previous.map(|it| it.to),
-            first_ms: marks.first()?.unix_ms,
-            last_ms: end.unix_ms,
+            first_date: marks.first()?.date(),
+            last_date: end.date(),
         })
     }
 
@@ -108,10 +108,10 @@ impl End {
         let span = header.span;
         if start.begins_span() {
             if self.segment.is_some() && self.base.is_none() {
-                note_gap(&mut header, span.unix_ms, segment.first_ms);
+                note_gap(&mut header, span.unix_ms, segment.first_date.0);
             }
             header.span = Mark {
-                unix_ms: segment.first_ms,
+                unix_ms: segment.first_date.0,
                 offset: segment.from.0,
             };
             header.based_since = (segment.from == Offset::ZERO).then_some(segment.number);
@@ -124,8 +124,8 @@ impl End {
         if let Some(last) = self.segment.filter(|_| segment.after.is_none()) {
             note_gap(
                 &mut header,
-                last.last_ms.min(segment.first_ms),
-                segment.first_ms,
+                last.last_date.0.min(segment.first_date.0),
+                segment.first_date.0,
             );
         }
         header

@@ -2,6 +2,7 @@ use super::{
     Start::{AfterGap, AfterRewind, AtEnd, First},
     *,
 };
+use crate::backup::archive::format::UnixMs;
 
 const MIB: u64 = 1 << 20;
 
@@ -30,8 +31,8 @@ fn end() -> End {
             number: 5,
             from: Offset(150),
             after: Some(Offset(150)),
-            first_ms: 15_000,
-            last_ms: 20_000,
+            first_date: UnixMs(15_000),
+            last_date: UnixMs(20_000),
         }),
         header: Header {
             span: mark(10, 100),
