@@ -261,7 +261,7 @@ python-test: build $(PYTHON)/installed
 # The Python package, installed from a wheel or from this repository's last commit.
 python-package-wheel python-package-git: build $(PYTHON)/installed
 	@.ci/packages ip=iproute2
-	$(LIMITED) cluster-tests/python/package/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/debug/dos-cluster $(@:python-package-%=%)
+	$(LIMITED) cluster-tests/python/package/test.sh $(PYTHON)/bin $(PROGRAM) $(@:python-package-%=%)
 
 python-bench: release $(PYTHON)/installed
 	cluster-tests/python/package/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/release/dos-cluster bench
@@ -360,7 +360,7 @@ jepsen: jepsen-program ## inject real faults for ten minutes
 # Every kind of fault a few times.
 jepsen-short: build
 	@if unshare --net --mount true 2>/dev/null; then \
-		$(MAKE) jepsen-program && $(LIMITED) $(DOS_JEPSEN) run --time 210s; \
+		$(MAKE) jepsen-program && $(LIMITED) $(DOS_JEPSEN) run --time 210s --program $(PROGRAM); \
 	else echo 'skipped: $@: needs root: each node gets a network and a disk of its own' >&2; fi
 
 # Builds that break a promise on purpose, one after the other: each must be found. A missing sync shows only when all nodes lose
