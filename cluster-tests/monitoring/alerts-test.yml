@@ -126,7 +126,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: dos-cluster, severity: warning, instance: n1 }
             exp_annotations:
-              summary: "The disk of n1 returns damaged data"
+              summary: "The disk of n1 returns corrupt data"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-server-reports-a-problem
   - interval: 1m
     input_series:
@@ -223,7 +223,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: dos-cluster, severity: warning }
             exp_annotations:
-              summary: "The restore of a worker is not rehearsed"
+              summary: "The restore test of a worker is skipped"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
   - interval: 1m
     input_series:

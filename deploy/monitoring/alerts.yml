@@ -92,7 +92,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} returns damaged data"
+          summary: "The disk of {{ $labels.instance }} returns corrupt data"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-server-reports-a-problem
       - alert: DosWorkerLate
         expr: min by (job, job_name) (dos_job_late_workers) > 0
@@ -148,7 +148,7 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The restore of a worker is not rehearsed"
+          summary: "The restore test of a worker is skipped"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#know-that-a-restore-works
       - alert: DosArchiveBehind
         expr: max by (job) (dos_archive_every_seconds) unless max by (job) (dos_archive_lag_seconds) <= 6 * max by (job) (dos_archive_every_seconds)

@@ -547,7 +547,7 @@ fn restore_skipped(report: &Report, found: &mut Finding) {
         .iter()
         .flat_map(|restores| &restores.skipped)
     {
-        found.fact(format!("rehearsal skipped: {skipped}"));
+        found.fact(format!("restore test skipped: {skipped}"));
     }
     found.command(
         "enlarge the disk, or restore a backup on a machine with more space",

@@ -68,7 +68,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         no_new_data: without_other_jobs(&all.no_new_data, job),
         problem_is_corrupt_journals: all.problem_is_corrupt_journals,
         problem: match all.problem_is_corrupt_journals {
-            true => "its copy is damaged of some journals, which other members serve".to_owned(),
+            true => "its copy of some journals is corrupt; other members serve them".to_owned(),
             false => all.problem,
         },
         late_workers: overdue(all.late_workers),
@@ -157,7 +157,7 @@ mod tests {
             "shop holds 1 % of data; job secret",
         ] {
             let mut other = status(name);
-            other.problem = format!("its copy is damaged of {name}/w/log");
+            other.problem = format!("its copy of {name}/w/log is corrupt");
             other.problem_is_corrupt_journals = true;
             let other = for_job(other, &job);
             assert!(!format!("{other:?}").contains("secret"), "{other:?}");

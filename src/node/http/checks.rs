@@ -74,7 +74,7 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
     checks.push(Check {
         note: (!damaged.is_empty()).then(|| {
             let damaged = damaged.join(", ");
-            format!("damaged here, served by other members and being refilled from them: {damaged}")
+            format!("corrupt here, served by other members and being repaired from them: {damaged}")
         }),
         ..check("journals", None)
     });

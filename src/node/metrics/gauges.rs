@@ -143,7 +143,7 @@ fn stores(context: &NodeContext, status: &pb::StatusResponse, scrape: &mut Scrap
     );
     scrape.gauge(
         "damaged_journals",
-        "Journals of which this server's copy is damaged, until it is refilled from another member",
+        "Journals of which this server's copy is corrupt, until it is repaired from another member",
         damaged,
     );
     scrape.add(

@@ -204,7 +204,7 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
         && let Some(why) = group.view().store().corruption().of_tables
     {
         response.problem = format!(
-            "the database of its state is damaged ({why}): it gets a new state from the other \
+            "its state database is corrupt ({why}): it gets a new state from the other \
              members once a majority is healthy without it, or at its next start; \
              without other members, restore a backup"
         );
@@ -214,9 +214,9 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
         let damaged = damaged.join(", ");
         let cure = match status.members.len() {
             1 => "no other member has a copy; if this lasts, restore a backup",
-            _ => "other members serve that, and it is being refilled from them",
+            _ => "other members serve the data, and this copy is being repaired from theirs",
         };
-        response.problem = format!("its copy is damaged of {damaged}: {cure}");
+        response.problem = format!("its copy of {damaged} is corrupt: {cure}");
         response.problem_is_corrupt_journals = true;
     }
     if let Some(why) = group.peers().replacement() {

@@ -135,7 +135,7 @@ async fn a_rehearsal_that_would_fill_the_disk_is_skipped_and_reported() {
     status_says(
         &cluster,
         &[
-            "rehearsal skipped: job/big",
+            "restore test skipped: job/big",
             "kept for appends",
             "restores verified",
         ],

@@ -47,7 +47,12 @@ pub(super) fn findings(report: &Report, findings: &[Finding]) -> Html {
             },
         )
     };
-    let note = |note: &Finding| html!("<dt>{}</dt><dd>{}</dd>", note.title, note.facts.join("; "));
+    let note = |note: &Finding| {
+        // `status` prints notes without their titles, so some facts begin with theirs.
+        let (facts, label) = (note.facts.join("; "), note.title.to_lowercase() + ": ");
+        let facts = facts.strip_prefix(&label).unwrap_or(&facts);
+        html!("<dt>{}</dt><dd>{}</dd>", note.title, facts)
+    };
     html!(
         r#"<section id="findings"><div>{}</div><dl>{}</dl></section>"#,
         cards,
