@@ -1,4 +1,4 @@
-//! Finds the padding of folded journals, which a restore does not fetch.
+//! Chooses the base of a restore, and finds the padding of folded journals, which is not fetched.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,57 @@ use crate::{
 /// The padding of journals that were folded.
 pub(super) type Folds = BTreeMap<JournalName, OffsetRange>;
 
+/// Folds are far apart, so the second attempt should succeed.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// The base that a restore reads.
+pub(super) struct Base {
+    pub(super) folds: Folds,
+    /// A client that names this base in its calls.
+    pub(super) client: Client,
+    /// A member has this base once it has applied the log up to here. The takeover's index is too
+    /// low if a fold has ended since.
+    pub(super) log_index: u64,
+}
+
+/// Chooses the newest base, and tells the servers that it is being read, so that they keep it.
+pub(super) async fn choose_base(
+    client: &Client,
+    worker: &WorkerRef,
+    taken: &TakenOver,
+) -> Result<Base, ClientError> {
+    let mut attempt = 1;
+    loop {
+        let folds = find(client, worker, taken).await?;
+        let own_from = folds.values().map(|padding| padding.to).max();
+        let own_from = own_from.unwrap_or_default();
+        let mut base = Base {
+            folds,
+            client: client.with_beginning(own_from),
+            log_index: taken.log_index,
+        };
+        let Some((name, _)) = foldable(taken) else {
+            return Ok(base);
+        };
+
+        // This call registers the reader. Its index is used, because a server takes the index of a
+        // listing before it lists the journals.
+        let journal = worker.journal(name.clone());
+        let response = base.client.stat(&journal, Floor::Linearizable).await?;
+        base.log_index = response.applied_index;
+
+        // A fold may have replaced the base since the listing. After the last attempt, the first
+        // read reports that.
+        let is_kept = response.stat.is_none_or(|it| it.own_from() == own_from);
+        if is_kept || attempt == ATTEMPTS_MAX {
+            return Ok(base);
+        }
+        attempt += 1;
+    }
+}
+
 /// Asks for the padding of folded journals, with the newest base that makes the files at their tails.
-pub(super) async fn find(
+async fn find(
     client: &Client,
     worker: &WorkerRef,
     taken: &TakenOver,
@@ -26,24 +75,6 @@ pub(super) async fn find(
         (padding.to <= *tail).then(|| (name.clone(), padding))
     });
     Ok(folds.collect())
-}
-
-/// Tells the servers that the base which `client` names is being read, so that they keep it. Returns
-/// a log index at which every member has that base.
-///
-/// The takeover's index is too low if a fold has ended since. So is the index in the answer of
-/// [`find`], because a server takes that index before it lists the journals.
-pub(super) async fn register_reader(
-    client: &Client,
-    worker: &WorkerRef,
-    taken: &TakenOver,
-) -> Result<u64, ClientError> {
-    let Some((name, _)) = foldable(taken) else {
-        return Ok(taken.log_index);
-    };
-    let journal = worker.journal(name.clone());
-    let stat = client.stat(&journal, Floor::Linearizable).await?;
-    Ok(stat.applied_index)
 }
 
 /// The one journal of a worker that may be folded, and its tail: the first with operations.

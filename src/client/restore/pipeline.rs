@@ -212,10 +212,8 @@ impl Restore<'_> {
             Some(address) => vec![address.clone()],
             None => fetch::healthy(client).await,
         };
-        let folds = folds::find(client, &options.worker, taken).await?;
-        let own_from = folds.values().map(|padding| padding.to).max();
-        let client = &client.with_beginning(own_from.unwrap_or_default());
-        let base_index = folds::register_reader(client, &options.worker, taken).await?;
+        let base = folds::choose_base(client, &options.worker, taken).await?;
+        let (client, folds) = (&base.client, base.folds);
         let foldable = folds::foldable(taken);
         let _kept = foldable.map(|(name, _)| client.hold(options.worker.journal(name.clone())));
         let journals = taken
@@ -229,7 +227,7 @@ impl Restore<'_> {
         let sources = Sources {
             client: client.clone(),
             members,
-            base_index,
+            base_index: base.log_index,
             folds,
             in_segments,
         };

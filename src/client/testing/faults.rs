@@ -35,6 +35,8 @@ pub(in crate::client) struct Faults {
     /// The node stays at the next takeover, while the others finish the worker's pending folds.
     /// It catches up when the floor of a read asks for that.
     pub(in crate::client) lags_after_takeover: bool,
+    /// The worker's pending folds end just after a restore has listed its journals to choose a base.
+    pub(in crate::client) folds_after_listing: bool,
     /// Watches are refused with this error code, without effect.
     pub(in crate::client) refuse_watches: Option<&'static str>,
     /// Watches answer with a malformed message.
@@ -57,6 +59,7 @@ pub(in crate::client) struct Fired {
     /// Commands and opens that were refused because no leader is known.
     pub(in crate::client) no_leader: u32,
     pub(in crate::client) lags: u32,
+    pub(in crate::client) folds_after_listing: u32,
     pub(in crate::client) refused_watches: u32,
     pub(in crate::client) malformed_watches: u32,
 }

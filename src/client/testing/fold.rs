@@ -10,6 +10,17 @@ use crate::{
 };
 
 impl FakeState {
+    /// Finishes the pending folds of all journals.
+    pub(super) fn fold_all(&mut self) {
+        let journals = self.state.journals();
+        let names: Vec<_> = journals
+            .filter_map(|it| self.state.journal_ref(it))
+            .collect();
+        for name in &names {
+            self.fold(name);
+        }
+    }
+
     /// Makes the base that a journal waits for, if any. What that replaces is dropped at once, unless a member is behind.
     pub(super) fn fold(&mut self, name: &JournalRef) {
         let Ok(journal) = self.state.journal(name).cloned() else {

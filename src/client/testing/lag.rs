@@ -18,16 +18,8 @@ impl FakeState {
                 self.fired[node].lags += 1;
             }
         }
-        if self.lagging.is_empty() {
-            return;
-        }
-
-        let journals = self.state.journals();
-        let names: Vec<_> = journals
-            .filter_map(|it| self.state.journal_ref(it))
-            .collect();
-        for name in &names {
-            self.fold(name);
+        if !self.lagging.is_empty() {
+            self.fold_all();
         }
     }
 

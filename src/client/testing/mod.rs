@@ -531,9 +531,10 @@ impl pb::journals_server::Journals for Node {
         &self,
         request: Request<pb::ListJournalsRequest>,
     ) -> Result<Response<pb::ListJournalsResponse>, Status> {
+        let chooses_base = request.metadata().contains_key(wire::metadata::BEGINNING);
         let pb::ListJournalsRequest { job, worker, floor } = request.into_inner();
-        let shared = self.shared();
-        let shared = shared.applied_by(self.node, floor);
+        let mut newest = self.shared();
+        let shared = newest.applied_by(self.node, floor);
         let owner = if worker.is_empty() {
             None
         } else {
@@ -543,7 +544,7 @@ impl pb::journals_server::Journals for Node {
             };
             Some(shared.state.worker(&owner).map_err(rejected)?.id)
         };
-        Ok(Response::new(pb::ListJournalsResponse {
+        let listing = pb::ListJournalsResponse {
             journals: shared
                 .state
                 .journals()
@@ -553,7 +554,13 @@ impl pb::journals_server::Journals for Node {
                 .collect(),
             applied_index: shared.log_index,
             stale: false,
-        }))
+        };
+
+        if chooses_base && std::mem::take(&mut newest.faults[self.node].folds_after_listing) {
+            newest.fired[self.node].folds_after_listing += 1;
+            newest.fold_all();
+        }
+        Ok(Response::new(listing))
     }
 
     async fn delete(

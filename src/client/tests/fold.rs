@@ -5,7 +5,7 @@ use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
 use super::super::{
     Client, ClientError, FoldOptions, JournaledDir, JournaledDirOptions,
     restore::RestoreOptions,
-    testing::{FakeCluster, worker},
+    testing::{FakeCluster, Faults, Fired, worker},
 };
 use super::{checkpoint, journal, one_node, pattern};
 use crate::{
@@ -120,8 +120,8 @@ async fn a_history_that_has_outgrown_its_files_is_folded_and_the_worker_goes_on(
     dir.close().await.unwrap();
 }
 
-/// Restores from node 1, while one node has not applied a fold that ends just after the takeover.
-async fn restore_across_a_fold(lagging: usize) {
+/// Restores from node 1 while a fold is pending. The fault of `node` decides when the fold ends.
+async fn restore_across_a_fold(node: usize, fault: fn(&mut Faults)) -> Fired {
     let cluster = FakeCluster::start(2).await;
     let client = cluster.client(&[0]);
     let temp = tempfile::tempdir().unwrap();
@@ -141,24 +141,32 @@ async fn restore_across_a_fold(lagging: usize) {
         rewind: None,
     };
     cluster.apply(&Command::BeginFold(fold)).unwrap();
-    cluster.fault(lagging, |it| it.lags_after_takeover = true);
+    cluster.fault(node, fault);
 
     let mut options = RestoreOptions::new(worker(), &there, "test");
     options.from = Some(cluster.address(1));
     client.restore(options, &|_| {}).await.unwrap();
-    assert_eq!(cluster.fired(lagging).lags, 1);
     let pages = |dir: &Path| std::fs::read(dir.join("pages")).unwrap();
     assert!(pages(&there) == pages(&here));
+    cluster.fired(node)
 }
 
 #[tokio::test]
 async fn a_restore_waits_until_its_source_has_the_newest_fold() {
-    restore_across_a_fold(1).await;
+    let fired = restore_across_a_fold(1, |it| it.lags_after_takeover = true).await;
+    assert_eq!(fired.lags, 1);
 }
 
 #[tokio::test]
 async fn a_restore_does_not_choose_a_base_that_only_a_lagging_member_has() {
-    restore_across_a_fold(0).await;
+    let fired = restore_across_a_fold(0, |it| it.lags_after_takeover = true).await;
+    assert_eq!(fired.lags, 1);
+}
+
+#[tokio::test]
+async fn a_restore_chooses_again_if_a_fold_drops_the_base_that_it_has_listed() {
+    let fired = restore_across_a_fold(0, |it| it.folds_after_listing = true).await;
+    assert_eq!(fired.folds_after_listing, 1);
 }
 
 #[tokio::test]
