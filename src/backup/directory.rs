@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Names the image that an unfinished backup is made of.
-const UNFINISHED: &str = "UNFINISHED";
+pub(super) const UNFINISHED: &str = "UNFINISHED";
 /// How often fetching is tried again without any progress in between.
 pub(super) const ATTEMPTS_MAX: u32 = 5;
 pub(super) const PAUSE: Duration = Duration::from_secs(1);

@@ -49,6 +49,10 @@ impl From<BackupError> for Failure {
             BackupError::Incomplete(dir) if !dir.is_dir() => {
                 cannot("read", dir, &io::ErrorKind::NotFound.into())
             }
+            BackupError::Incomplete(dir) if !dir.join(directory::UNFINISHED).exists() => {
+                Failure::new(Exit::Verification, message)
+                    .try_next("check the path, and that its disk is mounted")
+            }
             BackupError::Incomplete(dir) => Failure::new(Exit::Verification, message).try_next(
                 format!("{}, which completes it", command("create", dir.display())),
             ),

@@ -152,7 +152,12 @@ fn member_down(report: &Report, found: &mut Finding) {
         // Otherwise the first check has the steps, and no member can be removed.
         if report.healthy {
             let name = node.name();
-            found.command(format!("start {name}, on its machine"), START);
+            let advice = if node.is_wiped {
+                format!("if the disk of {name} is only unmounted, mount it, and restart the server")
+            } else {
+                format!("start {name}, on its machine")
+            };
+            found.command(advice, START);
             found.command(
                 "if it is lost for good, remove it, and join an empty server",
                 format!("dos-cluster member remove {name}"),
@@ -401,6 +406,10 @@ fn holder_silent(report: &Report, found: &mut Finding) {
             span(silent.for_ms / 1000)
         ));
     }
+    found.advise(
+        "if the program was deployed, start its unit on one of its hosts or deploy it to \
+         another host, instead of starting `run` by hand",
+    );
     move_or_remove(found, first, "run", "--dir DIR -- PROGRAM");
 }
 

@@ -508,7 +508,10 @@ fn member_row<E: Display>(
                 Some((_, Ok(_))) => "another node answers at its address".to_owned(),
                 None => "it was not asked".to_owned(),
             };
-            silent_row(&member.client_address, problem)
+            NodeRow {
+                is_wiped: matches!(answer, Some((_, Ok(other))) if other.cluster_id.is_empty()),
+                ..silent_row(&member.client_address, problem)
+            }
         }
     };
     let leader = match witness {

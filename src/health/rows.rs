@@ -46,6 +46,9 @@ pub(crate) struct NodeRow {
     /// Whether it answers neither here nor, as far as is known, to the leader.
     #[serde(skip)]
     pub(crate) is_missing: bool,
+    /// Whether a server without any identity answers at this member's address, as after a wipe.
+    #[serde(skip)]
+    pub(crate) is_wiped: bool,
     /// How long a sync of its log takes, in microseconds; `null` after a minute without one.
     pub(crate) sync_us: Option<u64>,
     /// When it last finished checking all its data; `null` before the first scrub.

@@ -55,6 +55,8 @@ pub(super) struct Time {
     pub(super) now: UnixMs,
     /// No change of the chain is earlier, whatever its date.
     pub(super) floor: UnixMs,
+    /// Whether the archive has no earlier chain of this worker.
+    pub(super) is_first_chain: bool,
 }
 
 impl Segment {
@@ -166,7 +168,7 @@ impl Reader {
                 _ => Ok(answer),
             };
         }
-        match index.segments.first().map(|it| self.hole(*it, time.at.0)) {
+        match index.segments.first().map(|it| self.before(*it, time)) {
             _ if answer.inexact.is_some() => {}
             Some(Ok(why)) => answer.doubt(why),
             Some(Err(object)) => return Ok(Answer::hidden(Offset::ZERO, object)),
@@ -237,6 +239,15 @@ impl Reader {
             answer.doubt("the servers' clocks disagreed then");
         }
         Ok(answer)
+    }
+
+    /// Why a chain has no state before its first segment. Fails if it should have one.
+    fn before(&self, first: Segment, time: Time) -> Result<String, Unreadable> {
+        if time.is_first_chain && first.after.is_none() && time.at.0 >= self.chain.pruned_ms() {
+            let start = exact_time(first.first_date.0);
+            return Ok(format!("the worker's archive begins at {start}"));
+        }
+        self.hole(first, time.at.0)
     }
 
     /// Why nothing is there before a segment. Fails if something should be.

@@ -155,6 +155,7 @@ impl Search {
                     now
                 }),
                 floor: UnixMs(0),
+                is_first_chain: false,
             })
         };
         self.when.clone_from(&when);
@@ -346,6 +347,7 @@ impl Search {
         };
         Time {
             floor: UnixMs(floor_ms),
+            is_first_chain: nth == 0,
             ..time
         }
     }

@@ -265,6 +265,8 @@ fn a_wiped_node_is_shown_with_its_own_cure() {
     let shown = text(&shown);
     let cure = "n3 (n3:7420): its disk was wiped; cure: dos-cluster member remove n3\n";
     assert!(shown.contains(cure), "{shown}");
+    assert!(!shown.contains("start n3"), "{shown}");
+    assert!(shown.contains("only unmounted"), "{shown}");
 }
 
 #[test]

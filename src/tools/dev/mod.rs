@@ -53,7 +53,10 @@ In another terminal: paste the printed `export` line, then
   kill -9 $(cat dos-dev/n1.pid); dos-cluster status
 
 Node n1 uses ports P to P+3 (for clients, members, HTTP, legacy workers), n2 the next four, and so on. All nodes run on one
-machine, so this is for trying things out, not for keeping data. The nodes stop when this command ends, however it ends.")]
+machine, so this is for trying things out, not for keeping data. The nodes stop when this command ends, however it ends.
+
+The nodes use the default settings. They ignore the DOS_CLUSTER_* environment variables, except DOS_CLUSTER_LOG and
+DOS_CLUSTER_LOG_FORMAT. To try other settings, start servers with `dos-cluster serve`.")]
 pub(crate) struct Dev {
     /// Number of nodes [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]

@@ -220,6 +220,12 @@ async fn an_interrupted_backup_is_none_and_goes_on_where_it_stopped() {
         .exits_with(6, &["no complete backup"]);
     assert!(!new.exists());
 
+    phase("an empty directory is not taken for an unfinished backup");
+    let empty = tempfile::tempdir().unwrap();
+    let _ = backup(&cluster, &["verify", empty.path().to_str().unwrap()])
+        .await
+        .exits_with(6, &["no complete backup", "check the path"]);
+
     phase("the same command goes on");
     let begun = std::fs::read_to_string(dir.join("UNFINISHED")).unwrap();
     let made = backup(&cluster, &["create", at, "-o", "json"])

@@ -156,7 +156,7 @@ async fn the_page_follows_a_cluster_from_no_worker_to_3000() {
     browser
         .shows(
             "#holder_silent",
-            &["dos-cluster run --job=shop --worker=db"],
+            &["start its unit", "dos-cluster run --job=shop --worker=db"],
         )
         .await;
     browser.look("names").await;
