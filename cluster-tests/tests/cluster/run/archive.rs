@@ -130,7 +130,7 @@ async fn hosts_go_on_in_a_new_cluster_and_a_newer_copy_wins() {
     host.sh("mv -T away archive").await;
     assert_eq!(restored(&host, "latest").await, "archived");
     let too_early = "sh a restore shop/db --at '1h ago' --to /srv/x";
-    host.fails(too_early, 3, &["archive begins at"]).await;
+    host.fails(too_early, 4, &["archive begins at"]).await;
 
     let said = restore_cluster(&mut cluster, &host).await;
     assert!(
