@@ -46,8 +46,6 @@ RUNNER = python3 -B "$(CURDIR)/.ci/runner"
 NEXTEST = $(RUNNER) tests --locked
 # The time limit of a test that is a program of its own. Those of nextest are in .config/nextest.toml.
 LIMITED = timeout --verbose --foreground --kill-after=1m 15m
-# For work without deadlines that runs beside tests on real processes.
-LOW_PRIORITY = nice -n 15
 # Another selection of packages has other features, and is compiled anew. The CSI driver is built apart, as in the image: the Kubernetes
 # client would turn on the logging of rustls in the program under test.
 WORKSPACE = --workspace --exclude dos-csi --exclude dos-python
@@ -64,7 +62,7 @@ PROGRAM = $(or $(DOS_TEST_PROGRAM),$(CARGO_TARGET_DIR)/debug/dos-cluster)
 BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 # On the disk of the checkout: a temporary directory may be in memory, where nothing is synced.
 BENCH_DIR = target/bench
-RUN_SIM = $(LIMITED) $(LOW_PRIORITY) $(SIM_TARGET_DIR)/debug/dos-sim
+DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record \
 	thaws-without-lease repair-skips-range reused-file-not-synced
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
@@ -117,20 +115,19 @@ deb: release $(CARGO_DEB) ## build a Debian package
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
 lint: python ## run all linters
-	@$(LOW_PRIORITY) $(RUNNER) parts fmt lint-shell lint-c lint-python lint-js lint-dependencies doc clippy
+	@$(RUNNER) parts fmt lint-shell lint-c lint-python lint-js lint-dependencies doc clippy
 
 test: story-programs ## run the unit tests and one end-to-end test for each feature
 	@$(RUNNER) parts test-build unit stories compat
 
 test-long: python ## run the other tests of CI
-	@$(RUNNER) parts runner-test tools long-lanes csi python-test upgrade-test timed
+	@$(RUNNER) parts runner-test tools long-lanes upgrade-test timed cluster
 
-# The tests of the first two lanes wait for much of their time. The other two lanes use that time,
-# mostly to compile, at a low priority. CI adds the linters to the last lane. `tools` installs all
-# that the lanes share. Only one lane may run nextest in this workspace, which has one report file.
+# Alone, each of these lanes would leave a core idle: the first mostly waits, and the others mostly
+# compile one crate. CI adds the linters to the last. `tools` installs all that the lanes share.
 long-lanes: runner
-	@$(RUNNER) lanes cluster 'machines-test power-cuts' sim \
-		'monitoring-check api-check python-package-wheel csi-program $(BESIDE_LONG_TESTS)'
+	@$(RUNNER) lanes 'machines-test power-cuts' sim \
+		'monitoring-check api-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
 
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
 test-release: export DOS_TEST_PROGRAM = $(CARGO_TARGET_DIR)/release/dos-cluster
@@ -247,7 +244,7 @@ features:
 	done
 
 api-check: packages $(SEMVER_CHECKS) $(RELEASED_API)
-	$(LOW_PRIORITY) cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
+	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. Then the
 # recipes lose theirs under load, and PostgreSQL its servers. As root.
@@ -255,7 +252,7 @@ soak: build runner programs
 	DOS_TEST_ROUNDS=$(ROUNDS) $(SOAK) run::rounds loses_no_answer keeps_an_open_transaction
 
 monitoring-check: $(PROMETHEUS)
-	$(LIMITED) $(LOW_PRIORITY) $(PROMETHEUS)/promtool test rules cluster-tests/monitoring/alerts-test.yml
+	$(LIMITED) $(PROMETHEUS)/promtool test rules cluster-tests/monitoring/alerts-test.yml
 
 # The contract as other languages get it: compiled by protoc itself, and spoken by the worker in Python that the pages show.
 python-test: build $(PYTHON)/installed
@@ -273,7 +270,7 @@ csi: csi-program runner
 	@$(NEXTEST) --package dos-csi
 
 csi-program: packages
-	$(LOW_PRIORITY) cargo build --locked --package dos-csi --bins --tests
+	cargo build --locked --package dos-csi --bins --tests
 
 # Procedures are killed at a step and resumed, and then the power fails. As root.
 power-cuts: POWER_CUTS = --sample 2
@@ -343,18 +340,18 @@ install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)
 # One code generation unit takes the least CPU time, but makes every later edit slow to compile.
 SIM_PROFILE = $(if $(CI),--config profile.dev.package.dos-cluster.codegen-units=1)
 sim-build: packages
-	$(IN_SIM) $(LOW_PRIORITY) cargo build --locked --bins --tests $(SIM_PROFILE)
+	$(IN_SIM) cargo build --locked --bins --tests $(SIM_PROFILE)
 
 sim: SIM_SEEDS = 25
 sim-soak: SIM_SEEDS = 100
 sim sim-soak: runner sim-build
-	@$(IN_SIM) $(LOW_PRIORITY) $(NEXTEST) $(SIM_PROFILE)
-	$(RUN_SIM) --seeds 0..$(SIM_SEEDS) --seconds 20
-	$(RUN_SIM) --seeds 0..5 --seconds 20 --check-determinism
-	$(RUN_SIM) --seed 1 --links
-	$(RUN_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation
-	$(RUN_SIM) --seeds 0..20 --seconds 20 --mutation releases_early --expect-violation
-	$(RUN_SIM) --seeds 0..20 --seconds 20 --mutation fold_drops_truncation --expect-violation
+	@$(IN_SIM) $(NEXTEST) $(SIM_PROFILE)
+	$(LIMITED) $(DOS_SIM) --seeds 0..$(SIM_SEEDS) --seconds 20
+	$(LIMITED) $(DOS_SIM) --seeds 0..5 --seconds 20 --check-determinism
+	$(LIMITED) $(DOS_SIM) --seed 1 --links
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation releases_early --expect-violation
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation fold_drops_truncation --expect-violation
 
 # Ten minutes of real faults on real processes, as root: each node has a network and a disk of its own.
 jepsen: jepsen-program ## inject real faults for ten minutes

@@ -16,7 +16,7 @@ install() { pip install --quiet --disable-pip-version-check --root-user-action i
 if [ "$3" = git ]; then
 	MATURIN_PEP517_ARGS="--profile $profile" install "git+file://$top#subdirectory=deploy/python"
 else
-	nice -n 15 maturin build --quiet --profile $profile --manifest-path deploy/python/Cargo.toml --out "$work"
+	maturin build --quiet --profile $profile --manifest-path deploy/python/Cargo.toml --out "$work"
 	install --no-index "$work"/dos_cluster-*-abi3-*.whl
 fi
 
