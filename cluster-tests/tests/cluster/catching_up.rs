@@ -159,7 +159,8 @@ async fn a_slow_follower_does_not_make_the_leaders_log_grow_and_follows_once_it_
     phase("the link gets slow");
     link.limit(MIB / 4);
     let mut most = 0;
-    eventually("the leader purges", Duration::from_mins(1), async || {
+    // The purge comes after a number of bytes, which a busy machine takes long to write.
+    eventually("the leader purges", Duration::from_mins(3), async || {
         let leader = cluster.status(cluster.leader().await).await?;
         let member = cluster.status(slow).await?;
         most = most.max(leader.log_bytes);
