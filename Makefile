@@ -115,19 +115,30 @@ deb: release $(CARGO_DEB) ## build a Debian package
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
 lint: python ## run all linters
+	@$(RUNNER) parts lint-workspace clippy-sim
+
+lint-workspace: python
 	@$(RUNNER) parts fmt lint-shell lint-c lint-python lint-js lint-dependencies doc clippy
 
 test: story-programs ## run the unit tests and one end-to-end test for each feature
 	@$(RUNNER) parts test-build unit stories compat
 
 test-long: python ## run the other tests of CI
-	@$(RUNNER) parts runner-test tools long-lanes upgrade-test timed cluster
+	@$(RUNNER) parts runner-test tools long-lanes upgrade-test cluster last-lanes
 
-# Alone, each of these lanes would leave a core idle: the first mostly waits, and the others mostly
-# compile one crate. CI adds the linters to the last. `tools` installs all that the lanes share.
+# Alone, each of these lanes would leave a core idle: the first mostly waits, and the second mostly
+# compiles one crate. CI adds the linters to the second. `tools` installs all that the lanes share.
 long-lanes: runner
-	@$(RUNNER) lanes 'machines-test power-cuts' sim \
+	@$(RUNNER) lanes 'machines-test power-cuts' \
 		'monitoring-check api-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
+
+# The tests with deadlines leave the cores idle for most of their time.
+last-lanes: runner
+	@$(RUNNER) lanes timed idle-sim
+
+# make idle-TARGET makes TARGET only with the CPU time that no other process wants.
+idle-%:
+	@chrt --idle 0 $(MAKE) --no-print-directory $*
 
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
 test-release: export DOS_TEST_PROGRAM = $(CARGO_TARGET_DIR)/release/dos-cluster
@@ -148,6 +159,9 @@ clippy:
 	@COMPONENTS=clippy .ci/packages
 	cargo clippy --locked $(WORKSPACE) --all-targets --features dos-cluster-fuzz/fuzzer -- -D warnings
 	cargo clippy --locked --package dos-csi --package dos-python --all-targets -- -D warnings
+
+clippy-sim:
+	@COMPONENTS=clippy .ci/packages
 	$(IN_SIM) cargo clippy --locked --all-targets -- -D warnings
 
 # The library and its manual. `doc-all` adds the tests' crates, for which the library is checked once more.
