@@ -4,6 +4,7 @@ import fcntl
 import os
 import random
 import re
+import socket
 import struct
 import subprocess
 import time
@@ -97,6 +98,11 @@ class Server:
         )
         self.process = Process(self.name, line, env)
 
+    def listens(self) -> bool:
+        """Tries the HTTP port, which a server opens last."""
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port + 2)) == 0
+
     def index(self, which: str) -> float:
         return self.metric(f"raft_{which}_index")
 
@@ -139,6 +145,8 @@ class Server:
 def form_cluster(*servers: Server) -> None:
     for server in servers:
         server.start()
+    for server in servers:
+        server.process.runs_until("it listens", server.listens)
     servers[0].call("init --nodes " + ",".join(server.address for server in servers))
 
 

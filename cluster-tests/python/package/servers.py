@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -19,6 +20,11 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 class Servers(ExitStack):
     """Sets the environment variables by which clients find and use them."""
 
@@ -30,6 +36,9 @@ class Servers(ExitStack):
         os.environ["DOS_CLUSTER_IDENTITY"] = f"{self.top}/certs/admin.pem"
         self.dos("certs create n1 n2 n3")
         self.nodes = {f"n{n}": self.serve(f"n{n}") for n in "123"}
+
+        # `init` refuses a server that does not listen yet. The HTTP port is opened last.
+        until(lambda: all(listens(port) for port in (7412, 7422, 7432)))
         self.dos("init --timeout 60s")
 
     def serve(self, name: str) -> "subprocess.Popen[str]":
