@@ -114,7 +114,16 @@ fn cluster(report: &Report, found: &mut Finding) {
     } else if !report.nodes.iter().any(|node| node.member) {
         found.advise("wait until the server has read its log, or ask another one");
     } else if !report.missing.is_empty() {
-        found.command(format!("start {}", report.missing.join(" and ")), START);
+        let missing = report.nodes.iter().filter(|it| it.voter && it.is_missing);
+        let (wiped, stopped): (Vec<_>, Vec<_>) = missing.partition(|it| it.is_wiped);
+        if !stopped.is_empty() {
+            let names: Vec<_> = stopped.iter().map(|it| it.named()).collect();
+            found.command(format!("start {}", names.join(" and ")), START);
+        }
+        for node in wiped {
+            found.command(mount_again(node), START);
+        }
+
         if report.lacks_majority() {
             found.title = "The cluster has lost its majority";
             found.add(way_back());
@@ -136,6 +145,12 @@ fn cluster(report: &Report, found: &mut Finding) {
     }
 }
 
+/// The advice for a member whose server runs, but without its data.
+fn mount_again(node: &NodeRow) -> String {
+    let name = node.name();
+    format!("if the disk of {name} is only unmounted, mount it, and restart the server")
+}
+
 /// The nodes that have a problem, each with a sentence about it.
 fn problems(report: &Report) -> impl Iterator<Item = (&NodeRow, String)> {
     report.nodes.iter().filter_map(|node| {
@@ -153,7 +168,7 @@ fn member_down(report: &Report, found: &mut Finding) {
         if report.healthy {
             let name = node.name();
             let advice = if node.is_wiped {
-                format!("if the disk of {name} is only unmounted, mount it, and restart the server")
+                mount_again(node)
             } else {
                 format!("start {name}, on its machine")
             };

@@ -270,6 +270,15 @@ fn a_wiped_node_is_shown_with_its_own_cure() {
 }
 
 #[test]
+fn without_a_majority_only_the_stopped_members_are_to_be_started() {
+    let report = Report::of(&[node(1, pb::NodeState::Candidate), silent(2), waiting(3)]);
+    let tries = verdict(&report).unwrap().tries;
+    assert!(tries[0].starts_with("start n2 (n2:7420): "), "{tries:?}");
+    assert!(tries[1].contains("n3 is only unmounted"), "{tries:?}");
+    assert_eq!(tries[2..], [way_back().to_string()]);
+}
+
+#[test]
 fn a_disk_is_told_of_before_it_is_full_with_the_job_that_holds_most() {
     let warning = |band: pb::DiskBand, full_in_s| {
         let disk = pb::DiskRoom {
