@@ -21,7 +21,7 @@ pub(super) enum Name {
     /// 256 writers, 4 appends of 1 KiB in flight each: many writers
     #[value(name = "W5")]
     W5,
-    /// Like W3, through the legacy protocol, with a connection for each writer
+    /// 16 writers, 256 appends of 4 KiB in flight each, through the legacy protocol
     #[value(name = "W6")]
     W6,
     /// 64 workers with two journals each, which commit a checkpoint over 16 KiB every 100 ms
