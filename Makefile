@@ -134,11 +134,16 @@ long-lanes: runner
 
 # The tests with deadlines leave the cores idle for most of their time.
 last-lanes: runner
-	@$(RUNNER) lanes timed idle-sim
+	@$(RUNNER) lanes timed sim-when-idle
 
-# make idle-TARGET makes TARGET only with the CPU time that no other process wants.
-idle-%:
-	@chrt --idle 0 $(MAKE) --no-print-directory $*
+# The simulation has no deadlines, so it takes only the CPU time that no other process wants.
+sim-when-idle:
+	@chrt --idle 0 $(MAKE) --no-print-directory sim
+
+# CI makes this beside all tests. It locks only the simulation's directory, so it holds up no other
+# build. With a still lower priority it would not be finished before `last-lanes`.
+sim-in-advance: python
+	@nice -n 5 $(RUNNER) parts clippy-sim sim-build
 
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
 test-release: export DOS_TEST_PROGRAM = $(CARGO_TARGET_DIR)/release/dos-cluster
