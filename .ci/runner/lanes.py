@@ -18,9 +18,14 @@ def run(lanes: Sequence[str], results: Results) -> None:
         child = subprocess.Popen(command, env=os.environ | {"DOS_TEST_RESULTS": str(own.directory)})
         started.append((lane, own, child))
 
-    for lane, own, child in started:
-        code = child.wait()
-        for result in own.all():
-            results.add(result)
-        if code != 0 and not any(it.verdict == "FAILED" for it in own.all()):
-            results.add(Result("part", lane, "FAILED", reason=[f"the lane's runner exited with {code}"]))
+    try:
+        for _, _, child in started:
+            child.wait()
+    finally:
+        # After Ctrl-C too, the summary names what has failed so far.
+        for lane, own, child in started:
+            for result in own.all():
+                results.add(result)
+            code = child.returncode
+            if code and not any(it.verdict == "FAILED" for it in own.all()):
+                results.add(Result("part", lane, "FAILED", reason=[f"the lane's runner exited with {code}"]))

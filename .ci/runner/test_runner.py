@@ -25,6 +25,10 @@ nested:
 \t@$(RUNNER) parts breaks noisy
 side-by-side:
 \t@mkfifo pipe; $(RUNNER) lanes 'script-fails writes' reads
+interrupted:
+\t@LANES=$$$$ exec $(RUNNER) lanes 'script-fails interrupts'
+interrupts:
+\t@kill -INT $$LANES
 writes:
 \t@echo | timeout 60 tee pipe
 reads:
@@ -70,6 +74,9 @@ class Runner(unittest.TestCase):
 
     def test_lanes_run_at_once_and_fail_separately(self) -> None:
         self.ends_with("side-by-side", 1, "FAILED: make script-fails", f"{'reads':18} ok", "2 passed, 1 failed")
+
+    def test_an_interrupted_lane_reports_its_earlier_failures(self) -> None:
+        self.ends_with("interrupted", 1, "FAILED: make script-fails", "the cause")
 
     def test_a_story_that_does_not_exist_fails(self) -> None:
         self.ends_with("renamed", 1, "FAILED: renamed")
