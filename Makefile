@@ -114,6 +114,7 @@ deb: release $(CARGO_DEB) ## build a Debian package
 	@.ci/packages dpkg-shlibdeps=dpkg-dev
 	$(WITH_CARGO_DEB) .ci/deb $(CARGO_TARGET_DIR)/release/dos-cluster target/debian
 
+# `.ci/run` makes these two halves itself, so a new linter belongs into one of them.
 lint: python ## run all linters
 	@$(RUNNER) parts lint-workspace clippy-sim
 
@@ -136,7 +137,8 @@ long-lanes: runner
 last-lanes: runner
 	@$(RUNNER) lanes timed sim-when-idle
 
-# The simulation has no deadlines, so it takes only the CPU time that no other process wants.
+# The simulation's results do not depend on real time, so it takes only the CPU time that no other
+# process wants.
 sim-when-idle:
 	@chrt --idle 0 $(MAKE) --no-print-directory sim
 
