@@ -41,8 +41,10 @@ impl ClusterVersion {
     /// Jobs [are rolled back as a whole](super::ChangeJob), have savepoints, and keep their recovery
     /// line when workers join or leave.
     pub const JOBS: Self = Self(15);
+    /// The servers record which rollback has fenced a worker, and bring a removed job back.
+    pub const ROLLBACKS: Self = Self(16);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::JOBS;
+    pub const NEWEST: Self = Self::ROLLBACKS;
 }
 
 impl Default for ClusterVersion {
