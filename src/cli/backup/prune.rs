@@ -71,8 +71,9 @@ impl Commands<'_> {
             lines.join("\n")
         })?;
         let last = pruned.failures.pop();
-        for failure in pruned.failures {
-            output.warn(&format!("warning: {}", failure.message));
+        let earlier = pruned.failures.into_iter().map(|it| it.message);
+        for warning in pruned.warnings.into_iter().chain(earlier) {
+            output.warn(&format!("warning: {warning}"));
         }
         last.map_or(Ok(()), Err)
     }

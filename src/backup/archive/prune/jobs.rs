@@ -1,14 +1,14 @@
 //! Prunes the chain of a job. It keeps the job's states of `--keep-within`, and each has the
 //! savepoints of its time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Fate, PrunedChain, RemovedWorker, Run, names, with_advice};
 use crate::{
     backup::{
         Error, Unreadable,
         archive::{
-            chain::DAMAGED,
+            chain::{DAMAGED, PRUNED},
             job::{
                 JobChain, JobState,
                 manifest::{ManifestName, Part},
@@ -20,6 +20,9 @@ use crate::{
     env::time,
 };
 
+/// A chain's first upload is taken to be under way while it has a part of at most this age.
+const UPLOAD_PAUSE_MS: u64 = 60_000;
+
 impl Run {
     /// A state that cannot be read replaces no other. It is reported after the rest is pruned.
     pub(super) async fn prune_job(&mut self, chain: &JobChain) -> Result<(), Error> {
@@ -28,6 +31,10 @@ impl Run {
             .iter()
             .filter_map(|it| Some((ManifestName::parse(&it.name)?, it)))
             .collect();
+
+        if manifests.is_empty() {
+            return self.report_empty(chain).await;
+        }
 
         let mut unreadable = None;
         for (nth, (name, _)) in manifests.iter().enumerate() {
@@ -40,6 +47,30 @@ impl Run {
             }
         }
         unreadable.map_or(Ok(()), |it| Err(with_advice(it)))
+    }
+
+    /// Reports a chain without a manifest. It fails unless the first one may be on its way.
+    async fn report_empty(&mut self, chain: &JobChain) -> Result<(), Error> {
+        let parts = chain.place().list(Folder::Parts, "", |_| false).await?;
+        let was_whole = chain.pruned_ms() > 0;
+        if parts.is_empty() && !was_whole || !chain.manifests(|_| true).await?.is_empty() {
+            return Ok(());
+        }
+
+        let mut lost = chain.unreadable(Folder::Manifests, "*", Flaw::Missing);
+        let is_recent = |it: &Object| it.written_ms() + UPLOAD_PAUSE_MS > self.now_ms;
+        if was_whole || !parts.iter().any(is_recent) {
+            lost.advice = Some(format!(
+                "again when a running cluster has uploaded the job, or else delete the folder {}",
+                chain.id
+            ));
+            return Err(Error::Unreadable(lost));
+        }
+        self.pruned.warnings.push(format!(
+            "a job cannot be restored until its first upload is finished: {} is missing",
+            lost.url
+        ));
+        Ok(())
     }
 
     /// The `manifests` begin with that of the `latest` state. Returns an object that is unreadable.
@@ -108,6 +139,11 @@ impl Run {
 
         let old: Vec<_> = old.iter().rev().map(|it| it.1).collect();
         if !self.rules.dry_run {
+            // The note proves that the chain had a manifest, should the last one be lost.
+            if !old.is_empty() && oldest.unix_ms() > chain.pruned_ms() {
+                let note = format!("{}.{PRUNED}", chain.id);
+                chain.archive.renew_note(&note, oldest.unix_ms()).await?;
+            }
             remove(chain, Folder::Manifests, &old).await?;
             remove(chain, Folder::Parts, &unused).await?;
         }
@@ -167,20 +203,21 @@ fn parts_of(state: &JobState) -> impl Iterator<Item = &Part> {
     state.manifest.parts().flatten()
 }
 
-/// Fails if a state lacks a part. A part is also read if it `is_new`, or was reported as corrupt.
+/// Fails if a state lacks a part. A part is also read if it `is_new`, is
+/// empty, or was reported as corrupt.
 async fn require_parts(
     state: &JobState,
     listed: &[Object],
     is_new: impl Fn(&String) -> bool,
 ) -> Result<(), Error> {
     let chain = &state.chain;
-    let listed: BTreeSet<_> = listed.iter().map(|it| &it.name).collect();
+    let listed: BTreeMap<_, _> = listed.iter().map(|it| (&it.name, it.bytes)).collect();
     for part in parts_of(state) {
         let name = part.name();
-        if !listed.contains(&name) {
+        let Some(&bytes) = listed.get(&name) else {
             return Err(chain.damage(Folder::Parts, &name, Flaw::Missing));
-        }
-        if is_new(&name) || chain.is_damaged(&name) {
+        };
+        if is_new(&name) || bytes == 0 || chain.is_damaged(&name) {
             chain.part(part).await?;
         }
     }

@@ -13,6 +13,7 @@ use super::{
     Archive, Head, READS_MAX,
     chain::{Chain, PRUNED, REMOVED, SAW},
     listing::Listing,
+    reader::Reader,
 };
 use crate::{
     backup::{
@@ -45,6 +46,8 @@ pub(crate) struct Pruned {
     pub(crate) freed_bytes: u64,
     #[serde(skip)]
     pub(crate) failures: Vec<Failure>,
+    #[serde(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -184,7 +187,7 @@ impl Archive {
 async fn open(chains: &[Chain]) -> Vec<Opened> {
     let mut opened = Vec::new();
     for chain in chains {
-        let head = chain.head().await;
+        let head = head_of(chain).await;
         if chain.has_note(REMOVED) || !matches!(head, Ok(None)) {
             opened.push(Opened {
                 chain: chain.clone(),
@@ -196,6 +199,21 @@ async fn open(chains: &[Chain]) -> Vec<Opened> {
     opened
 }
 
+/// `None` if the chain's first segment is still on its way. Fails if all its segments are lost.
+async fn head_of(chain: &Chain) -> Result<Option<Head>, Error> {
+    let head = chain.head().await?;
+    if head.is_some()
+        || chain.has_note(REMOVED)
+        || chain.pruned_ms() == 0 && chain.bases().await?.is_empty()
+    {
+        return Ok(head);
+    }
+
+    // A base follows the first segment, which may have arrived meanwhile.
+    let lost = || with_advice(chain.unreadable(Folder::Segments, "*", Flaw::Missing));
+    chain.head().await?.ok_or_else(lost).map(Some)
+}
+
 impl Run {
     async fn prune_worker(&mut self, chains: Vec<Opened>) {
         let lives: Vec<_> = chains.iter().map(|it| it.life(&self.notes)).collect();
@@ -204,8 +222,13 @@ impl Run {
         let worker = chains
             .iter()
             .find_map(|it| Some(it.head()?.worker.to_string()));
+        let heads = chains.iter().filter_map(Opened::head);
+        let whole = heads.filter(|it| it.header.based_since.is_some());
+        let whole: Vec<_> = whole.map(|it| it.chain.id.clone()).collect();
         for (nth, (Opened { chain, head }, fate)) in chains.into_iter().zip(fates).enumerate() {
-            let is_replaced = self.chains.iter().any(|it| it.id == chain.id.next());
+            let is_replaced = whole
+                .iter()
+                .any(|it| it.has_journal_of(&chain.id) && it.attempt > chain.id.attempt);
             let is_live = fate.is_none() && nth + 1 == lives.len();
             let done = match head {
                 Err(error) if !error.is_unreadable() => Err(error),
@@ -293,7 +316,15 @@ impl Run {
             plan.missing
                 .map(|it| chain.unreadable(it.folder, &it.name, Flaw::Missing)),
         );
-        let first = unreadable.into_iter().next().filter(|_| !is_replaced);
+        if is_replaced {
+            return Ok(());
+        }
+
+        // A base or a segment that is missing is in no listing. A restore finds the hole.
+        let first = match unreadable.into_iter().next() {
+            None => Box::pin(Reader::from(head).latest()).await?.obstacle,
+            known => known,
+        };
         first.map_or(Ok(()), |it| Err(with_advice(it)))
     }
 
