@@ -13,7 +13,7 @@ use crate::{
     pb::{self, Dating},
 };
 
-const THINNED: &str = "`backup prune` has thinned the states of that time";
+pub(super) const THINNED: &str = "`backup prune` has thinned the states of that time";
 
 /// What a chain says to a request.
 #[derive(Default)]

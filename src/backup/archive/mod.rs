@@ -46,7 +46,7 @@ use super::{Error, Key, Kind, Place, Unreadable, s3::Folder, sealing};
 use crate::domain::{Offset, WorkerRef};
 pub(crate) use chain::Head;
 use chain::{Chain, ChainId};
-pub(crate) use job::{ArchivedJob, Cuts, JobState, second_before};
+pub(crate) use job::{ArchivedJob, Cuts, FoundJob, JobState, second_before};
 use job::{JobChain, JobChainId};
 pub(crate) use restore::Found;
 pub(crate) use search::{Fallback, Search};

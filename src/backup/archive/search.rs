@@ -162,11 +162,7 @@ impl Search {
         self.fallback = fallback;
         self.request = match when {
             None => Request::Latest,
-            Some(When::At(at)) if at > last_ms + SKEW_MS_MAX => {
-                let refusal = Failure::refused(format!("{} is in the future", exact_time(at)));
-                return Err(refusal.try_next("no --at, for the latest state").into());
-            }
-            Some(When::At(at)) => time(at),
+            Some(When::At(at)) => refuse_future(at, last_ms).map(|()| time(at))?,
             Some(When::Ago(ago)) => time(now.saturating_sub(time::millis(ago))),
             Some(When::Bookmark(name)) => Request::Bookmark(name),
             Some(When::Position(offset)) => Request::Position(Offset(offset)),
@@ -356,15 +352,10 @@ impl Search {
     fn beyond_end(&self, nth: usize, at: u64) -> Option<&'static str> {
         let reader = &self.readers[nth];
         let last_ms = reader.newest?.segment.last_date.0;
-        if at <= last_ms {
-            None
-        } else if reader.chain.has_note(REMOVED) {
-            Some("they are the last that were archived before the worker was removed")
-        } else if nth + 1 < self.readers.len() {
-            Some("its chain ends there, and a new one begins later")
-        } else {
-            (at > last_ms + LOSS_MS).then_some("the archive ends there, and cannot show whether the worker rested or was no longer archived")
+        if at > last_ms && reader.chain.has_note(REMOVED) {
+            return Some("they are the last that were archived before the worker was removed");
         }
+        after_last_change(last_ms, at, nth + 1 < self.readers.len())
     }
 
     /// An exact answer by another chain, which has uploaded the same part of the history.
@@ -627,6 +618,29 @@ impl Search {
             },
         }
     }
+}
+
+/// Refuses a time after `last_ms`, which is the present or the archive's last date.
+pub(super) fn refuse_future(at: u64, last_ms: u64) -> Result<(), Error> {
+    if at <= last_ms + SKEW_MS_MAX {
+        return Ok(());
+    }
+    let refusal = Failure::refused(format!("{} is in the future", exact_time(at)));
+    Err(refusal.try_next("no --at, for the latest state").into())
+}
+
+/// Why the last state of a chain, which is dated `last_ms`, may not be that of the time `at`.
+pub(super) fn after_last_change(
+    last_ms: u64,
+    at: u64,
+    has_later_chain: bool,
+) -> Option<&'static str> {
+    if at > last_ms && has_later_chain {
+        return Some("its chain ends there, and a new one begins later");
+    }
+    (at > last_ms + LOSS_MS).then_some(
+        "the archive ends there, and cannot show whether the worker rested or was no longer archived",
+    )
 }
 
 fn bookmark(reader: &Reader, name: &str) -> Option<Mark> {

@@ -12,12 +12,12 @@ use super::{
 use crate::{
     backup::{
         Error,
-        archive::{Archive, Cuts, Fallback, Found, Search, Survey},
+        archive::{Archive, ArchivedJob, Cuts, Fallback, Found, FoundJob, Search, Survey},
         workers::{self, WorkerRow},
     },
     client::history::{When, cut_warning, exact_time},
     console::{Column, Context, Failure, Progress, counted, fields, or_dash, table},
-    domain::ClusterId,
+    domain::{ClusterId, WorkerRef},
 };
 
 pub(super) struct Commands<'a> {
@@ -53,6 +53,15 @@ struct Period {
     to_unix_ms: u64,
 }
 
+impl From<(u64, u64)> for Period {
+    fn from((from_unix_ms, to_unix_ms): (u64, u64)) -> Self {
+        Self {
+            from_unix_ms,
+            to_unix_ms,
+        }
+    }
+}
+
 pub(super) async fn avoid(search: &mut Search, error: Error) -> Result<Found, Error> {
     let _looking = Progress::spinner(format!("looking for other objects of {}", search.name()));
     search.avoid(error).await
@@ -79,15 +88,24 @@ pub(super) fn failed(worker: String, error: Error) -> Result<WorkerRow, Failure>
     })
 }
 
+/// The rows of the workers whose journals a job's state lacks.
+pub(super) fn lost_rows(found: &FoundJob) -> Result<Vec<WorkerRow>, Failure> {
+    let lost = found.lost.iter();
+    lost.map(|(worker, object)| failed(worker.to_string(), Error::Unreadable(object.clone())))
+        .collect()
+}
+
 impl Commands<'_> {
+    pub(super) fn warn_inexact(&self, worker: &str, unix_ms: u64, why: &str) {
+        let time = exact_time(unix_ms);
+        let warning =
+            format!("warning: {worker} may have had later files than those of {time}: {why}");
+        self.context.output.warn(&warning);
+    }
+
     pub(super) fn row(&self, found: &Found, files: u64) -> WorkerRow {
         if let Some(why) = &found.inexact {
-            let warning = format!(
-                "warning: {} may have had later files than those of {}: {why}",
-                found.worker,
-                exact_time(found.unix_ms())
-            );
-            self.context.output.warn(&warning);
+            self.warn_inexact(&found.worker.to_string(), found.unix_ms(), why);
         } else if let Some(object) = &found.avoided {
             self.context.output.warn(&format!(
                 "warning: {object}; {} is restored without that object",
@@ -148,26 +166,18 @@ impl Commands<'_> {
             .as_ref()
             .filter(|_| search.as_ref().is_none_or(Search::is_removed))
         {
-            let mut state = match flags.time() {
-                Some(at) => job.at(at).await,
-                None => job.latest(),
-            };
-            if self.fallback == Fallback::TakeNearest {
-                let nearest = job.nearest_readable(state, |object| {
-                    finding.aside(|| {
-                        self.context
-                            .output
-                            .warn(&format!("warning: {object}; trying an earlier state"))
-                    });
-                });
-                state = Box::pin(nearest).await;
-            }
-            match state {
-                Ok(state) if state.has(&worker) => {
+            let found = self.find_in_job(job, &worker, flags.time(), survey.newest_cluster);
+            match Box::pin(found).await {
+                Ok(FoundJob { state, inexact, .. }) => {
                     drop(finding);
+                    let state = state.only(&worker);
                     let row =
                         flags.restore_archived(self.context, (&self.archive, &state, scratch));
-                    return self.show(vec![Box::pin(row).await?], None);
+                    let row = Box::pin(row).await?;
+                    if let Some(why) = &inexact {
+                        self.warn_inexact(&row.worker, state.unix_ms(), why);
+                    }
+                    return self.show(vec![WorkerRow { inexact, ..row }], None);
                 }
                 Err(error) if search.is_none() => return Err(error.into()),
                 _ => {}
@@ -200,6 +210,29 @@ impl Commands<'_> {
                 Ok(files) => return self.show(vec![self.row(&found, files)], None),
                 Err(error) => found = avoid(&mut search, error).await?,
             }
+        }
+    }
+
+    /// The state of a job from which one of its workers is restored.
+    async fn find_in_job(
+        &self,
+        job: &ArchivedJob,
+        worker: &WorkerRef,
+        at: Option<u64>,
+        newest: Option<ClusterId>,
+    ) -> Result<FoundJob, Error> {
+        let found = job.find(at, newest, self.fallback).await?;
+        if !found.state.has(worker) {
+            let time = exact_time(found.state.unix_ms());
+            let why = found
+                .inexact
+                .map(|why| format!(" in its state of {time}: {why}"));
+            let what = format!("worker {worker}{}", why.unwrap_or_default());
+            return Err(self.archive.lacks(&what));
+        }
+        match self.fallback {
+            Fallback::TakeNearest => job.nearest_for(found, worker).await,
+            _ => Ok(found),
         }
     }
 
@@ -243,7 +276,7 @@ impl Commands<'_> {
         for job in survey.jobs {
             let _progress = Progress::spinner(format!("reading {}", job.name()));
             match job.verify().await {
-                Ok(state) => rows.extend(state.rows()),
+                Ok(found) => rows.extend(found.rows().into_iter().chain(lost_rows(&found)?)),
                 Err(error) => rows.push(failed(job.name(), error)?),
             }
         }
@@ -272,14 +305,7 @@ impl Commands<'_> {
                 () if reach.periods.is_empty() => "unfinished",
                 () => "complete",
             };
-            let periods = reach
-                .periods
-                .into_iter()
-                .map(|(from_unix_ms, to_unix_ms)| Period {
-                    from_unix_ms,
-                    to_unix_ms,
-                })
-                .collect();
+            let periods = reach.periods.into_iter().map(Period::from).collect();
             chains.push(ChainRow {
                 worker: head.worker.to_string(),
                 cluster_id: head.cluster().to_string(),
@@ -304,10 +330,7 @@ impl Commands<'_> {
                 cluster_id: it.cluster.to_string(),
                 folder: it.folder,
                 condition: it.condition,
-                periods: vec![Period {
-                    from_unix_ms: it.period.0,
-                    to_unix_ms: it.period.1,
-                }],
+                periods: it.periods.into_iter().map(Period::from).collect(),
                 bookmarks: it.savepoints,
             });
         let jobs: Vec<_> = jobs.collect();

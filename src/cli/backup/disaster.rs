@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, path::Path};
 
 use super::{
-    archive::{Commands, avoid, failed},
+    archive::{Commands, avoid, failed, lost_rows},
     summary::Restored,
 };
 use crate::{
     backup::{
         Error,
-        archive::{ArchivedJob, Cuts, Fallback, Found, JobState, Search, second_before},
+        archive::{ArchivedJob, Cuts, Fallback, Found, FoundJob, Search, second_before},
         workers::WorkerRow,
     },
     cli::when::At,
@@ -64,9 +64,7 @@ impl Goal {
 #[derive(Default)]
 struct Job {
     archived: Option<ArchivedJob>,
-    state: Option<JobState>,
-    /// Why that state is not the one that was asked for.
-    inexact: Option<String>,
+    found: Option<FoundJob>,
     volumes: Vec<(Search, Found)>,
     /// Whether the volumes have their latest states or a cut, and not those of an `--at`.
     is_aligned: bool,
@@ -77,6 +75,8 @@ struct Job {
 struct Disaster<'a> {
     commands: &'a Commands<'a>,
     goal: Goal,
+    /// The newest cluster of the archive.
+    from: ClusterId,
     left_out: Vec<WorkerRow>,
 }
 
@@ -104,6 +104,7 @@ impl Commands<'_> {
         let mut disaster = Disaster {
             commands: self,
             goal,
+            from,
             left_out: Vec::new(),
         };
         let mut jobs = BTreeMap::new();
@@ -123,7 +124,11 @@ impl Commands<'_> {
                 .flat_map(|it| &it.volumes)
                 .map(|it| &it.1)
                 .collect();
-            let states: Vec<_> = jobs.values().flat_map(|it| &it.state).collect();
+            let states: Vec<_> = jobs
+                .values()
+                .flat_map(|it| &it.found)
+                .map(|it| &it.state)
+                .collect();
             if volumes.is_empty() && !states.iter().any(|it| it.has_workers()) {
                 return match disaster.left_out.is_empty() {
                     true => Err(self.no_workers()),
@@ -136,10 +141,11 @@ impl Commands<'_> {
                 .await
             {
                 Ok(new) => {
-                    let rows = jobs
-                        .iter()
-                        .flat_map(|(name, job)| self.rows_of(name, job, from));
-                    let rows = rows.chain(disaster.left_out).collect();
+                    let mut rows = Vec::new();
+                    for (name, job) in &jobs {
+                        rows.extend(self.rows_of(name, job)?);
+                    }
+                    rows.extend(disaster.left_out);
                     return self.show(rows, Some(Restored::new(data_dir, from, new, old)));
                 }
                 Err(error) => Box::pin(disaster.avoid(&mut jobs, error)).await?,
@@ -151,7 +157,7 @@ impl Commands<'_> {
     fn check_savepoint(&self, jobs: &BTreeMap<String, Job>, savepoint: &str) -> Result<(), Error> {
         let mut is_known = jobs.values().any(|it| !it.is_aligned);
         for (name, job) in jobs {
-            if job.state.iter().any(|it| it.has_savepoint(savepoint)) {
+            if job.found.iter().any(|it| it.state.has_savepoint(savepoint)) {
                 is_known = true;
                 self.context.output.warn(&format!(
                     "warning: job {name} makes checkpoints, and so gets its latest state with all savepoints; \
@@ -165,7 +171,7 @@ impl Commands<'_> {
     }
 
     /// Also prints the job's warnings.
-    fn rows_of(&self, name: &str, job: &Job, newest: ClusterId) -> Vec<WorkerRow> {
+    fn rows_of(&self, name: &str, job: &Job) -> Result<Vec<WorkerRow>, Failure> {
         let output = &self.context.output;
         if let Some(why) = &job.doubt {
             output.warn(&format!(
@@ -173,27 +179,43 @@ impl Commands<'_> {
             ));
         }
         let mut rows: Vec<_> = job.volumes.iter().map(|it| self.row(&it.1, 0)).collect();
-        let Some(state) = &job.state else {
-            return rows;
+        let Some(found) = &job.found else {
+            return Ok(rows);
         };
 
-        if state.is_removed() && rows.is_empty() {
+        if found.state.is_removed() && rows.is_empty() {
             output.talk(&format!("note: job {name} was removed, and is left out"));
         }
-        let is_older = state.cluster() != newest && state.has_workers();
-        let older = is_older.then(|| format!("it comes from an earlier cluster than {newest}"));
-        let inexact = job.inexact.clone().or(older);
-        if let Some(why) = &inexact {
-            let time = exact_time(state.unix_ms());
+        if let Some(why) = &found.inexact {
+            let time = exact_time(found.state.unix_ms());
             output.warn(&format!(
                 "warning: job {name} may have had a later state than that of {time}: {why}"
             ));
         }
-        rows.extend(state.rows().into_iter().map(|it| WorkerRow {
-            inexact: inexact.clone(),
-            ..it
-        }));
-        rows
+        for row in found.rows() {
+            if let Some((why, unix_ms)) = row.inexact.as_ref().zip(row.at_unix_ms)
+                && row.inexact != found.inexact
+            {
+                self.warn_inexact(&row.worker, unix_ms, why);
+            }
+            rows.push(row);
+        }
+
+        for (worker, object) in &found.lost {
+            let fate = match found.state.has(worker) {
+                true => "comes back without its journals and checkpoints",
+                false => "is left out",
+            };
+            output.warn(&format!("warning: {object}; {worker} {fate}"));
+        }
+        if found.has_lost_line {
+            output.warn(&format!(
+                "warning: job {name} has lost its recovery line, so it cannot be rolled back; \
+                 `dos-cluster restore JOB/WORKER --copy` gives the files of its other workers"
+            ));
+        }
+        rows.extend(lost_rows(found)?);
+        Ok(rows)
     }
 }
 
@@ -208,17 +230,19 @@ impl Disaster<'_> {
             ..Job::default()
         };
         if let Some(archived) = &job.archived {
-            let state = match self.goal {
-                Goal::Time(at) => match (archived.at(at).await, archived.latest()) {
-                    // Later settings are better than none.
-                    (Err(error), Ok(latest)) if error.is_absence() && !latest.has_workers() => {
-                        Ok(latest)
-                    }
-                    (state, _) => state,
-                },
-                _ => archived.latest(),
+            let at = match self.goal {
+                Goal::Time(at) => Some(at),
+                _ => None,
             };
-            self.take_state(&mut job, state).await?;
+            let found = archived.find(at, Some(self.from), self.commands.fallback);
+            let found = match (Box::pin(found).await, archived.latest()) {
+                // Later settings are better than none.
+                (Err(error), Ok(latest)) if error.is_absence() && !latest.has_workers() => {
+                    Ok(FoundJob::new(latest, None))
+                }
+                (found, _) => found,
+            };
+            job.found = self.or_leave_out(archived, found)?;
         }
 
         let has_several = searches.len() > 1;
@@ -274,35 +298,19 @@ impl Disaster<'_> {
         Ok(())
     }
 
-    /// Takes a job's state. If that cannot be read, takes an earlier one or leaves the job out.
-    async fn take_state(
+    /// Leaves a job out if it has no state that can be restored.
+    fn or_leave_out(
         &mut self,
-        job: &mut Job,
-        mut state: Result<JobState, Error>,
-    ) -> Result<(), Failure> {
-        let Some(archived) = &job.archived else {
-            return Ok(());
-        };
-        let takes_nearest = self.commands.fallback == Fallback::TakeNearest;
-        while takes_nearest
-            && let Err(Error::Unreadable(object)) = &state
-            && let Some(earlier) = archived.before(object).await.transpose()
-        {
-            job.inexact = Some(object.to_string());
-            state = earlier;
-        }
-
-        job.state = None;
-        match state {
-            Ok(state) => job.state = Some(state),
-            Err(Error::Unreadable(mut object)) if !takes_nearest => {
-                object.advice = Some("--nearest, for an earlier state without that object".into());
-                self.left_out
-                    .push(failed(archived.name(), Error::Unreadable(object))?);
+        archived: &ArchivedJob,
+        found: Result<FoundJob, Error>,
+    ) -> Result<Option<FoundJob>, Failure> {
+        match found {
+            Ok(found) => Ok(Some(found)),
+            Err(error) => {
+                self.left_out.push(failed(archived.name(), error)?);
+                Ok(None)
             }
-            Err(error) => self.left_out.push(failed(archived.name(), error)?),
         }
-        Ok(())
     }
 
     /// Changes the choice of the job whose object is unreadable. Any other error is returned.
@@ -312,9 +320,13 @@ impl Disaster<'_> {
         error: Error,
     ) -> Result<(), Failure> {
         for job in jobs.values_mut() {
-            if matches!((&job.archived, &error), (Some(it), Error::Unreadable(object)) if it.owns(object))
+            if let (Some(archived), Error::Unreadable(object)) = (&job.archived, &error)
+                && archived.owns(object)
+                && let Some(found) = job.found.take()
             {
-                return self.take_state(job, Err(error)).await;
+                let rest = archived.salvage(found, object.clone(), self.commands.fallback);
+                job.found = self.or_leave_out(archived, Box::pin(rest).await)?;
+                return Ok(());
             }
             if let Some(nth) = job.volumes.iter().position(|it| it.0.owns(&error)) {
                 match avoid(&mut job.volumes[nth].0, error).await {

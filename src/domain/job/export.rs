@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Recovery, sorted};
+use super::{Recovery, has, sorted};
 use crate::domain::{
-    ClusterVersion, Epoch, JobId, JobName, JobRecord, Journal, JournalId, JournalKind, Retention,
-    State, StoreChange, Worker, WorkerId, Writer,
+    CheckpointId, ClusterVersion, Epoch, JobId, JobName, JobRecord, Journal, JournalId,
+    JournalKind, Retention, State, StoreChange, Worker, WorkerId, WorkerRef, Writer,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +22,82 @@ pub(crate) struct JobExport {
     /// Two counters of the cluster, below which nothing may be given out again.
     pub(crate) first_epoch: Epoch,
     pub(crate) last_deleted_writer: Writer,
+}
+
+/// A restore takes out the workers whose journals it does not read, or cannot read.
+impl JobExport {
+    pub(crate) fn has_checkpoints(&self) -> bool {
+        self.workers.iter().any(|it| !it.checkpoints.is_empty())
+    }
+
+    /// Drops the other workers' journals. Their checkpoints stay and cover nothing, so the result
+    /// serves only to read this worker.
+    pub(crate) fn keep_only_journals_of(&mut self, name: &WorkerRef) {
+        for other in self.workers.iter_mut().filter(|it| it.name != *name) {
+            other.journals.clear();
+            for checkpoint in other.checkpoints.values_mut() {
+                checkpoint.offsets.clear();
+            }
+        }
+        self.drop_unowned_journals();
+    }
+
+    /// Gives a worker without checkpoints its journals from an earlier export of the same cluster.
+    /// Returns false if that export lacks the worker, or has an earlier worker of the same name.
+    pub(crate) fn take_journals_of(&mut self, name: &WorkerRef, earlier: &Self) -> bool {
+        let Some(worker) = self.workers.iter_mut().find(|it| it.name == *name) else {
+            return false;
+        };
+        let Some(old) = earlier.workers.iter().find(|it| it.id == worker.id) else {
+            return false;
+        };
+
+        worker.journals.clone_from(&old.journals);
+        self.journals.retain(|it| it.owner != old.id);
+        let journals = earlier.journals.iter().filter(|it| it.owner == old.id);
+        self.journals.extend(journals.cloned());
+        true
+    }
+
+    /// Gives up the journals of some workers. `line` is the job's recovery line.
+    ///
+    /// In a job with checkpoints those workers stay, but are empty. Without them, the checkpoints
+    /// of the other workers would count as complete.
+    pub(crate) fn lose_workers(&mut self, names: &[&WorkerRef], line: Option<CheckpointId>) {
+        if !self.has_checkpoints() {
+            self.workers.retain(|it| !names.contains(&&it.name));
+        }
+
+        let recovery = &mut self.recovery;
+        let of_line = line.and_then(|it| recovery.recorded_workers(it));
+        let of_line = of_line.unwrap_or_default().to_vec();
+        for worker in &mut self.workers {
+            if !names.contains(&&worker.name) {
+                continue;
+            }
+            worker.journals.clear();
+            worker.checkpoints.clear();
+            for savepoint in &mut recovery.savepoints {
+                savepoint.is_lost |= has(&savepoint.workers, worker.id);
+            }
+
+            // The line may need a worker that has left the job since.
+            if has(&of_line, worker.id) {
+                worker.retired_at_unix_ms = None;
+            }
+            if worker.is_in_roster() && line.is_some() {
+                recovery.rosters.clear();
+                recovery.has_lost_line = true;
+            }
+        }
+        self.drop_unowned_journals();
+    }
+
+    fn drop_unowned_journals(&mut self) {
+        let owners = self.workers.iter().filter(|it| !it.journals.is_empty());
+        let owners = sorted(owners.map(|it| it.id));
+        self.journals.retain(|it| has(&owners, it.owner));
+    }
 }
 
 impl Recovery {

@@ -7,13 +7,16 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::{
-    backup::archive::format::{NUMBER_END, PART_BYTES, numbers},
+    backup::archive::format::{Gap, NUMBER_END, PART_BYTES, numbers},
     codec::value,
     domain::{Epoch, Journal, JournalId, Retention, Writer, job::JobExport},
     pb,
 };
 
 pub(in crate::backup::archive) const MANIFEST_BYTES_MAX: u64 = 256 << 20;
+/// A change that waits so much longer than the upload interval makes a gap.
+const LATE_MS: u64 = 3000;
+const GAPS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::backup::archive) struct ManifestName {
@@ -76,6 +79,33 @@ pub(in crate::backup::archive) struct Manifest {
     /// Parts from this number on may belong to a base whose upload is under way.
     #[prost(uint64, optional, tag = "14")]
     pub(crate) pending_from: Option<u64>,
+    /// `None` in the first manifest of a chain, and before release 0.6.0.
+    #[prost(message, optional, tag = "15")]
+    pub(crate) previous: Option<Previous>,
+    /// The chain's gaps, the oldest first. A listing needs only the newest manifest for them.
+    #[prost(message, repeated, tag = "16")]
+    pub(crate) gaps: Vec<Gap>,
+}
+
+/// The manifest before this one.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(in crate::backup::archive) struct Previous {
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) unix_ms: u64,
+    /// The last time at which the leader saw the job unchanged, apart from its workers of `run`.
+    #[prost(uint64, tag = "3")]
+    pub(crate) current_until_ms: u64,
+}
+
+impl Previous {
+    pub(crate) fn name(self) -> ManifestName {
+        ManifestName {
+            number: self.number,
+            unix_ms: self.unix_ms,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
@@ -201,6 +231,31 @@ impl Manifest {
             workers: workers.collect(),
             journals: journals.collect(),
             ..Self::default()
+        }
+    }
+
+    /// Whether both have the same settings, checkpoints and journals, wherever the bytes are.
+    pub(crate) fn has_same_job(&self, other: &Self) -> bool {
+        let others = other.journals.iter().map(|it| &it.record);
+        (self.is_removed, self.retention, self.defaults)
+            == (other.is_removed, other.retention, other.defaults)
+            && (&self.recovery, &self.workers) == (&other.recovery, &other.workers)
+            && self.journals.iter().map(|it| &it.record).eq(others)
+    }
+
+    /// Names the previous manifest. This one is dated `unix_ms`, and has that one's gaps already.
+    pub(crate) fn follow(&mut self, previous: Previous, unix_ms: u64) {
+        self.previous = Some(previous);
+        let from_ms = previous.current_until_ms;
+        if unix_ms > from_ms + self.every_ms + LATE_MS && !self.workers.is_empty() {
+            self.gaps.push(Gap {
+                from_ms,
+                to_ms: unix_ms,
+            });
+        }
+        if self.gaps.len() > GAPS_MAX {
+            let oldest = self.gaps.remove(0);
+            self.gaps[0].from_ms = oldest.from_ms;
         }
     }
 

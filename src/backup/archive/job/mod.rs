@@ -1,10 +1,17 @@
 //! The chain of a job: its settings, its workers with checkpoints, and the cuts across its workers
 //! of `run`.
+//!
+//! ```text
+//! manifest   the job at one log position       locate    the manifest that a time means
+//! cut        one moment for all programs       salvage   does without unreadable parts
+//! ```
 
 mod cut;
+mod locate;
 pub(super) mod manifest;
+mod salvage;
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream, stream::BoxStream};
@@ -16,10 +23,15 @@ use super::{
 };
 use crate::{
     backup::{Error, Unreadable, error::Flaw, s3::Folder, workers::WorkerRow},
-    domain::{ClusterId, JobName, JournalId, Offset, State, WorkerRef, job::JobExport},
+    domain::{
+        CheckpointId, ClusterId, JobName, Journal, JournalId, Offset, State, WorkerRef,
+        job::JobExport,
+    },
 };
 pub(crate) use cut::{Cuts, second_before};
 use manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestName, Part};
+use salvage::Checked;
+pub(crate) use salvage::FoundJob;
 
 /// So many of the newest manifests are read, for a cut that all workers' chains have reached.
 const RECENT: usize = 3;
@@ -75,9 +87,11 @@ impl JobChain {
             .and_then(|it| Some((it.export()?, it)));
         let (export, manifest) =
             decoded.ok_or_else(|| self.damage(Folder::Manifests, &object, Flaw::Malformed))?;
+        let parts = export.journals.iter().zip(manifest.parts());
         Ok(JobState {
             chain: self.clone(),
             name,
+            parts: parts.map(|(it, parts)| (it.id, parts.to_vec())).collect(),
             manifest,
             export,
         })
@@ -91,6 +105,18 @@ impl JobChain {
             seen == RECENT
         });
         let names = names.await?;
+
+        // `prune` never removes the last manifest.
+        if names.is_empty() && self.pruned_ms() > 0 {
+            return Ok(Some(JobHead {
+                newest: ManifestName {
+                    number: 0,
+                    unix_ms: self.pruned_ms(),
+                },
+                recent: vec![Err(self.unreadable(Folder::Manifests, "*", Flaw::Missing))],
+                chain: self,
+            }));
+        }
 
         let mut recent = Vec::new();
         for name in names.iter().take(RECENT) {
@@ -152,6 +178,20 @@ impl JobHead {
     pub(super) fn readable(&self) -> Option<&JobState> {
         self.recent.iter().flatten().next()
     }
+
+    /// The times from the `oldest` manifest to the newest, without the gaps.
+    fn periods(&self, oldest: ManifestName) -> Vec<(u64, u64)> {
+        let (mut periods, mut from_ms) = (Vec::new(), oldest.unix_ms);
+        let gaps = self.readable().into_iter().flat_map(|it| &it.manifest.gaps);
+        for gap in gaps.filter(|it| it.to_ms > oldest.unix_ms) {
+            if gap.from_ms >= from_ms {
+                periods.push((from_ms, gap.from_ms));
+            }
+            from_ms = gap.to_ms;
+        }
+        periods.push((from_ms, self.newest.unix_ms));
+        periods
+    }
 }
 
 /// A job as one manifest has it.
@@ -160,7 +200,9 @@ pub(crate) struct JobState {
     pub(super) chain: JobChain,
     pub(super) name: ManifestName,
     pub(super) manifest: Manifest,
+    /// The manifest's records, unless a restore has [taken workers out](salvage).
     pub(super) export: JobExport,
+    parts: BTreeMap<JournalId, Vec<Part>>,
 }
 
 impl JobState {
@@ -185,7 +227,16 @@ impl JobState {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.manifest.parts().flatten().map(|it| it.bytes).sum()
+        self.all_parts().map(|(_, it)| it.bytes).sum()
+    }
+
+    fn all_parts(&self) -> impl Iterator<Item = (&Journal, &Part)> {
+        let journals = self.export.journals.iter();
+        journals.flat_map(|journal| self.parts[&journal.id].iter().map(move |it| (journal, it)))
+    }
+
+    fn line(&self) -> Option<CheckpointId> {
+        self.imported().line_id(&self.export.job)
     }
 
     /// The job as a new cluster would have it.
@@ -202,7 +253,7 @@ impl JobState {
     }
 
     /// A row for each worker, with the job's recovery line.
-    pub(crate) fn rows(&self) -> Vec<WorkerRow> {
+    fn rows(&self) -> Vec<WorkerRow> {
         let state = self.imported();
         let line = state.line_id(&self.export.job);
         let rows = state.workers().map(|worker| WorkerRow {
@@ -219,18 +270,17 @@ impl JobState {
 
     /// The bytes of all journals, each in order.
     pub(super) fn download(&self) -> BoxStream<'static, Result<(JournalId, Offset, Bytes), Error>> {
-        let journals = self.export.journals.iter().zip(self.manifest.parts());
-        let parts =
-            journals.flat_map(|(journal, parts)| parts.iter().map(|it| (journal.id, it.clone())));
+        let parts = self
+            .all_parts()
+            .map(|(journal, it)| (journal.id, it.clone()));
         let (chain, name) = (self.chain.clone(), self.name);
         let downloads = stream::iter(parts.collect::<Vec<_>>()).map(move |(journal, part)| {
             let chain = chain.clone();
             async move {
-                Ok((
-                    journal,
-                    Offset(part.from),
-                    chain.part_of(name, &part).await?,
-                ))
+                match Error::split(chain.part_of(name, &part).await)? {
+                    Ok(data) => Ok((journal, Offset(part.from), data)),
+                    Err(object) => Err(Error::Unreadable(object.with_nearest())),
+                }
             }
         });
         downloads.buffered(READS_MAX).boxed()
@@ -249,7 +299,8 @@ pub(crate) struct JobListing {
     pub(crate) cluster: ClusterId,
     pub(crate) folder: String,
     pub(crate) condition: &'static str,
-    pub(crate) period: (u64, u64),
+    /// The times between the chain's gaps.
+    pub(crate) periods: Vec<(u64, u64)>,
     pub(crate) savepoints: Vec<String>,
 }
 
@@ -273,92 +324,23 @@ impl ArchivedJob {
         self.heads[0].recent[0].clone().map_err(Error::Unreadable)
     }
 
-    /// The newest state that is not after a time.
-    pub(crate) async fn at(&self, unix_ms: u64) -> Result<JobState, Error> {
-        let found = self
-            .newest_of(&self.heads, |_, it| it.unix_ms <= unix_ms)
-            .await?;
-        let time = crate::client::history::exact_time(unix_ms);
-        let archive = &self.heads[0].chain.archive;
-        found.ok_or_else(|| archive.lacks(&format!("state of {} at {time}", self.name())))
-    }
-
     pub(crate) fn owns(&self, object: &Unreadable) -> bool {
         self.heads.iter().any(|it| it.chain.owns(object))
     }
 
-    /// The newest state from before an unreadable object was uploaded.
-    pub(crate) async fn before(&self, object: &Unreadable) -> Result<Option<JobState>, Error> {
-        let manifest = ManifestName::parse(&object.name).map(|it| it.number);
-        let first = manifest.or(Part::number_in(&object.name)).unwrap_or(0);
-        let own = self.heads.iter().position(|it| it.chain.owns(object));
-        let heads = &self.heads[own.unwrap_or(self.heads.len())..];
-        self.newest_of(heads, |chain, it| !chain.owns(object) || it.number < first)
-            .await
-    }
-
-    /// The given state, or the nearest earlier one that can be read in full. It reads the parts of
-    /// all workers, so that separate restores agree. Calls `skip` with each unreadable object.
-    pub(crate) async fn nearest_readable(
-        &self,
-        mut state: Result<JobState, Error>,
-        mut skip: impl FnMut(&Unreadable),
-    ) -> Result<JobState, Error> {
-        loop {
-            let read = async {
-                let state = state?;
-                for part in Vec::from_iter(state.manifest.parts().flatten()) {
-                    state.chain.part(part).await?;
-                }
-                Ok(state)
-            };
-            let object = match Error::split(read.await)? {
-                Ok(state) => return Ok(state),
-                Err(object) => object,
-            };
-            skip(&object);
-            state = self
-                .before(&object)
-                .await
-                .transpose()
-                .ok_or(Error::Unreadable(object))?;
-        }
-    }
-
-    async fn newest_of(
-        &self,
-        heads: &[JobHead],
-        is_wanted: impl Fn(&JobChain, ManifestName) -> bool + Sync,
-    ) -> Result<Option<JobState>, Error> {
-        for JobHead { chain, .. } in heads {
-            let names = chain.manifests(|it| is_wanted(chain, it)).await?;
-            if let Some(name) = names.into_iter().find(|it| is_wanted(chain, *it)) {
-                return chain.state(name).await.map(Some);
+    /// Reads every byte of the latest state, and returns it without the workers that have an
+    /// unreadable object. Each such object is noted in the archive, so that the leader uploads its
+    /// bytes again.
+    pub(crate) async fn verify(&self) -> Result<FoundJob, Error> {
+        let JobHead { chain, recent, .. } = &self.heads[0];
+        let mut checked = Checked::new();
+        let (mut damaged, unreadable) = match &recent[0] {
+            Ok(state) => {
+                let damaged = state.damaged_workers(&mut checked).await?;
+                (damaged, checked.into_values().flatten().collect())
             }
-        }
-        Ok(None)
-    }
-
-    /// Reads every byte of the latest state. Each unreadable object is noted in the archive, so
-    /// that the leader uploads its bytes again.
-    pub(crate) async fn verify(&self) -> Result<JobState, Error> {
-        let JobHead {
-            chain,
-            recent,
-            newest,
-        } = &self.heads[0];
-        let mut unreadable = Vec::from_iter(recent[0].as_ref().err().cloned());
-        let parts: Vec<_> = recent[0]
-            .iter()
-            .flat_map(|it| it.manifest.parts().flatten())
-            .cloned()
-            .collect();
-        let reads = stream::iter(parts)
-            .map(|it| async move { Error::split(chain.part_of(*newest, &it).await) });
-        let mut reads = reads.buffered(READS_MAX).boxed();
-        while let Some(read) = reads.try_next().await? {
-            unreadable.extend(read.err());
-        }
+            Err(manifest) => (Vec::new(), vec![manifest.clone()]),
+        };
 
         let mut advice =
             "again in an hour: a running cluster will upload those bytes anew".to_owned();
@@ -370,13 +352,19 @@ impl ArchivedJob {
                 break;
             }
         }
-        match unreadable.into_iter().next() {
-            Some(first) => Err(Error::Unreadable(Unreadable {
-                advice: Some(advice),
-                ..first
-            })),
-            None => self.latest(),
+
+        let state = recent[0].clone().map_err(|object| {
+            Error::Unreadable(Unreadable {
+                advice: Some(advice.clone()),
+                ..object
+            })
+        })?;
+        for (_, object) in &mut damaged {
+            object.advice = Some(advice.clone());
         }
+        let mut found = FoundJob::new(state, None);
+        found.lose(damaged);
+        Ok(found)
     }
 }
 
@@ -402,11 +390,7 @@ impl super::Archive {
                 }
                 Ok(_) => "complete",
             };
-            let oldest = chain
-                .manifests(|_| false)
-                .await?
-                .pop()
-                .unwrap_or(head.newest);
+            let oldest = chain.manifests(|_| false).await?.pop();
             let savepoints = state
                 .iter()
                 .zip(head.readable())
@@ -415,7 +399,7 @@ impl super::Archive {
                 cluster: chain.id.cluster,
                 folder: chain.id.to_string(),
                 condition,
-                period: (oldest.unix_ms, head.newest.unix_ms),
+                periods: oldest.map(|it| head.periods(it)).unwrap_or_default(),
                 savepoints: savepoints.map(|it| it.name.clone()).collect(),
                 job: ArchivedJob { heads: vec![head] }.name(),
             });
@@ -431,7 +415,15 @@ impl super::Archive {
             .checked_rem(chains.len())
             .map(|nth| chains.swap_remove(nth));
         let heads = job_heads(Vec::from_iter(chosen)).await?;
-        Ok(!heads.is_empty() && ArchivedJob { heads }.verify().await?.has_workers())
+        if heads.is_empty() {
+            return Ok(false);
+        }
+
+        let mut found = ArchivedJob { heads }.verify().await?;
+        match found.lost.pop() {
+            Some((_, object)) => Err(Error::Unreadable(object)),
+            None => Ok(found.state.has_workers()),
+        }
     }
 }
 

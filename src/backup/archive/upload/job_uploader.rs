@@ -9,14 +9,14 @@ use tokio::sync::watch;
 use super::{
     ROUND_EVERY, Shared, explain,
     job_parts::UploadedParts,
-    jobs::{JobProgress, JobStamp},
+    jobs::{JobProgress, JobStamp, Unchanged},
     transfer::Stop,
 };
 use crate::{
     backup::{
         archive::job::{
             JobChain, JobChainId,
-            manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestName},
+            manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestName, Previous},
         },
         s3::Folder,
     },
@@ -36,7 +36,7 @@ pub(super) struct JobUploader {
     /// The number of the newest manifest or part.
     number: u64,
     /// The newest manifest that can be read, and whether there is a newer one that cannot.
-    last: Option<Manifest>,
+    last: Option<(ManifestName, Manifest)>,
     is_last_hidden: bool,
     /// The other clusters in the archive.
     saw: Vec<String>,
@@ -154,7 +154,7 @@ impl JobUploader {
         self.number = self
             .number
             .max(head.as_ref().map_or(0, |it| it.newest.number));
-        self.last = state.map(|it| it.manifest.clone());
+        self.last = state.map(|it| (it.name, it.manifest.clone()));
         self.is_last_hidden = head.as_ref().is_some_and(|it| it.recent[0].is_err());
 
         // `prune` relies on each manifest sharing parts only with the one before it.
@@ -172,7 +172,7 @@ impl JobUploader {
     async fn step(&mut self) -> Result<JobStamp, Stop> {
         let shared = self.shared.clone();
         let named = self.stamp.borrow().job.clone();
-        let Some(job) = named.or_else(|| self.last.as_ref()?.job.parse().ok()) else {
+        let Some(job) = named.or_else(|| self.last.as_ref()?.1.job.parse().ok()) else {
             return Ok(self.finish(JobStamp::default(), 0));
         };
 
@@ -199,19 +199,52 @@ impl JobUploader {
             .await?;
 
         let mut manifest = Manifest::of(&export, |journal| self.parts.of_journal(journal));
-        manifest.since_ms = self.last.as_ref().map_or(name.unix_ms, |it| it.since_ms);
+        manifest.since_ms = name.unix_ms;
         manifest.every_ms = time::millis(shared.pace.upload);
         manifest.is_removed = stamp.job.is_none();
         manifest.saw.clone_from(&self.saw);
         manifest.volumes = volumes;
         manifest.pending_from = self.parts.pending_from();
-        let is_same = |last: &Manifest| *last == manifest || last.is_removed && manifest.is_removed;
-        if self.is_last_hidden || !self.last.as_ref().is_some_and(is_same) {
-            self.put(name, &manifest).await?;
-            self.publish(name);
-            (self.last, self.is_last_hidden) = (Some(manifest), false);
-        }
+
+        let newest = match self.link(&mut manifest, name.unix_ms) {
+            Some(same) => same,
+            None => {
+                self.put(name, &manifest).await?;
+                self.publish(name);
+                (self.last, self.is_last_hidden) = (Some((name, manifest)), false);
+                name
+            }
+        };
+        self.progress.lock().unchanged = Some(Unchanged::begin(newest, &stamp, name.unix_ms));
         Ok(self.finish(stamp, name.unix_ms))
+    }
+
+    /// Makes a manifest of the time `unix_ms` follow the last one. Returns the name of the last one
+    /// instead if that is still current.
+    fn link(&self, manifest: &mut Manifest, unix_ms: u64) -> Option<ManifestName> {
+        let (name, last) = self.last.as_ref()?;
+        (manifest.since_ms, manifest.previous) = (last.since_ms, last.previous);
+        manifest.gaps.clone_from(&last.gaps);
+
+        // A leader that was replaced has not seen its successor's changes.
+        let seen = self.progress.lock().unchanged;
+        let seen = seen.filter(|it| it.manifest == *name && self.shared.volumes.leads());
+        let has_changed = seen.is_some_and(|it| it.has_ended) || !manifest.has_same_job(last);
+        let is_same = !has_changed && manifest == last || last.is_removed && manifest.is_removed;
+        if is_same && !self.is_last_hidden {
+            return Some(*name);
+        }
+
+        let previous = Previous {
+            number: name.number,
+            unix_ms: name.unix_ms,
+            current_until_ms: match has_changed {
+                true => seen.map_or(name.unix_ms, |it| it.until_ms),
+                false => unix_ms,
+            },
+        };
+        manifest.follow(previous, unix_ms);
+        None
     }
 
     async fn put(&self, name: ManifestName, manifest: &Manifest) -> Result<(), Stop> {

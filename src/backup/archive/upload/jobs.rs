@@ -11,9 +11,9 @@ use tokio::sync::watch;
 
 use super::{JoinSet, NAMED_MAX, Shared, job_uploader::JobUploader};
 use crate::{
-    backup::archive::job::manifest::{Manifest, VolumeEnd},
+    backup::archive::job::manifest::{Manifest, ManifestName, VolumeEnd},
     domain::{Epoch, JobName, State, Writer},
-    env::{sync::Mutex, task},
+    env::{sync::Mutex, task, time::Instant},
     pb,
 };
 
@@ -24,7 +24,10 @@ const JOBS_AT_ONCE: usize = 256;
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct JobStamp {
     pub(super) job: Option<JobName>,
+    /// Of its settings, and its workers that do not use `run`.
     digest: u64,
+    /// Of the ends of its journals of `run`.
+    volumes_digest: u64,
     /// Without those of `run`.
     workers: u64,
     /// Why those workers are not archived.
@@ -41,6 +44,32 @@ pub(super) struct JobProgress {
     pub(super) problem: Option<String>,
     /// The name of the newest manifest, which the followers look for.
     pub(super) newest: String,
+    pub(super) unchanged: Option<Unchanged>,
+}
+
+/// For how long a job has stayed as a manifest has it. The next manifest records that, so that a
+/// restore can tell an idle job from a gap.
+#[derive(Clone, Copy)]
+pub(super) struct Unchanged {
+    pub(super) manifest: ManifestName,
+    digest: u64,
+    /// Stamps from before this moment may be older than the manifest.
+    since: Instant,
+    pub(super) until_ms: u64,
+    pub(super) has_ended: bool,
+}
+
+impl Unchanged {
+    /// The manifest had the job with this stamp at the time `as_of_ms`.
+    pub(super) fn begin(manifest: ManifestName, stamp: &JobStamp, as_of_ms: u64) -> Self {
+        Self {
+            manifest,
+            digest: stamp.digest,
+            since: Instant::now(),
+            until_ms: as_of_ms,
+            has_ended: false,
+        }
+    }
 }
 
 struct JobUpload {
@@ -96,7 +125,8 @@ impl Shared {
             .encode_to_vec()
             .hash(&mut digest);
         let volumes = self.volume_ends(state, job);
-        volumes.hash(&mut digest);
+        let mut volumes_digest = DefaultHasher::new();
+        volumes.hash(&mut volumes_digest);
         for it in state.journaled_workers(job).filter(|_| left_out.is_none()) {
             let checkpoints = (
                 it.checkpoints.len(),
@@ -124,6 +154,7 @@ impl Shared {
         JobStamp {
             job: Some(job.clone()),
             digest: digest.finish(),
+            volumes_digest: volumes_digest.finish(),
             workers,
             left_out,
             needs_chain: workers > 0 || !volumes.is_empty() || has_settings,
@@ -189,6 +220,21 @@ impl JobUploads {
                 || stamp.job.is_some()
                 || upload.progress.lock().complete != Some(stamp)
         });
+    }
+
+    /// Notes which jobs are still as their newest manifests have them. No stamp is older than the
+    /// round that `began` at this moment and time.
+    pub(super) fn note_unchanged(&self, (began, unix_ms): (Instant, u64)) {
+        for upload in self.uploads.values() {
+            let digest = upload.stamp.borrow().digest;
+            let mut progress = upload.progress.lock();
+            if let Some(it) = progress.unchanged.as_mut().filter(|it| it.since < began) {
+                it.has_ended |= it.digest != digest;
+                if !it.has_ended {
+                    it.until_ms = unix_ms;
+                }
+            }
+        }
     }
 
     /// Adds the jobs to the status of the workers of `run`.

@@ -229,6 +229,7 @@ impl Shared {
         watchers.spawn(self.clone().watch_bucket());
         watchers.spawn(self.clone().survey());
         while self.volumes.leads() {
+            let began = (Instant::now(), self.volumes.now());
             let applied_index = self.volumes.applied_index();
             let mut stamps = self.volumes.stamps().await;
             let before = all.len();
@@ -259,6 +260,7 @@ impl Shared {
                 jobs.stamp_all(&self).await;
             }
             jobs.update(&self);
+            jobs.note_unchanged(began);
 
             let mut uploads = pb::ArchiveUploadStat {
                 applied_index,
