@@ -9,13 +9,13 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    client::{Client, ClientError, Floor},
+    client::Floor,
     console::{
         Column, Context, Exit, Failure, Progress,
         arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
         cannot, fields, moment, or_dash, table,
     },
-    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, RestorePoint, WorkerRef},
+    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
     env::fs,
     pb,
 };
@@ -183,6 +183,9 @@ struct Line {
     job: String,
     /// The recovery line; `null` while the workers have no checkpoint in common.
     line: Option<String>,
+    /// The line at which a removed job comes back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed_line: Option<String>,
     applied_index: u64,
     stale: bool,
     workers: Vec<Newest>,
@@ -359,6 +362,7 @@ async fn line(context: &Context, job: &JobName, floor: FloorArguments) -> Result
     let line = Line {
         job: job.to_string(),
         line: answer.line.map(checkpoint_name),
+        removed_line: answer.removed_line.map(checkpoint_name),
         applied_index: answer.applied_index,
         stale: answer.stale,
         workers: answer
@@ -368,55 +372,17 @@ async fn line(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             .collect(),
     };
     context.output.show(&line, |line| {
-        let header = fields(&[
-            ("job", line.job.clone()),
-            ("line", or_dash(line.line.as_ref())),
-        ]);
+        let shown = match &line.removed_line {
+            Some(id) => format!("{id} (the job is removed; `job rollback` brings it back)"),
+            None => or_dash(line.line.as_ref()),
+        };
+        let header = fields(&[("job", line.job.clone()), ("line", shown)]);
         format!("{header}\n{}", Newest::table(&line.workers))
     })?;
     context
         .output
         .say_if_stale(answer.stale, answer.applied_index);
     Ok(Exit::Done)
-}
-
-/// Whether a worker is about to go back to the recovery line without the rest of its job.
-pub(super) async fn goes_back_alone(
-    client: &Client,
-    worker: &WorkerRef,
-    point: RestorePoint,
-) -> bool {
-    let is_alone = async {
-        if client
-            .line(&worker.job, Floor::Linearizable)
-            .await?
-            .workers
-            .len()
-            < 2
-        {
-            return Ok(false);
-        }
-        let rollback = client
-            .job_details(&worker.job)
-            .await?
-            .rollback
-            .unwrap_or_default();
-        Ok::<_, ClientError>(
-            !rollback
-                .waiting_workers
-                .contains(&worker.worker.to_string()),
-        )
-    };
-    // Without an answer, the job may have other workers.
-    point == RestorePoint::Line && Box::pin(is_alone).await.unwrap_or(true)
-}
-
-pub(super) fn warn_of_moving_line(context: &Context, worker: &WorkerRef, line: CheckpointId) {
-    context.output.warn(&format!(
-        "warning: {worker} has gone back alone, and its next checkpoint can move the recovery line. If \
-         the job's workers depend on each other, restore all with `--at {line}` before any resumes, or \
-         run `dos-cluster job rollback` first"
-    ));
 }
 
 async fn await_line(context: &Context, job: &JobName, id: CheckpointId) -> Result<Exit, Failure> {

@@ -24,6 +24,7 @@ mod job;
 mod join;
 mod journal;
 mod leader;
+mod line_warnings;
 mod logs;
 
 mod man_pages;

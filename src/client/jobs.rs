@@ -1,13 +1,16 @@
 //! Calls about a job as a whole: its rollbacks and savepoints.
 
 use super::{
-    Client, ClientError, Floor,
+    Client, ClientError, Floor, TakeoverOptions,
     call::{NodeCall, stub},
-    calls::unary,
+    calls::{bad_answer, unary},
 };
 use crate::{
-    codec::wire::checkpoint_id_to_pb,
-    domain::{CheckpointId, ClusterVersion, JobName, WorkerName},
+    codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
+    domain::{
+        CheckpointId, ClusterVersion, JobName, JoinRollback, RestorePoint, TakenOver, WorkerName,
+        WorkerRef,
+    },
     env::rng,
     pb::{self, change_job::Step, jobs_client::JobsClient},
 };
@@ -36,7 +39,7 @@ pub struct RollbackOptions {
 impl Client {
     /// Fences all workers of a job at one checkpoint, with one replicated command. Returns that
     /// checkpoint, its workers, and the rollback epoch for the next checkpoints. Each host then
-    /// [restores](Client::restore) its own worker at that checkpoint.
+    /// [restores](Client::restore_after_rollback) its own worker. A removed job comes back.
     ///
     /// Until a worker resumes, all callers get the same rollback. A caller that sets
     /// [`RollbackOptions::worker`] also gets it after the other workers have resumed.
@@ -99,8 +102,77 @@ impl Client {
 
     /// Whether all servers know the calls of this file.
     pub(crate) async fn can_roll_back(&self, job: &JobName) -> Result<bool, ClientError> {
-        let version = self.line(job, Floor::Linearizable).await?.cluster_version;
-        Ok(ClusterVersion(version) >= ClusterVersion::JOBS)
+        Ok(self.version_for(job).await? >= ClusterVersion::JOBS)
+    }
+
+    /// The cluster's version, as a caller with access to one job can read it; 0 before 0.5.0.
+    pub(crate) async fn version_for(&self, job: &JobName) -> Result<ClusterVersion, ClientError> {
+        let line = self.line(job, Floor::Linearizable).await?;
+        Ok(ClusterVersion(line.cluster_version))
+    }
+
+    /// The restore point of a worker after a rollback. Refuses a rollback that is known to be over.
+    pub(crate) async fn rollback_point(
+        &self,
+        worker: &WorkerRef,
+        rollback_epoch: u64,
+    ) -> Result<RestorePoint, ClientError> {
+        let (job, name) = (&worker.job, worker.worker.to_string());
+        let last = self.job_details(job).await?.rollback;
+        let line = self.line(job, Floor::Linearizable).await?.line;
+        let why = match last {
+            None => "the job has had no rollback".into(),
+            Some(last) if last.rollback_epoch != rollback_epoch => {
+                format!("the job's last rollback is {}", last.rollback_epoch)
+            }
+            Some(last) if !last.workers.contains(&name) => {
+                format!(
+                    "the workers of that rollback are {}",
+                    last.workers.join(", ")
+                )
+            }
+            Some(last) if line != last.checkpoint && !last.waiting_workers.contains(&name) => {
+                "that rollback is over, and the recovery line has moved since".into()
+            }
+            Some(last) => {
+                let checkpoint = checkpoint_id_from_pb(last.checkpoint);
+                return Ok(checkpoint.map_or(RestorePoint::Latest, RestorePoint::Checkpoint));
+            }
+        };
+        Err(ClientError::Refused {
+            what: format!("restore worker {worker} for rollback {rollback_epoch}"),
+            why: format!(
+                "{why}. Nothing was changed. If this host is to run the worker, begin again with \
+                 `dos-cluster job rollback {job} --worker {name}`"
+            ),
+        })
+    }
+
+    /// Takes a worker over at the checkpoint of a rollback, unless that rollback is over.
+    pub(in crate::client) async fn join_rollback(
+        &self,
+        worker: &WorkerRef,
+        rollback_epoch: u64,
+        options: TakeoverOptions,
+    ) -> Result<TakenOver, ClientError> {
+        // Servers of 0.5.0 cannot decide this. The expected epoch protects the client's check.
+        if self.version_for(&worker.job).await? < ClusterVersion::ROLLBACKS {
+            self.rollback_point(worker, rollback_epoch).await?;
+            return self.takeover_with(worker, options).await;
+        }
+
+        let what = format!("restore worker {worker} for rollback {rollback_epoch}");
+        let plan = self.plan(what.clone(), options.expected_epoch.is_some());
+        let join = pb::JoinRollback::from(JoinRollback {
+            worker: worker.clone(),
+            rollback_epoch,
+            expected_epoch: options.expected_epoch,
+            by: options.by,
+            at_unix_ms: 0,
+            endpoint: options.endpoint,
+        });
+        let (taken, node) = unary!(self, plan, JobsClient.join_rollback(join))?;
+        TakenOver::try_from(taken).map_err(|error| bad_answer(what, node, &error))
     }
 
     /// Names the job's recovery line, or the files that all its workers of `run` have now. The

@@ -4,7 +4,10 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    cli::when::{self, At},
+    cli::{
+        line_warnings::discarded_in_words,
+        when::{self, At},
+    },
     client::{Client, ClientError, RollbackOptions, history::When},
     console::{
         Context, Exit, Failure, arguments::checkpoint_name, counted, exit::or_what_is_there,
@@ -24,7 +27,8 @@ Examples:
 
 Prints the checkpoint, and the rollback epoch for the ids of the next checkpoints. Everything after
 that checkpoint is gone for good. Until a worker is restored, a repeated command changes nothing.
-If every host runs this before it starts its worker, give --worker: then all get the same rollback.")]
+If every host runs this before it starts its worker, give --worker: then all get the same rollback.
+Then run `restore --rollback EPOCH` on each host. A removed job comes back at its recovery line.")]
 pub(super) struct Rollback {
     /// The job
     job: JobName,
@@ -55,6 +59,8 @@ struct RolledBack {
     workers: Vec<String>,
     retired_workers: Vec<String>,
     returned_workers: Vec<String>,
+    /// The newest confirmed checkpoint that is discarded; `null`: none is.
+    discarded_line: Option<String>,
     done: bool,
 }
 
@@ -112,9 +118,13 @@ pub(in crate::cli) async fn explain(client: &Client, error: ClientError) -> Fail
     }
 }
 
-/// Warns if a rollback has changed which workers the job has.
-pub(in crate::cli) fn warn_of_rescaling(context: &Context, rollback: &pb::RollBackResponse) {
+/// Warns if a rollback discards confirmed checkpoints, or changes which workers the job has.
+pub(in crate::cli) fn warn_of_rollback(context: &Context, rollback: &pb::RollBackResponse) {
     let warn = |text: String| context.output.warn(&format!("warning: {text}"));
+    if let Some(line) = rollback.discarded_line {
+        let discarded = discarded_in_words(line, rollback.checkpoint);
+        warn(format!("the rollback discards {discarded}"));
+    }
     if !rollback.retired_workers.is_empty() {
         warn(format!(
             "the rollback removes the workers that joined after the checkpoint: {}. `worker open` adds \
@@ -143,7 +153,7 @@ pub(super) fn show(
     job: &JobName,
     done: pb::RollBackResponse,
 ) -> Result<Exit, Failure> {
-    warn_of_rescaling(context, &done);
+    warn_of_rollback(context, &done);
     let shown = RolledBack {
         job: job.to_string(),
         checkpoint: done.checkpoint.map(checkpoint_name),
@@ -151,6 +161,7 @@ pub(super) fn show(
         workers: done.workers,
         retired_workers: done.retired_workers,
         returned_workers: done.returned_workers,
+        discarded_line: done.discarded_line.map(checkpoint_name),
         done: done.is_done,
     };
     context.output.show(&shown, |it| {
@@ -176,9 +187,9 @@ pub(super) fn show(
 
     if shown.done {
         context.output.talk(&format!(
-            "next, on each worker's host: dos-cluster restore --job={} --worker WORKER --at {} --to DIR",
+            "next, on each worker's host: dos-cluster restore --job={} --worker WORKER --rollback {} --to DIR",
             quoted(job.as_str()),
-            shown.checkpoint.as_deref().unwrap_or("latest")
+            shown.rollback_epoch
         ));
     }
     Ok(Exit::Done)

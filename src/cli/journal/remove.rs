@@ -35,8 +35,10 @@ pub(super) async fn rm(
             "note: {range} of worker {owner} cannot be restored without {journal}, and go with it"
         ));
 
-        let line = client.line(&owner.job, Floor::Linearizable).await?.line;
-        if let Some(line) = line
+        let answer = client.line(&owner.job, Floor::Linearizable).await?;
+        if let Some(line) = answer
+            .line
+            .or(answer.removed_line)
             .map(checkpoint_name)
             .filter(|it| checkpoints.contains(it))
         {

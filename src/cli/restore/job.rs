@@ -5,14 +5,16 @@ use serde::Serialize;
 use super::{Drawn, Restore, Summary, needs_copy, plan, text, utf8_rule, verdict};
 use crate::{
     cli::{
-        job::rollback::{explain, warn_of_rescaling},
+        job::rollback::{explain, warn_of_rollback},
+        line_warnings::Setbacks,
         when::{At, saved_checkpoint},
     },
     client::{
         Client, Floor,
+        history::When,
         restore::{JobRestoreOptions, of_job},
     },
-    codec::wire::{checkpoint_id_to_pb, worker_to_pb},
+    codec::wire::{checkpoint_id_from_pb, worker_to_pb},
     console::{Context, Exit, Failure, arguments::worker_name},
     domain::{JobName, WorkerRef},
     pb,
@@ -42,19 +44,21 @@ impl Restore {
             };
             let names: Vec<_> = planned.iter().map(|it| it.0.clone()).collect();
             say_left_out(context, client, &job, &names).await;
-            rollback.inspect(|it| warn_of_rescaling(context, it));
+            rollback.inspect(|it| warn_of_rollback(context, it));
             return plan::show_job(context, planned);
         }
 
+        let setbacks = Setbacks::before(client, &job, options.point).await?;
         let drawn = Drawn::new(&job);
         let mut rollback = None;
         let restored =
             Box::pin(client.roll_back_and_restore(options, &|it| drawn.draw(it), &mut rollback))
                 .await;
         drop(drawn);
-        rollback
-            .as_ref()
-            .inspect(|it| warn_of_rescaling(context, it));
+        match &rollback {
+            Some(rollback) => warn_of_rollback(context, rollback),
+            None => setbacks.warn(context, client).await,
+        }
         let restored = match restored {
             Ok(restored) => restored,
             Err(error) => return Err(explain(client, error).await),
@@ -65,10 +69,10 @@ impl Restore {
         if let Some(id) = checkpoint.filter(|_| rollback.is_none()) {
             for stat in retired
                 .iter()
-                .filter(|it| it.newest_checkpoint == Some(checkpoint_id_to_pb(id)))
+                .filter(|it| checkpoint_id_from_pb(it.newest_checkpoint).is_ok_and(|it| it >= id))
             {
                 let worker = worker_name(stat.worker.as_ref());
-                context.output.warn(&format!("warning: {worker} was removed at checkpoint {id}, and is not restored; the job may need its state"));
+                context.output.warn(&format!("warning: {worker} was removed at or after checkpoint {id}, and is not restored; the job may need its state"));
             }
         }
 
@@ -92,6 +96,9 @@ impl Restore {
 
     async fn job_options(self, client: &Client, by: String) -> Result<JobRestoreOptions, Failure> {
         let mut options = JobRestoreOptions::new(self.named.job(), self.to, by);
+        if let Some(At::Time(When::Bookmark(name))) = &self.at {
+            options.savepoint = Some(name.clone());
+        }
         options.point = match self.at {
             Some(At::Point(point) | At::Either(point, _)) => point,
             Some(At::Time(when)) => saved_checkpoint(client, &options.job, &when)
@@ -124,7 +131,7 @@ async fn say_left_out(
         let worker = worker_name(stat.worker.as_ref());
         context.output.talk(&format!("note: {worker} is left out, because `dos-cluster run` restores it; `restore --worker` gives its files"));
     }
-    let (_, mut retired) = of_job(listed.workers);
+    let mut retired = of_job(listed.workers);
     retired.retain(|it| {
         !restored
             .iter()

@@ -15,7 +15,7 @@ use legacy::Legacy;
 use super::when::{self, At};
 use crate::{
     cli::{
-        checkpoint::{goes_back_alone, warn_of_moving_line},
+        line_warnings::{Setbacks, goes_back_alone, warn_of_moving_line, warn_of_planned_setback},
         worker_name::Named,
     },
     client::{
@@ -52,6 +52,7 @@ use crate::{
 Examples:
   dos-cluster restore --job wordcount --worker w1 --to /var/lib/w1
   dos-cluster restore --job wordcount --worker w1 --to /var/lib/w1 --at line
+  dos-cluster restore wordcount/w1 --rollback 1 --to /var/lib/w1
   dos-cluster restore shop/db --copy --at '10m ago' --to ./then
   dos-cluster restore --job tour --worker w1 --to ./w1 --map /tmp/w1=state
   dos-cluster restore --job wallaroo --worker worker2 --to /tmp \\
@@ -69,6 +70,9 @@ checkpoints included, is gone for good. Exit code 6 if anything does not verify;
 does not fit what the cluster holds, such as an unknown --worker or --prefix; 1 if files in the
 directory are in the way, or the disk is too small. Until the old instance is fenced, a failure
 leaves it running.
+
+After `job rollback`, give --rollback with the rollback epoch that it has printed. Such a restore
+discards nothing: it is refused with exit code 4 once the worker has resumed elsewhere.
 
 With --all, the job is first rolled back as by `job rollback`. Then the workers that the checkpoint consists of are restored. Stop
 all workers before that. Those that have a directory for themselves get DIR/WORKER.
@@ -104,6 +108,10 @@ pub(super) struct Restore {
     /// [default: latest; with --all, line]
     #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
     at: Option<At>,
+    /// Restore the state of the rollback with this rollback epoch, as `job rollback` printed it;
+    /// refused if that rollback is over
+    #[arg(long, value_name = "EPOCH", conflicts_with_all = ["all", "at", "copy"])]
+    rollback: Option<u64>,
     /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
     #[arg(long, value_parser = arguments::inner_path(), requires = "copy", conflicts_with = "force")]
     path: Vec<PathBuf>,
@@ -215,25 +223,32 @@ impl Restore {
         if when.is_some() && !is_copy {
             return Err(needs_copy());
         }
+        let rollback_epoch = self.rollback;
         let options = self.options(&worker, point, by)?;
         if is_dry {
-            return match client.plan_restore(options).await {
-                Ok(planned) => plan::show(context, &worker, planned),
-                Err(error) => Err(or_what_is_there(client, error).await),
-            };
+            return Box::pin(dry_run(context, client, options, rollback_epoch)).await;
         }
+
         let is_alone = !is_copy && goes_back_alone(client, &worker, point).await;
+        let cut_at = if is_copy { RestorePoint::Latest } else { point };
+        let setbacks = Setbacks::before(client, &worker.job, cut_at).await?;
         let drawn = Drawn::new(&worker);
         let draw = |progress| drawn.draw(progress);
         let earlier = when.map(|when| Earlier {
             when,
             until_unix_ms: None,
         });
-        let restored = match is_copy {
-            true => client.restore_copy(options, (earlier, &only), &draw).await,
-            false => client.restore(options, &draw).await.map(|it| (it, None)),
+        let restored = match rollback_epoch {
+            Some(epoch) => {
+                let restored = client.restore_after_rollback(options, epoch, &draw);
+                restored.await.map(|it| (it, None))
+            }
+            None if is_copy => client.restore_copy(options, (earlier, &only), &draw).await,
+            None => client.restore(options, &draw).await.map(|it| (it, None)),
         };
         drop(drawn);
+        setbacks.warn(context, client).await;
+
         let (report, located) = match restored {
             Ok(restored) => restored,
             Err(error) => return Err(or_what_is_there(client, error).await),
@@ -284,6 +299,26 @@ impl Restore {
             ..RestoreOptions::new(worker.clone(), self.to, by)
         })
     }
+}
+
+async fn dry_run(
+    context: &Context,
+    client: &Client,
+    mut options: RestoreOptions,
+    rollback_epoch: Option<u64>,
+) -> Result<Exit, Failure> {
+    let worker = options.worker.clone();
+    if let Some(epoch) = rollback_epoch {
+        options.point = client.rollback_point(&worker, epoch).await?;
+    }
+    let planned = match client.plan_restore(options).await {
+        Ok(planned) => planned,
+        Err(error) => return Err(or_what_is_there(client, error).await),
+    };
+    if let Some(to) = planned.checkpoint {
+        warn_of_planned_setback(context, client, &worker, to).await?;
+    }
+    plan::show(context, &worker, planned)
 }
 
 fn needs_copy() -> Failure {

@@ -13,6 +13,7 @@ use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
+use super::line_warnings::{self, Setbacks};
 use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
     client::{Client, Effect, Floor, TakeoverOptions},
@@ -251,10 +252,12 @@ async fn takeover(
     let client = context.client()?;
     let point = options.point;
     client.refuse_lone_cut(worker, point).await?;
-    let is_alone = super::checkpoint::goes_back_alone(&client, worker, point).await;
+    let is_alone = line_warnings::goes_back_alone(&client, worker, point).await;
+    let setbacks = Setbacks::before(&client, &worker.job, point).await?;
     let progress = Progress::spinner(format!("take {worker} over"));
     let taken = client.takeover_with(worker, options).await;
     drop(progress);
+    setbacks.warn(context, &client).await;
     let taken = match taken {
         Ok(taken) => taken,
         Err(error) => {
@@ -270,7 +273,7 @@ async fn takeover(
         }
     };
     if let Some(line) = taken.checkpoint.filter(|_| is_alone) {
-        super::checkpoint::warn_of_moving_line(context, worker, line);
+        line_warnings::warn_of_moving_line(context, worker, line);
     }
 
     let taken = TakenOver {
@@ -342,6 +345,15 @@ async fn rm(
         counted(u64::from(stat.journals), "journal"),
         HumanBytes(stat.bytes)
     );
+    if removal.now
+        && let Some(line) = line_warnings::line_with(&client, worker).await?
+    {
+        context.output.warn(&format!(
+            "warning: the recovery line {} includes {worker}, so {} lose that worker's state",
+            checkpoint_name(line),
+            line_warnings::discarded_in_words(line, None)
+        ));
+    }
     ask(context, &format!("worker {worker}"), &name, &lost, removal).await?;
     let (_, kept_until) = remove(&client, stat, removal).await?;
     // The removal is done, whether or not this answers.

@@ -1,17 +1,14 @@
 //! Restores all workers of a job together: every one is fenced and cut before the first one is restored.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    path::PathBuf,
-};
+use std::path::PathBuf;
 
 use super::{
     listed::PlannedJournal,
     native::Native,
     options::{OnProgress, Restore, RestoreOptions},
     pipeline::Checked,
-    plan::{RestorePlan, rejected},
-    removal::Removal,
+    plan::RestorePlan,
+    removal,
     report::RestoreReport,
     strategy::{Found, Goal, Strategy},
     takeover,
@@ -20,16 +17,10 @@ use super::{
 use crate::{
     client::{Client, ClientError, Floor, RollbackOptions},
     codec::wire,
-    domain::{
-        CheckpointId, Epoch, JobName, Offset, Rejected, RestorePoint, WorkerName, WorkerRef,
-        limits::LATE_WORKERS_NAMED_MAX,
-    },
+    domain::{ClusterVersion, Epoch, JobName, Offset, RestorePoint, WorkerName, WorkerRef},
     env::tls::Role,
     pb,
 };
-
-/// Workers that were retired with so much time between them were not removed with their job.
-const APART_MS: u64 = 60_000;
 
 /// Which job to restore, and where to.
 #[derive(Debug, Clone)]
@@ -41,6 +32,8 @@ pub struct JobRestoreOptions {
     pub to: PathBuf,
     /// The state to restore; only the recovery line is the same for all workers.
     pub point: RestorePoint,
+    /// Restore the savepoint of this name. `point` must be that savepoint's checkpoint.
+    pub(crate) savepoint: Option<String>,
     /// As in [`RestoreOptions::from`].
     pub from: Option<String>,
     /// As in [`RestoreOptions::force`].
@@ -65,6 +58,7 @@ impl JobRestoreOptions {
             job,
             to: to.into(),
             point: RestorePoint::Line,
+            savepoint: None,
             from: None,
             force: false,
             map: Vec::new(),
@@ -78,9 +72,10 @@ impl JobRestoreOptions {
     fn rollback(&self) -> RollbackOptions {
         RollbackOptions {
             checkpoint: match self.point {
-                RestorePoint::Checkpoint(id) => Some(id),
-                RestorePoint::Line | RestorePoint::Latest => None,
+                RestorePoint::Checkpoint(id) if self.savepoint.is_none() => Some(id),
+                _ => None,
             },
+            savepoint: self.savepoint.clone(),
             allow_empty: self.allow_empty,
             by: self.by.clone(),
             ..RollbackOptions::default()
@@ -91,7 +86,11 @@ impl JobRestoreOptions {
     fn follow(&mut self, rollback: &pb::RollBackResponse) -> Vec<WorkerRef> {
         let checkpoint = wire::checkpoint_id_from_pb(rollback.checkpoint);
         self.point = checkpoint.map_or(RestorePoint::Latest, RestorePoint::Checkpoint);
-        let names = rollback.workers.iter().flat_map(|it| WorkerName::new(it));
+        self.named(&rollback.workers)
+    }
+
+    fn named(&self, workers: &[String]) -> Vec<WorkerRef> {
+        let names = workers.iter().flat_map(|it| WorkerName::new(it));
         names
             .map(|worker| WorkerRef {
                 job: self.job.clone(),
@@ -115,6 +114,25 @@ impl JobRestoreOptions {
 }
 
 impl Client {
+    /// Restores one worker after [a rollback](Client::roll_back_job), at that rollback's checkpoint
+    /// instead of `options.point`. The call may be repeated until the worker writes again.
+    ///
+    /// # Errors
+    /// `Refused` or `Failed`, without effect, if the job was rolled back again or the worker has
+    /// resumed. So a late restore discards nothing. Or as [`Client::restore`].
+    pub async fn restore_after_rollback(
+        &self,
+        mut options: RestoreOptions,
+        rollback_epoch: u64,
+        on_progress: OnProgress<'_>,
+    ) -> Result<RestoreReport, ClientError> {
+        options.point = self.rollback_point(&options.worker, rollback_epoch).await?;
+        let mut restore = Restore::new(self, options, on_progress).await?;
+        restore.rollback_epoch = Some(rollback_epoch);
+        let found = Found::find(self, &restore.options, Goal::Worker).await?;
+        Box::pin(self.restore_found(restore, found)).await
+    }
+
     /// Restores all workers of a job, so that they continue from one consistent state. Stop all of them first. Once nothing speaks
     /// against any of the restores, it [rolls the job back](Client::roll_back_job). Then it restores the
     /// workers that the checkpoint consists of, one after the other, as [`Client::restore`] does.
@@ -150,13 +168,18 @@ impl Client {
             let (before, _) = takeover::current(self, &first).await?;
             let done = rollback.insert(self.roll_back_job(&options.job, asked).await?);
             workers = options.follow(done);
-            fenced = Some((first, Epoch(before.0 + u64::from(!planned.is_done))));
+            let now = takeover::current(self, &first).await;
+            let (now, _) = now.map_err(|error| takeover::after(&first, before, error))?;
+            fenced = Some((first, now));
 
             // Workers that still ran may have moved the line since the checks.
             if (done.checkpoint, &done.workers) != (planned.checkpoint, &planned.workers) {
                 checked.clear();
                 let again = self.check_all(&workers, &options, on_progress).await;
                 checked = again.map_err(|error| after(&fenced, error))?;
+            }
+            for (one, _) in &mut checked {
+                one.follow_rollback(done.rollback_epoch);
             }
         }
 
@@ -207,9 +230,8 @@ impl Client {
         Ok(checked.into_iter().zip(journals).collect())
     }
 
-    /// Chooses the workers and the checkpoint, and plans the rollback. There is none for the latest
-    /// bytes, for a removed job without a recorded line, and in a cluster before 0.5.0: the
-    /// takeovers then do the cutting.
+    /// Chooses the workers and the checkpoint, and has the servers plan the rollback. The latest
+    /// bytes need no rollback. Where the servers cannot make one, the takeovers do the cutting.
     async fn choose_workers(
         &self,
         options: &mut JobRestoreOptions,
@@ -220,37 +242,78 @@ impl Client {
         ),
         ClientError,
     > {
-        let mut asked = options.rollback();
-        let (workers, is_removed) = self.workers_of(options).await?;
-        let mut rolls_back = !workers.is_empty()
-            && options.point != RestorePoint::Latest
-            && !self.is_for_one_worker()
-            && self.can_roll_back(&options.job).await?;
-        if rolls_back && is_removed {
-            let line = self.job_details(&options.job).await?.removed_line;
-            asked.checkpoint = wire::checkpoint_id_from_pb(line).ok();
-            rolls_back = line.is_some() && options.point == RestorePoint::Line;
+        let job = &options.job.clone();
+        let mut listed = self
+            .list_workers(Some(job), Floor::Linearizable)
+            .await?
+            .workers;
+        // The workers of `run` have no checkpoint in common with the others.
+        listed.retain(|it| it.lease.is_none());
+        if listed.is_empty() {
+            return Ok((Vec::new(), None));
         }
 
-        if rolls_back {
+        let (version, details) = (self.version_for(job).await?, self.job_details(job).await?);
+        let is_removed = listed.iter().all(|it| it.retired_at_unix_ms.is_some());
+        let is_at_removed_line = is_removed && options.point == RestorePoint::Line;
+        let workers = match details.workers.is_empty() {
+            true => removal::last_workers(listed, is_at_removed_line),
+            false => options.named(&details.workers),
+        };
+        self.refuse_other_workers(job, &workers)?;
+
+        let mut asked = options.rollback();
+        let mut is_recorded =
+            !is_removed || !details.workers.is_empty() || asked.savepoint.is_some();
+        // Servers of 0.5.0 know a removed job's line, but do not choose it.
+        if is_at_removed_line && version < ClusterVersion::ROLLBACKS {
+            asked.checkpoint = wire::checkpoint_id_from_pb(details.removed_line).ok();
+            is_recorded = asked.checkpoint.is_some();
+        }
+
+        if is_recorded
+            && options.point != RestorePoint::Latest
+            && version >= ClusterVersion::JOBS
+            && self.only_worker().is_none()
+        {
             let dry = RollbackOptions {
                 dry_run: true,
                 ..asked.clone()
             };
-            let planned = self.roll_back_job(&options.job, dry).await?;
+            let planned = self.roll_back_job(job, dry).await?;
             return Ok((options.follow(&planned), Some((asked, planned))));
         }
-        if is_removed && options.point == RestorePoint::Line {
-            let common = self.newest_of_all(&options.job, &workers).await?;
+        if is_at_removed_line {
+            let common = removal::newest_of_all(self, job, &workers).await?;
             options.point = RestorePoint::Checkpoint(common);
         }
         Ok((workers, None))
     }
 
-    /// Such a certificate can restore a job of one worker, but not roll it back.
-    fn is_for_one_worker(&self) -> bool {
-        let own = self.dialer().credentials.as_ref();
-        own.is_some_and(|it| matches!(it.in_use().subject.role, Role::Writer(_, Some(_))))
+    /// The worker of a certificate for a single worker. Such a certificate can restore a job of one
+    /// worker, but not roll it back.
+    fn only_worker(&self) -> Option<WorkerName> {
+        match self.dialer().credentials.as_ref()?.in_use().subject.role {
+            Role::Writer(_, only) => only,
+            _ => None,
+        }
+    }
+
+    /// The servers would refuse the other workers only after this client's own worker is fenced.
+    fn refuse_other_workers(
+        &self,
+        job: &JobName,
+        workers: &[WorkerRef],
+    ) -> Result<(), ClientError> {
+        match self.only_worker() {
+            Some(only) if workers.iter().any(|it| it.worker != only) => Err(ClientError::Refused {
+                what: format!("restore job {job}"),
+                why: format!(
+                    "the certificate is for worker {only} alone; this needs the role writer of {job} or admin"
+                ),
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Plans what [`Client::restore_job`] would do with these options, and changes nothing, as [`Client::plan_restore`] does.
@@ -293,134 +356,11 @@ impl Client {
         }
         Ok((options, found))
     }
-
-    /// The workers of a job, and whether it was removed.
-    async fn workers_of(
-        &self,
-        options: &mut JobRestoreOptions,
-    ) -> Result<(Vec<WorkerRef>, bool), ClientError> {
-        let job = &options.job;
-        let listed = self.list_workers(Some(job), Floor::Linearizable).await?;
-        let (mut workers, _) = of_job(listed.workers);
-        let is_removed = workers.iter().any(|stat| stat.retired_at_unix_ms.is_some());
-        if is_removed && options.point == RestorePoint::Line {
-            // One without any was not needed before the job was removed.
-            workers.retain(|stat| stat.newest_checkpoint.is_some());
-        }
-        if let Some(removal) = Removal::of(&workers, options.point == RestorePoint::Line) {
-            options.by = removal.sign(&options.by);
-        }
-        let workers = workers.into_iter();
-        let workers = workers.filter_map(|stat| wire::worker_from_pb(stat.worker).ok());
-        let workers: Vec<_> = workers.collect();
-        // The servers would refuse only after this client's own worker is fenced.
-        if let Some(own) = &self.dialer().credentials
-            && let Role::Writer(_, Some(only)) = own.in_use().subject.role
-            && workers.iter().any(|worker| worker.worker != only)
-        {
-            return Err(ClientError::Refused {
-                what: format!("restore job {job}"),
-                why: format!(
-                    "the certificate is for worker {only} alone; this needs the role writer of {job} or admin"
-                ),
-            });
-        }
-
-        Ok((workers, is_removed))
-    }
-
-    /// The newest checkpoint that all of these workers have.
-    async fn newest_of_all(
-        &self,
-        job: &JobName,
-        workers: &[WorkerRef],
-    ) -> Result<CheckpointId, ClientError> {
-        let workers: BTreeSet<_> = workers.iter().collect();
-        let listed = self.list_checkpoints(job, None, Floor::Linearizable);
-        let mut holders = BTreeMap::<CheckpointId, BTreeSet<WorkerName>>::new();
-        for stat in listed.await?.checkpoints {
-            if let Ok(id) = wire::checkpoint_id_from_pb(stat.id)
-                && let Ok(worker) = wire::worker_from_pb(stat.worker)
-                && workers.contains(&worker)
-            {
-                holders.entry(id).or_default().insert(worker.worker);
-            }
-        }
-        let mut newest = holders.iter().rev();
-        if let Some((id, _)) = newest.find(|(_, holders)| holders.len() == workers.len()) {
-            return Ok(*id);
-        }
-        let late: BTreeSet<_> = holders.into_values().flatten().collect();
-        Err(rejected(Rejected::NoRecoveryLine {
-            job: job.clone(),
-            late: late.into_iter().take(LATE_WORKERS_NAMED_MAX).collect(),
-        }))
-    }
 }
 
-/// Divides the workers of a job into those that a restore of the whole job brings back, and those that it leaves out: who was retired
-/// before. When the job itself was removed, those that went with it come back, also after a restore that brought back only some.
-#[must_use]
-pub(crate) fn of_job(
-    mut workers: Vec<pb::WorkerStat>,
-) -> (Vec<pb::WorkerStat>, Vec<pb::WorkerStat>) {
-    // The workers of `run` are in neither part: they have no checkpoint in common with the others.
-    workers.retain(|stat| stat.lease.is_none());
-    let is_there = |stat: &pb::WorkerStat| stat.retired_at_unix_ms.is_none();
-    if workers.iter().any(is_there) {
-        let begun: HashSet<_> = workers.iter().filter_map(Removal::named_by).collect();
-        return workers
-            .into_iter()
-            .partition(|stat| is_there(stat) || begun.iter().any(|removal| removal.has(stat)));
-    }
-    workers.sort_by_key(|stat| stat.retired_at_unix_ms);
-    let is_apart = |pair: &[pb::WorkerStat]| match pair {
-        [one, next] => {
-            next.retired_at_unix_ms > one.retired_at_unix_ms.map(|at| at.saturating_add(APART_MS))
-        }
-        _ => false,
-    };
-    let went_together = workers.windows(2).rposition(is_apart);
-    let with_the_job = workers.split_off(went_together.map_or(0, |at| at + 1));
-    (with_the_job, workers)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn brought_back(retired_at: &[Option<u64>]) -> Vec<usize> {
-        let stats = retired_at
-            .iter()
-            .enumerate()
-            .map(|(nth, at)| pb::WorkerStat {
-                epoch: nth as u64,
-                retired_at_unix_ms: *at,
-                ..pb::WorkerStat::default()
-            });
-        let (back, left) = of_job(stats.collect());
-        assert_eq!(back.len() + left.len(), retired_at.len());
-        let mut back: Vec<_> = back
-            .iter()
-            .map(|stat| usize::try_from(stat.epoch).unwrap())
-            .collect();
-        back.sort_unstable();
-        back
-    }
-
-    #[test]
-    fn a_job_comes_back_with_the_workers_that_it_had_last() {
-        assert_eq!(brought_back(&[]), [0; 0]);
-        assert_eq!(brought_back(&[None, Some(5), None]), [0, 2]);
-        assert_eq!(brought_back(&[Some(5), Some(6)]), [0, 1]);
-        // `job rm` takes a while when there are many workers.
-        let hour = 3_600_000;
-        let removed = [
-            Some(2 * hour),
-            Some(hour),
-            Some(2 * hour + 50_000),
-            Some(2 * hour + 100_000),
-        ];
-        assert_eq!(brought_back(&removed), [0, 2, 3]);
-    }
+/// The retired workers among those of a job, without the workers of `run`.
+#[cfg(feature = "cli")]
+pub(crate) fn of_job(mut workers: Vec<pb::WorkerStat>) -> Vec<pb::WorkerStat> {
+    workers.retain(|it| it.lease.is_none() && it.retired_at_unix_ms.is_some());
+    workers
 }

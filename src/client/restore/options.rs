@@ -105,6 +105,8 @@ pub(super) struct Restore<'a> {
     pub(super) from: Option<String>,
     pub(super) on_progress: OnProgress<'a>,
     pub(super) began: Instant,
+    /// The rollback that the restore belongs to.
+    pub(super) rollback_epoch: Option<u64>,
     /// Set if nobody is fenced and nothing may change in the cluster: the journals as they were listed.
     unfenced: Option<Vec<pb::JournalStat>>,
 }
@@ -126,6 +128,7 @@ impl<'a> Restore<'a> {
             from,
             on_progress,
             began,
+            rollback_epoch: None,
             unfenced: None,
         })
     }

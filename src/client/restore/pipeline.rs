@@ -84,7 +84,18 @@ impl<'a> Checked<'a> {
 
     pub(super) async fn take_over(&self) -> Result<TakenOver, ClientError> {
         self.restore.report(RestorePhase::TakingOver, 0, 0);
-        takeover::take_over(self.restore.client, &self.restore.options, None).await
+        let Restore {
+            client,
+            options,
+            rollback_epoch,
+            ..
+        } = &self.restore;
+        takeover::take_over_for(client, options, None, *rollback_epoch).await
+    }
+
+    /// Ties the takeover to a rollback.
+    pub(super) fn follow_rollback(&mut self, rollback_epoch: u64) {
+        self.restore.rollback_epoch = Some(rollback_epoch);
     }
 
     /// Does everything that follows the takeover.

@@ -129,7 +129,7 @@ impl Client {
 
     async fn line_now(&self, worker: &WorkerRef) -> Result<CheckpointId, ClientError> {
         let answer = self.line(&worker.job, Floor::Linearizable).await?;
-        if let Ok(line) = wire::checkpoint_id_from_pb(answer.line) {
+        if let Ok(line) = wire::checkpoint_id_from_pb(answer.line.or(answer.removed_line)) {
             return Ok(line);
         }
         let all = answer.workers.iter().all(|worker| worker.newest.is_some());

@@ -29,6 +29,16 @@ pub(in crate::client) async fn take_over(
     options: &RestoreOptions,
     runner: Option<u64>,
 ) -> Result<TakenOver, ClientError> {
+    take_over_for(client, options, runner, None).await
+}
+
+/// The same. With a `rollback_epoch`, the servers refuse the takeover once that rollback is over.
+pub(super) async fn take_over_for(
+    client: &Client,
+    options: &RestoreOptions,
+    runner: Option<u64>,
+    rollback_epoch: Option<u64>,
+) -> Result<TakenOver, ClientError> {
     let (worker, by) = (&options.worker, &options.by);
     let (mut epoch, _) = current_for(client, worker, runner).await?;
     let mut unanswered = None;
@@ -40,7 +50,11 @@ pub(in crate::client) async fn take_over(
             by: by.clone(),
             endpoint: options.endpoint.clone(),
         };
-        let error = match client.takeover_with(worker, takeover).await {
+        let taken = match rollback_epoch {
+            Some(it) => Box::pin(client.join_rollback(worker, it, takeover)).await,
+            None => client.takeover_with(worker, takeover).await,
+        };
+        let error = match taken {
             Ok(taken) => return Ok(taken),
             Err(error) => error,
         };

@@ -12,7 +12,8 @@ use crate::{
     },
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
     domain::{
-        Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
+        ClusterVersion, Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef,
+        limits::NAME_BYTES_MAX,
     },
     pb,
 };
@@ -29,8 +30,20 @@ pub(super) struct Attempt {
 impl Attempt {
     /// Whether the worker is fenced, and only by rollbacks that others have asked for.
     pub(super) async fn was_rolled_back(&self) -> Result<bool, ClientError> {
+        let client = &self.job.client;
+        let Some(stat) = client.stat_worker(&self.worker).await? else {
+            return Ok(false);
+        };
+        if let Some(from) = stat.rolled_back_from_epoch {
+            return Ok((from..stat.epoch).contains(&self.epoch.0));
+        }
+        if client.version_for(&self.worker.job).await? >= ClusterVersion::ROLLBACKS {
+            return Ok(false);
+        }
+
+        // Servers of 0.5.0 do not record the reason. There, a rollback usually raises both epochs by
+        // one, and a successor raises only the worker's.
         let (stat, rollback) = self.job.standing(&self.worker).await?;
-        // Each rollback raises both epochs by one. A successor raises only the worker's.
         let rollbacks = rollback.rollback_epoch.saturating_sub(self.rollback_epoch);
         Ok(rollbacks > 0
             && stat.epoch.checked_sub(self.epoch.0) == Some(rollbacks)
@@ -251,6 +264,13 @@ impl Job {
         };
         loop {
             let planned = self.client.roll_back_job(&self.name, dry.clone()).await?;
+            if planned.returns_removed_job && !planned.is_done {
+                return Err(self.refusal(format!(
+                    "it was removed; `dos-cluster job rollback {0}` brings it back, and \
+                     `dos-cluster job rm {0} --now` deletes its data for a new start",
+                    self.name
+                )));
+            }
             self.require_workers(planned.workers.iter().map(String::as_str))?;
 
             let (stat, last) = self.standing(worker).await?;

@@ -24,7 +24,8 @@ pub struct ChangeJob {
 
 /// The effect of a step that has passed all checks.
 enum Plan {
-    RollBack(Rollback),
+    /// With the worker that asks for it.
+    RollBack(Rollback, Option<String>),
     Add(Savepoint),
     Remove(Savepoint),
     Stop(JobRewind),
@@ -55,7 +56,9 @@ impl State {
         match plan {
             None => {}
             Some(Plan::Retire) => self.retire_job(job, by, changes),
-            Some(Plan::RollBack(plan)) => self.roll_back_job(job, plan, by, changes),
+            Some(Plan::RollBack(plan, asker)) => {
+                self.roll_back_job(job, (plan, asker.as_deref()), by, changes)
+            }
             Some(Plan::Add(new)) => self.add_savepoint(job, new, changes),
             Some(Plan::Remove(old)) => self.remove_savepoint(job, &old, changes),
             Some(Plan::Stop(rewind)) => self.control_programs(job, (rewind, true), by, changes)?,
@@ -80,7 +83,10 @@ impl State {
         let ChangeJob { job, id, .. } = it;
         self.job_checkpoints(job)?;
         Ok(match &it.step {
-            Step::RollBack(target) => Some(Plan::RollBack(self.plan_rollback(job, target)?)),
+            Step::RollBack(target) => Some(Plan::RollBack(
+                self.plan_rollback(job, target)?,
+                target.worker.clone(),
+            )),
             Step::AddSavepoint(name) => self
                 .plan_savepoint(job, name, (*id, it.at_unix_ms))?
                 .map(Plan::Add),

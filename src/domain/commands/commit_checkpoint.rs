@@ -77,6 +77,7 @@ impl State {
         };
         let owner = worker.id;
         self.rejoin(owner, changes);
+        self.note_writing(owner, changes);
         self.add_checkpoint(owner, checkpoint, changes);
         Ok(Outcome::CheckpointCommitted { log_index })
     }

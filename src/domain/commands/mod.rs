@@ -18,6 +18,7 @@ mod decision;
 mod delete_journal;
 mod expire;
 mod fold_journal;
+mod join_rollback;
 mod note_deploy;
 mod note_restore;
 mod open_journal;
@@ -54,6 +55,7 @@ pub use control_program::ControlProgram;
 pub(crate) use decision::Decision;
 pub use expire::Expire;
 pub use fold_journal::FoldJournal;
+pub use join_rollback::JoinRollback;
 pub use note_deploy::NoteDeploy;
 pub use note_restore::NoteRestore;
 pub use open_journal::{OpenJournal, OpenedJournal};
@@ -206,6 +208,8 @@ commands! { |state, log_index, it, changes|
     ReportUsage(ReportUsage) since XATTRS => state.report_usage(it, changes);
     /// Rolls a job back, or changes its savepoints.
     ChangeJob(ChangeJob) since JOBS => state.change_job(log_index, it, changes);
+    /// Takes a worker over for its restore after a rollback.
+    JoinRollback(JoinRollback) since ROLLBACKS => state.join_rollback(log_index, it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -223,6 +227,7 @@ impl Command {
             | Self::ChangeTimeline(ChangeTimeline { at_unix_ms, .. })
             | Self::ControlProgram(ControlProgram { at_unix_ms, .. })
             | Self::ChangeJob(ChangeJob { at_unix_ms, .. })
+            | Self::JoinRollback(JoinRollback { at_unix_ms, .. })
             | Self::ReportCopy(ReportCopy { at_unix_ms, .. })
             | Self::ChangeLeases(ChangeLeases { at_unix_ms, .. })
             | Self::RemoveWorker(RemoveWorker { at_unix_ms, .. }) => Some(at_unix_ms),

@@ -97,6 +97,7 @@ impl State {
         journal.open(journal.next_token(open.epoch), open.open_id, newest);
         let token = journal.token;
         self.rejoin(journal.owner, changes);
+        self.note_writing(journal.owner, changes);
         self.put_journal(journal);
         changes.push(StoreChange::Journal(id));
         Ok(Outcome::JournalOpened(OpenedJournal {

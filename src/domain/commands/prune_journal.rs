@@ -28,7 +28,7 @@ impl State {
         let line = self.job_checkpoints(&prune.journal.owner.job)?.line();
         let line = line.map(|line| line.id);
         let needs = |checkpoint: &&Checkpoint| {
-            (Some(checkpoint.id) >= line || self.is_pinned(worker, checkpoint.id))
+            (Some(checkpoint.id) >= line || self.is_kept(worker, checkpoint.id))
                 && checkpoint.covered(journal) > Offset::ZERO
         };
         if let Some(checkpoint) = worker.checkpoints.values().find(needs) {

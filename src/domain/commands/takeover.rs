@@ -77,10 +77,17 @@ impl State {
         let id = worker.id;
         let before = self.tails(id);
         let point = self.checkpoint_at(worker, takeover.point)?.cloned();
+        let newest = worker.newest_checkpoint().map(|it| it.id);
+        let is_rolled_back = point
+            .as_ref()
+            .is_some_and(|it| self.is_rolled_back_to(worker, it.id));
+
+        self.return_job_of(id, changes);
         if let Some(point) = &point {
-            let newest = worker.newest_checkpoint().map(|it| it.id);
             self.roll_back(id, point, changes);
-            self.note_lone_rollback(id, (point.id, newest), log_index, changes);
+            if !is_rolled_back {
+                self.note_lone_rollback(id, (point.id, newest), log_index, changes);
+            }
         } else {
             self.cut_to_restart(id, changes);
         }
@@ -157,7 +164,10 @@ impl State {
     ) -> Result<Option<&'a Checkpoint>, Rejected> {
         let id = match point {
             RestorePoint::Latest => return Ok(None),
-            RestorePoint::Line => self.line(&worker.name.job)?.id,
+            RestorePoint::Line => match self.removed_line(&worker.name.job) {
+                Some(line) => line,
+                None => self.line(&worker.name.job)?.id,
+            },
             RestorePoint::Checkpoint(id) => id,
         };
         let checkpoint = worker.checkpoints.get(&id);

@@ -4,6 +4,9 @@
 //! rosters      which workers a complete checkpoint consists of
 //! discards     which checkpoints were rolled back, and must never be confirmed
 //! rollback     returns all workers with checkpoints to one checkpoint
+//! fenced       the workers that the last rollback has fenced, until they write again
+//! setbacks     when the recovery line has gone back
+//! removal      `job rm`, and the way back
 //! savepoints   named states of the job
 //! rewind       stops and starts all programs around a rewind
 //! times        makes one time mean one log position for all workers of `run`
@@ -15,10 +18,13 @@
 mod discards;
 #[cfg(feature = "cli")]
 mod export;
+mod fenced;
+mod removal;
 mod rewind;
 mod rollback;
 mod rosters;
 mod savepoints;
+mod setbacks;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
@@ -31,8 +37,8 @@ pub(crate) use discards::Verdict;
 #[cfg(feature = "cli")]
 pub(crate) use export::JobExport;
 pub(crate) use {
-    discards::Discard, rewind::JobRewind, rollback::Rollback, rosters::Roster,
-    savepoints::Savepoint,
+    discards::Discard, fenced::FencedWorker, rewind::JobRewind, rollback::Rollback,
+    rosters::Roster, savepoints::Savepoint, setbacks::LineSetback,
 };
 
 use super::{
@@ -52,6 +58,12 @@ pub(crate) struct Recovery {
     forgotten_before: Option<CheckpointId>,
     /// The last rollback of the whole job.
     pub(crate) rollback: Option<Rollback>,
+    /// Sorted by name.
+    fenced: Vec<FencedWorker>,
+    /// The oldest first.
+    pub(crate) setbacks: Vec<LineSetback>,
+    /// The newest line that a worker has made incomplete again by joining late. It was confirmed.
+    reopened_line: Option<CheckpointId>,
     /// Retired workers whose journals still have the writes of a run that was rolled back.
     left_out: Vec<WorkerId>,
     savepoints: Vec<Savepoint>,
@@ -61,6 +73,9 @@ pub(crate) struct Recovery {
     is_removed: bool,
     /// The recovery line that `job rm` has ended, for a rollback that brings the job back.
     pub(crate) removed_line: Option<Roster>,
+    /// The workers that the job had at `job rm`, and its rosters.
+    removed_workers: Vec<WorkerId>,
+    removed_rosters: Vec<Roster>,
     /// The job had a recovery line, whose checkpoints were dropped.
     has_lost_line: bool,
     /// The archive leaves out all workers but those of `run`.
@@ -86,6 +101,10 @@ pub(crate) enum Refusal {
 impl State {
     pub(crate) fn has_job_recovery(&self) -> bool {
         self.version() >= ClusterVersion::JOBS
+    }
+
+    pub(crate) fn records_rollbacks(&self) -> bool {
+        self.version() >= ClusterVersion::ROLLBACKS
     }
 
     /// A job's record, or an empty one.
@@ -171,5 +190,6 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
-    has_lost_line, archives_run_only, appended_unix_s, removed_line
+    has_lost_line, archives_run_only, appended_unix_s, removed_line, removed_workers,
+    removed_rosters, fenced, setbacks, reopened_line
 } }

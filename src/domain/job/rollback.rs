@@ -2,7 +2,7 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::{Discard, Refusal, has, sorted};
+use super::{Discard, Refusal, Roster, Savepoint, has, sorted};
 use crate::{
     domain::{
         CheckpointId, JobName, Offset, Rejected, State, StoreChange, TakeoverInfo, Worker,
@@ -29,6 +29,10 @@ pub(crate) struct Rollback {
     pub(crate) returned: Vec<WorkerId>,
     /// How many workers of the checkpoint were deleted for good.
     pub(crate) deleted: u64,
+    /// The newest confirmed checkpoint that the rollback discards.
+    pub(crate) discarded_line: Option<CheckpointId>,
+    /// The checkpoint belongs to a removed job, which comes back.
+    pub(crate) returns_removed: bool,
 }
 
 fn newest(worker: &Worker) -> Option<CheckpointId> {
@@ -58,7 +62,7 @@ impl State {
             return Ok(last.clone());
         }
 
-        let checkpoint = named.or(self.line_id(job));
+        let (checkpoint, returns_removed) = self.choose_checkpoint(job, named, target);
         if let Some(last) = last.filter(|it| it.checkpoint == checkpoint && failed.is_none())
             && self.is_awaited(job, last, target.worker.as_deref())
         {
@@ -66,10 +70,13 @@ impl State {
         }
 
         let all = match checkpoint {
-            Some(id) => self.workers_of_target(job, id, target)?,
+            Some(id) => self.workers_of_target(job, id, target, returns_removed)?,
             None => self.workers_at_beginning(job, target)?,
         };
-        for worker in self.workers_of(job) {
+        let concerned = self.workers_of(job);
+        for worker in
+            concerned.filter(|it| has(&all, it.id) || !self.is_spared(it, returns_removed))
+        {
             if let Some(why) = self.harm_of_rollback(worker, checkpoint) {
                 return Err(Refusal::Other(why));
             }
@@ -100,8 +107,86 @@ impl State {
             ),
             returned: sorted(kept.filter(|it| !it.is_in_roster()).map(|it| it.id)),
             deleted: (all.len() - workers.len()) as u64,
+            discarded_line: self.discarded_line(job, checkpoint, &workers, returns_removed),
+            returns_removed,
             workers,
         })
+    }
+
+    /// The checkpoint that a rollback goes to, and whether it is one of a removed job.
+    fn choose_checkpoint(
+        &self,
+        job: &JobName,
+        named: Option<CheckpointId>,
+        target: &pb::RollbackTarget,
+    ) -> (Option<CheckpointId>, bool) {
+        let recovery = self.recovery(job);
+        if !self.records_rollbacks() {
+            return (named.or(self.line_id(job)), false);
+        }
+
+        if let Some(id) = named {
+            // New workers may have taken the name of a removed job, and made the same ids.
+            let is_present = match target.savepoint.as_ref().and(self.saved(job, id, target)) {
+                Some(saved) => {
+                    self.roster_of(job).any(|it| has(&saved.workers, it.id))
+                        || !saved
+                            .workers
+                            .iter()
+                            .any(|it| recovery.is_of_removed_job(*it))
+                }
+                None => {
+                    self.roster_of(job)
+                        .any(|it| it.checkpoints.contains_key(&id))
+                        || recovery.rosters.iter().any(|it| it.has_completed(id))
+                }
+            };
+            return (named, !is_present && !recovery.removed().is_empty());
+        }
+
+        // A job whose workers were removed one by one has only a recorded line.
+        if let Some(line) = self.line_id(job).or(recovery.recorded_line()) {
+            return (Some(line), false);
+        }
+
+        // The start of a new job under the same name must not bring the removed one back.
+        let is_of_new_job = self.roster_of(job).any(|it| {
+            target.allow_empty || Some(it.name.worker.as_str()) == target.worker.as_deref()
+        });
+        let removed = self.removed_line(job).filter(|_| !is_of_new_job);
+        (removed, removed.is_some())
+    }
+
+    /// Whether a worker belongs to a removed job, and the rollback to a new job of the same name.
+    fn is_spared(&self, worker: &Worker, returns_removed: bool) -> bool {
+        self.records_rollbacks()
+            && !returns_removed
+            && !worker.is_in_roster()
+            && self.recovery(&worker.name.job).is_of_removed_job(worker.id)
+    }
+
+    /// The newest confirmed checkpoint that a rollback of these workers discards.
+    fn discarded_line(
+        &self,
+        job: &JobName,
+        to: Option<CheckpointId>,
+        workers: &[WorkerId],
+        returns_removed: bool,
+    ) -> Option<CheckpointId> {
+        let recovery = self.recovery(job);
+        let present = self.line_id(job).or(recovery.recorded_line());
+        let removed = workers
+            .iter()
+            .map(|it| self.removed_line_of(&self.workers[it]));
+        let newest = removed
+            .chain([present, recovery.reopened_line])
+            .max()
+            .flatten();
+
+        // A removed job replaces all checkpoints of the new workers that have taken its name.
+        let replaced = present.filter(|_| returns_removed);
+        let discarded = newest.filter(|_| newest > to).or(replaced);
+        discarded.filter(|_| self.records_rollbacks())
     }
 
     fn named_checkpoint(
@@ -131,22 +216,45 @@ impl State {
         }
     }
 
+    /// The savepoint that a target names, or else one of its checkpoint.
+    fn saved(
+        &self,
+        job: &JobName,
+        id: CheckpointId,
+        target: &pb::RollbackTarget,
+    ) -> Option<&Savepoint> {
+        let savepoints = self.recovery(job).savepoints.iter();
+        savepoints
+            .filter(|it| !it.is_lost)
+            .rfind(|it| match &target.savepoint {
+                Some(name) => it.name == *name,
+                None => it.checkpoint == Some(id),
+            })
+    }
+
     fn workers_of_target(
         &self,
         job: &JobName,
         id: CheckpointId,
         target: &pb::RollbackTarget,
+        returns_removed: bool,
     ) -> Result<Vec<WorkerId>, Rejected> {
         let recovery = self.recovery(job);
-        let mut saved = recovery.savepoints.iter().filter(|it| !it.is_lost);
-        let saved = saved.rfind(|it| match &target.savepoint {
-            Some(name) => it.name == *name,
-            None => it.checkpoint == Some(id),
+
+        // A removed job's savepoint may have the id of another job's checkpoint, and vice versa.
+        let is_spared = |id| {
+            self.workers
+                .get(id)
+                .is_some_and(|it| self.is_spared(it, false))
+        };
+        let saved = self.saved(job, id, target).filter(|it| {
+            target.savepoint.is_some() || it.workers.iter().all(is_spared) == returns_removed
         });
-        let recorded = recovery
-            .recorded_workers(id)
-            .or(saved.map(|it| &*it.workers));
-        let mut workers = self.workers_at(job, id, recorded);
+        let of_saved = saved.map(|it| &*it.workers);
+        let mut workers = match returns_removed {
+            true => of_saved.unwrap_or(recovery.removed_workers_at(id)).to_vec(),
+            false => self.workers_at(job, id, recovery.recorded_workers(id).or(of_saved)),
+        };
         workers.extend(saved.into_iter().flat_map(|it| &it.workers));
         let workers = sorted(
             workers
@@ -192,11 +300,11 @@ impl State {
         Ok(workers)
     }
 
-    /// Carries a planned rollback out, unless it is done.
+    /// Carries a planned rollback out, unless it is done. The worker `asker` has requested it.
     pub(in crate::domain) fn roll_back_job(
         &mut self,
         job: &JobName,
-        plan: Rollback,
+        (plan, asker): (Rollback, Option<&str>),
         by: &TakeoverInfo,
         changes: &mut Vec<StoreChange>,
     ) {
@@ -211,28 +319,38 @@ impl State {
             ..Discard::default()
         };
 
+        let mut removed_rosters = None;
+        if plan.returns_removed {
+            self.change_recovery(job, changes, |it| removed_rosters = Some(it.take_removal()));
+        }
+
         // The other workers keep their bytes for now: they may have nothing to do with the job.
         let others = self.workers_of(job).filter(|it| {
             !has(&plan.workers, it.id)
                 && !self.leases.contains_key(&it.id)
+                && !self.is_spared(it, plan.returns_removed)
                 && (it.is_in_roster() || newest(it) > plan.checkpoint)
         });
         let others: Vec<_> = others.map(|it| it.id).collect();
         for id in &others {
-            self.drop_checkpoints_after(*id, plan.checkpoint, changes);
+            let last = plan.checkpoint.max(self.removed_line_of(&self.workers[id]));
+            self.drop_checkpoints_after(*id, last, changes);
         }
         for id in &plan.workers {
             self.cut_back(*id, plan.checkpoint, changes);
         }
 
         // The roster changes only now, or it would complete checkpoints that are discarded.
-        for id in &plan.workers {
-            self.rejoin(*id, changes);
-            self.fence_worker(*id, by.clone(), changes);
-        }
-        for id in &plan.retired {
-            self.retire(*id, by.clone(), changes);
-        }
+        let fenced = [&*plan.workers, &*plan.retired].concat();
+        self.record_fenced(job, (fenced, asker), changes, |state, changes| {
+            for id in &plan.workers {
+                state.rejoin(*id, changes);
+                state.fence_worker(*id, by.clone(), changes);
+            }
+            for id in &plan.retired {
+                state.retire(*id, by.clone(), changes);
+            }
+        });
 
         let earlier = self.recovery(job).left_out.iter().copied();
         let left_out = sorted(
@@ -240,12 +358,17 @@ impl State {
                 .filter(|it| self.workers.contains_key(it))
                 .chain(others),
         );
+        let keeps_line = self.records_rollbacks();
         self.change_recovery(job, changes, |it| {
+            if let Some((rosters, id)) = removed_rosters.zip(plan.checkpoint) {
+                it.reinstate_rosters(rosters, Roster::at(id, plan.workers.clone()));
+            }
             it.add_discard(discard);
             it.left_out = left_out;
             it.rollback = Some(plan);
             it.has_lost_line = false;
-            it.end_removal();
+            it.reopened_line = None;
+            it.note_running(keeps_line);
         });
     }
 
@@ -309,5 +432,6 @@ impl State {
 }
 
 message! { Rollback = pb::StoredRollback {
-    checkpoint, rollback_epoch, workers, waiting, retired, returned, deleted
+    checkpoint, rollback_epoch, workers, waiting, retired, returned, deleted, discarded_line,
+    returns_removed
 } }

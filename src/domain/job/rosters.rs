@@ -5,9 +5,7 @@
 
 use super::{Recovery, has, insert, sorted};
 use crate::{
-    domain::{
-        CheckpointId, JobName, State, StoreChange, TakeoverInfo, Worker, WorkerId, wire::message,
-    },
+    domain::{CheckpointId, JobName, State, StoreChange, Worker, WorkerId, wire::message},
     pb,
 };
 
@@ -21,6 +19,21 @@ pub(crate) struct Roster {
     pub(super) workers: Vec<WorkerId>,
 }
 
+impl Roster {
+    /// The workers of a single checkpoint.
+    pub(super) fn at(id: CheckpointId, workers: Vec<WorkerId>) -> Self {
+        Self {
+            first: id,
+            last: id,
+            workers,
+        }
+    }
+
+    pub(super) fn has_completed(&self, id: CheckpointId) -> bool {
+        (self.first..=self.last).contains(&id)
+    }
+}
+
 impl Recovery {
     /// The newest complete checkpoint from before the last change of the roster.
     pub(super) fn recorded_line(&self) -> Option<CheckpointId> {
@@ -28,17 +41,24 @@ impl Recovery {
     }
 
     pub(super) fn recorded_workers(&self, id: CheckpointId) -> Option<&[WorkerId]> {
+        // New workers under the name of a removed job may have made the same ids.
+        let removed = self.removed_line.iter().filter(|_| self.is_removed);
         let roster = self
             .rosters
             .iter()
-            .chain(&self.removed_line)
-            .rfind(|it| (it.first..=it.last).contains(&id));
+            .chain(removed)
+            .rfind(|it| it.has_completed(id));
         roster.map(|it| &*it.workers)
     }
 
-    pub(super) fn end_removal(&mut self) {
-        self.is_removed = false;
-        self.removed_line = None;
+    /// Replaces the rosters by `earlier` ones, which then end with the checkpoint of `last`.
+    pub(super) fn reinstate_rosters(&mut self, mut earlier: Vec<Roster>, last: Roster) {
+        earlier.retain(|it| it.first < last.first);
+        for roster in &mut earlier {
+            roster.last = roster.last.min(last.last);
+        }
+        self.rosters = earlier;
+        self.add_roster(last);
     }
 
     fn add_roster(&mut self, roster: Roster) {
@@ -74,17 +94,29 @@ impl State {
         let of_line = self
             .line_id(job)
             .and_then(|it| recovery.recorded_workers(it));
-        // The workers of a removed job's line expire together.
-        let of_removed = recovery
+        let is_saved = self.savepoint_of(worker).is_some();
+
+        // A removed job's line and savepoints expire with the job.
+        let is_of_removed = recovery
             .removed_line
             .iter()
             .any(|it| has(&it.workers, worker.id))
-            && self
-                .workers_of(job)
-                .any(|it| it.retired_at_unix_ms > worker.retired_at_unix_ms);
-        of_removed
+            || is_saved && self.records_rollbacks();
+        let outlasts = |it: &Worker| it.retired_at_unix_ms > worker.retired_at_unix_ms;
+        is_of_removed && self.workers_of(job).any(outlasts)
             || of_line.is_some_and(|it| has(it, worker.id))
-            || self.savepoint_of(worker).is_some() && self.workers_of(job).any(Worker::is_in_roster)
+            || is_saved && self.workers_of(job).any(Worker::is_in_roster)
+    }
+
+    /// The workers that the recovery line consists of, also that of a removed job.
+    #[cfg(feature = "server")]
+    pub(crate) fn line_workers(&self, job: &JobName) -> Vec<WorkerId> {
+        let recovery = self.recovery(job);
+        match (self.line_id(job), self.removed_line(job)) {
+            (Some(id), _) => self.workers_at(job, id, recovery.recorded_workers(id)),
+            (None, Some(id)) => recovery.removed_workers_at(id).to_vec(),
+            (None, None) => Vec::new(),
+        }
     }
 
     /// Records the checkpoints that the present roster has completed.
@@ -112,7 +144,12 @@ impl State {
         id: WorkerId,
         changes: &mut Vec<StoreChange>,
     ) {
-        // A removed job returns one worker at a time. The first has completed nothing alone.
+        self.return_job_of(id, changes);
+        if self.workers[&id].is_in_roster() {
+            return;
+        }
+
+        // Workers that were all removed return one at a time. The first has completed nothing alone.
         let job = self.workers[&id].name.job.clone();
         if !self.recovery(&job).is_removed {
             self.record_roster(&job, changes);
@@ -129,6 +166,9 @@ impl State {
             return;
         }
         let job = &self.workers[&id].name.job.clone();
+        if has(&self.recovery(job).removed_workers, id) {
+            self.change_recovery(job, changes, |it| it.removed_workers.retain(|it| *it != id));
+        }
         self.record_roster(job, changes);
         if let Some(roster) = self.recovery(job).rosters.last()
             && !has(&roster.workers, id)
@@ -153,37 +193,6 @@ impl State {
                 it.has_lost_line |= line.is_some();
             });
         }
-    }
-
-    /// Retires all workers, and ends the recovery line: a new job may take the name.
-    pub(in crate::domain) fn retire_job(
-        &mut self,
-        job: &JobName,
-        by: &TakeoverInfo,
-        changes: &mut Vec<StoreChange>,
-    ) {
-        let line = self.line_id(job).map(|id| Roster {
-            first: id,
-            last: id,
-            workers: self.workers_at(job, id, self.recovery(job).recorded_workers(id)),
-        });
-        for id in sorted(
-            self.workers_of(job)
-                .filter(|it| it.is_in_roster())
-                .map(|it| it.id),
-        ) {
-            let (worker, of_job) = self.checkpoints_mut(id);
-            of_job.remove_worker(worker);
-            worker.retired_at_unix_ms = Some(by.at_unix_ms);
-            self.fence_worker(id, by.clone(), changes);
-        }
-        self.change_recovery(job, changes, |it| {
-            it.rosters.clear();
-            it.is_removed = true;
-            it.has_lost_line |= line.is_some();
-            // Some workers may have been opened since an earlier removal, and have completed nothing.
-            it.removed_line = it.removed_line.take().or(line);
-        });
     }
 
     /// Whether a worker's checkpoint completes an older one than the line. A new worker that does
@@ -220,13 +229,19 @@ impl State {
         }
         let job = &self.workers[&worker].name.job.clone();
         if self.recovery(job).is_removed {
-            self.change_recovery(job, changes, Recovery::end_removal);
+            let keeps_line = self.records_rollbacks();
+            self.change_recovery(job, changes, |it| it.note_running(keeps_line));
         }
 
         if self.jobs[job].checkpoints.is_shared(id)
             && self.moves_line_back(&self.workers[&worker], id)
         {
             self.shorten_rosters(job, id, changes);
+            if self.records_rollbacks() {
+                self.change_recovery(job, changes, |it| {
+                    it.reopened_line = it.reopened_line.max(line);
+                });
+            }
         }
 
         self.note_resumed(job, worker, id, changes);
@@ -251,6 +266,10 @@ impl State {
         if line.is_some() && self.line_id(job).is_none() {
             self.change_recovery(job, changes, |it| it.has_lost_line = true);
         }
+
+        self.note_setback(job, (line, self.line_id(job)), changes);
+        let removed_line = self.lose_removed_line((job, worker), dropped, changes);
+        self.note_setback(job, (removed_line, None), changes);
     }
 
     /// Ends the rosters at the newest checkpoint up to `limit` that all its workers still have.

@@ -74,10 +74,15 @@ impl State {
         let worker = &self.workers[&owner];
         if worker.checkpoints.len() > CHECKPOINTS_PER_WORKER_MAX {
             let line = self.line_id(&worker.name.job);
-            let is_kept = |id| Some(id) == line || self.is_pinned(worker, id);
+            let is_kept = |id| Some(id) == line || self.is_kept(worker, id);
             let oldest = worker.checkpoints.keys().copied().find(|id| !is_kept(*id));
             self.drop_checkpoints(owner, oldest, changes);
         }
+    }
+
+    /// Whether a savepoint, or the recovery line of a removed job, needs a worker's checkpoint.
+    pub(in crate::domain) fn is_kept(&self, worker: &Worker, id: CheckpointId) -> bool {
+        self.is_pinned(worker, id) || self.removed_line_of(worker) == Some(id)
     }
 
     /// The checkpoints of a worker that its job keeps no longer.
@@ -95,7 +100,7 @@ impl State {
             let last = worker.checkpoints.range(..=line.id).next_back();
             let last = last.map(|it| *it.0).filter(|_| self.has_job_recovery());
             expired
-                .filter(|id| Some(*id) != last && !self.is_pinned(worker, *id))
+                .filter(|id| Some(*id) != last && !self.is_kept(worker, *id))
                 .collect()
         })
     }

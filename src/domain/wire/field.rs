@@ -71,6 +71,8 @@ fields! { |it|
     job::Roster = pb::StoredRoster: it.clone().into(), it.try_into();
     job::Discard = pb::StoredDiscard: it.clone().into(), it.try_into();
     job::Rollback = pb::StoredRollback: it.clone().into(), it.try_into();
+    job::FencedWorker = pb::StoredFencedWorker: it.clone().into(), it.try_into();
+    job::LineSetback = pb::LineSetback: it.clone().into(), it.try_into();
     job::Savepoint = pb::StoredSavepoint: it.clone().into(), it.try_into();
     job::JobRewind = pb::StoredJobRewind: it.clone().into(), it.try_into();
     NodeId = u64: it.0, Ok(Self(it));
@@ -82,6 +84,7 @@ fields! { |it|
     JournalKind = i32: kind_to_pb(*it).into(), kind_from_pb(it);
     WorkerRef = pb::WorkerRef: worker_to_pb(it), worker_from_pb(Some(it));
     JournalRef = pb::JournalRef: journal_to_pb(it), journal_from_pb(Some(it));
+    Addresses = pb::Addresses: addresses_to_pb(it), addresses_from_pb(Some(it));
     // A message within a message is optional on the wire, and refused here if it is missing.
     WorkerRef = Option<pb::WorkerRef>: Some(worker_to_pb(it)), worker_from_pb(it);
     JournalRef = Option<pb::JournalRef>: Some(journal_to_pb(it)), journal_from_pb(it);

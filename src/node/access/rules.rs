@@ -102,6 +102,7 @@ rules! {
     "Jobs/List" | "Jobs/Scan" => View, |r: ListJobsRequest, own| job(&r.job, own);
     "Jobs/Stat" => View, |r: JobDetailsRequest| job(&r.job, None);
     "Jobs/RollBack" => Write audited, |r: RollBackRequest| Object { is_routine: r.dry_run, ..job(&r.job, None) };
+    "Jobs/JoinRollback" => Write audited, |r: JoinRollback| worker(r.worker.as_ref()?);
     "Jobs/Change" => Write audited, |r: ChangeJob| job_change(r);
     "Jobs/Administer" => Admin audited, |r: ChangeJob| job_change(r);
     "Jobs/SetRetention" => Admin audited, |r: SetRetention| other(r.job());

@@ -189,7 +189,9 @@ impl pb::checkpoints_server::Checkpoints for Checkpoints {
         let made = view.read().job_checkpoints(&job).map(|made| made.line());
         let line = made.map_err(NodeError::from)?;
         let cluster_version = view.read().version().0;
+        let removed_line = view.read().removed_line(&job).map(checkpoint_id_to_pb);
         Ok(Response::new(pb::LineResponse {
+            removed_line,
             cluster_version,
             line: line.map(|line| checkpoint_id_to_pb(line.id)),
             workers: workers_that(&view, &job, |_| true)?.whole().await?,

@@ -6,11 +6,11 @@ use super::{deadline, propose::decide_until, reads};
 use crate::{
     codec::wire::checkpoint_id_to_pb,
     domain::{
-        ChangeJob, Command, JobName, State, WorkerId,
+        ChangeJob, Command, JobName, JoinRollback, State, WorkerId,
         job::{Refusal, Rollback},
     },
     node::{context::NodeContext, history, status::NodeError},
-    pb::{self, change_job::Step},
+    pb::{self, change_job::Step, outcome::Outcome},
     raft::StateView,
 };
 
@@ -60,6 +60,35 @@ pub(super) async fn roll_back(
     Ok(plan(&view.read(), &target)?)
 }
 
+pub(super) async fn join_rollback(
+    context: &NodeContext,
+    request: Request<pb::JoinRollback>,
+) -> Result<pb::TakenOver, Status> {
+    let (call, _, request) = request.into_parts();
+    let join = JoinRollback::try_from(request).map_err(NodeError::from)?;
+    let until = deadline(&call, context.config.request_timeout);
+    let taken = |outcome| match outcome {
+        Outcome::TakenOver(taken) => Some(Some(taken)),
+        _ => Some(None),
+    };
+    let decided = decide_until(context, Command::JoinRollback(join.clone()), until, taken).await?;
+    if let Some(taken) = decided.into_inner() {
+        context.metrics.takeover();
+        return Ok(taken);
+    }
+
+    // A rollback that is over stays over, so a later state still has the reason.
+    let (view, _) = reads::view(context, &call, None).await?;
+    let state = view.read();
+    let worker = state.worker(&join.worker).map_err(NodeError::from)?;
+    let refusal = state.check_join(worker, join.rollback_epoch).err();
+    Err(NodeError::from(refusal.unwrap_or_else(changed_meanwhile)).into())
+}
+
+fn changed_meanwhile() -> Refusal {
+    Refusal::Other("the job was being changed; try again".into())
+}
+
 /// Has a step decided, if it `is_of_call`. The calls need different roles.
 pub(super) async fn change(
     context: &NodeContext,
@@ -100,8 +129,7 @@ async fn apply(
         return Ok(view);
     }
     let refusal = view.read().refusal_of(&it);
-    let changed = || Refusal::Other("the job was being changed; try again".into());
-    Err(NodeError::from(refusal.unwrap_or_else(changed)).into())
+    Err(NodeError::from(refusal.unwrap_or_else(changed_meanwhile)).into())
 }
 
 pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResponse, NodeError> {
@@ -132,16 +160,25 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
             .map(|it| rollback_stat(state, job, it)),
         rewind_undo: recovery.rewind.as_ref().map(|it| it.undo.clone()),
         needed_retired_workers: needed.map(|it| it.name.worker.to_string()).collect(),
+        workers: match state.records_rollbacks() {
+            true => names(state, &state.members_of(job)),
+            false => Vec::new(),
+        },
+        line_workers: names(state, &state.line_workers(job)),
+        setbacks: recovery.setbacks.iter().cloned().map(Into::into).collect(),
     })
 }
 
+/// The sorted names of those workers that still exist.
+fn names(state: &State, ids: &[WorkerId]) -> Vec<String> {
+    let workers = ids.iter().filter_map(|id| state.worker_by_id(*id));
+    let mut names: Vec<_> = workers.map(|it| it.name.worker.to_string()).collect();
+    names.sort();
+    names
+}
+
 fn rollback_stat(state: &State, job: &JobName, it: &Rollback) -> pb::RollBackResponse {
-    let names = |ids: &[WorkerId]| {
-        let workers = ids.iter().filter_map(|id| state.worker_by_id(*id));
-        let mut names: Vec<_> = workers.map(|it| it.name.worker.to_string()).collect();
-        names.sort();
-        names
-    };
+    let names = |ids: &[WorkerId]| names(state, ids);
     pb::RollBackResponse {
         checkpoint: it.checkpoint.map(checkpoint_id_to_pb),
         rollback_epoch: it.rollback_epoch,
@@ -150,6 +187,8 @@ fn rollback_stat(state: &State, job: &JobName, it: &Rollback) -> pb::RollBackRes
         retired_workers: names(&it.retired),
         returned_workers: names(&it.returned),
         deleted_workers: it.deleted,
+        discarded_line: it.discarded_line.map(checkpoint_id_to_pb),
+        returns_removed_job: it.returns_removed,
         is_done: state.recovery(job).rollback.as_ref() == Some(it),
     }
 }

@@ -125,6 +125,15 @@ impl pb::jobs_server::Jobs for Jobs {
             .map(Response::new)
     }
 
+    async fn join_rollback(
+        &self,
+        request: Request<pb::JoinRollback>,
+    ) -> Result<Response<pb::TakenOver>, Status> {
+        job_changes::join_rollback(&self.context, request)
+            .await
+            .map(Response::new)
+    }
+
     async fn stat(
         &self,
         request: Request<pb::JobDetailsRequest>,
