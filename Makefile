@@ -37,7 +37,7 @@ export DOS_TEST_FSX = $(FSX)/bin/fsx
 export PATH := $(PROMETHEUS):$(NGINX):$(ETCD):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
 SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
-RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448
+RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448 4bb2010
 LAST_RELEASE = $(lastword $(RELEASES))
 RELEASED = $(HOME)/.cache/dos-cluster/released
 RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)

@@ -23,6 +23,29 @@ const RUN: &str = r#"
     run -- sh -ec 'echo coffee >> host/hard; cp -a host files'
 "#;
 
+/// Makes two jobs with checkpoints. `count` has a savepoint, a rollback that has discarded 0:4, and
+/// an incomplete checkpoint. `gone` has lost a worker, and was then removed.
+const JOBS: &str = r#"
+    step() {
+        job=$1 id=$2; shift 2
+        for worker; do
+            epoch=$($BIN worker open $job/$worker)
+            echo $id | $BIN journal append $job/$worker/state --epoch $epoch
+            $BIN checkpoint commit $job/$worker $id --epoch $epoch
+        done
+    }
+    for worker in count/w1 count/w2 gone/w1 gone/w2 gone/w3; do $BIN worker open $worker; done
+    for job in count gone; do $BIN job set $job --keep-for forever; done
+
+    step count 0:1 w1 w2; step count 0:2 w1 w2; $BIN job bookmark count saved
+    step count 0:3 w1 w2; step count 0:4 w1
+    $BIN restore --job count --all --to restored; rm -r restored
+    step count 1:4 w1 w2; step count 1:5 w2
+
+    step gone 0:1 w1 w2 w3; $BIN worker rm gone/w3 --yes
+    step gone 0:2 w1 w2; step gone 0:3 w1; $BIN job rm gone --yes
+"#;
+
 async fn told(cluster: &TestCluster, words: &[&str]) -> Value {
     let words = [words, &["-o", "json"]].concat();
     cluster.cli(&words).await.done().json()
@@ -51,6 +74,9 @@ async fn make_an_archive() {
     let nodes = (1..=3).map(|number| node(&stored, number)).collect();
     let cluster = TestCluster::formed(dir, nodes).await;
     sh(&cluster, RUN).await;
+    if cluster.cli(&["help", "job", "rollback"]).await.code == 0 {
+        sh(&cluster, JOBS).await;
+    }
     for (worker, bytes) in [("w2", "small"), ("w3", "retired"), ("w4", "another job's")] {
         let job = if worker == "w4" { "other" } else { "shop" };
         let file = stored.join("file");

@@ -70,8 +70,7 @@ fn set_age(dir: &Path, nodes: &[TestNode], age: Duration) {
     }
 }
 
-/// Unpacks an archive and starts its three nodes. What they keep depends on the archive's `age`; with `None` they have today's date.
-pub(crate) async fn open(archive: &str, age: Option<Duration>) -> TestCluster {
+fn unpack(archive: &str) -> TempDir {
     let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("data");
     let dir = TempDir::with_prefix("dos-cluster-compat-").unwrap();
     let mut tar = Command::new("tar");
@@ -81,6 +80,12 @@ pub(crate) async fn open(archive: &str, age: Option<Duration>) -> TestCluster {
         unpacked.status.success(),
         "{unpacked:?} (`.ci/packages` installs xz)"
     );
+    dir
+}
+
+/// Unpacks an archive and starts its three nodes. What they keep depends on the archive's `age`; with `None` they have today's date.
+pub(crate) async fn open(archive: &str, age: Option<Duration>) -> TestCluster {
+    let dir = unpack(archive);
     let nodes: Vec<_> = (1..=3).map(|number| node(dir.path(), number)).collect();
     if let Some(age) = age {
         set_age(dir.path(), &nodes, age);
@@ -369,21 +374,77 @@ async fn what_bb3fed0_has_stored_opens_whole_and_stays_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_1d9bdee_has_stored_opens_whole_and_stays_so() {
-    assert_volume_with_undo("version-10.tar.xz").await;
+    let (cluster, _) = open_whole("version-10.tar.xz", Duration::ZERO).await;
+    assert_volume_with_undo(&cluster).await;
+    cluster.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_56d3448_has_stored_opens_whole_and_stays_so() {
-    assert_volume_with_undo("version-14.tar.xz").await;
+    let (cluster, _) = open_whole("version-14.tar.xz", Duration::ZERO).await;
+    assert_volume_with_undo(&cluster).await;
+    cluster.finish().await;
 }
 
-async fn assert_volume_with_undo(archive: &str) {
-    let (cluster, _) = open_whole(archive, Duration::ZERO).await;
-    assert_volume(&cluster).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn what_4bb2010_has_stored_opens_whole_and_stays_so() {
+    let (cluster, _) = open_whole("version-15.tar.xz", Duration::ZERO).await;
+    assert_volume_with_undo(&cluster).await;
+    assert_savepoint_in(&cluster, "backup").await;
+    assert_jobs(&cluster).await;
+    cluster.finish().await;
+}
+
+/// Checks that a backup or an archive has the savepoint of the job `count`.
+async fn assert_savepoint_in(cluster: &TestCluster, source: &str) {
+    let script = format!(
+        "$BIN backup restore {source} count/w1 --at saved --to saved >&2; cat saved/state; rm -r saved"
+    );
+    assert_eq!(sh(cluster, &script).await, "0:1\n0:2\n");
+}
+
+/// Checks the jobs that [`archive`](super::archive) makes, and rolls them back.
+async fn assert_jobs(cluster: &TestCluster) {
+    phase("the rollback is remembered");
+    for (id, code) in [("0:3", 0), ("0:4", 4), ("1:4", 0)] {
+        let awaited = cluster.cli(&["checkpoint", "await", "count", id]).await;
+        let _ = awaited.exits_with(code, &[]);
+    }
+
+    for (flags, batches) in [
+        ("--job count", "0:1 0:2 0:3 1:4"),
+        ("--job count --at saved", "0:1 0:2"),
+        ("--job gone", "0:1 0:2"),
+    ] {
+        phase(flags);
+        let script = format!(
+            "$BIN restore {flags} --all --to all >&2; for worker in $(ls all); do echo $worker $(cat all/$worker/state); done; rm -r all"
+        );
+        let restored = sh(cluster, &script).await;
+        assert_eq!(restored, format!("w1 {batches}\nw2 {batches}\n"));
+    }
+}
+
+async fn assert_volume_with_undo(cluster: &TestCluster) {
+    assert_volume(cluster).await;
 
     phase("the undo of its rewind is a bookmark");
     let script = "grep -q undo- undo; $BIN restore shop/w1 --copy --at $(cat undo) --to out >&2; [ ! -e out/pages ]; cat out/soft";
-    assert_eq!(sh(&cluster, script).await, "tea\n");
+    assert_eq!(sh(cluster, script).await, "tea\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_jobs_in_a_continuous_archive_of_4bb2010_are_restored() {
+    let dir = unpack("archive-jobs.tar.xz");
+    let node = TestNode::new(dir.path(), "n1", &[]);
+    let mut restore = cli::command();
+    restore.current_dir(dir.path());
+    restore.args("backup restore archive --key-file key --data-dir n1".split(' '));
+    let _ = cli::run(restore, &[]).await.done();
+
+    let cluster = TestCluster::stored(dir, vec![node]).await;
+    assert_savepoint_in(&cluster, "archive --key-file key").await;
+    assert_jobs(&cluster).await;
     cluster.finish().await;
 }
 

@@ -36,6 +36,7 @@ fn release_knows(version: ClusterVersion) -> bool {
         Some("0.2.0") => version <= ClusterVersion::HISTORY,
         Some("0.3.0") => version <= ClusterVersion::CONTROL,
         Some("0.4.0") => version <= ClusterVersion::XATTRS,
+        Some("0.5.0") => version <= ClusterVersion::JOBS,
         other => panic!("add the cluster version of release {other:?} here"),
     }
 }
