@@ -19,6 +19,7 @@ mod file_system;
 mod folds;
 mod freezes;
 mod full;
+mod job_archive;
 mod mishaps;
 mod moments;
 mod operator;

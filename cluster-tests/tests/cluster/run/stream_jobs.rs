@@ -21,11 +21,11 @@ done >/dev/null; }
 all() { rm -rf out; $BIN restore --job j --all --to out "$@" >/dev/null; echo $(tail -qn1 out/*/log); }
 "#;
 
-async fn sh(host: &Host, script: &str) -> String {
+pub(super) async fn sh(host: &Host, script: &str) -> String {
     host.sh(&format!("{SHELL}{script}")).await.trim().into()
 }
 
-async fn site() -> Option<(TestCluster, Host)> {
+pub(super) async fn site() -> Option<(TestCluster, Host)> {
     if !is_possible() {
         return None;
     }
