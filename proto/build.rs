@@ -14,6 +14,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "ChangeJob",
     "Deploy",
     "Deploys",
+    "FencePast",
     "FilePart",
     "FileParts",
     "FileRange",
@@ -35,6 +36,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "RollbackTarget",
     "RunnerDeploy",
     "SavepointStat",
+    "StoredClusterRestore",
     "StoredDiscard",
     "StoredFencedWorker",
     "StoredJobRecovery",
@@ -47,6 +49,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "StoredRoster",
     "StoredSavepoint",
     "StoredSharing",
+    "StoredSurvivor",
     "TendPieces",
 ];
 

@@ -492,6 +492,10 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "fence-past",
+            Command::FencePast(crate::domain::FencePast { at_unix_ms: 1 }),
+        ),
+        (
             "report-copy",
             Command::ReportCopy(ReportCopy {
                 worker: worker(),

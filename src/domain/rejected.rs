@@ -264,8 +264,14 @@ fn fenced(worker: &WorkerRef, held: Epoch, current: Epoch, succession: &Takeover
         log_index,
     } = succession;
     let at = moment(*at_unix_ms);
+    let cure = match held.era() < current.era() {
+        true => {
+            "the cluster was restored or recovered since, and may lack its last writes: restart the worker if it has a local journal, or else roll its job back"
+        }
+        false => "stop this incarnation, or restore it into a new directory",
+    };
     format!(
-        "worker {worker} is fenced: it holds epoch {held}, but epoch {current} took over (by {by:?}, at {at}, log index {log_index}); stop this incarnation, or restore it into a new directory"
+        "worker {worker} is fenced: it holds epoch {held}, but epoch {current} took over (by {by:?}, at {at}, log index {log_index}); {cure}"
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// How many epochs a recovered cluster skips: more takeovers of one worker than it can have lost.
+/// The number of epochs in an era. Each restored or recovered cluster begins the next era.
 pub(crate) const EPOCHS_SKIPPED: u64 = 1_000_000;
 
 /// A worker's incarnation, from 1; raised by each takeover.

@@ -18,8 +18,7 @@ use super::{
 use crate::{
     codec::wire::{decode_command, encode_command},
     domain::{
-        ClusterVersion, Command, Member, NodeId, NoteRestore, RaiseVersion, State,
-        token::EPOCHS_SKIPPED,
+        ClusterVersion, Command, FencePast, Member, NodeId, NoteRestore, RaiseVersion, State,
     },
     env::time,
     storage::{StorageError, state::StateStore, wal},
@@ -148,18 +147,21 @@ pub(crate) async fn begin_restored(
     }
     let membership = Membership::new(vec![[node].into()], BTreeMap::from([(node, member.into())]))
         .map_err(io::Error::other)?;
-    let skip = Command::RaiseVersion(RaiseVersion {
+    let at_unix_ms = time::unix_millis();
+    let raise = Command::RaiseVersion(RaiseVersion {
         to: ClusterVersion::NEWEST,
         members: vec![NodeId(node)],
-        skip_epochs: EPOCHS_SKIPPED,
+        skip_epochs: 0,
     });
+    let fence = Command::FencePast(FencePast { at_unix_ms });
     let note = Command::NoteRestore(NoteRestore {
         complete_unix_ms,
-        at_unix_ms: time::unix_millis(),
+        at_unix_ms,
     });
     let payloads = [
         EntryPayload::Membership(membership),
-        EntryPayload::Normal(Proposal(encode_command(skip).into())),
+        EntryPayload::Normal(Proposal(encode_command(raise).into())),
+        EntryPayload::Normal(Proposal(encode_command(fence).into())),
         EntryPayload::Normal(Proposal(encode_command(note).into())),
     ];
     let entries = (last.index + 1..).zip(payloads).map(|(index, payload)| {

@@ -38,7 +38,7 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&commit.worker)?;
-        worker.fence(commit.epoch)?;
+        self.fence_lost(worker, commit.epoch)?;
         let mut offsets = BTreeMap::new();
         for (name, offset) in &commit.offsets {
             let journal = self.journal(&commit.worker.journal(name.clone()))?;

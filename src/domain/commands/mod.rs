@@ -17,6 +17,7 @@ mod control_program;
 mod decision;
 mod delete_journal;
 mod expire;
+mod fence_past;
 mod fold_journal;
 mod join_rollback;
 mod note_deploy;
@@ -54,6 +55,7 @@ pub use commit_checkpoint::CommitCheckpoint;
 pub use control_program::ControlProgram;
 pub(crate) use decision::Decision;
 pub use expire::Expire;
+pub use fence_past::FencePast;
 pub use fold_journal::FoldJournal;
 pub use join_rollback::JoinRollback;
 pub use note_deploy::NoteDeploy;
@@ -208,6 +210,8 @@ commands! { |state, log_index, it, changes|
     ReportUsage(ReportUsage) since XATTRS => state.report_usage(it, changes);
     /// Rolls a job back, or changes its savepoints.
     ChangeJob(ChangeJob) since JOBS => state.change_job(log_index, it, changes);
+    /// Fences the cluster that this one was restored or recovered from.
+    FencePast(FencePast) since ROLLBACKS => Ok(state.fence_past(log_index, it, changes));
     /// Takes a worker over for its restore after a rollback.
     JoinRollback(JoinRollback) since ROLLBACKS => state.join_rollback(log_index, it, changes);
 }

@@ -46,7 +46,7 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&open.journal.owner)?;
-        worker.fence(open.epoch)?;
+        self.fence_open(worker, open)?;
         let known = worker.journals.get(&open.journal.journal);
         let mut journal = match known {
             Some(id) => self.journals[id].clone(),
@@ -96,6 +96,7 @@ impl State {
         }
         journal.open(journal.next_token(open.epoch), open.open_id, newest);
         let token = journal.token;
+        self.note_journal_opened(journal.owner, open, changes);
         self.rejoin(journal.owner, changes);
         self.note_writing(journal.owner, changes);
         self.put_journal(journal);

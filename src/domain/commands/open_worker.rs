@@ -38,11 +38,13 @@ impl State {
             if let Some(held) = open.epoch {
                 worker.fence(held)?;
             }
-            let (id, epoch) = (worker.id, worker.epoch);
+            let id = worker.id;
             if open.epoch.is_none() {
+                self.reopen_survivor(id, changes);
                 self.reset_if_left_out(id, changes);
             }
             let created = self.rejoin(id, changes);
+            let epoch = self.workers[&id].epoch;
             return Ok(Outcome::WorkerOpened { epoch, created });
         }
         if open.epoch.is_some() {

@@ -23,7 +23,7 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&prune.journal.owner)?;
-        worker.fence(prune.epoch)?;
+        self.fence_lost(worker, prune.epoch)?;
         let journal = self.journal(&prune.journal)?.id;
         let line = self.job_checkpoints(&prune.journal.owner.job)?.line();
         let line = line.map(|line| line.id);

@@ -13,8 +13,8 @@ pub struct RaiseVersion {
     pub to: ClusterVersion,
     /// The members that know it, in order.
     pub members: Vec<NodeId>,
-    /// How many epochs are left out from here on. The lost members of a recovered cluster may have given some that nobody here knows
-    /// of, and an epoch that two incarnations hold would fence neither.
+    /// How many epochs are left out from here on. Only the logs of clusters that were restored
+    /// before there was [`FencePast`](super::FencePast) have it set.
     pub skip_epochs: u64,
 }
 

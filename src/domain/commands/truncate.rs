@@ -24,7 +24,7 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&truncate.journal.owner)?;
-        worker.fence(truncate.epoch)?;
+        self.fence_lost(worker, truncate.epoch)?;
         let journal = self.journal(&truncate.journal)?;
         let (id, at) = (journal.id, truncate.at);
         if at > journal.tail {

@@ -23,13 +23,15 @@ pub(crate) struct Discard {
     pub(super) log_index: u64,
     /// The workers that went back; empty: the whole job.
     pub(super) workers: Vec<WorkerId>,
+    /// Nobody went back, but a lost cluster may have had these ids. Their work may be missing.
+    pub(super) is_uncertain: bool,
 }
 
 fn first_of_epoch(id: CheckpointId) -> CheckpointId {
     CheckpointId { number: 0, ..id }
 }
 
-fn following(id: CheckpointId) -> CheckpointId {
+pub(super) fn following(id: CheckpointId) -> CheckpointId {
     CheckpointId {
         number: id.number.saturating_add(1),
         ..id
@@ -92,6 +94,7 @@ impl State {
                     newest_dropped,
                     log_index,
                     workers: vec![worker],
+                    is_uncertain: false,
                 }),
             }
         });
@@ -144,6 +147,7 @@ impl State {
             };
             self.change_recovery(job, changes, |it| it.add_discard(discard));
         }
+        self.note_skipped_checkpoints(job, from, changes);
     }
 }
 
@@ -155,7 +159,7 @@ pub(crate) enum Verdict {
     /// The recovery line includes its work.
     Confirmed,
     Discarded,
-    /// It is older than a rollback whose target is not known.
+    /// It is older than a rollback whose target is not known, or may be a lost cluster's.
     Unknown,
 }
 
@@ -167,15 +171,18 @@ impl State {
         let line = self.line_id(job).filter(|line| *line >= id);
 
         // Until the job has passed the id or left its epoch, the id may be made again.
-        let is_discarded = discards.clone().any(|it| {
-            (it.after < Some(id) && Some(id) < it.end())
-                && (line.is_some() || Some(id) < it.resumed_at.map(first_of_epoch))
+        let mut covering = discards
+            .clone()
+            .filter(|it| it.after < Some(id) && Some(id) < it.end());
+        let is_discarded = covering.clone().any(|it| {
+            !it.is_uncertain && (line.is_some() || Some(id) < it.resumed_at.map(first_of_epoch))
         });
         match line {
             Some(line) if line == id => Verdict::Confirmed,
             _ if is_discarded => Verdict::Discarded,
             None => Verdict::Pending,
             Some(_) if self.jobs[job].checkpoints.is_shared(id) => Verdict::Confirmed,
+            Some(_) if covering.any(|it| it.is_uncertain) => Verdict::Unknown,
             Some(line) => {
                 let includes = |it: CheckpointId| (first_of_epoch(it)..=it).contains(&id);
                 let is_included =
@@ -217,6 +224,10 @@ impl State {
             ));
         }
 
+        if let Some(warning) = self.survivor_warning(worker, id) {
+            return Some(warning);
+        }
+
         let newest = self.jobs[job]
             .checkpoints
             .newest()
@@ -245,4 +256,6 @@ impl State {
     }
 }
 
-message! { Discard = pb::StoredDiscard { after, resumed_at, newest_dropped, log_index, workers } }
+message! { Discard = pb::StoredDiscard {
+    after, resumed_at, newest_dropped, log_index, workers, is_uncertain
+} }

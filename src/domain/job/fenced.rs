@@ -1,7 +1,7 @@
 //! The workers that the last rollback has fenced.
 //!
-//! A record counts only while its worker has the recorded epoch. So any other takeover, a removal
-//! and a restore of the cluster end the record without touching it.
+//! A record counts only while its worker has the recorded epoch. So any other takeover and a removal
+//! end the record without touching it.
 
 use super::{Refusal, has};
 use crate::{

@@ -8,6 +8,7 @@
 //! setbacks     when the recovery line has gone back
 //! removal      `job rm`, and the way back
 //! savepoints   named states of the job
+//! survivors    workers that have outlived a lost cluster
 //! rewind       stops and starts all programs around a rewind
 //! times        makes one time mean one log position for all workers of `run`
 //! export       the job's records, for the archive
@@ -25,6 +26,7 @@ mod rollback;
 mod rosters;
 mod savepoints;
 mod setbacks;
+mod survivors;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
@@ -36,6 +38,7 @@ use std::sync::LazyLock;
 pub(crate) use discards::Verdict;
 #[cfg(feature = "cli")]
 pub(crate) use export::JobExport;
+pub(crate) use survivors::{ClusterRestore, Survivor};
 pub(crate) use {
     discards::Discard, fenced::FencedWorker, rewind::JobRewind, rollback::Rollback,
     rosters::Roster, savepoints::Savepoint, setbacks::LineSetback,
@@ -76,6 +79,8 @@ pub(crate) struct Recovery {
     /// The workers that the job had at `job rm`, and its rosters.
     removed_workers: Vec<WorkerId>,
     removed_rosters: Vec<Roster>,
+    /// The last restore or recovery of the cluster.
+    cluster_restore: Option<ClusterRestore>,
     /// The job had a recovery line, whose checkpoints were dropped.
     has_lost_line: bool,
     /// The archive leaves out all workers but those of `run`.
@@ -191,5 +196,5 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
     has_lost_line, archives_run_only, appended_unix_s, removed_line, removed_workers,
-    removed_rosters, fenced, setbacks, reopened_line
+    removed_rosters, fenced, setbacks, reopened_line, cluster_restore
 } }

@@ -7,7 +7,6 @@ use crate::{
     domain::{
         CheckpointId, JobName, Offset, Rejected, State, StoreChange, TakeoverInfo, Worker,
         WorkerId,
-        token::EPOCHS_SKIPPED,
         wire::{checkpoint_id_from_pb, message},
     },
     pb,
@@ -90,8 +89,7 @@ impl State {
             .chain(failed)
             .chain(last.map(|it| it.rollback_epoch))
             .max();
-        // A cluster that was lost may have given rollback epochs that this one does not know of.
-        let skipped = self.counters.first_epoch.era() * EPOCHS_SKIPPED;
+        let skipped = self.skipped_rollback_epochs();
         let rollback_epoch = used.unwrap_or(0).max(skipped).checked_add(1);
         let kept = all.iter().filter_map(|it| self.workers.get(it));
         let workers = sorted(kept.clone().map(|it| it.id));

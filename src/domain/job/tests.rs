@@ -1,3 +1,5 @@
+mod survivors;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -447,13 +449,8 @@ fn a_rollback_epoch_is_never_given_for_two_runs() {
     it.all_make(&["a"], "1:3");
     assert_eq!(it.roll_back(|it| it.failed_rollback_epoch = Some(0)), None);
 
-    let restored = RaiseVersion {
-        to: ClusterVersion::NEWEST,
-        members: Vec::new(),
-        skip_epochs: crate::domain::token::EPOCHS_SKIPPED,
-    };
-    it.accept(&Command::RaiseVersion(restored));
-    assert_eq!(it.roll_back(|_| {}).unwrap().rollback_epoch, 1_000_001);
+    it.accept(&Command::FencePast(FencePast { at_unix_ms: 70 }));
+    assert_eq!(it.roll_back(|_| {}).unwrap().rollback_epoch, 1_100_008);
 }
 
 fn two_programs() -> Job {

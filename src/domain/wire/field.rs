@@ -69,6 +69,8 @@ fields! { |it|
     WorkerId = u64: it.0, Ok(Self(it));
     CheckpointId = pb::CheckpointId: checkpoint_id_to_pb(*it), checkpoint_id_from_pb(Some(it));
     job::Roster = pb::StoredRoster: it.clone().into(), it.try_into();
+    job::ClusterRestore = pb::StoredClusterRestore: it.clone().into(), it.try_into();
+    job::Survivor = pb::StoredSurvivor: (*it).into(), it.try_into();
     job::Discard = pb::StoredDiscard: it.clone().into(), it.try_into();
     job::Rollback = pb::StoredRollback: it.clone().into(), it.try_into();
     job::FencedWorker = pb::StoredFencedWorker: it.clone().into(), it.try_into();

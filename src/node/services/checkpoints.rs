@@ -280,7 +280,7 @@ fn is_confirmed(
         Verdict::Confirmed => return Ok(true),
         Verdict::Discarded => DISCARDED,
         Verdict::Unknown => {
-            "the job was rolled back since, and the cluster does not know whether that discarded this checkpoint"
+            "the job was rolled back or the cluster was restored since, and the cluster does not know whether that discarded this checkpoint"
         }
     };
     Err(NodeError::Refused(why.into()))

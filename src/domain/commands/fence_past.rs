@@ -1,0 +1,94 @@
+//! The first command of every restored or recovered cluster: it fences the cluster that was lost.
+
+use super::Decision;
+use crate::{
+    domain::{Epoch, State, StoreChange, TakeoverInfo, token::EPOCHS_SKIPPED, wire::message},
+    pb,
+};
+
+/// The first epoch of an era lies in this part of it. The rest is for the era's takeovers.
+const FIRST_IN_ERA: std::ops::Range<u64> = 100_000..500_000;
+/// The clock moves the first epoch on by one in so many milliseconds.
+const EPOCH_MS: u64 = 10;
+
+/// Makes a new cluster continue with epochs that no lost cluster has issued, and fences the workers
+/// that have outlived the lost cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FencePast {
+    pub(crate) at_unix_ms: u64,
+}
+
+/// The first epoch of a new cluster, in the era after `known`.
+///
+/// The data cannot know of other clusters that were made of them, as when one backup is restored
+/// twice. Such clusters get the same era, so the clock spreads them within it. A wrong clock does
+/// that just as well. The clock cannot choose the era itself, because the records of `run` have
+/// only 32 bits for an epoch.
+fn first_epoch_after(known: Epoch, unix_ms: u64) -> Epoch {
+    let spread = unix_ms / EPOCH_MS % (FIRST_IN_ERA.end - FIRST_IN_ERA.start);
+    let era_start = (known.era() + 1).saturating_mul(EPOCHS_SKIPPED);
+    Epoch(era_start.saturating_add(FIRST_IN_ERA.start + spread))
+}
+
+impl State {
+    pub(in crate::domain) fn fence_past(
+        &mut self,
+        log_index: u64,
+        fence: &FencePast,
+        changes: &mut Vec<StoreChange>,
+    ) -> Decision {
+        let issued = self.workers.values().map(|it| it.epoch);
+        let known = issued.fold(self.counters.first_epoch, Epoch::max);
+        self.counters.first_epoch = first_epoch_after(known, fence.at_unix_ms);
+
+        // The workers of `run` need no more: a host takes its worker over before it writes.
+        self.abandon_rewinds(changes);
+
+        let restored = TakeoverInfo {
+            by: "a restore of the cluster".into(),
+            at_unix_ms: fence.at_unix_ms,
+            log_index,
+        };
+        for job in Vec::from_iter(self.jobs.keys().cloned()) {
+            self.fence_job_past(&job, &restored, changes);
+        }
+        Decision::Recorded
+    }
+
+    /// A lost cluster may have issued rollback epochs up to this one.
+    pub(in crate::domain) fn skipped_rollback_epochs(&self) -> u64 {
+        let first = self.counters.first_epoch;
+        match first.era() > 0 && self.records_rollbacks() {
+            true => first.0,
+            false => first.era() * EPOCHS_SKIPPED,
+        }
+    }
+}
+
+message! { FencePast = pb::FencePast { at_unix_ms } }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_begins_the_next_era_whatever_its_clock_says() {
+        for known in [1, 999_999, 1_000_002, 7_499_999].map(Epoch) {
+            for unix_ms in [0, 3_999_999, 1_800_000_000_000, u64::MAX] {
+                let first = first_epoch_after(known, unix_ms);
+                assert_eq!(first.era(), known.era() + 1);
+                assert_eq!(Epoch(first.0 + 500_000).era(), first.era());
+                assert!(first.0 > known.0 + 100_000, "{first} after {known}");
+            }
+        }
+    }
+
+    #[test]
+    fn two_clusters_of_the_same_data_begin_far_apart() {
+        for unix_ms in [0, 3_999_500, 1_800_000_000_000] {
+            let [first, second] = [0, 1000].map(|it| first_epoch_after(Epoch(1), unix_ms + it));
+            assert!(first.0.abs_diff(second.0) >= 100, "{first} and {second}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! A job in a cluster that was restored or recovered.
+
+use super::*;
+
+impl Job {
+    fn restore_cluster(&mut self, at_unix_ms: u64) {
+        self.accept(&Command::FencePast(FencePast { at_unix_ms }));
+    }
+
+    fn warning(&self, name: &str, checkpoint: &str) -> Option<String> {
+        let worker = &self.worker(name).name;
+        self.bench.state.commit_warning(worker, id(checkpoint))
+    }
+
+    fn is_fenced(&mut self, command: &Command) -> bool {
+        matches!(self.bench.refuse(command), Rejected::EpochFenced { .. })
+    }
+}
+
+fn open_raw(epoch: u64, expected: Option<u64>) -> Command {
+    let Command::OpenJournal(open) = open_journal("j/a/raw", epoch, expected) else {
+        unreachable!()
+    };
+    Command::OpenJournal(OpenJournal {
+        kind: JournalKind::Raw,
+        ..open
+    })
+}
+
+#[test]
+fn a_lost_epoch_can_only_continue_a_journal_at_its_end() {
+    let mut it = Job::at(&["a", "b"], 2);
+    it.restore_cluster(0);
+    it.accept(&open_raw(1, Some(0)));
+    for command in [
+        open_journal("j/a/log", 1, None),
+        open_raw(1, None),
+        commit("j/a", 1, 3, &[]),
+        truncate("j/a/log", 1, 2),
+    ] {
+        assert!(it.is_fenced(&command), "{command:?}");
+    }
+
+    it.accept(&open_journal("j/a/log", 1, Some(2)));
+    assert_eq!(it.warning("a", "3"), None);
+    it.make("a", id("3"), "log");
+    assert!(it.is_fenced(&commit("j/b", 1, 3, &[])));
+
+    it.restore_cluster(0);
+    assert!(it.is_fenced(&commit("j/a", 1, 4, &[])));
+}
+
+#[test]
+fn an_open_replaces_a_lost_epoch_once() {
+    let mut it = Job::at(&["a"], 2);
+    it.restore_cluster(0);
+    it.open("a");
+    let epoch = it.worker("a").epoch;
+    assert_eq!(epoch.era(), 1);
+    it.open("a");
+    assert_eq!(it.worker("a").epoch, epoch);
+    assert!(it.is_fenced(&open_journal("j/a/log", 1, Some(2))));
+    assert_eq!(it.bench.state.lost_epoch(it.worker("a")), Some(Epoch(1)));
+    assert!(it.warning("a", "3").is_some());
+
+    it.accept(&take_over("j/a", None, RestorePoint::Latest));
+    assert_eq!(it.bench.state.lost_epoch(it.worker("a")), None);
+    assert_eq!(it.warning("a", "3"), None);
+    assert!(it.warning("a", "4").is_some());
+}
+
+#[test]
+fn checkpoints_that_a_survivor_skips_are_never_confirmed() {
+    let mut it = Job::at(&["a", "b"], 5);
+    it.make("a", id("6"), "log");
+    it.restore_cluster(0);
+    it.open("a");
+    it.open("b");
+
+    // Only `a` has lost checkpoints.
+    it.make("a", id("9"), "log");
+    for number in ["6", "7", "8", "9"] {
+        it.make("b", id(number), "log");
+    }
+    it.all_make(&["a", "b"], "12");
+    for (ids, verdict) in [
+        (&["4", "5", "6", "9", "10"][..], Verdict::Confirmed),
+        (&["7", "8"][..], Verdict::Unknown),
+    ] {
+        ids.iter()
+            .for_each(|id| assert_eq!(it.verdict(id), verdict, "{id}"));
+    }
+}
+
+#[test]
+fn a_job_that_the_restored_data_lack_confirms_nothing_before_its_first_checkpoint() {
+    let mut it = Job::at(&[], 0);
+    it.restore_cluster(0);
+    it.open("a");
+    assert_eq!(it.warning("a", "1"), None);
+    assert!(it.warning("a", "9").is_some());
+    it.all_make(&["a"], "9");
+    assert_eq!(it.verdict("7"), Verdict::Unknown);
+}
+
+#[test]
+fn nobody_joins_a_rollback_of_the_lost_cluster() {
+    let mut it = Job::at(&["a"], 2);
+    it.roll_back(|_| {});
+    it.restore_cluster(0);
+    let late = it.roll_back(|it| it.failed_rollback_epoch = Some(0));
+    let epoch = late.unwrap().rollback_epoch;
+    assert!(epoch > 1_000_000, "{epoch}");
+
+    assert_eq!(it.warning("a", &format!("{epoch}:9")), None);
+    it.all_make(&["a"], &format!("{epoch}:9"));
+    assert_eq!(it.verdict("1:3"), Verdict::Discarded);
+    assert_eq!(it.verdict(&format!("{epoch}:7")), Verdict::Confirmed);
+}
