@@ -9,6 +9,7 @@ use super::{
     words::{counted, latency, span},
 };
 use crate::{
+    domain::ByteSize,
     pb,
     quote::{argument, quoted},
 };
@@ -35,6 +36,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
     ("history_dropped", Warning, "Old history was dropped to make room", history_dropped),
+    ("savepoint_large", Warning, "A savepoint holds much space", savepoint_large),
     ("worker_late", Warning, "A worker is late", worker_late),
     ("archive_behind", Warning, "The archive is behind", archive::behind),
     ("archive_gap", Warning, "The archive has a gap", archive::gap),
@@ -512,6 +514,23 @@ fn history_short(report: &Report, found: &mut Finding) {
     for stat in &report.short_histories {
         let ((_, all), job) = (concerned(stat), stat.worker.clone().unwrap_or_default().job);
         found.fact(format!("the history of {all} reaches less far back than --keep-for; `dos-cluster job set --keep-bytes {} {}` gives it space", stat.why, argument(&job)));
+    }
+}
+
+fn savepoint_large(report: &Report, found: &mut Finding) {
+    for pb::LargeSavepointStat { job, name, bytes } in &report.large_savepoints {
+        found.fact(format!(
+            "savepoint {name} of job {job} keeps {} of journals from being compacted or pruned",
+            ByteSize(*bytes)
+        ));
+        found.command(
+            "remove it if it is not needed any more",
+            format!(
+                "dos-cluster job bookmark --rm {} {}",
+                argument(job),
+                quoted(name)
+            ),
+        );
     }
 }
 

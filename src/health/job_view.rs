@@ -77,6 +77,11 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         histories_dropped: problems(all.histories_dropped),
         short_histories: problems(all.short_histories),
         bookmarks: problems(all.bookmarks),
+        large_savepoints: all
+            .large_savepoints
+            .into_iter()
+            .filter(|it| it.job == job.as_str())
+            .collect(),
         lost_standbys: problems(all.lost_standbys),
         unused_files: problems(all.unused_files),
         differing_hosts: problems(all.differing_hosts),

@@ -78,6 +78,52 @@ impl State {
         self.pinned(worker).any(|(_, it)| it.id == id)
     }
 
+    /// For each savepoint, how many of a worker's bytes it keeps from being compacted or pruned.
+    #[cfg(feature = "server")]
+    pub(crate) fn held_by_savepoints<'a>(
+        &'a self,
+        worker: &'a Worker,
+    ) -> impl Iterator<Item = (&'a str, u64)> {
+        let line = self.line_id(&worker.name.job);
+        let line = line.and_then(|it| worker.checkpoints.get(&it));
+        let line = line.or(worker.newest_checkpoint());
+        self.pinned(worker).filter_map(move |(savepoint, saved)| {
+            let line = line?;
+            let journals = worker.journals.values();
+            let journals = journals.filter_map(|id| self.journals.get(id));
+            let bytes = journals.map(|it| self.held_bytes(it, saved, line)).sum();
+            Some((savepoint.name.as_str(), bytes))
+        })
+    }
+
+    /// How much of a journal would go without a savepoint's checkpoint, now that the job has
+    /// reached the `line`.
+    #[cfg(feature = "server")]
+    fn held_bytes(
+        &self,
+        journal: &crate::domain::Journal,
+        saved: &Checkpoint,
+        line: &Checkpoint,
+    ) -> u64 {
+        use crate::domain::{JournalKind, journal::fold_copy};
+        let (from, to) = (saved.covered(journal.id), line.covered(journal.id));
+        if from == Offset::ZERO {
+            // The parts of a rotated event log are dropped in order, so all later ones stay too.
+            let is_part = saved.found && journal.kind == JournalKind::Raw && !journal.writer_open;
+            return if is_part { to.0 } else { 0 };
+        }
+        if to == Offset::ZERO {
+            return journal.stored_bytes();
+        }
+
+        // Workers of early releases compact their journals themselves, by way of a copy.
+        let names = &self.workers[&journal.owner].journals;
+        let has_copy = fold_copy(&journal.name).is_some_and(|it| names.contains_key(&it));
+        let pending = self.history(journal.id).and_then(|it| it.pending.as_ref());
+        let waits = pending.is_some_and(|it| from < it.at);
+        if has_copy || waits { to.since(from) } else { 0 }
+    }
+
     /// Whether an earlier savepoint needs a journal that the worker had given up by a checkpoint.
     pub(in crate::domain) fn is_only_saved(
         &self,

@@ -1,6 +1,6 @@
 //! The jobs, summed up from this node's own copy of the state: that needs no majority.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::{
     codec::wire::worker_to_pb,
@@ -15,6 +15,8 @@ use crate::{
 /// Most jobs that a status names for one kind of problem.
 pub(super) const JOBS_NAMED_MAX: usize = 8;
 const BOOKMARKS_NAMED_MAX: usize = 12;
+/// A savepoint is large if it holds this much, and at least a tenth of its job's bytes.
+const LARGE_SAVEPOINT_BYTES: u64 = 64 << 20;
 /// A holder is silent this long after its lease has run out: a standby would have taken over by then.
 const SILENT_AFTER_MS: u64 = 10_000;
 
@@ -152,6 +154,8 @@ pub(in crate::node) struct JobSummary {
     pub(super) short: Option<pb::WorkerProblemStat>,
     /// The largest workers with bookmarks, and their bytes.
     pub(super) bookmarks: Vec<(u64, pb::WorkerProblemStat)>,
+    /// For each savepoint, the bytes that it keeps from being compacted or pruned.
+    savepoints: BTreeMap<String, u64>,
 }
 
 impl JobSummary {
@@ -171,6 +175,7 @@ impl JobSummary {
             unused: None,
             short: None,
             bookmarks: Vec::new(),
+            savepoints: BTreeMap::new(),
         }
     }
 
@@ -254,11 +259,32 @@ pub(in crate::node) async fn jobs(
         let job = jobs.pop_if(|job| job.name == worker.name.job);
         let mut job = job.unwrap_or_else(|| JobSummary::new(worker.name.job.clone()));
         job.add(worker, &summary);
+        for (name, bytes) in state.held_by_savepoints(worker) {
+            *job.savepoints.entry(name.to_owned()).or_default() += bytes;
+        }
         jobs.push(job);
         each(worker, &summary);
     })
     .await;
     jobs
+}
+
+/// The savepoints that hold the most space, if that is much.
+pub(super) fn large_savepoints(jobs: &[JobSummary]) -> Vec<pb::LargeSavepointStat> {
+    let mut found = Vec::new();
+    for job in jobs {
+        let least = LARGE_SAVEPOINT_BYTES.max(job.bytes / 10);
+        let large = job.savepoints.iter().filter(|(_, bytes)| **bytes >= least);
+        found.extend(large.map(|(name, bytes)| pb::LargeSavepointStat {
+            job: job.name.to_string(),
+            name: name.clone(),
+            bytes: *bytes,
+        }));
+    }
+
+    found.sort_by_key(|it| Reverse(it.bytes));
+    found.truncate(JOBS_NAMED_MAX);
+    found
 }
 
 /// The jobs that have had a kind of problem longest.

@@ -81,6 +81,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     let mut bookmarks = jobs.iter().flat_map(|job| job.bookmarks.clone()).collect();
     jobs::keep_largest(&mut bookmarks);
     status.bookmarks = bookmarks.into_iter().map(|(_, it)| it).collect();
+    status.large_savepoints = jobs::large_savepoints(jobs);
     status.unused_files = named(|job| job.unused.clone());
     status.differing_hosts = named(|job| job.differing.clone());
     status.failing_programs = named(|job| job.failing.clone());
