@@ -474,6 +474,17 @@ fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "join-rollback",
+            Command::JoinRollback(crate::domain::JoinRollback {
+                worker: worker(),
+                rollback_epoch: 2,
+                expected_epoch: Some(Epoch(3)),
+                by: "b".into(),
+                at_unix_ms: 4,
+                endpoint: None,
+            }),
+        ),
+        (
             "note-deploy",
             Command::NoteDeploy(crate::domain::NoteDeploy {
                 worker: worker(),

@@ -51,6 +51,7 @@ mod rehearsal;
 mod restore;
 mod restore_places;
 mod retention;
+mod rollbacks;
 mod run;
 mod security;
 mod shell;

@@ -339,7 +339,11 @@ async fn an_interrupted_restore_fetches_only_what_it_lacks_or_cannot_trust() {
 async fn an_interrupted_restore_of_a_removed_job_is_finished_by_the_next() {
     let cluster = TestCluster::start(1).await;
     let done = async |arguments: &[&str]| cluster.cli(arguments).await.done();
-    for (worker, checkpoints) in [("job/a", 3), ("job/b", 3), ("job/b-typo", 0), ("job/c", 2)] {
+    let workers = [("job/a", 3), ("job/b", 3), ("job/b-typo", 0), ("job/c", 2)];
+    for (worker, _) in workers {
+        done(&["worker", "open", worker]).await;
+    }
+    for (worker, checkpoints) in workers {
         append(&cluster, &format!("{worker}/j"), &write("f", 0, b"f")).await;
         for number in 1..=checkpoints {
             done(&[

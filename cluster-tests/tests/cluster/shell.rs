@@ -11,7 +11,7 @@ use dos_cluster_tests::{
 use crate::endpoint::Watcher;
 
 /// Runs a pipeline in which `$dos` is the program.
-async fn pipeline(cluster: &TestCluster, script: &str) -> CliOutput {
+pub(crate) async fn pipeline(cluster: &TestCluster, script: &str) -> CliOutput {
     let mut bash = cli::command_of(Path::new("bash"));
     bash.env("DOS_CLUSTER_ENDPOINTS", cluster.endpoints())
         .env("dos", cli::binary())

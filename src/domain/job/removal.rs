@@ -17,13 +17,6 @@ impl Recovery {
         }
     }
 
-    /// The workers of the removed job that a checkpoint consists of.
-    pub(super) fn removed_workers_at(&self, id: CheckpointId) -> &[WorkerId] {
-        let mut rosters = self.removed_rosters.iter().chain(&self.removed_line);
-        let roster = rosters.rfind(|it| it.has_completed(id));
-        roster.map_or(self.removed(), |it| &it.workers)
-    }
-
     /// Whether a worker has ever belonged to the removed job's checkpoints.
     pub(super) fn is_of_removed_job(&self, worker: WorkerId) -> bool {
         let mut rosters = self.removed_rosters.iter().chain(&self.removed_line);
@@ -87,6 +80,11 @@ impl State {
                 return;
             }
 
+            // Nobody may join the last rollback any more, even after the job's return.
+            if let Some(rollback) = &mut it.rollback {
+                rollback.waiting.clear();
+            }
+
             // New workers that have completed nothing do not replace an earlier removal's line.
             if line.is_some() || it.removed_line.is_none() {
                 it.removed_line = line;
@@ -119,6 +117,44 @@ impl State {
         let line = recovery.removed_line.as_ref();
         line.filter(|_| self.records_rollbacks() && !is_replaced)
             .map(|it| it.last)
+    }
+
+    /// The workers that a job had at its removal, as far as they still exist.
+    pub(super) fn removed_workers(&self, job: &JobName) -> impl Iterator<Item = &Worker> + Clone {
+        let removed = self.recovery(job).removed().iter();
+        removed.filter_map(|it| self.workers.get(it))
+    }
+
+    /// The workers of a removed job that a checkpoint consists of. If the checkpoint was never
+    /// complete, those are the workers that have made any.
+    pub(super) fn removed_workers_at(&self, job: &JobName, id: CheckpointId) -> Vec<WorkerId> {
+        let recovery = self.recovery(job);
+        let mut rosters = recovery
+            .removed_rosters
+            .iter()
+            .chain(&recovery.removed_line);
+        if let Some(roster) = rosters.rfind(|it| it.has_completed(id)) {
+            return roster.workers.clone();
+        }
+        let workers = self.removed_workers(job);
+        sorted(
+            workers
+                .filter(|it| !it.checkpoints.is_empty())
+                .map(|it| it.id),
+        )
+    }
+
+    /// The newest checkpoint of a removed job that never had a recovery line. Workers without any
+    /// checkpoint do not count: one that was opened by mistake can no longer be taken out.
+    pub(super) fn newest_of_removed(&self, job: &JobName) -> Option<CheckpointId> {
+        if self.recovery(job).has_lost_line || self.roster_of(job).next().is_some() {
+            return None;
+        }
+        let workers = self
+            .removed_workers(job)
+            .filter(|it| !it.checkpoints.is_empty());
+        let mut ids = workers.clone().next()?.checkpoints.keys().copied();
+        ids.rfind(|id| workers.clone().all(|it| it.checkpoints.contains_key(id)))
     }
 
     /// The checkpoint that a worker keeps for the recovery line of its removed job.

@@ -93,16 +93,16 @@ impl State {
         let rollback_epoch = used.unwrap_or(0).max(skipped).checked_add(1);
         let kept = all.iter().filter_map(|it| self.workers.get(it));
         let workers = sorted(kept.clone().map(|it| it.id));
+        let mut present = sorted(self.roster_of(job).map(|it| it.id));
+        if returns_removed {
+            present.extend(self.removed_workers(job).map(|it| it.id));
+        }
         Ok(Rollback {
             checkpoint,
             rollback_epoch: rollback_epoch
                 .ok_or_else(|| Refusal::Other("no larger rollback epoch is left".into()))?,
             waiting: workers.clone(),
-            retired: sorted(
-                self.roster_of(job)
-                    .map(|it| it.id)
-                    .filter(|it| !has(&all, *it)),
-            ),
+            retired: sorted(present.into_iter().filter(|it| !has(&all, *it))),
             returned: sorted(kept.filter(|it| !it.is_in_roster()).map(|it| it.id)),
             deleted: (all.len() - workers.len()) as u64,
             discarded_line: self.discarded_line(job, checkpoint, &workers, returns_removed),
@@ -151,7 +151,10 @@ impl State {
         let is_of_new_job = self.roster_of(job).any(|it| {
             target.allow_empty || Some(it.name.worker.as_str()) == target.worker.as_deref()
         });
-        let removed = self.removed_line(job).filter(|_| !is_of_new_job);
+        let removed = self
+            .removed_line(job)
+            .or_else(|| self.newest_of_removed(job));
+        let removed = removed.filter(|_| !is_of_new_job);
         (removed, removed.is_some())
     }
 
@@ -250,7 +253,7 @@ impl State {
         });
         let of_saved = saved.map(|it| &*it.workers);
         let mut workers = match returns_removed {
-            true => of_saved.unwrap_or(recovery.removed_workers_at(id)).to_vec(),
+            true => of_saved.map_or_else(|| self.removed_workers_at(job, id), Vec::from),
             false => self.workers_at(job, id, recovery.recorded_workers(id).or(of_saved)),
         };
         workers.extend(saved.into_iter().flat_map(|it| &it.workers));

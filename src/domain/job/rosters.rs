@@ -114,7 +114,7 @@ impl State {
         let recovery = self.recovery(job);
         match (self.line_id(job), self.removed_line(job)) {
             (Some(id), _) => self.workers_at(job, id, recovery.recorded_workers(id)),
-            (None, Some(id)) => recovery.removed_workers_at(id).to_vec(),
+            (None, Some(id)) => self.removed_workers_at(job, id),
             (None, None) => Vec::new(),
         }
     }

@@ -1,3 +1,4 @@
+mod removals;
 mod survivors;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,134 @@
+//! A removed job keeps its recovery line.
+
+use super::*;
+use crate::codec::wire::checkpoint_id_to_pb;
+
+/// The workers `a` and `b` have completed checkpoint 4, and `a` has made 5.
+fn removed() -> Job {
+    let mut it = Job::at(&["a", "b"], 4);
+    it.all_make(&["a"], "5");
+    assert!(it.change(0, Step::Retire(true)));
+    it
+}
+
+fn tails(it: &Job, workers: &[&str]) -> Vec<u64> {
+    let tail = |name| it.bench.tail(&format!("j/{name}/log"));
+    workers.iter().map(tail).collect()
+}
+
+#[test]
+fn whatever_one_worker_does_the_job_comes_back_at_its_line() {
+    let actions: [fn(&mut Job); 6] = [
+        |_| {},
+        |it| it.open("a"),
+        |it| it.all_make(&["a"], "6"),
+        |it| drop(it.accept(&take_over("j/a", None, RestorePoint::Latest))),
+        |it| drop(it.accept(&take_over("j/b", None, RestorePoint::Line))),
+        |it| it.open("stranger"),
+    ];
+    for (action, removes_again) in actions.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut it = removed();
+        action(&mut it);
+        assert_eq!(it.verdict("5"), Verdict::Pending);
+        if removes_again {
+            assert!(it.change(0, Step::Retire(true)));
+        }
+
+        let done = it.roll_back(|_| {}).unwrap();
+        assert_eq!(
+            (done.checkpoint, done.discarded_line),
+            (Some(id("4")), None)
+        );
+        assert_eq!(
+            (done.workers.len(), tails(&it, &["a", "b"])),
+            (2, vec![4, 4])
+        );
+        assert_eq!(it.verdict("4"), Verdict::Confirmed);
+    }
+}
+
+#[test]
+fn a_new_job_under_the_same_name_leaves_the_removed_one_intact() {
+    let mut it = removed();
+    it.accept(&set_retention(Some("j"), Some(0), Some(u64::MAX)));
+    it.open("c");
+    assert_eq!(it.roll_back(|it| it.allow_empty = true), None);
+    it.all_make(&["c"], "1");
+    assert_eq!(it.roll_back(|_| {}).unwrap().workers, [it.worker("c").id]);
+    it.all_make(&["c"], "1:9");
+    it.expire();
+
+    let done = it.roll_back(|it| it.checkpoint = Some(checkpoint_id_to_pb(id("4"))));
+    assert_eq!(done.unwrap().discarded_line, Some(id("1:9")));
+    assert_eq!(tails(&it, &["a", "b"]), [4, 4]);
+    assert_eq!(it.bench.state.line_id(&job()), Some(id("4")));
+    assert!(!it.worker("c").is_in_roster());
+}
+
+#[test]
+fn a_removed_job_has_its_earlier_checkpoints_with_their_own_workers() {
+    let mut it = Job::at(&["a", "b"], 2);
+    it.retire("b");
+    it.all_make(&["a"], "3");
+    assert!(it.change(0, Step::Retire(true)));
+
+    let done = it.roll_back(|it| it.checkpoint = Some(checkpoint_id_to_pb(id("2"))));
+    assert_eq!(done.unwrap().discarded_line, Some(id("3")));
+    assert_eq!(tails(&it, &["a", "b"]), [2, 2]);
+    assert_eq!(it.bench.state.line_id(&job()), Some(id("2")));
+}
+
+#[test]
+fn a_worker_that_only_a_savepoint_needs_expires_with_the_job() {
+    let mut it = Job::at(&["a", "b"], 2);
+    assert!(it.change(1, Step::AddSavepoint("s".into())));
+    it.retire("b");
+    it.all_make(&["a"], "3");
+    assert!(it.change(0, Step::Retire(true)));
+    assert!(it.bench.state.is_needed(it.worker("b")));
+
+    it.expire();
+    it.expire();
+    assert_eq!(it.bench.state.workers().count(), 0);
+}
+
+#[test]
+fn workers_that_were_removed_one_by_one_come_back_at_their_line() {
+    let mut it = Job::at(&["a", "b"], 2);
+    it.retire("a");
+    it.retire("b");
+    let done = it.roll_back(|_| {}).unwrap();
+    assert_eq!((done.checkpoint, done.workers.len()), (Some(id("2")), 2));
+}
+
+#[test]
+fn every_loss_of_confirmed_checkpoints_is_recorded() {
+    let last = |it: &Job| {
+        let last = it.bench.state.recovery(&job()).setbacks.last().cloned();
+        last.map(pb::LineSetback::from).map(|it| (it.from, it.to))
+    };
+    let [second, fourth] = ["2", "4"].map(|it| Some(checkpoint_id_to_pb(id(it))));
+
+    let mut it = removed();
+    it.accept(&take_over("j/a", None, RestorePoint::Checkpoint(id("4"))));
+    assert_eq!(last(&it), None);
+
+    let mut it = removed();
+    it.accept(&take_over("j/a", None, RestorePoint::Checkpoint(id("2"))));
+    assert_eq!(last(&it), Some((fourth, second)));
+
+    let mut it = removed();
+    it.accept(&Command::DeleteJournal("j/b/log".parse().unwrap()));
+    assert_eq!(last(&it), Some((fourth, None)));
+    let planned = it
+        .bench
+        .state
+        .plan_rollback(&job(), &RollbackTarget::default());
+    assert!(planned.is_err(), "{planned:?}");
+
+    // A worker that joins late makes confirmed checkpoints incomplete again.
+    let mut it = Job::at(&["a"], 4);
+    it.open("b");
+    it.all_make(&["b"], "1");
+    assert_eq!(it.roll_back(|_| {}).unwrap().discarded_line, Some(id("4")));
+}
