@@ -1,6 +1,7 @@
 //! Makes, checks and restores backups, in a [directory] or in [a bucket](s3). The format of their image is in [`crate::node::backup`].
 //! The [archive] shares their buckets and keys.
 
+mod advice;
 pub(crate) mod archive;
 mod compression;
 pub(crate) mod directory;

@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use super::{
+    advice,
     archive::{Archive, JobState},
     scratch::Scratch,
     source::Source,
@@ -53,7 +54,9 @@ impl WorkerRow {
             inexact: None,
             files: report.files + raw.count() as u64,
             bytes: journals().map(|journal| journal.bytes).sum(),
-            problem: first.map(|first| refusal(report.refused.len(), &first.path, &first.why)),
+            problem: first
+                .map(|first| refusal(report.refused.len(), &first.path, &first.why))
+                .map(advice::without_commands),
         }
     }
 }
@@ -91,7 +94,7 @@ async fn serve<T>(
     let client = Client::over(OfflineNode::ADDRESS, node.channel())?;
     let result = Box::pin(work(&client)).await;
     node.stop().await;
-    result
+    result.map_err(advice::of_backup)
 }
 
 /// To be asked before anything is fetched, which may take hours.
@@ -248,7 +251,7 @@ async fn try_worker(
         Err(error) if matches!(error.kind(), ErrorKind::Verification | ErrorKind::Rejected) => {
             Ok(WorkerRow {
                 worker: worker.to_string(),
-                problem: Some(error.to_string()),
+                problem: Some(advice::without_commands(error.to_string())),
                 ..WorkerRow::default()
             })
         }

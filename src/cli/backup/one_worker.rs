@@ -79,8 +79,10 @@ impl OneWorker {
                 "--map and --prefix are not for workers of `run`",
             ));
         }
+        let time = self.time();
         let when = match self.at {
             None | Some(At::Point(RestorePoint::Latest)) => None,
+            Some(At::Time(When::Ago(_))) => time.map(When::At),
             Some(At::Time(when) | At::Either(_, when)) => Some(when),
             Some(At::Point(_)) => {
                 return Err(Failure::usage(
@@ -123,8 +125,8 @@ impl OneWorker {
         scratch: &Path,
     ) -> Result<WorkerRow, Failure> {
         let (worker, options) = self.options()?;
-        let resolve = async |client: &Client| At::resolve(self.at, client, &worker, false).await;
-        workers::restore_one(context, (source, scratch), (options, &self.path), resolve).await
+        let choose = async |client: &Client| resolve(self.at, client, &worker).await;
+        workers::restore_one(context, (source, scratch), (options, &self.path), choose).await
     }
 
     /// Restores a worker from the state of its job. A time has chosen that state already.
@@ -135,7 +137,35 @@ impl OneWorker {
     ) -> Result<WorkerRow, Failure> {
         let (worker, options) = self.options()?;
         let at = self.at.clone().filter(|_| self.time().is_none());
-        let resolve = async |client: &Client| At::resolve(at, client, &worker, false).await;
-        workers::restore_archived(context, from, (options, &self.path), resolve).await
+        let choose = async |client: &Client| resolve(at, client, &worker).await;
+        workers::restore_archived(context, from, (options, &self.path), choose).await
     }
+}
+
+/// Asks an opened backup which state `--at` means. No other command lists a backup's savepoints, so
+/// the refusal of an unknown one does.
+async fn resolve(
+    at: Option<At>,
+    client: &Client,
+    worker: &WorkerRef,
+) -> Result<(RestorePoint, Option<When>), Failure> {
+    let resolved = At::resolve(at, client, worker, false).await?;
+    let (_, Some(When::Bookmark(name))) = &resolved else {
+        return Ok(resolved);
+    };
+    // The restore has better words for an unknown worker.
+    if !matches!(client.stat_worker(worker).await, Ok(Some(it)) if it.lease.is_none()) {
+        return Ok(resolved);
+    }
+
+    let savepoints = client.job_details(&worker.job).await?.savepoints;
+    let usable = savepoints.into_iter().filter(|it| !it.is_lost);
+    let names: Vec<_> = usable.map(|it| it.name).collect();
+    let there = match names.is_empty() {
+        true => "none".into(),
+        false => names.join(", "),
+    };
+    Err(Failure::refused(format!(
+        "cannot restore worker {worker}: the backup has no savepoint {name} of its job; it has {there}"
+    )))
 }

@@ -22,6 +22,8 @@
 //! worker continues in another journal, which a restore replays after this one if its name sorts after it. This happens only with
 //! a checkpoint that was committed at an offset within a record; [`JournaledDir`](super::JournaledDir) commits none.
 
+#[cfg(feature = "cli")]
+mod backup;
 mod copy;
 
 #[cfg(feature = "cli")]
@@ -97,26 +99,6 @@ impl Client {
         let found = Found::find(self, &restore.options, Goal::Worker).await?;
         found.refuse_lone_cut(self, &restore.options).await?;
         self.restore_found(restore, found).await
-    }
-
-    /// Restores a worker from an opened backup, where no other worker depends on it and nobody is fenced.
-    #[cfg(feature = "cli")]
-    pub(crate) async fn restore_from_backup(
-        &self,
-        options: RestoreOptions,
-        made_at_unix_ms: u64,
-    ) -> Result<RestoreReport, ClientError> {
-        let restore = Restore::new(self, options, &|_| {}).await?;
-        let found = Found::find(self, &restore.options, Goal::Worker).await?;
-        if found.is_volume() {
-            return self.copy_files(restore.options, &|_| {}).await;
-        }
-        let report = match self.restore_found(restore, found).await {
-            Err(ClientError::AfterTakeover { source, .. }) => return Err(*source),
-            restored => restored?,
-        };
-        crate::client::identity::Provenance::backdate(&report.directory, made_at_unix_ms)?;
-        Ok(report)
     }
 
     async fn restore_found(
