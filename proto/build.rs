@@ -42,6 +42,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "StoredJobRecovery",
     "StoredJobRewind",
     "StoredList",
+    "StoredPartialRewind",
     "StoredPiece",
     "StoredRange",
     "StoredRecovery",

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     console::{Context, Exit, Failure, Progress},
-    domain::{ClusterId, NodeId},
+    domain::{ClusterId, NodeId, State},
     env::task,
     node::backup::{self, BackupError, Manifest, OldCluster, Restoring},
 };
@@ -82,7 +82,16 @@ impl Source {
         if let Self::Bucket(..) = self {
             self.verify_copy(context, &restoring.image).await?;
         }
-        Ok(restoring.finish(old).await?)
+
+        let warn_of_rewinds = |state: &State| {
+            for job in state.partly_rewound_jobs() {
+                context.output.warn(&format!(
+                    "warning: the workers of job {job} are at different moments: `job rewind` had \
+                     rewound only some of the workers; repeat that command in the new cluster"
+                ));
+            }
+        };
+        Ok(restoring.finish_with(old, warn_of_rewinds).await?)
     }
 
     /// Stores the result of a check, for `list` and `prune`.

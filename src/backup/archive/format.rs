@@ -247,6 +247,9 @@ pub(crate) struct Header {
     /// The encoded `Dating` of the history: when the cluster was restored, and when its clocks went back.
     #[prost(bytes = "vec", tag = "20")]
     pub(crate) dating: Vec<u8>,
+    /// Those of the job that overlap its marks. The job's manifest may be uploaded later.
+    #[prost(message, repeated, tag = "21")]
+    pub(crate) partial_rewinds: Vec<crate::pb::StoredPartialRewind>,
 }
 
 /// By this time the journal had reached this offset, which may be within a record.

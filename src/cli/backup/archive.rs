@@ -194,7 +194,7 @@ impl Commands<'_> {
             // The objects of other workers must not keep this one from being restored.
             let doubt = Box::pin(aligned)
                 .await
-                .map_or_else(|it| Some(it.to_string()), |it| it.map(String::from));
+                .unwrap_or_else(|it| Some(it.to_string()));
             if let Some(why) = doubt {
                 finding.aside(|| self.context.output.warn(&cut_warning(&why)));
             }

@@ -265,7 +265,7 @@ impl Disaster<'_> {
         job.doubt = match when {
             Some(When::At(at)) if has_several => {
                 let cuts = Cuts::of(job.archived.as_ref());
-                states.find_map(|it| cuts.doubt(it, at)).map(String::from)
+                states.find_map(|it| cuts.doubt(it, at))
             }
             Some(When::Bookmark(_)) if !states.is_sorted_by(|a, b| a.unix_ms() == b.unix_ms()) => {
                 Some("their bookmarks were made one by one, and not by `job bookmark`".into())

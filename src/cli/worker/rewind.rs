@@ -154,6 +154,9 @@ impl Rewind {
             located => Ok(located),
         };
         let to = exactly(&when).await?;
+        if let Some(warning) = to.warning() {
+            context.output.warn(&warning);
+        }
         if client.is_before_deploy(worker, &to).await? {
             context.output.warn(&format!(
                 "warning: those files are from before the last deploy. The current version starts on them, and repeats its migrations. \

@@ -38,6 +38,9 @@ impl State {
                 copies.failure = None;
             }
             changes.push(StoreChange::Worker(id));
+            if !it.stopped {
+                self.note_started(&it.worker.job, it.at_unix_ms, changes);
+            }
         }
         Ok(Decision::Recorded)
     }

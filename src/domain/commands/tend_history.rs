@@ -309,6 +309,9 @@ impl State {
             undo_unix_ms: mark.unix_ms.saturating_sub(1),
         });
         changes.push(changed(id, mark.number));
+
+        let job = self.workers[&owner].name.job.clone();
+        self.note_rewound(&job, (rewind.id, mark.unix_ms), changes);
     }
 
     /// Keeps to the limit by dropping one base: the generation before it makes the same files from more records.

@@ -145,6 +145,7 @@ impl State {
         if recovery.archives_run_only {
             recovery = Recovery {
                 archives_run_only: true,
+                partial_rewinds: recovery.partial_rewinds,
                 ..Recovery::default()
             };
         }
@@ -235,6 +236,8 @@ impl State {
         for discard in &mut it.recovery.discards {
             discard.log_index = 0;
         }
+        // An unfinished rewind has ended with the lost cluster.
+        it.recovery.partial_rewinds.retain(|it| !it.is_open);
         // Workers may have resumed in the lost cluster, so the next rollback must fence them.
         if let Some(rollback) = &mut it.recovery.rollback {
             rollback.waiting.clear();

@@ -10,6 +10,8 @@
 //! savepoints   named states of the job
 //! survivors    workers that have outlived a lost cluster
 //! rewind       stops and starts all programs around a rewind
+//! partial_rewinds
+//!              when a rewind had reached only some of the workers
 //! times        makes one time mean one log position for all workers of `run`
 //! export       the job's records, for the archive
 //! ```
@@ -20,6 +22,7 @@ mod discards;
 #[cfg(feature = "cli")]
 mod export;
 mod fenced;
+mod partial_rewinds;
 mod removal;
 mod rewind;
 mod rollback;
@@ -40,8 +43,8 @@ pub(crate) use discards::Verdict;
 pub(crate) use export::JobExport;
 pub(crate) use survivors::{ClusterRestore, Survivor};
 pub(crate) use {
-    discards::Discard, fenced::FencedWorker, rewind::JobRewind, rollback::Rollback,
-    rosters::Roster, savepoints::Savepoint, setbacks::LineSetback,
+    discards::Discard, fenced::FencedWorker, partial_rewinds::PartialRewind, rewind::JobRewind,
+    rollback::Rollback, rosters::Roster, savepoints::Savepoint, setbacks::LineSetback,
 };
 
 use super::{
@@ -72,6 +75,8 @@ pub(crate) struct Recovery {
     savepoints: Vec<Savepoint>,
     /// The rewind that is under way, or was interrupted.
     pub(crate) rewind: Option<JobRewind>,
+    /// The oldest first. Only the last one may be open.
+    pub(crate) partial_rewinds: Vec<PartialRewind>,
     /// All workers were retired, and no checkpoint was made since.
     is_removed: bool,
     /// The recovery line that `job rm` has ended, for a rollback that brings the job back.
@@ -196,5 +201,5 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
     has_lost_line, archives_run_only, appended_unix_s, removed_line, removed_workers,
-    removed_rosters, fenced, setbacks, reopened_line, cluster_restore
+    removed_rosters, fenced, setbacks, reopened_line, cluster_restore, partial_rewinds
 } }

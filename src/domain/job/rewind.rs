@@ -25,17 +25,29 @@ pub(crate) struct JobRewind {
 
 impl State {
     /// When a worker's program was told to stop, if it is stopped.
-    fn stopped_at(&self, worker: &Worker) -> Option<u64> {
+    pub(super) fn stopped_at(&self, worker: &Worker) -> Option<u64> {
         let control = self.leases.get(&worker.id)?.control.as_ref()?;
         control.stopped.then_some(control.at_unix_ms)
     }
 
     /// The job's rewind, unless somebody has started a program since.
-    fn undisturbed_rewind(&self, job: &JobName) -> Option<&JobRewind> {
+    pub(super) fn undisturbed_rewind(&self, job: &JobName) -> Option<&JobRewind> {
         self.recovery(job).rewind.as_ref().filter(|rewind| {
             self.programs_of(job)
                 .all(|it| self.stopped_at(it) == Some(rewind.stopped_unix_ms))
         })
+    }
+
+    /// Whether the last rewind of each worker has this id.
+    pub(super) fn are_all_rewound(&self, job: &JobName, id: u64) -> bool {
+        let mut volumes = self.programs_of(job).filter_map(|it| self.volume_of(it));
+        volumes.all(|(_, it)| it.rewound.is_some_and(|it| it.id == id))
+    }
+
+    /// Whether the servers are still preparing the rewind of a worker.
+    pub(super) fn is_any_rewinding(&self, job: &JobName) -> bool {
+        let mut volumes = self.programs_of(job).filter_map(|it| self.volume_of(it));
+        volumes.any(|(_, it)| it.pending.iter().any(|it| it.rewind.is_some()))
     }
 
     fn own_rewind(&self, job: &JobName, id: u64) -> Result<&JobRewind, Refusal> {
@@ -108,19 +120,18 @@ impl State {
         job: &JobName,
         id: u64,
     ) -> Result<Option<JobRewind>, Refusal> {
-        let volumes = || self.programs_of(job).filter_map(|it| self.volume_of(it));
-        let are_all_rewound = volumes().all(|(_, it)| it.rewound.is_some_and(|it| it.id == id));
+        let are_all_rewound = self.are_all_rewound(job, id);
         if self.recovery(job).rewind.is_none() && are_all_rewound {
             return Ok(None);
         }
 
         let rewind = self.own_rewind(job, id)?;
-        let is_none_rewound = volumes().all(|(journal, history)| {
+        let mut volumes = self.programs_of(job).filter_map(|it| self.volume_of(it));
+        let is_none_rewound = volumes.all(|(journal, history)| {
             let mut bookmarks = history.timeline.bookmarks.iter();
             bookmarks.all(|it| it.name != rewind.undo || it.position == journal.tail.0)
         });
-        let is_pending = volumes().any(|(_, it)| it.pending.iter().any(|it| it.rewind.is_some()));
-        if is_pending || !(are_all_rewound || is_none_rewound) {
+        if self.is_any_rewinding(job) || !(are_all_rewound || is_none_rewound) {
             return Err(Refusal::Other(
                 "only some of its workers are rewound".into(),
             ));

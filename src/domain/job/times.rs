@@ -44,6 +44,20 @@ impl State {
         worker: &crate::domain::Worker,
         asked: u64,
         now: u64,
+    ) -> (u64, Option<String>) {
+        let (cut, doubt) = self.cut_of_marks(worker, asked, now);
+        let mut rewinds = self.recovery(&worker.name.job).partial_rewinds.iter();
+        let rewind = rewinds.find(|it| it.overlaps(cut, asked));
+        (cut, rewind.map(|it| it.doubt()).or(doubt.map(String::from)))
+    }
+
+    /// The same, as far as the workers' marks show it.
+    #[cfg(feature = "server")]
+    fn cut_of_marks(
+        &self,
+        worker: &crate::domain::Worker,
+        asked: u64,
+        now: u64,
     ) -> (u64, Option<&'static str>) {
         let volumes = || {
             self.workers_of(&worker.name.job)

@@ -14,7 +14,7 @@ use std::{
 
 use super::{recover::Position, succession};
 use crate::{
-    domain::{ClusterId, Member, NodeId},
+    domain::{ClusterId, Member, NodeId, State},
     env::{fs, rng, task},
     raft::{begin_restored, checksum, end_of_image},
     storage::{
@@ -274,6 +274,15 @@ impl Restoring {
 
     /// Installs the image, and gives the directory a log and an identity.
     pub(crate) async fn finish(self, old: OldCluster) -> Result<(ClusterId, NodeId), BackupError> {
+        self.finish_with(old, |_| {}).await
+    }
+
+    /// The same, and shows the backup's state to `inspect`.
+    pub(crate) async fn finish_with(
+        self,
+        old: OldCluster,
+        inspect: impl FnOnce(&State),
+    ) -> Result<(ClusterId, NodeId), BackupError> {
         let Self {
             image,
             manifest,
@@ -286,6 +295,7 @@ impl Restoring {
             state::open(&state_dir, STATE_BYTES)?.install(&image)
         });
         let state = installed.await?;
+        inspect(&state);
         let node = NodeId(state.counters().next_node);
         let incarnation = rng::u64();
         let (wal, _) = Wal::open(

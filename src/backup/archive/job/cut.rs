@@ -3,7 +3,7 @@
 //! There are two kinds of cuts: the offsets in a manifest, and the end of a second by which all
 //! chains are complete. Only a manifest shows whether a chain has ended because its worker is idle.
 
-use super::{ArchivedJob, JobState};
+use super::{ArchivedJob, JobHead, JobState};
 use crate::{
     backup::{
         Error,
@@ -13,6 +13,7 @@ use crate::{
     domain::{
         ClusterId,
         history::{Marks, SECOND_MS},
+        job::PartialRewind,
     },
 };
 
@@ -20,8 +21,12 @@ use crate::{
 const SLACK_MS: u64 = 3000;
 const NO_MANIFEST: &str = "the archive does not show whether they were idle or behind, as with uploads before release 0.5.0";
 
-/// The newest manifests of a job that have a cut, the newest first.
-pub(crate) struct Cuts<'a>(Vec<&'a JobState>);
+pub(crate) struct Cuts<'a> {
+    /// The newest manifests of the job that have a cut, the newest first.
+    recent: Vec<&'a JobState>,
+    /// The newest manifest of each of the job's clusters.
+    newest: Vec<&'a JobState>,
+}
 
 /// Whether the servers may have thinned the times around `at` before they uploaded them.
 fn may_be_thinned(found: &Found, at: u64) -> bool {
@@ -62,21 +67,56 @@ impl<'a> Cuts<'a> {
         let recent = job
             .into_iter()
             .flat_map(|it| it.heads[0].recent.iter().flatten());
-        Self(
-            recent
+        let heads = job.into_iter().flat_map(|it| &it.heads);
+        Self {
+            recent: recent
                 .filter(|it| !it.manifest.volumes.is_empty())
                 .collect(),
-        )
+            newest: heads.filter_map(JobHead::readable).collect(),
+        }
+    }
+
+    /// Says so if a rewind had reached only some of the job's workers at a time from `first` to
+    /// `last`. The headers of these states may know more than the manifests.
+    fn rewind_doubt(&self, states: &[&Found], (first, last): (u64, u64)) -> Option<String> {
+        let mut known = Vec::<PartialRewind>::new();
+        for state in &self.newest {
+            // An unfinished rewind has ended with its cluster.
+            let is_own = states
+                .iter()
+                .any(|it| it.chain.id.cluster == state.cluster());
+            let all = state.export.recovery.partial_rewinds.iter();
+            known.extend(all.filter(|it| is_own || !it.is_open));
+        }
+        let of_headers = states.iter().flat_map(|it| &it.header.partial_rewinds);
+        known.extend(of_headers.flat_map(|it| PartialRewind::try_from(*it)));
+
+        // An object that was uploaded during a rewind lacks its end.
+        let is_outdated = |open: &PartialRewind| {
+            let mut ended = known.iter().filter(|it| !it.is_open);
+            open.is_open
+                && ended.any(|it| (it.from_unix_ms..=it.to_unix_ms).contains(&open.from_unix_ms))
+        };
+        let mut current = known.iter().filter(|it| !is_outdated(it));
+        current
+            .find(|it| it.overlaps(first, last))
+            .map(PartialRewind::doubt)
     }
 
     /// The time before which a worker's state at `end` has all its changes.
     fn complete_until(&self, found: &Found, end: Mark) -> u64 {
-        let reached = self.0.iter().filter(|it| it.is_reached(found, end));
+        let reached = self.recent.iter().filter(|it| it.is_reached(found, end));
         reached.map(|it| it.unix_ms()).fold(end.unix_ms, u64::max)
     }
 
     /// Why the job's other workers may not be at the same moment as a state that a time has found.
-    pub(crate) fn doubt(&self, found: &Found, at: u64) -> Option<&'static str> {
+    pub(crate) fn doubt(&self, found: &Found, at: u64) -> Option<String> {
+        self.rewind_doubt(&[found], (second_before(at), at))
+            .or_else(|| self.upload_doubt(found, at).map(String::from))
+    }
+
+    /// The same, as far as the reason lies in the uploads.
+    fn upload_doubt(&self, found: &Found, at: u64) -> Option<&'static str> {
         if may_be_thinned(found, at) {
             return Some(
                 "that time was uploaded or copied over an hour later, and may be thinned; give a whole minute, or after 30 days a whole hour",
@@ -89,7 +129,7 @@ impl<'a> Cuts<'a> {
             .last()
             .map_or(found.mark, |it| it.end());
         let is_complete = at < self.complete_until(found, end);
-        match self.0.first().and_then(|it| it.end_of(found)) {
+        match self.recent.first().and_then(|it| it.end_of(found)) {
             None => (!is_complete).then_some(NO_MANIFEST),
             Some(cut) => (found.mark.offset > cut || !is_complete && end.offset < cut)
                 .then_some("their uploads end at about that time; give an earlier one"),
@@ -99,14 +139,14 @@ impl<'a> Cuts<'a> {
     /// Says so if the job had another worker than these.
     fn lacking(&self, workers: &[(Search, Found)]) -> Option<String> {
         let is_there = |name: &str| workers.iter().any(|(search, _)| search.name() == name);
-        let mut listed = self.0.first()?.manifest.volumes.iter();
+        let mut listed = self.recent.first()?.manifest.volumes.iter();
         let lacking = listed.find(|it| it.offset > 0 && !is_there(&it.worker))?;
         Some(format!("{} is not restored", lacking.worker))
     }
 
     /// The newest manifest that all states have reached, unless the cut at this `second` is newer.
     fn reached_by(&self, states: &[&Found], second: u64) -> Option<&'a JobState> {
-        let mut cuts = self.0.iter().copied();
+        let mut cuts = self.recent.iter().copied();
         let cut = cuts.find(|cut| states.iter().all(|it| cut.is_reached(it, it.mark)))?;
         let is_latest = states
             .iter()
@@ -116,7 +156,21 @@ impl<'a> Cuts<'a> {
 
     /// Moves the workers' latest states back to their newest cut. Otherwise leaves them as they
     /// are, and returns why. Only `at_any_cost` does it give up more than one interval of changes.
+    /// Also returns a doubt if the cut lies within a rewind of the job.
     pub(crate) async fn align(
+        &self,
+        workers: &mut [(Search, Found)],
+        at_any_cost: bool,
+    ) -> Result<Option<String>, Error> {
+        let doubt = self.move_to_cut(workers, at_any_cost).await?;
+
+        // A rewind is a change, so the newest change shows whether the last worker was rewound.
+        let states: Vec<_> = workers.iter().map(|it| &it.1).collect();
+        let newest_ms = states.iter().map(|it| it.unix_ms()).fold(0, u64::max);
+        Ok(self.rewind_doubt(&states, (newest_ms, newest_ms)).or(doubt))
+    }
+
+    async fn move_to_cut(
         &self,
         workers: &mut [(Search, Found)],
         at_any_cost: bool,
@@ -147,12 +201,12 @@ impl<'a> Cuts<'a> {
                 "{why}. Each has its latest state; with --consistent all go back to {time}"
             ))
         };
-        if self.0.is_empty() && !at_any_cost {
+        if self.recent.is_empty() && !at_any_cost {
             return Ok(choice(NO_MANIFEST));
         }
 
         let newest_ms = workers.iter().map(|it| it.1.unix_ms()).fold(0, u64::max);
-        let every_ms = self.0.first().map_or(0, |it| it.manifest.every_ms);
+        let every_ms = self.recent.first().map_or(0, |it| it.manifest.every_ms);
         let owed_ms = newest_ms.saturating_sub(every_ms).saturating_sub(SLACK_MS);
         let mut moves = Vec::new();
         for (nth, (search, latest)) in workers.iter_mut().map(|it| &mut **it).enumerate() {
@@ -202,10 +256,12 @@ impl<'a> Cuts<'a> {
         (archive, cluster): (&Archive, Option<ClusterId>),
         (search, found): (&mut Search, &mut Found),
         at: u64,
-    ) -> Result<Option<&'static str>, Error> {
+    ) -> Result<Option<String>, Error> {
         let second = second_before(at);
         let doubt = self.doubt(found, at);
-        if found.unix_ms() <= second && doubt.is_none() || doubt.is_some() && !self.0.is_empty() {
+        if found.unix_ms() <= second && doubt.is_none()
+            || doubt.is_some() && !self.recent.is_empty()
+        {
             return Ok(doubt);
         }
         let mut all = archive.survey(None, cluster).await?.workers;
@@ -225,7 +281,7 @@ impl<'a> Cuts<'a> {
         }
         if found.unix_ms() == at || search.peek(When::At(second)).await?.is_none() {
             return Ok(Some(
-                "a worker has written later in the same second; give a whole second",
+                "a worker has written later in the same second; give a whole second".into(),
             ));
         }
         *found = search.find(Some(When::At(second)), search.fallback).await?;

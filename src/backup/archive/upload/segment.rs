@@ -147,6 +147,8 @@ impl OpenChain {
             .bookmarks
             .iter()
             .filter(|it| it.position <= to.0);
+        let rewinds = state.recovery(&worker.name.job).partial_rewinds.iter();
+        let rewinds = rewinds.filter(|it| it.overlaps(segment.first_date.0, segment.last_date.0));
         let header = Header {
             first_epoch: state.counters().first_epoch.0,
             // IMPORTANT: with the present epoch on older records, a restored cluster would seem newer than a host's newer copy.
@@ -183,6 +185,7 @@ impl OpenChain {
                 .map(|it| it.by.clone()),
             retired_ms: worker.retired_at_unix_ms,
             dating: history.dating.encode_to_vec(),
+            partial_rewinds: rewinds.map(|it| (*it).into()).collect(),
             ..self.end.next_header(start, segment, base_ms)
         };
         Some((segment, header))
