@@ -36,7 +36,10 @@ async fn restored(host: &Host, source: &str, at: &str) -> (String, usize) {
         "rm -rf out; mkdir out; for w in a b; do {source} bank/$w --at {at} --to out/$w >/dev/null; done; echo $(cat out/*/coins)"
     );
     let output = host.output(&script).await.done();
-    (output.stdout.trim().into(), output.stderr.matches(DOUBT).count())
+    (
+        output.stdout.trim().into(),
+        output.stderr.matches(DOUBT).count(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,7 +54,8 @@ async fn a_time_within_a_rewind_of_a_job_gets_a_warning_or_a_refusal() {
     give(&host, [20, 80]).await;
     let before = next_second().await;
     caught_up(&cluster).await;
-    host.sh("mkdir early; cp -a archive/job-* early").await;
+    host.sh("mkdir early; cd archive; cp -a --parents */job-*/manifests/*[0-9a-f] ../early")
+        .await;
 
     phase("a rewind that is interrupted after its first worker");
     stop_programs(&cluster).await;
@@ -84,7 +88,8 @@ async fn a_time_within_a_rewind_of_a_job_gets_a_warning_or_a_refusal() {
     host.fails(&whole, 0, &[DOUBT]).await;
 
     phase("a disaster before the job's manifest has the rewind");
-    let stale = "mkdir lost; tar -C archive --exclude='*.tmp' --exclude='job-*' -c . | tar -C lost -x
+    let stale =
+        "mkdir lost; tar -C archive --exclude='*.tmp' --exclude='job-*' -c . | tar -C lost -x
         cp -a early/* lost; $BIN backup restore lost --key-file key --data-dir stale --consistent";
     host.fails(stale, 0, &[DOUBT]).await;
 
