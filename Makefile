@@ -130,7 +130,7 @@ test-long: python ## run the other tests of CI
 # Alone, each of these lanes would leave a core idle: the first mostly waits, and the second mostly
 # compiles one crate. CI adds the linters to the second. `tools` installs all that the lanes share.
 long-lanes: runner
-	@$(RUNNER) lanes 'machines-test power-cuts' \
+	@$(RUNNER) lanes 'machines-test power-cuts job-model' \
 		'monitoring-check api-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
 
 # The tests with deadlines leave the cores idle for most of their time.
@@ -154,7 +154,7 @@ test-release: python ## run the slowest tests, before a release
 
 release-tools: build programs $(CARGO_DEB) $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 release-lanes: runner
-	@$(RUNNER) lanes machines-release power-cuts-all 'python-package-git install-test features doc-all sim-soak'
+	@$(RUNNER) lanes machines-release power-cuts-all job-model-soak 'python-package-git install-test features doc-all sim-soak'
 
 fmt:
 	@COMPONENTS=rustfmt .ci/packages
@@ -184,12 +184,13 @@ lint-shell:
 lint-c: packages
 	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src cluster-tests/power-cuts jepsen-style -name '*.c')
 
-PYTHON_SOURCES = .ci/runner cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python deploy/shop
+PYTHON_SOURCES = .ci/runner cluster-tests/job-model cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python deploy/shop
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
 	$(PYTHON)/bin/ruff check --no-cache $(PYTHON_SOURCES)
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
+	$(MYPY) --strict cluster-tests/job-model
 	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --strict cluster-tests/power-cuts
 	$(MYPY) --strict deploy/python deploy/shop cluster-tests/python/package
@@ -297,6 +298,12 @@ csi-program: packages
 power-cuts: POWER_CUTS = --sample 2
 power-cuts power-cuts-all: build
 	cluster-tests/power-cuts/test.sh $(PROGRAM) $(POWER_CUTS)
+
+# Random operations on jobs, whose results are compared with a model.
+job-model: JOB_MODEL = --seed 1 --operations 100
+job-model-soak: JOB_MODEL = --seed 2 --seconds 600
+job-model job-model-soak: build python
+	$(LIMITED) python3 -B cluster-tests/job-model/main.py $(PROGRAM) $(JOB_MODEL)
 
 # `init --ssh` and `deploy` on machines with a real systemd and sshd, as root.
 machines-test: build
