@@ -31,7 +31,8 @@ pub(super) fn succession(clusters: &[ClusterFacts]) -> Option<Vec<ClusterId>> {
     let follows = |later: &ClusterFacts, earlier: &ClusterFacts, is_newest: bool| match later.origin
     {
         Some(origin) => {
-            earlier.origin.map_or(0, |it| it.era) < origin.era
+            // Its era may be lower, because an old full backup does not know of later clusters.
+            origin.era > 0
                 && earlier.last_ms < origin.restored_ms
                 && !earlier.saw.contains(&later.id)
         }
@@ -43,6 +44,13 @@ pub(super) fn succession(clusters: &[ClusterFacts]) -> Option<Vec<ClusterId>> {
             .all(|earlier| follows(later, earlier, nth + 1 == clusters.len()))
     });
     is_one_history.then(|| clusters.iter().map(|it| it.id).collect())
+}
+
+/// The highest era that any of the clusters can have. Each unreadable one may have begun another.
+pub(super) fn newest_era(clusters: &[ClusterFacts]) -> u64 {
+    let known = clusters.iter().filter_map(|it| Some(it.origin?.era)).max();
+    let unreadable = clusters.iter().filter(|it| it.origin.is_none()).count();
+    known.unwrap_or(0) + unreadable as u64
 }
 
 /// What is known of one chain of a worker.
@@ -139,7 +147,8 @@ mod tests {
             ("restored from an older backup", vec![first(), cluster(2, 1, 20, 5)], true),
             ("the first wrote after the clone", vec![first(), cluster(2, 1, 5, 30)], false),
             ("the first rested beside the clone", vec![saw(2, first()), cluster(2, 1, 20, 30)], false),
-            ("two clones", vec![first(), cluster(2, 1, 20, 30), cluster(3, 1, 40, 50)], false),
+            ("one backup, twice", vec![first(), cluster(2, 1, 20, 30), cluster(3, 1, 40, 50)], true),
+            ("two clones", vec![first(), cluster(2, 1, 20, 45), cluster(3, 1, 40, 50)], false),
             ("a new, empty cluster", vec![first(), cluster(2, 0, 0, 30)], false),
             ("the old ones are cold", vec![unreadable(1, 10), unreadable(2, 30), cluster(3, 2, 40, 50)], true),
             ("an empty cluster after a cold one", vec![unreadable(1, 40), cluster(2, 0, 0, 50)], false),

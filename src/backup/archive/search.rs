@@ -16,7 +16,7 @@ use crate::{
     backup::{Error, Unreadable},
     client::history::{SKEW_MS_MAX, When, exact_time},
     console::Failure,
-    domain::{ClusterId, JobName, Offset, WorkerRef, token::EPOCHS_SKIPPED},
+    domain::{ClusterId, JobName, Offset, WorkerRef},
     env::time,
 };
 
@@ -471,25 +471,10 @@ impl Search {
             .worker
             .take()
             .or_else(|| header.as_ref()?.worker.parse().ok());
-        let Some((mut header, worker)) = header.zip(self.worker.clone()) else {
+        let Some((header, worker)) = header.zip(self.worker.clone()) else {
             return Ok(None);
         };
-        // A new cluster must follow the newest one, even if only an earlier one's objects can be read.
         let chain = self.readers[nth].chain.clone();
-        let later = self
-            .clusters
-            .iter()
-            .rev()
-            .take_while(|it| **it != chain.id.cluster)
-            .count() as u64;
-        let known = self
-            .readers
-            .iter()
-            .filter_map(|it| Some(it.known_head()?.header.first_epoch));
-        header.first_epoch = known.fold(
-            header.first_epoch.saturating_add(later * EPOCHS_SKIPPED),
-            u64::max,
-        );
         Ok(Some(Found {
             worker,
             inexact: None,

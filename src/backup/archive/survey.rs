@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
-    Archive, READS_MAX, Search,
+    Archive, Found, JobState, READS_MAX, Search,
     chain::{Chain, HEADS_MAX, REMOVED, SAW},
     choice::{self, ClusterFacts, Origin},
     job::{ArchivedJob, JobChain, JobHead, job_heads},
@@ -15,7 +15,7 @@ use crate::{
     backup::{Error, command},
     client::history::exact_time,
     console::Failure,
-    domain::{ClusterId, WorkerRef},
+    domain::{ClusterId, WorkerRef, token::EPOCHS_SKIPPED},
 };
 
 /// The workers of one history.
@@ -26,8 +26,28 @@ pub(crate) struct Survey {
     /// Whether the archive has other workers of `run` than the one that was asked for.
     pub(crate) has_others: bool,
     pub(crate) newest_cluster: Option<ClusterId>,
+    pub(crate) newest_era: NewestEra,
     /// How many workers only other clusters than the chosen one have.
     pub(crate) elsewhere: u64,
+}
+
+/// The highest era of any cluster in the history.
+#[derive(Clone, Copy)]
+pub(crate) struct NewestEra(u64);
+
+impl NewestEra {
+    /// Notes the era in the states of a new cluster, which then [begins the next
+    /// one](crate::domain::FencePast). The states may be from an earlier cluster than the newest.
+    pub(crate) fn hand_to<'a>(
+        self,
+        volumes: impl Iterator<Item = &'a mut Found>,
+        jobs: impl Iterator<Item = &'a mut JobState>,
+    ) {
+        let of_volumes = volumes.map(|it| &mut it.header.first_epoch);
+        for first_epoch in of_volumes.chain(jobs.map(|it| &mut it.export.first_epoch.0)) {
+            *first_epoch = self.0.saturating_mul(EPOCHS_SKIPPED).max(*first_epoch);
+        }
+    }
 }
 
 impl Archive {
@@ -72,7 +92,12 @@ impl Archive {
             .try_collect()
             .await?;
         let mut readers: Vec<_> = readers.into_iter().flatten().collect();
-        let clusters = self.succession(&mut readers, &heads).await?;
+        let (clusters, newest_era) = self.succession(&mut readers, &heads).await?;
+        // A cluster may have archived nothing but settings.
+        let newest_era = heads
+            .iter()
+            .filter_map(|it| Some(it.readable()?.export.first_epoch.era()))
+            .fold(newest_era, u64::max);
         heads.retain(|it| is_wanted_job(&it.chain));
 
         let mut by_worker = BTreeMap::<_, Vec<_>>::new();
@@ -98,18 +123,19 @@ impl Archive {
         Ok(Survey {
             workers,
             newest_cluster: clusters.last().copied(),
+            newest_era: NewestEra(newest_era),
             elsewhere: elsewhere + workers_in(other_jobs).await?,
             has_others,
             jobs: by_job(heads, &clusters),
         })
     }
 
-    /// The clusters of these chains, the oldest first.
+    /// The clusters of these chains, the oldest first. If there are several, also their highest era.
     async fn succession(
         &self,
         readers: &mut [Reader],
         jobs: &[JobHead],
-    ) -> Result<Vec<ClusterId>, Error> {
+    ) -> Result<(Vec<ClusterId>, u64), Error> {
         // The settings of a job are no history of their own.
         let is_history = |it: &&JobHead| {
             it.readable()
@@ -122,7 +148,7 @@ impl Archive {
             .chain(of_jobs)
             .collect();
         if all.len() < 2 {
-            return Ok(Vec::from_iter(all));
+            return Ok((Vec::from_iter(all), 0));
         }
 
         // The newest objects are the least likely to be cold.
@@ -145,7 +171,9 @@ impl Archive {
         }
 
         clusters.sort_by_key(|it| it.origin.map(|it| it.restored_ms));
-        choice::succession(&clusters).ok_or_else(|| {
+        let era = choice::newest_era(&clusters);
+        let order = choice::succession(&clusters);
+        order.map(|it| (it, era)).ok_or_else(|| {
             let message =
                 format!("{self} was written by clusters that do not follow each other: choose one");
             clusters

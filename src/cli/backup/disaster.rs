@@ -89,6 +89,7 @@ impl Commands<'_> {
     ) -> Result<(), Failure> {
         let is_earlier = matches!(goal, Goal::Time(_) | Goal::Savepoint(_));
         let (survey, from) = self.live_workers(is_earlier).await?;
+        let newest_era = survey.newest_era;
         let mut found = BTreeMap::<_, (Option<ArchivedJob>, Vec<Search>)>::new();
         for search in survey.workers {
             let name = search
@@ -117,8 +118,11 @@ impl Commands<'_> {
 
         // After an unreadable object the directory is made anew, with other objects or without their worker.
         loop {
-            jobs.values_mut()
-                .for_each(|it| disaster.forget_removals(it));
+            for job in jobs.values_mut() {
+                disaster.forget_removals(job);
+                let states = job.found.iter_mut().map(|it| &mut it.state);
+                newest_era.hand_to(job.volumes.iter_mut().map(|it| &mut it.1), states);
+            }
             let volumes: Vec<_> = jobs
                 .values()
                 .flat_map(|it| &it.volumes)

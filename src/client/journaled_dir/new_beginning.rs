@@ -217,6 +217,7 @@ impl Place<'_> {
             }
             _ => RestorePoint::Latest,
         };
+        epoch = found.reopened_as.unwrap_or(epoch);
         loop {
             epoch = client.takeover(worker, Some(epoch), point, by).await?.epoch;
             if epoch > held || held.0 - epoch.0 >= TAKEOVERS_MAX {

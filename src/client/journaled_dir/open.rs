@@ -175,7 +175,23 @@ impl Opening<'_> {
             WorkerIdentity::read(self.place.directory)?,
         );
         let held = known.as_ref().map(|identity| identity.epoch);
-        match self.place.client.open_worker(worker, held).await {
+        let opened = self.place.client.open_worker(worker, held).await;
+
+        // In a restored cluster, an open replaces the worker's epoch without taking the worker over.
+        if let Err(error) = &opened
+            && let Some(Rejected::EpochFenced { held, current, .. }) = error.rejected()
+            && held < current
+            && let Some(stat) = self.place.client.stat_worker(worker).await?
+            && let Some(lost) = stat.lost_epoch
+        {
+            let mut known = known.filter(|_| lost == held.0);
+            if let Some(identity) = &mut known {
+                identity.epoch = Epoch(stat.epoch);
+            }
+            return Ok(known);
+        }
+
+        match opened {
             Ok((epoch, _)) => Ok(known.or_else(|| Some(WorkerIdentity::new(worker, epoch)))),
             Err(error) => match error.rejected() {
                 Some(Rejected::UnknownWorker { .. }) => Ok(None),

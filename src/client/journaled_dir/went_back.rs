@@ -24,6 +24,8 @@ pub(in crate::client) struct InCluster {
     first_epoch: u64,
     /// `None`: the worker is unknown.
     pub(in crate::client) epoch: Option<Epoch>,
+    /// The epoch that an open has put in place of `epoch` in a restored cluster, without a takeover.
+    pub(super) reopened_as: Option<Epoch>,
     pub(super) bytes: u64,
     pub(super) checkpoints: Vec<CheckpointId>,
     /// Whether the worker was only registered, and has written nothing.
@@ -110,7 +112,9 @@ impl InCluster {
                 .and_then(|lease| lease.copies)
                 .unwrap_or_default();
         }
-        (found.epoch, found.bytes) = (Some(Epoch(stat.epoch)), stat.bytes);
+        found.epoch = Some(Epoch(stat.lost_epoch.unwrap_or(stat.epoch)));
+        found.reopened_as = stat.lost_epoch.map(|_| Epoch(stat.epoch));
+        found.bytes = stat.bytes;
         found.is_blank = takeover.by == OpenWorker::FIRST_OPEN && stat.bytes == 0;
         found.is_ours = takeover.by == by;
         if !found.is_ours && !found.is_blank {

@@ -274,7 +274,9 @@ impl Job {
             self.require_workers(planned.workers.iter().map(String::as_str))?;
 
             let (stat, last) = self.standing(worker).await?;
-            if is_new(&stat)
+            // A lost cluster may have had this job, so its rollback epoch 0 may be used up.
+            let is_restored = stat.went_back || Epoch(stat.epoch).era() > 0;
+            if is_new(&stat) && (!is_restored || last.rollback_epoch > 0)
                 || planned.is_done
                     && last
                         .waiting_workers

@@ -1,5 +1,7 @@
 //! After the cluster was restored from a backup, the newest copy wins, and no newer one is overwritten.
 
+mod survivors;
+
 use dos_cluster_tests::{TestCluster, phase};
 use rustix::process::Signal;
 
