@@ -22,6 +22,9 @@ pub mod memory;
 pub mod ops;
 pub mod scan;
 
+// `archive` includes a file of the library, which names this module.
+use dos_cluster::pb;
+
 #[cfg(test)]
 mod tests {
     use std::{fs, process::Command};
