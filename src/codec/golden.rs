@@ -143,6 +143,13 @@ fn with_timeline(history: History) -> History {
     }
 }
 
+fn with_saved(fold: Option<Fold>) -> History {
+    History {
+        saved: history(fold).earlier,
+        ..History::default()
+    }
+}
+
 fn with_dating() -> History {
     let dating = pb::Dating {
         restorations: vec![pb::Restoration {
@@ -703,6 +710,10 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         (
             "history-dating",
             value::history::encode(journal.id, &with_dating(), 0).unwrap(),
+        ),
+        (
+            "history-saved",
+            value::history::encode(journal.id, &with_saved(folded.fold), 0).unwrap(),
         ),
         ("history-mark", of_history(1)),
         (

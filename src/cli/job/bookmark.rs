@@ -21,7 +21,7 @@ Examples:
   dos-cluster job bookmark orders --rm before-upgrade
 
 Workers of `run` each get a bookmark of this name, all at the same moment. For workers with
-checkpoints it keeps the recovery line, and their journals are not compacted until it is removed.
+checkpoints it keeps the recovery line, which takes about the space of their files.
 Exit code 4 if the name is taken, or the job has both kinds of workers, or no recovery line.")]
 pub(super) struct Bookmark {
     /// The job

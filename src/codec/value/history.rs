@@ -75,6 +75,8 @@ pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Opti
     }
     if number == 0 {
         body.extend(history.dating.encode_to_vec());
+        let saved = history.saved.iter().map(|it| (*it).into()).collect();
+        body.extend(pb::StoredSavedStates { saved }.encode_to_vec());
     }
     Some(seal_as(VERSIONED, std::iter::once(&body[..])))
 }
@@ -120,6 +122,8 @@ fn decode_history(body: Bytes) -> Result<(Item, HistoryRecord), CodecError> {
     let (number, record) = match required(WHAT, stored.record)? {
         Record::History(history) => {
             let dating = pb::Dating::decode(body.clone()).map_err(damaged)?;
+            let stored = pb::StoredSavedStates::decode(body.clone()).map_err(damaged)?;
+            let saved = stored.saved.into_iter().map(TryInto::try_into);
             let timeline = pb::StoredTimeline::decode(body)
                 .map_err(damaged)?
                 .timeline
@@ -129,6 +133,7 @@ fn decode_history(body: Bytes) -> Result<(Item, HistoryRecord), CodecError> {
                 HistoryRecord::History(Box::new(History {
                     timeline,
                     dating,
+                    saved: saved.collect::<Result<_, _>>()?,
                     ..history.try_into()?
                 })),
             )

@@ -63,7 +63,7 @@ impl State {
     }
 
     /// Begins a base with the files at an offset, in place of any other that is being made.
-    pub(super) fn begin_base(
+    pub(in crate::domain) fn begin_base(
         &mut self,
         id: JournalId,
         at: Offset,
@@ -88,7 +88,7 @@ impl State {
     }
 
     /// Adds an empty journal that belongs to the history of another one.
-    pub(super) fn add_nameless(
+    pub(in crate::domain) fn add_nameless(
         &mut self,
         of: JournalId,
         changes: &mut Vec<StoreChange>,

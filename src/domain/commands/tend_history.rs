@@ -124,8 +124,13 @@ impl State {
 
     /// The checkpoint that keeps a journal from being folded at an offset. Those of a worker of `run` go with its old history instead.
     pub(crate) fn fold_waits_for(&self, journal: &Journal, at: Offset) -> Option<CheckpointId> {
+        if self.is_volume(journal) {
+            return None;
+        }
         let mut needing = self.checkpoints_before(journal, at);
-        needing.next().filter(|_| !self.is_volume(journal))
+        needing
+            .find(|it| !self.fold_passes(journal, it))
+            .map(|it| it.id)
     }
 
     /// The checkpoints that cover some of a journal's bytes, but not all before `at`.
@@ -133,10 +138,10 @@ impl State {
         &self,
         journal: &Journal,
         at: Offset,
-    ) -> impl Iterator<Item = CheckpointId> {
+    ) -> impl Iterator<Item = &Checkpoint> {
         let needs = move |it: &&Checkpoint| (1..at.0).contains(&it.covered(journal.id).0);
         let checkpoints = self.workers[&journal.owner].checkpoints.values();
-        checkpoints.filter(needs).map(|checkpoint| checkpoint.id)
+        checkpoints.filter(needs)
     }
 
     /// Puts the base into force, unless a checkpoint needs the present one: then it returns that.
@@ -151,6 +156,10 @@ impl State {
         let list = self.finished_list(id, finish)?;
         let base_end = list.as_ref().map_or(base.tail, List::end);
         if let Some(moment) = self.histories[&id].timeline.making {
+            if !self.is_volume(&self.journals[&id]) {
+                self.finish_saved(id, (base_end, Offset(finish.own_from)), list, changes)?;
+                return Ok(None);
+            }
             self.finish_state(id, (base.id, base_end), moment, changes);
             self.keep_pending(id, list, changes);
             return Ok(None);
@@ -207,6 +216,7 @@ impl State {
         if let Some(rewind) = rewind {
             self.finish_rewind(id, rewind, rewound_bytes, (log_index, unix_ms), changes);
         }
+        self.save_replaced(id, changes);
         self.merge_generations(id, changes);
         Ok(None)
     }
@@ -227,7 +237,12 @@ impl State {
         Ok(kept.map(|kept| kept.into_iter().chain([patch]).collect()))
     }
 
-    fn keep_pending(&mut self, id: JournalId, list: Option<List>, changes: &mut Vec<StoreChange>) {
+    pub(in crate::domain) fn keep_pending(
+        &mut self,
+        id: JournalId,
+        list: Option<List>,
+        changes: &mut Vec<StoreChange>,
+    ) {
         if let Some((pending, list)) = self.take_pending(id, changes).zip(list) {
             self.history_mut(id, changes)
                 .shared
@@ -398,7 +413,9 @@ impl State {
         };
         let has_states = self.has_bookmarks() && self.is_volume(journal);
         let dates_by_bookmarks = self.has_pieces();
-        let checkpoints: Vec<_> = self.checkpoints_before(journal, to).collect();
+        let checkpoints = self.checkpoints_before(journal, to);
+        let checkpoints = checkpoints.filter(|it| !self.is_saved(id, it));
+        let checkpoints: Vec<_> = checkpoints.map(|it| it.id).collect();
         self.drop_checkpoints(journal.owner, checkpoints, changes);
         let history = self.history_mut(id, changes);
         history.dropped_at = history.earlier[last].replaced_at;

@@ -16,6 +16,7 @@ const STATE_BYTES_MIN: u64 = 1 << 10;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Costs {
     pub(crate) bookmarks: u64,
+    saved: u64,
     /// Bytes per generation or snapshot, keyed by base id (0: none).
     parts: BTreeMap<u64, u64>,
 }
@@ -52,7 +53,7 @@ impl Costs {
     }
 
     pub(super) fn total(&self) -> u64 {
-        self.bookmarks + self.parts.values().sum::<u64>()
+        self.bookmarks + self.saved + self.parts.values().sum::<u64>()
     }
 }
 
@@ -63,6 +64,7 @@ impl History {
         self.shared
             .add_to(&mut counted, journal.id, journal.fold, journal.tail);
         let bookmarks = counted.add(self.bookmarked_bytes(journal, |_| true).ranges());
+        let saved = self.add_saved(&mut counted, journal);
         let states = self
             .timeline
             .states
@@ -78,8 +80,17 @@ impl History {
         });
         self.costs = Costs {
             bookmarks,
+            saved,
             parts: parts.collect(),
         };
+    }
+
+    /// Adds the bytes of the saved states to a set. Returns how many are new there.
+    fn add_saved(&self, set: &mut RangeSet, journal: &Journal) -> u64 {
+        let saved = self.saved.iter();
+        saved
+            .map(|it| self.shared.add_to(set, journal.id, it.fold, it.end))
+            .sum()
     }
 
     /// The bytes that stay even on a full disk, whichever pieces a new base keeps. Old records,
@@ -99,6 +110,8 @@ impl History {
         if !matches!(base, NewBase::Fold(_)) {
             self.shared
                 .add_to(&mut pinned, journal.id, journal.fold, journal.tail);
+        } else {
+            self.add_saved(&mut pinned, journal);
         }
         pinned
     }

@@ -21,6 +21,7 @@ mod problem;
 mod ranges;
 #[cfg(feature = "cli")]
 mod revive;
+mod saved;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -98,6 +99,8 @@ pub(crate) struct Pending {
 pub(crate) struct History {
     /// The oldest first.
     pub(crate) earlier: Vec<Generation>,
+    /// The [`saved`] states, the oldest first. A worker of `run` has none.
+    pub(crate) saved: Vec<Generation>,
     pub(crate) pending: Option<Pending>,
     /// Measured for workers of `run` only.
     pub(crate) size: pb::FilesSize,
@@ -151,7 +154,7 @@ impl History {
                 .any(|gap| (gap.from..gap.to).contains(&at))
     }
 
-    /// The bytes that only earlier generations, whole states and bookmarks need.
+    /// The bytes that only earlier generations, whole states, bookmarks and savepoints need.
     #[cfg(feature = "server")]
     pub(crate) fn old_bytes(&self) -> u64 {
         self.costs.total()
@@ -162,7 +165,7 @@ impl History {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) journal: Journal,
-    /// Whether no records follow its end: a rewind has left it there, or it is a whole state.
+    /// Whether no records follow its end: a rewind has left it there, or it is a whole or saved state.
     pub(crate) is_rewound: bool,
 }
 
@@ -223,7 +226,8 @@ impl State {
         Some((self.journals.get(id)?, self.histories.get(id)?))
     }
 
-    /// The journal with the whole state at `at`, or with the newest base that is not after `at`, or else with the oldest that has records.
+    /// The journal with the whole or saved state at `at`, or with the newest base that is not after
+    /// `at`, or else with the oldest that has records.
     pub(crate) fn view(&self, journal: &Journal, at: Offset) -> View {
         let mut view = View {
             journal: journal.clone(),
@@ -242,6 +246,14 @@ impl State {
             (view.journal.fold, view.journal.cuts) =
                 (Some(state.fold()), journal.end_cuts() + state.folds);
             (view.journal.tail, view.is_rewound) = (at, true);
+            return view;
+        }
+        if let Some(saved) = history.saved_at(at)
+            && at < history.kept_from(journal)
+        {
+            view.journal.fold = saved.fold;
+            view.journal.cuts = journal.end_cuts() + saved.fold.map_or(0, |fold| fold.count);
+            (view.journal.tail, view.is_rewound) = (saved.end, true);
             return view;
         }
         let mut earlier = history.earlier.iter();
@@ -363,11 +375,16 @@ impl State {
         if pending.is_some_and(|pending| at < pending.at) {
             self.abandon_fold(id, changes);
         }
+        let has_saved = self.history(id).is_some_and(|it| !it.saved.is_empty());
         while let Some(journal) = self.journals.get_mut(&id)
             && journal.fold.is_some_and(|fold| at < fold.cut_min)
         {
-            let before = self.histories.get_mut(&id).and_then(|it| it.earlier.pop());
+            let history = self.histories.get_mut(&id);
+            let before = history.and_then(|it| it.earlier.pop().or_else(|| it.saved.pop()));
             journal.fold = before.and_then(|generation| generation.fold);
+        }
+        if has_saved {
+            self.trim_saved(id, changes);
         }
         if let Some(history) = self.histories.get_mut(&id) {
             history.size.at = 0;

@@ -138,7 +138,8 @@ impl State {
         let history = self.history(journal.id).unwrap_or(&none);
         let shared = &history.shared;
         let mut needs = Needs::default();
-        let earlier = history.earlier.iter().map(|it| (it.fold, it.end));
+        let earlier = history.saved.iter().chain(&history.earlier);
+        let earlier = earlier.map(|it| (it.fold, it.end));
         let states = history
             .timeline
             .states

@@ -52,7 +52,8 @@ impl History {
     /// All complete bases but the one in force.
     pub(crate) fn old_bases(&self) -> impl Iterator<Item = Fold> {
         let states = self.timeline.states.iter().map(WholeState::fold);
-        states.chain(self.earlier.iter().filter_map(|it| it.fold))
+        let generations = self.saved.iter().chain(&self.earlier);
+        states.chain(generations.filter_map(|it| it.fold))
     }
 
     pub(crate) fn state_at(&self, position: u64) -> Option<&WholeState> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Recovery, has, sorted};
 use crate::domain::{
     CheckpointId, ClusterVersion, Epoch, JobId, JobName, JobRecord, Journal, JournalId,
-    JournalKind, Retention, State, StoreChange, Worker, WorkerId, WorkerRef, Writer,
+    JournalKind, Offset, Retention, State, StoreChange, Worker, WorkerId, WorkerRef, Writer,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub(crate) struct JobExport {
     pub(crate) workers: Vec<Worker>,
     /// Without the nameless journals of their bases.
     pub(crate) journals: Vec<Journal>,
+    /// The [views of their saved states](State::saved_views).
+    pub(crate) saved: Vec<Journal>,
     pub(crate) recovery: Recovery,
     /// The job's own retention with its bound of old history, and the cluster's defaults.
     pub(crate) retention: Option<(Retention, Option<u64>)>,
@@ -22,6 +24,13 @@ pub(crate) struct JobExport {
     /// Two counters of the cluster, below which nothing may be given out again.
     pub(crate) first_epoch: Epoch,
     pub(crate) last_deleted_writer: Writer,
+}
+
+impl JobExport {
+    /// All that has bytes: the journals, and then their saved states.
+    pub(crate) fn stored(&self) -> impl Iterator<Item = &Journal> {
+        self.journals.iter().chain(&self.saved)
+    }
 }
 
 /// A restore takes out the workers whose journals it does not read, or cannot read.
@@ -97,6 +106,7 @@ impl JobExport {
         let owners = self.workers.iter().filter(|it| !it.journals.is_empty());
         let owners = sorted(owners.map(|it| it.id));
         self.journals.retain(|it| has(&owners, it.owner));
+        self.saved.retain(|it| has(&owners, it.owner));
     }
 }
 
@@ -159,6 +169,7 @@ impl State {
             job: job.clone(),
             workers: Vec::new(),
             journals: Vec::new(),
+            saved: Vec::new(),
             recovery,
             retention: self.jobs.get(job).and_then(|it| setting(it.record?)),
             defaults: setting(JobId::DEFAULTS),
@@ -178,17 +189,20 @@ impl State {
                     ..self.journals[id].clone()
                 })
                 .collect();
+            let saved = export.journals.iter().flat_map(|it| self.saved_views(it));
+            export.saved = saved.collect();
         }
         export
     }
 
     /// Adds a job to the first state of a new cluster, after its workers of `run`. Everything gets
-    /// new numbers. Returns the journals by their old numbers; the caller stores their bytes.
+    /// new numbers. Returns the journals and their saved states by their old [`Journal::view_id`];
+    /// the caller stores their bytes.
     pub(crate) fn import_job(
         &mut self,
         mut it: JobExport,
         changes: &mut Vec<StoreChange>,
-    ) -> BTreeMap<JournalId, Journal> {
+    ) -> BTreeMap<(JournalId, Offset), Journal> {
         let counters = &mut self.counters;
         counters.version = ClusterVersion::NEWEST;
         counters.first_epoch = counters.first_epoch.max(it.first_epoch);
@@ -256,7 +270,28 @@ impl State {
                 changes.push(StoreChange::Job(id));
             }
         }
-        journals
+        self.import_views(journals, &it.saved, changes)
+    }
+
+    /// Gives the new journals their saved states. Returns both by their old [`Journal::view_id`].
+    fn import_views(
+        &mut self,
+        journals: BTreeMap<JournalId, Journal>,
+        saved: &[Journal],
+        changes: &mut Vec<StoreChange>,
+    ) -> BTreeMap<(JournalId, Offset), Journal> {
+        let mut views = BTreeMap::new();
+        for view in saved {
+            if let Some(journal) = journals.get(&view.id) {
+                views.insert(view.view_id(), self.import_saved(journal.id, view, changes));
+            }
+        }
+        views.extend(
+            journals
+                .into_iter()
+                .map(|(id, it)| ((id, it.own_from()), it)),
+        );
+        views
     }
 
     fn import_journal(

@@ -120,7 +120,7 @@ impl State {
         let names = &self.workers[&journal.owner].journals;
         let has_copy = fold_copy(&journal.name).is_some_and(|it| names.contains_key(&it));
         let pending = self.history(journal.id).and_then(|it| it.pending.as_ref());
-        let waits = pending.is_some_and(|it| from < it.at);
+        let waits = pending.is_some_and(|it| from < it.at) && !self.fold_passes(journal, saved);
         if has_copy || waits { to.since(from) } else { 0 }
     }
 

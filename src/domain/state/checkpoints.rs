@@ -125,19 +125,21 @@ impl State {
     ) {
         let (worker, of_job) = self.checkpoints_mut(owner);
         let line = of_job.line().map(|it| it.id);
-        let dropped = Vec::from_iter(dropped);
+        let (dropped, mut removed) = (Vec::from_iter(dropped), Vec::new());
         for &id in &dropped {
             if let Some(checkpoint) = worker.checkpoints.remove(&id) {
                 if worker.is_in_roster() {
                     of_job.remove(owner, &checkpoint);
                 }
                 changes.push(StoreChange::Checkpoint(owner, id));
+                removed.push(checkpoint);
             }
         }
 
         if !dropped.is_empty() {
             let job = worker.name.job.clone();
             self.note_dropped((&job, owner), &dropped, line, changes);
+            self.release_saved(&removed, changes);
         }
     }
 }

@@ -89,11 +89,12 @@ impl NewImage {
         self.write(changes).await.map(|()| journal)
     }
 
-    /// Adds a job after its workers of `run`. Returns its journals by their old numbers.
+    /// Adds a job after its workers of `run`. Returns its journals and their saved states, by their
+    /// old [`Journal::view_id`].
     pub(crate) async fn add_job(
         &mut self,
         job: JobExport,
-    ) -> Result<BTreeMap<JournalId, Journal>, BackupError> {
+    ) -> Result<BTreeMap<(JournalId, Offset), Journal>, BackupError> {
         let mut changes = Vec::new();
         let journals = self.state.import_job(job, &mut changes);
         self.write(changes).await.map(|()| journals)

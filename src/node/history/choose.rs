@@ -115,7 +115,8 @@ impl Fold {
     /// The rules for disks with unlimited space.
     fn rules(&self, position: Offset, usage: &Usage) -> Rules {
         let space = self.keeper.space();
-        if self.is_state || self.pending.rewind.is_some() {
+        // A saved state may stay for months, so it is made as small as a fold would make it.
+        if self.is_state && self.is_volume || self.pending.rewind.is_some() {
             let rules = self.keeper.rules(if self.is_state {
                 Purpose::State
             } else {

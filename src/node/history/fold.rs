@@ -134,7 +134,7 @@ pub(super) struct Fold {
     pub(super) choice: Option<BaseChoice>,
     pub(super) is_volume: bool,
     has_standbys: bool,
-    /// Whether it becomes a whole state, and replaces nothing.
+    /// Whether it becomes a whole or saved state, and leaves the present base alone.
     pub(super) is_state: bool,
     /// Set once a rewind only waits for its holder, which keeps no other fold waiting.
     is_waiting: Arc<AtomicBool>,
@@ -242,7 +242,7 @@ impl Fold {
             Box::pin(self.read_returning_bytes()).await?;
             self.is_waiting.store(true, Relaxed);
             self.await_holder(rewind.id).await?;
-        } else if !self.is_state {
+        } else if !self.is_state || !self.is_volume {
             let kept = self.choice.iter().flat_map(|it| &it.kept);
             let base_end = self.end + kept.map(|it| it.offsets().bytes()).sum::<u64>();
             if own_from <= self.view.own_from() || own_from.0 < base_end + PADDING_BYTES_MIN {

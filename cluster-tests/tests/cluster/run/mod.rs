@@ -32,6 +32,7 @@ mod repairs;
 mod restores;
 mod rewinds;
 mod rounds;
+mod savepoints;
 mod serves;
 pub(crate) mod site;
 mod sizes;

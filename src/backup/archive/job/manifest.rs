@@ -9,7 +9,7 @@ use prost::Message;
 use crate::{
     backup::archive::format::{Gap, NUMBER_END, PART_BYTES, numbers},
     codec::value,
-    domain::{Epoch, Journal, JournalId, Retention, Writer, job::JobExport},
+    domain::{Epoch, Journal, Offset, Retention, Writer, job::JobExport},
     pb,
 };
 
@@ -142,6 +142,10 @@ struct JournalEntry {
     record: Bytes,
     #[prost(message, repeated, tag = "2")]
     parts: Vec<Part>,
+    /// The record is the view of a saved state. These entries follow all others. They repeat their
+    /// journal's name, so release 0.5.0 refuses the manifest instead of pruning their parts.
+    #[prost(bool, tag = "3")]
+    is_saved: bool,
 }
 
 /// An object with a range of a journal. Once a manifest has dropped it, no later one lists it.
@@ -186,10 +190,11 @@ pub(in crate::backup::archive) fn stored_ranges(journal: &Journal) -> [Range<u64
     [0..padding.from.0, padding.to.0..journal.tail.0]
 }
 
-/// Whether these parts are exactly the journal's bytes, in order.
-fn covers(parts: &[Part], journal: &Journal) -> bool {
+/// Whether the entry's parts are exactly the journal's bytes, in order. Only the last part of a
+/// saved state may have more.
+fn covers(entry: &JournalEntry, journal: &Journal) -> bool {
     let is_valid = |it: &Part| is_hash(&it.hash) && (1..=PART_BYTES).contains(&it.bytes);
-    let mut parts = parts.iter().peekable();
+    let mut parts = entry.parts.iter().peekable();
     let [base, own] = stored_ranges(journal);
     let is_whole = base.end <= own.start
         && [base, own].into_iter().all(|Range { mut start, end }| {
@@ -198,13 +203,30 @@ fn covers(parts: &[Part], journal: &Journal) -> bool {
             {
                 start = part.range().end;
             }
-            start == end
+            start == end || entry.is_saved && start > end && end == journal.tail.0
         });
     is_whole && parts.next().is_none()
 }
 
+/// Whether the saved states of a journal are in order, and have all checkpoints before its base.
+fn has_saved_states(export: &JobExport, journal: &Journal) -> bool {
+    let saved = export.saved.iter().filter(|it| it.id == journal.id);
+    let saved: Vec<_> = saved.chain([journal]).collect();
+    let is_kept = |at: Offset| {
+        at == Offset::ZERO
+            || saved
+                .iter()
+                .any(|it| (it.own_from()..=it.tail).contains(&at))
+    };
+
+    let owner = export.workers.iter().filter(|it| it.id == journal.owner);
+    let mut checkpoints = owner.flat_map(|it| it.checkpoints.values());
+    saved.is_sorted_by(|one, next| one.tail < next.own_from())
+        && checkpoints.all(|it| is_kept(it.covered(journal.id)))
+}
+
 impl Manifest {
-    pub(crate) fn of(export: &JobExport, parts_of: impl Fn(JournalId) -> Vec<Part>) -> Self {
+    pub(crate) fn of(export: &JobExport, parts_of: impl Fn(&Journal) -> Vec<Part>) -> Self {
         let setting = |(retention, keep_bytes): (Retention, _)| Setting {
             retention: retention.into(),
             keep_bytes,
@@ -217,10 +239,14 @@ impl Manifest {
                 .map(|it| value::encode_checkpoint(it).into())
                 .collect(),
         });
-        let journals = export.journals.iter().map(|journal| JournalEntry {
-            record: value::encode_journal(journal).into(),
-            parts: parts_of(journal.id),
-        });
+        let journals = export
+            .stored()
+            .enumerate()
+            .map(|(nth, journal)| JournalEntry {
+                record: value::encode_journal(journal).into(),
+                parts: parts_of(journal),
+                is_saved: nth >= export.journals.len(),
+            });
         Self {
             job: export.job.to_string(),
             first_epoch: export.first_epoch.0,
@@ -259,7 +285,7 @@ impl Manifest {
         }
     }
 
-    /// The parts of each journal, in the order of the export's journals.
+    /// The parts of each journal and saved state, in the order of [`JobExport::stored`].
     pub(crate) fn parts(&self) -> impl Iterator<Item = &[Part]> {
         self.journals.iter().map(|it| &*it.parts)
     }
@@ -277,13 +303,19 @@ impl Manifest {
             (worker.name.job == job && workers.insert(worker.id, worker).is_none()).then_some(())?;
         }
 
-        let (mut journals, mut ends) = (Vec::new(), BTreeMap::new());
+        let (mut journals, mut saved, mut ends) = (Vec::new(), Vec::new(), BTreeMap::new());
         for entry in &self.journals {
             let it = value::decode_journal(entry.record.clone()).ok()?;
+            covers(entry, &it).then_some(())?;
+            if entry.is_saved {
+                ends.get(&it.id).filter(|(owner, _)| *owner == it.owner)?;
+                saved.push(it);
+                continue;
+            }
             let names = &mut workers.get_mut(&it.owner)?.journals;
             let is_new = names.insert(it.name.clone(), it.id).is_none()
                 && ends.insert(it.id, (it.owner, it.tail)).is_none();
-            journals.push((is_new && covers(&entry.parts, &it)).then_some(it)?);
+            journals.push((is_new && saved.is_empty()).then_some(it)?);
         }
 
         for worker in workers.values() {
@@ -293,15 +325,21 @@ impl Manifest {
             }
         }
         let setting = |it: Setting| (it.retention.into(), it.keep_bytes);
-        Some(JobExport {
+        let export = JobExport {
             job,
             workers: workers.into_values().collect(),
             journals,
+            saved,
             recovery: self.recovery.clone().try_into().ok()?,
             retention: self.retention.map(setting),
             defaults: self.defaults.map(setting),
             first_epoch: Epoch(self.first_epoch),
             last_deleted_writer: Writer(self.last_deleted_writer),
-        })
+        };
+        let mut journals = export.journals.iter();
+        let is_whole = journals.all(|it| {
+            it.fold.is_none() && export.saved.is_empty() || has_saved_states(&export, it)
+        });
+        is_whole.then_some(export)
     }
 }

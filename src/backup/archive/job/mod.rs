@@ -87,11 +87,13 @@ impl JobChain {
             .and_then(|it| Some((it.export()?, it)));
         let (export, manifest) =
             decoded.ok_or_else(|| self.damage(Folder::Manifests, &object, Flaw::Malformed))?;
-        let parts = export.journals.iter().zip(manifest.parts());
+        let parts = export.stored().zip(manifest.parts());
         Ok(JobState {
             chain: self.clone(),
             name,
-            parts: parts.map(|(it, parts)| (it.id, parts.to_vec())).collect(),
+            parts: parts
+                .map(|(it, parts)| (it.view_id(), parts.to_vec()))
+                .collect(),
             manifest,
             export,
         })
@@ -194,6 +196,9 @@ impl JobHead {
     }
 }
 
+/// A [`Journal::view_id`], an offset in that view, and the bytes there.
+type Downloaded = ((JournalId, Offset), Offset, Bytes);
+
 /// A job as one manifest has it.
 #[derive(Clone)]
 pub(crate) struct JobState {
@@ -202,7 +207,8 @@ pub(crate) struct JobState {
     pub(super) manifest: Manifest,
     /// The manifest's records, unless a restore has [taken workers out](salvage).
     pub(super) export: JobExport,
-    parts: BTreeMap<JournalId, Vec<Part>>,
+    /// By [`Journal::view_id`].
+    parts: BTreeMap<(JournalId, Offset), Vec<Part>>,
 }
 
 impl JobState {
@@ -231,8 +237,12 @@ impl JobState {
     }
 
     fn all_parts(&self) -> impl Iterator<Item = (&Journal, &Part)> {
-        let journals = self.export.journals.iter();
-        journals.flat_map(|journal| self.parts[&journal.id].iter().map(move |it| (journal, it)))
+        let journals = self.export.stored();
+        journals.flat_map(|journal| {
+            self.parts[&journal.view_id()]
+                .iter()
+                .map(move |it| (journal, it))
+        })
     }
 
     fn line(&self) -> Option<CheckpointId> {
@@ -268,21 +278,27 @@ impl JobState {
         rows.collect()
     }
 
-    /// The bytes of all journals, each in order.
-    pub(super) fn download(&self) -> BoxStream<'static, Result<(JournalId, Offset, Bytes), Error>> {
+    /// The bytes of all journals and saved states, each in order.
+    pub(super) fn download(&self) -> BoxStream<'static, Result<Downloaded, Error>> {
         let parts = self
             .all_parts()
-            .map(|(journal, it)| (journal.id, it.clone()));
+            .map(|(journal, it)| (journal.view_id(), journal.tail, it.clone()));
         let (chain, name) = (self.chain.clone(), self.name);
-        let downloads = stream::iter(parts.collect::<Vec<_>>()).map(move |(journal, part)| {
-            let chain = chain.clone();
-            async move {
-                match Error::split(chain.part_of(name, &part).await)? {
-                    Ok(data) => Ok((journal, Offset(part.from), data)),
-                    Err(object) => Err(Error::Unreadable(object.with_nearest())),
+        let downloads =
+            stream::iter(parts.collect::<Vec<_>>()).map(move |(journal, tail, part)| {
+                let chain = chain.clone();
+                async move {
+                    match Error::split(chain.part_of(name, &part).await)? {
+                        Ok(mut data) => {
+                            // A saved state may end within its last part.
+                            let at = Offset(part.from);
+                            data.truncate(usize::try_from(tail.since(at)).unwrap_or(usize::MAX));
+                            Ok((journal, at, data))
+                        }
+                        Err(object) => Err(Error::Unreadable(object.with_nearest())),
+                    }
                 }
-            }
-        });
+            });
         downloads.buffered(READS_MAX).boxed()
     }
 }

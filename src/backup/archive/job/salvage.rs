@@ -242,7 +242,7 @@ impl ArchivedJob {
                 let own = earlier.export.journals.iter();
                 state
                     .parts
-                    .extend(own.map(|it| (it.id, earlier.parts[&it.id].clone())));
+                    .extend(own.map(|it| (it.view_id(), earlier.parts[&it.view_id()].clone())));
                 let why = (earlier.unix_ms(), part.to_string());
                 found.earlier.insert(worker.to_string(), why);
             } else {

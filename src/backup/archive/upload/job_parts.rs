@@ -35,6 +35,8 @@ const PUTS_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct UploadedParts {
     journals: BTreeMap<JournalId, Uploaded>,
+    /// In the order of the export's saved states.
+    saved: Vec<Uploaded>,
     bases: BTreeMap<JournalId, BaseUpload>,
     pub(super) base_ended: Arc<Notify>,
     /// Keeps the records after the last manifest through a compaction.
@@ -56,31 +58,42 @@ fn with_base_of(journal: &Journal, other: &Journal) -> Journal {
     }
 }
 
+/// Where a checkpoint ends in a journal, and what tells it from another one with the same end.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CheckpointEnd {
+    pub(super) end: u64,
+    log_index: u64,
+    at_unix_ms: u64,
+}
+
 #[derive(Clone)]
-struct Uploaded {
+pub(super) struct Uploaded {
     /// The journal whose bytes the parts have. Its base may be older than that of the servers.
-    journal: Journal,
+    pub(super) journal: Journal,
     /// Where the records begin after the servers' base.
-    newest_from: u64,
-    /// The end of each checkpoint in it, with the checkpoint's log index.
-    checkpoints: BTreeSet<(u64, u64)>,
+    pub(super) newest_from: u64,
+    pub(super) checkpoints: BTreeSet<CheckpointEnd>,
     /// By offset. There may be gaps between them.
-    parts: BTreeMap<u64, Part>,
+    pub(super) parts: BTreeMap<u64, Part>,
     /// Whether the parts are known from a manifest only.
-    is_inherited: bool,
+    pub(super) is_inherited: bool,
 }
 
 impl Uploaded {
-    /// The journals of a job, without parts.
-    fn all_of(export: &JobExport) -> Vec<Self> {
+    /// Some journals of a job, without parts.
+    fn all_of<'a>(export: &JobExport, journals: impl Iterator<Item = &'a Journal>) -> Vec<Self> {
         let workers: BTreeMap<_, _> = export.workers.iter().map(|it| (it.id, it)).collect();
-        let journals = export.journals.iter().map(|journal| {
+        let journals = journals.map(|journal| {
             let checkpoints = workers[&journal.owner].checkpoints.values();
             Self {
                 journal: journal.clone(),
                 newest_from: journal.own_from().0,
                 checkpoints: checkpoints
-                    .map(|it| (it.covered(journal.id).0, it.log_index))
+                    .map(|it| CheckpointEnd {
+                        end: it.covered(journal.id).0,
+                        log_index: it.log_index,
+                        at_unix_ms: it.at_unix_ms,
+                    })
                     .collect(),
                 parts: BTreeMap::new(),
                 is_inherited: false,
@@ -102,13 +115,14 @@ impl Uploaded {
     fn is_uncut(&self, later: &Self, end: u64) -> bool {
         let (old, new) = (&self.journal, &later.journal);
         // A truncation drops all checkpoints that cover its bytes.
-        let mut covering = self.checkpoints.range((end, 0)..);
+        let checkpoints = self.checkpoints.iter().rev();
+        let mut covering = checkpoints.take_while(|it| it.end >= end);
         old.end_cuts() == new.end_cuts() && old.tail <= new.tail
             || covering.any(|it| later.checkpoints.contains(it))
     }
 
     /// Takes over the parts of an `old` state of the journal whose bytes are still the same.
-    async fn inherit(&mut self, shared: &Shared, old: &Self) -> Result<(), Stop> {
+    pub(super) async fn inherit(&mut self, shared: &Shared, old: &Self) -> Result<(), Stop> {
         let ranges = stored_ranges(&self.journal);
         // The records prove nothing if old copies of the servers' disks were put back. So inherited
         // parts are compared from the end, until one is equal.
@@ -116,10 +130,12 @@ impl Uploaded {
         for part in old.parts.values().rev() {
             let fits = ranges
                 .iter()
-                .any(|it| it.start <= part.from && part.range().end <= it.end);
+                .any(|it| it.start <= part.from && part.range().end <= it.end)
+                // The last part of a saved state may have bytes that were cut off since.
+                && part.range().end <= old.journal.tail.0;
             if fits
                 && (is_trusted && old.proves(self, part)
-                    || shared.source(&self.journal, part.from).is_some()
+                    || shared.source(&self.journal, &part.range()).is_some()
                         && shared.read_part(&self.journal, part.range()).await?.0 == part.hash)
             {
                 is_trusted = true;
@@ -146,7 +162,7 @@ impl Uploaded {
         let missing = longer.missing();
         let is_stored = missing
             .iter()
-            .all(|it| shared.source(&longer.journal, it.start).is_some());
+            .all(|it| shared.source(&longer.journal, it).is_some());
         let bytes: u64 = missing.iter().map(|it| it.end - it.start).sum();
         Ok((is_stored && bytes < self.journal.stored_bytes()).then_some(longer))
     }
@@ -170,7 +186,7 @@ impl Uploaded {
     }
 
     /// The ranges to upload.
-    fn missing(&self) -> Vec<Range<u64>> {
+    pub(super) fn missing(&self) -> Vec<Range<u64>> {
         let mut missing = Vec::new();
         for Range { mut start, end } in stored_ranges(&self.journal) {
             let present = self.parts.range(start..end).map(|(_, it)| it.range());
@@ -185,22 +201,22 @@ impl Uploaded {
 
 impl UploadedParts {
     pub(super) fn of(state: &JobState) -> Self {
-        let journals = Uploaded::all_of(&state.export)
+        let journals = Uploaded::all_of(&state.export, state.export.stored())
             .into_iter()
             .zip(state.manifest.parts());
         let journals = journals.map(|(it, parts)| {
             let parts = parts.iter().map(|it| (it.from, it.clone())).collect();
-            (
-                it.journal.id,
-                Uploaded {
-                    parts,
-                    is_inherited: true,
-                    ..it
-                },
-            )
+            Uploaded {
+                parts,
+                is_inherited: true,
+                ..it
+            }
         });
+        let mut journals: Vec<_> = journals.collect();
+        let saved = journals.split_off(state.export.journals.len());
         Self {
-            journals: journals.collect(),
+            journals: journals.into_iter().map(|it| (it.journal.id, it)).collect(),
+            saved,
             ..Self::default()
         }
     }
@@ -220,8 +236,14 @@ impl UploadedParts {
         self.journals.is_empty()
     }
 
-    pub(super) fn of_journal(&self, journal: JournalId) -> Vec<Part> {
-        self.journals[&journal].parts.values().cloned().collect()
+    /// The parts of one of the export's journals or saved states.
+    pub(super) fn of_journal(&self, journal: &Journal) -> Vec<Part> {
+        let saved = self
+            .saved
+            .iter()
+            .find(|it| it.journal.view_id() == journal.view_id());
+        let found = saved.unwrap_or(&self.journals[&journal.id]);
+        found.parts.values().cloned().collect()
     }
 
     /// Forgets the parts that are missing, cold or noted as damaged. Returns the address of one.
@@ -236,7 +258,7 @@ impl UploadedParts {
         let readable: BTreeSet<_> = readable.map(|it| it.name).collect();
 
         let mut lost = None;
-        for journal in self.journals.values_mut() {
+        for journal in self.journals.values_mut().chain(&mut self.saved) {
             lost = journal
                 .parts
                 .extract_if(.., |_, it| !readable.contains(&it.name()))
@@ -260,7 +282,13 @@ impl UploadedParts {
         self.journals.retain(|id, _| ids.contains(id));
         self.bases.retain(|id, _| ids.contains(id));
 
-        for (mut new, journal) in Uploaded::all_of(export)
+        // The loop drops the parts of replaced bases, which a saved state may go on using.
+        let has_saved = |id: &JournalId| export.saved.iter().any(|it| it.id == *id);
+        let unchanged = self.journals.iter().filter(|(id, _)| has_saved(id));
+        let mut before = self.saved.clone();
+        before.extend(unchanged.map(|(_, it)| it.clone()));
+
+        for (mut new, journal) in Uploaded::all_of(export, export.journals.iter())
             .into_iter()
             .zip(&mut export.journals)
         {
@@ -272,6 +300,14 @@ impl UploadedParts {
                     None => new.inherit(shared, old).await?,
                 }
             }
+            // A rollback makes a saved state the present one.
+            let is_same =
+                |it: &&Uploaded| (it.journal.id, it.journal.fold) == (id, new.journal.fold);
+            if let Some(old) = self.saved.iter().find(is_same)
+                && new.parts.is_empty()
+            {
+                new.inherit(shared, old).await?;
+            }
 
             let newest = std::mem::replace(journal, new.journal.clone());
             if newest.fold != journal.fold {
@@ -281,6 +317,27 @@ impl UploadedParts {
             }
             self.journals.insert(id, new);
         }
+        self.follow_saved(shared, export, &before).await
+    }
+
+    /// Gives the export the saved states that its journals need, in the forms that are archived.
+    async fn follow_saved(
+        &mut self,
+        shared: &Shared,
+        export: &mut JobExport,
+        before: &[Uploaded],
+    ) -> Result<(), Stop> {
+        let mut saved = Vec::new();
+        let ids: BTreeSet<_> = export.saved.iter().map(|it| it.id).collect();
+        for id in ids {
+            let views: Vec<_> = export.saved.iter().filter(|it| it.id == id).collect();
+            let before: Vec<_> = before.iter().filter(|it| it.journal.id == id).collect();
+            let states = self.journals[&id].saved_states(shared, &views, &before);
+            saved.extend(states.await?);
+        }
+
+        export.saved = saved.iter().map(|it| it.journal.clone()).collect();
+        self.saved = saved;
         Ok(())
     }
 
@@ -308,49 +365,48 @@ impl UploadedParts {
         number: u64,
     ) -> Result<(), Stop> {
         let mut missing = Vec::new();
-        for it in self.journals.values_mut() {
-            it.drop_small_parts();
+        self.journals
+            .values_mut()
+            .for_each(Uploaded::drop_small_parts);
+        let mut all: Vec<_> = self.journals.values_mut().chain(&mut self.saved).collect();
+        for (nth, it) in all.iter().enumerate() {
             let journal = Arc::new(it.journal.clone());
             missing.extend(
                 it.missing()
                     .into_iter()
-                    .map(|range| (journal.clone(), range)),
+                    .map(|range| (nth, journal.clone(), range)),
             );
         }
         let _held: Vec<_> = missing
             .iter()
-            .filter_map(|(it, range)| Some(shared.volumes.hold(&shared.source(it, range.start)?)))
+            .filter_map(|(_, it, range)| Some(shared.volumes.hold(&shared.source(it, range)?)))
             .collect();
 
-        let puts = stream::iter(missing).map(|(journal, range)| {
+        let puts = stream::iter(missing).map(|(nth, journal, range)| {
             async move {
-                Ok::<_, Stop>((
-                    journal.id,
-                    shared.put_part(chain, &journal, range, number).await?,
-                ))
-            }
-            .boxed()
+                    Ok::<_, Stop>((nth, shared.put_part(chain, &journal, range, number).await?))
+                }
+                .boxed()
         });
         let mut puts = puts.buffer_unordered(PUTS_MAX).boxed();
-        while let Some((journal, part)) = puts.try_next().await? {
-            self.journals
-                .entry(journal)
-                .and_modify(|it| drop(it.parts.insert(part.from, part)));
+        while let Some((nth, part)) = puts.try_next().await? {
+            all[nth].parts.insert(part.from, part);
         }
         Ok(())
     }
 }
 
 impl Shared {
-    /// The view by which the servers read a journal's bytes `from` an offset, if they have them.
-    fn source(&self, journal: &Journal, from: u64) -> Option<Journal> {
+    /// The view by which the servers read a range of a journal, if they have it.
+    fn source(&self, journal: &Journal, range: &Range<u64>) -> Option<Journal> {
+        let from = range.start;
         let at = Offset(from).max(journal.own_from());
         let view = self
             .volumes
             .look(|state| Some(state.view(state.journal_by_id(journal.id)?, at).journal))?;
         let has_bytes = match from < journal.own_from().0 {
             true => view.fold == journal.fold,
-            false => view.own_from() <= at,
+            false => view.own_from() <= at && range.end <= view.tail.0,
         };
         (has_bytes && view.end_cuts() == journal.end_cuts()).then_some(view)
     }
@@ -362,7 +418,7 @@ impl Shared {
         range: Range<u64>,
     ) -> Result<(String, Vec<u8>), Stop> {
         let _core = self.limits.core.acquire().await;
-        let view = self.source(journal, range.start).ok_or(Stop::Changed)?;
+        let view = self.source(journal, &range).ok_or(Stop::Changed)?;
         let (archive, data) = (
             self.archive.clone(),
             self.read(&view, range, Vec::new()).await?,

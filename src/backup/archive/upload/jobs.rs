@@ -146,6 +146,9 @@ impl Shared {
                 .filter_map(|id| state.journal_by_id(*id))
             {
                 (journal.id.0, journal.tail.0, journal.cuts).hash(&mut digest);
+                for view in state.saved_views(journal) {
+                    (view.own_from().0, view.tail.0).hash(&mut digest);
+                }
             }
         }
 

@@ -14,6 +14,7 @@
 mod base;
 mod job_base;
 mod job_parts;
+mod job_saved;
 mod job_uploader;
 mod jobs;
 mod plan;
