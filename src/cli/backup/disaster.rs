@@ -242,6 +242,11 @@ impl Disaster<'_> {
             let found = match (Box::pin(found).await, archived.latest()) {
                 // Later settings are better than none.
                 (Err(error), Ok(latest)) if error.is_absence() && !latest.has_workers() => {
+                    if latest.is_removed() {
+                        self.commands.context.output.warn(&format!(
+                            "warning: a removed job is left out, even if it existed then: {error}"
+                        ));
+                    }
                     Ok(FoundJob::new(latest, None))
                 }
                 (found, _) => found,

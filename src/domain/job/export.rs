@@ -84,17 +84,16 @@ impl JobExport {
             if !names.contains(&&worker.name) {
                 continue;
             }
+            let has_made_line = line.is_some_and(|it| worker.checkpoints.contains_key(&it));
             worker.journals.clear();
             worker.checkpoints.clear();
             for savepoint in &mut recovery.savepoints {
                 savepoint.is_lost |= has(&savepoint.workers, worker.id);
             }
 
-            // The line may need a worker that has left the job since.
-            if has(&of_line, worker.id) {
+            // The line may need a worker that has left since, and may not need one that has joined.
+            if has(&of_line, worker.id) || worker.is_in_roster() && has_made_line {
                 worker.retired_at_unix_ms = None;
-            }
-            if worker.is_in_roster() && line.is_some() {
                 recovery.rosters.clear();
                 recovery.has_lost_line = true;
             }
