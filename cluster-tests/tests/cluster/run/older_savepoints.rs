@@ -6,7 +6,10 @@ use super::{
     archive::{caught_up, start},
     site::{Host, is_possible},
 };
-use crate::legacy_restore::{self, P};
+use crate::{
+    legacy_restore::{self, P},
+    worker,
+};
 
 const SOURCES: [&str; 2] = ["sh a restore", "TMPDIR=. $BIN backup restore full"];
 
@@ -33,6 +36,21 @@ async fn a_newer_savepoint_keeps_no_older_state_from_being_fetched() {
         ))
         .await;
     }
+
+    let mut native = worker::spawn(
+        &cluster.endpoints(),
+        "native/w",
+        &cluster.dir().join("home"),
+    );
+    native.acked_at_least(2).await;
+    let older = host
+        .sh("$BIN job bookmark native older -o json >saved; jq -j .checkpoint saved")
+        .await;
+    let older: u64 = older.strip_prefix("0:").unwrap().parse().unwrap();
+    native.acked_at_least(older + 1).await;
+    native.kill9();
+    host.sh("$BIN job bookmark native newer").await;
+
     host.sh("$BIN worker rm j/b --yes; $BIN backup create full")
         .await;
     caught_up(&cluster).await;
@@ -45,6 +63,9 @@ async fn a_newer_savepoint_keeps_no_older_state_from_being_fetched() {
         }
         let script = fetch("wallaroo/worker2 --at saved1") + "; cat out/*.checkpoint_ids";
         assert_eq!(host.sh(&script).await.as_bytes(), legacy_restore::ids(1));
+        host.sh(&fetch("native/w --at older")).await;
+        let bytes = worker::assert_files(&cluster.dir().join("out"), 0);
+        assert_eq!(bytes, worker::files_bytes(older));
 
         for (words, cause) in [
             ("j/a --at 7", "from 0:1 to 0:3"),
