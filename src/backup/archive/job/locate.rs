@@ -35,7 +35,7 @@ impl ArchivedJob {
         fallback: Fallback,
     ) -> Result<FoundJob, Error> {
         let mut found = match at {
-            Some(at) => self.at(at).await,
+            Some(at) => self.at(at, newest).await,
             None => self.latest().map(|state| {
                 let other = newest.filter(|it| *it != state.cluster() && state.has_workers());
                 let why = other.map(|it| format!("it comes from an earlier cluster than {it}"));
@@ -56,7 +56,7 @@ impl ArchivedJob {
     }
 
     /// The newest state that is not after a time.
-    async fn at(&self, at: u64) -> Result<FoundJob, Error> {
+    async fn at(&self, at: u64, newest: Option<ClusterId>) -> Result<FoundJob, Error> {
         let now = time::unix_millis();
         let dates = self.heads.iter().map(|it| it.newest.unix_ms);
         refuse_future(at, dates.fold(now, u64::max))?;
@@ -85,10 +85,12 @@ impl ArchivedJob {
             };
 
             let state = head.chain.state(all[place].name).await?;
+            // A later cluster may lack the job, and then has no chain of it.
+            let is_replaced = nth > 0 || newest.is_some_and(|it| it != state.cluster());
             let inexact = match all.get(place + 1) {
                 _ if are_dates_wrong => state.has_workers().then(|| WRONG_DATES.to_owned()),
                 Some(next) => state.doubt_before(next.name, at).await?,
-                None => after_last_change(state.unix_ms(), at, nth > 0)
+                None => after_last_change(state.unix_ms(), at, is_replaced)
                     .filter(|_| state.has_workers())
                     .map(String::from),
             };
