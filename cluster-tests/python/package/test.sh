@@ -23,5 +23,6 @@ fi
 cd "$work"
 export PYTHONPATH="$work/site"
 python -m mypy.stubtest dos_cluster
+python "$top/cluster-tests/python/package/test_offered.py"
 # The servers have fixed ports, so they get a network of their own.
 unshare --map-root-user --net sh -ec 'ip link set lo up; exec python "$0"' "$top/cluster-tests/python/package/$script"

@@ -1,0 +1,29 @@
+"""The exceptions of the package."""
+
+
+class Error(Exception):
+    """The base of the other exceptions. Raised itself for other refusals and failures."""
+
+
+class Fenced(Error):
+    """Another process has taken this worker or journal over. Exit, and do not resume."""
+
+
+class RolledBack(Error):
+    """The job has gone back to a checkpoint. Resume the worker."""
+
+
+class Unavailable(Error):
+    """The cluster cannot be reached, or has no quorum. The call has changed nothing."""
+
+
+class OutcomeUnknown(Error):
+    """The call got no answer in time. It may have taken effect, or may still do so."""
+
+
+class NotPermitted(Error):
+    """The client's certificate lacks the role for this call."""
+
+
+class Timeout(Error, TimeoutError):
+    """The `timeout` of a call that changes nothing has passed."""
