@@ -300,8 +300,8 @@ power-cuts power-cuts-all: build
 	cluster-tests/power-cuts/test.sh $(PROGRAM) $(POWER_CUTS)
 
 # Random operations on jobs, whose results are compared with a model.
-job-model: JOB_MODEL = --seed 1 --operations 100
-job-model-soak: JOB_MODEL = --seed 2 --seconds 600
+job-model: JOB_MODEL = --seed 2 --operations 100
+job-model-soak: JOB_MODEL = --seed 3 --seconds 600
 job-model job-model-soak: build python
 	$(LIMITED) python3 -B cluster-tests/job-model/main.py $(PROGRAM) $(JOB_MODEL)
 
