@@ -47,6 +47,7 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "StoredPiece",
     "StoredRange",
     "StoredRecovery",
+    "StoredRemoval",
     "StoredRollback",
     "StoredRoster",
     "StoredSavedStates",

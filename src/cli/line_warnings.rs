@@ -34,13 +34,15 @@ impl Setbacks {
         point: RestorePoint,
     ) -> Result<Self, ClientError> {
         let seen = match point {
-            RestorePoint::Latest | RestorePoint::Line => None,
-            RestorePoint::Checkpoint(_) => match Box::pin(client.job_details(job)).await {
-                Ok(details) => Some(details.setbacks.last().map_or(0, |it| it.number)),
-                // The command has better words for an unknown job.
-                Err(error) if error.rejected().is_some() => None,
-                Err(error) => return Err(error),
-            },
+            RestorePoint::Latest => None,
+            RestorePoint::Line | RestorePoint::Checkpoint(_) => {
+                match Box::pin(client.job_details(job)).await {
+                    Ok(details) => Some(details.setbacks.last().map_or(0, |it| it.number)),
+                    // The command has better words for an unknown job.
+                    Err(error) if error.rejected().is_some() => None,
+                    Err(error) => return Err(error),
+                }
+            }
         };
         Ok(Self {
             job: job.clone(),
@@ -77,7 +79,8 @@ pub(super) async fn warn_of_planned_setback(
     worker: &WorkerRef,
     to: CheckpointId,
 ) -> Result<(), ClientError> {
-    if let Some(line) = line_with(client, worker).await?
+    let stat = client.stat_worker(worker).await?;
+    if let Some(line) = stat.and_then(|it| it.part_of_line)
         && checkpoint_id_from_pb(Some(line)).is_ok_and(|line| line > to)
     {
         context.output.warn(&format!(
@@ -87,17 +90,6 @@ pub(super) async fn warn_of_planned_setback(
         ));
     }
     Ok(())
-}
-
-/// The recovery line of a worker's job, also of a removed one, if the line includes that worker.
-pub(super) async fn line_with(
-    client: &Client,
-    worker: &WorkerRef,
-) -> Result<Option<pb::CheckpointId>, ClientError> {
-    let answer = client.line(&worker.job, Floor::Linearizable).await?;
-    let details = Box::pin(client.job_details(&worker.job)).await?;
-    let is_included = details.line_workers.contains(&worker.worker.to_string());
-    Ok(answer.line.or(answer.removed_line).filter(|_| is_included))
 }
 
 /// Whether a worker is about to go back to the recovery line without the rest of its job.

@@ -15,7 +15,7 @@ use crate::{
     },
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     console::{Failure, arguments},
-    domain::{JobName, RestorePoint, WorkerRef, history::is_bookmark_name},
+    domain::{JobName, RestorePoint, WorkerName, WorkerRef, history::is_bookmark_name},
     env::time,
 };
 
@@ -222,10 +222,11 @@ pub(super) fn at(text: &str) -> Result<At, String> {
     }
 }
 
-/// The checkpoint of a savepoint, if that is meant.
+/// The checkpoint of a savepoint, if that is meant. Refuses a savepoint that lacks the `worker`.
 pub(super) async fn saved_checkpoint(
     client: &Client,
     job: &JobName,
+    worker: Option<&WorkerName>,
     when: &When,
 ) -> Result<Option<RestorePoint>, Failure> {
     let When::Bookmark(name) = when else {
@@ -239,9 +240,22 @@ pub(super) async fn saved_checkpoint(
     let found = savepoints
         .into_iter()
         .find(|it| it.name == *name && !it.is_lost);
-    Ok(found
-        .and_then(|it| checkpoint_id_from_pb(it.checkpoint).ok())
-        .map(RestorePoint::Checkpoint))
+    let Some(found) = found else {
+        return Ok(None);
+    };
+    let Ok(id) = checkpoint_id_from_pb(found.checkpoint) else {
+        return Ok(None);
+    };
+
+    // Another worker's checkpoint with the same id may be from another time.
+    let names = &found.worker_names;
+    if let Some(other) = worker.filter(|it| !names.is_empty() && !names.contains(&it.to_string())) {
+        return Err(Failure::refused(format!(
+            "savepoint {name} does not include {job}/{other}; its workers are {}",
+            names.join(", ")
+        )));
+    }
+    Ok(Some(RestorePoint::Checkpoint(id)))
 }
 
 impl At {
@@ -273,10 +287,12 @@ impl At {
                 )
             }
             Self::Point(point) | Self::Either(point, _) => return Ok((point, None)),
-            Self::Time(when) => match saved_checkpoint(client, &worker.job, &when).await? {
-                Some(point) => return Ok((point, None)),
-                None => (None, when),
-            },
+            Self::Time(when) => {
+                match saved_checkpoint(client, &worker.job, Some(&worker.worker), &when).await? {
+                    Some(point) => return Ok((point, None)),
+                    None => (None, when),
+                }
+            }
         };
         match point {
             None => Ok((RestorePoint::Latest, Some(when))),

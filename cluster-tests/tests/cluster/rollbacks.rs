@@ -103,6 +103,10 @@ async fn a_removed_job_keeps_its_line_and_then_goes_on_as_any_other() {
     assert_eq!(exact(&cluster, "all").await, "a=1 2 1:3;b=1 2 1:3;");
 
     phase("a savepoint has its own workers");
+    exact(&cluster, "$dos job bookmark j two").await;
+    let other = sh(&cluster, "$dos restore j/c --copy --at two --to c").await;
+    let _ = other.exits_with(4, &["does not include j/c"]);
+    exact(&cluster, "$dos job bookmark j --rm two").await;
     let saved = sh(&cluster, "$dos job rm j --yes >&2; all --at three").await;
     assert_eq!(saved.exits_with(0, &["up to 1:3"]).stdout, "a=1;b=1;c=1;");
     cluster.finish().await;

@@ -9,11 +9,7 @@ use crate::{
         line_warnings::Setbacks,
         when::{At, saved_checkpoint},
     },
-    client::{
-        Client, Floor,
-        history::When,
-        restore::{JobRestoreOptions, of_job},
-    },
+    client::{Client, Floor, history::When, restore::JobRestoreOptions},
     codec::wire::{checkpoint_id_from_pb, worker_to_pb},
     console::{Context, Exit, Failure, arguments::worker_name},
     domain::{JobName, WorkerRef},
@@ -101,7 +97,7 @@ impl Restore {
         }
         options.point = match self.at {
             Some(At::Point(point) | At::Either(point, _)) => point,
-            Some(At::Time(when)) => saved_checkpoint(client, &options.job, &when)
+            Some(At::Time(when)) => saved_checkpoint(client, &options.job, None, &when)
                 .await?
                 .ok_or_else(needs_copy)?,
             None => options.point,
@@ -131,7 +127,8 @@ async fn say_left_out(
         let worker = worker_name(stat.worker.as_ref());
         context.output.talk(&format!("note: {worker} is left out, because `dos-cluster run` restores it; `restore --worker` gives its files"));
     }
-    let mut retired = of_job(listed.workers);
+    let mut retired = listed.workers;
+    retired.retain(|it| it.lease.is_none() && it.retired_at_unix_ms.is_some());
     retired.retain(|it| {
         !restored
             .iter()

@@ -346,7 +346,7 @@ async fn rm(
         HumanBytes(stat.bytes)
     );
     if removal.now
-        && let Some(line) = line_warnings::line_with(&client, worker).await?
+        && let Some(line) = stat.part_of_line
     {
         context.output.warn(&format!(
             "warning: the recovery line {} includes {worker}, so {} lose that worker's state",

@@ -357,10 +357,3 @@ impl Client {
         Ok((options, found))
     }
 }
-
-/// The retired workers among those of a job, without the workers of `run`.
-#[cfg(feature = "cli")]
-pub(crate) fn of_job(mut workers: Vec<pb::WorkerStat>) -> Vec<pb::WorkerStat> {
-    workers.retain(|it| it.lease.is_none() && it.retired_at_unix_ms.is_some());
-    workers
-}

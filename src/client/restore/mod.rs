@@ -56,8 +56,6 @@ pub(super) mod volume;
 #[cfg(feature = "cli")]
 pub(crate) use earlier::Earlier;
 pub use job::JobRestoreOptions;
-#[cfg(feature = "cli")]
-pub(crate) use job::of_job;
 pub use listed::PlannedJournal;
 pub use options::{OnProgress, RestoreOptions, RestorePhase, RestoreProgress};
 pub use plan::RestorePlan;

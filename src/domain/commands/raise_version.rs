@@ -35,6 +35,9 @@ impl State {
             if !had_histories {
                 self.adopt_stores(changes);
             }
+            if self.records_rollbacks() {
+                self.adopt_removed_lines(changes);
+            }
             if raise.skip_epochs > 0 {
                 if self.has_bookmarks() {
                     self.abandon_rewinds(changes);

@@ -164,10 +164,15 @@ impl State {
     ) -> Result<Option<&'a Checkpoint>, Rejected> {
         let id = match point {
             RestorePoint::Latest => return Ok(None),
-            RestorePoint::Line => match self.removed_line(&worker.name.job) {
-                Some(line) => line,
-                None => self.line(&worker.name.job)?.id,
-            },
+            RestorePoint::Line => {
+                let own = self
+                    .removed_line_of(worker)
+                    .filter(|_| !worker.is_in_roster());
+                match own.or(self.removed_line(&worker.name.job)) {
+                    Some(line) => line,
+                    None => self.line(&worker.name.job)?.id,
+                }
+            }
             RestorePoint::Checkpoint(id) => id,
         };
         let checkpoint = worker.checkpoints.get(&id);

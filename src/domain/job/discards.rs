@@ -100,6 +100,29 @@ impl State {
         });
     }
 
+    /// Fails the running waits for the present workers' checkpoints after `after`, because other
+    /// workers may make the same ids next. No id is discarded for later waits.
+    pub(super) fn end_waits(
+        &mut self,
+        job: &JobName,
+        after: Option<CheckpointId>,
+        log_index: u64,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let made = self.roster_of(job).filter_map(|it| it.newest_checkpoint());
+        let newest_dropped = made.map(|it| it.id).max();
+        if newest_dropped > after {
+            let discard = Discard {
+                after,
+                resumed_at: Some(after.unwrap_or_default()),
+                newest_dropped,
+                log_index,
+                ..Discard::default()
+            };
+            self.change_recovery(job, changes, |it| it.add_discard(discard));
+        }
+    }
+
     /// Ends the discarded ids before a worker's new checkpoint.
     pub(super) fn note_resumed(
         &mut self,

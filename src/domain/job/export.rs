@@ -78,6 +78,8 @@ impl JobExport {
         }
 
         let recovery = &mut self.recovery;
+        recovery.adopt_removed_line();
+        let line = line.or(recovery.recorded_line());
         let of_line = line.and_then(|it| recovery.recorded_workers(it));
         let of_line = of_line.unwrap_or_default().to_vec();
         for worker in &mut self.workers {
@@ -87,6 +89,7 @@ impl JobExport {
             let has_made_line = line.is_some_and(|it| worker.checkpoints.contains_key(&it));
             worker.journals.clear();
             worker.checkpoints.clear();
+            recovery.lose_removed_worker(worker.id);
             for savepoint in &mut recovery.savepoints {
                 savepoint.is_lost |= has(&savepoint.workers, worker.id);
             }
@@ -110,14 +113,15 @@ impl JobExport {
 }
 
 impl Recovery {
+    /// IMPORTANT: an import gives workers new numbers, so this must have every list of them.
     fn worker_lists(&mut self) -> Vec<&mut Vec<WorkerId>> {
         let mut lists = vec![&mut self.left_out];
-        lists.extend(
-            self.rosters
-                .iter_mut()
-                .chain(&mut self.removed_line)
-                .map(|it| &mut it.workers),
-        );
+        lists.extend(self.rosters.iter_mut().map(|it| &mut it.workers));
+        for removal in &mut self.removals {
+            let rosters = removal.rosters.iter_mut().chain(&mut removal.line);
+            lists.extend(rosters.map(|it| &mut it.workers));
+            lists.push(&mut removal.workers);
+        }
         lists.extend(self.discards.iter_mut().map(|it| &mut it.workers));
         lists.extend(self.savepoints.iter_mut().map(|it| &mut it.workers));
         if let Some(it) = &mut self.rollback {
@@ -207,6 +211,9 @@ impl State {
         counters.first_epoch = counters.first_epoch.max(it.first_epoch);
         counters.last_deleted_writer = counters.last_deleted_writer.max(it.last_deleted_writer);
 
+        // The export may be of release 0.5.0.
+        it.recovery.adopt_removed_line();
+
         // A worker may have become one of `run` after the export.
         it.workers
             .retain(|worker| self.worker(&worker.name).is_err());
@@ -251,10 +258,6 @@ impl State {
         }
         // An unfinished rewind has ended with the lost cluster.
         it.recovery.partial_rewinds.retain(|it| !it.is_open);
-        // Workers may have resumed in the lost cluster, so the next rollback must fence them.
-        if let Some(rollback) = &mut it.recovery.rollback {
-            rollback.waiting.clear();
-        }
         self.change_recovery(&it.job, changes, |recovery| *recovery = it.recovery);
 
         let own = self.workers_of(&it.job).map(|it| JobId(it.id.0)).min();

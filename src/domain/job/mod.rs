@@ -43,8 +43,9 @@ pub(crate) use discards::Verdict;
 pub(crate) use export::JobExport;
 pub(crate) use survivors::{ClusterRestore, Survivor};
 pub(crate) use {
-    discards::Discard, fenced::FencedWorker, partial_rewinds::PartialRewind, rewind::JobRewind,
-    rollback::Rollback, rosters::Roster, savepoints::Savepoint, setbacks::LineSetback,
+    discards::Discard, fenced::FencedWorker, partial_rewinds::PartialRewind, removal::Removal,
+    rewind::JobRewind, rollback::Rollback, rosters::Roster, savepoints::Savepoint,
+    setbacks::LineSetback,
 };
 
 use super::{
@@ -79,11 +80,10 @@ pub(crate) struct Recovery {
     pub(crate) partial_rewinds: Vec<PartialRewind>,
     /// All workers were retired, and no checkpoint was made since.
     is_removed: bool,
-    /// The recovery line that `job rm` has ended, for a rollback that brings the job back.
-    pub(crate) removed_line: Option<Roster>,
-    /// The workers that the job had at `job rm`, and its rosters.
-    removed_workers: Vec<WorkerId>,
-    removed_rosters: Vec<Roster>,
+    /// The jobs of this name that `job rm` has removed, the oldest first.
+    removals: Vec<Removal>,
+    /// Replaces `removals` before version 16 of the cluster: the line that `job rm` has ended.
+    removed_line: Option<Roster>,
     /// The last restore or recovery of the cluster.
     cluster_restore: Option<ClusterRestore>,
     /// The job had a recovery line, whose checkpoints were dropped.
@@ -200,6 +200,6 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
-    has_lost_line, archives_run_only, appended_unix_s, removed_line, removed_workers,
-    removed_rosters, fenced, setbacks, reopened_line, cluster_restore, partial_rewinds
+    has_lost_line, archives_run_only, appended_unix_s, removed_line, removals,
+    fenced, setbacks, reopened_line, cluster_restore, partial_rewinds
 } }

@@ -6,40 +6,84 @@
 //! complete checkpoints that lack the state of the others.
 
 use super::{Recovery, Roster, has, sorted};
-use crate::domain::{CheckpointId, JobName, State, StoreChange, TakeoverInfo, Worker, WorkerId};
+use crate::{
+    domain::{
+        CheckpointId, JobName, State, StoreChange, TakeoverInfo, Worker, WorkerId, wire::message,
+    },
+    pb,
+};
+
+/// How many removed jobs of one name can be brought back.
+const REMOVALS_MAX: usize = 16;
+
+/// A job as it was when `job rm` removed it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Removal {
+    pub(super) workers: Vec<WorkerId>,
+    pub(super) rosters: Vec<Roster>,
+    /// `None` if the job had no recovery line, or a worker has lost that checkpoint since.
+    pub(super) line: Option<Roster>,
+}
+
+impl Removal {
+    fn rosters(&self) -> impl DoubleEndedIterator<Item = &Roster> {
+        self.rosters.iter().chain(&self.line)
+    }
+
+    /// Whether a worker belonged to the job at its removal, or to one of its checkpoints.
+    pub(super) fn has_member(&self, worker: WorkerId) -> bool {
+        has(&self.workers, worker) || self.rosters().any(|it| has(&it.workers, worker))
+    }
+
+    pub(super) fn roster_at(&self, id: CheckpointId) -> Option<&Roster> {
+        self.rosters().rfind(|it| it.has_completed(id))
+    }
+
+    fn line_with(&self, worker: WorkerId) -> Option<CheckpointId> {
+        let line = self.line.as_ref().filter(|it| has(&it.workers, worker));
+        line.map(|it| it.last)
+    }
+}
 
 impl Recovery {
-    /// The workers that the job had at its removal. Release 0.5.0 recorded only those of the line.
-    pub(super) fn removed(&self) -> &[WorkerId] {
-        match &self.removed_line {
-            Some(line) if self.removed_workers.is_empty() => &line.workers,
-            _ => &self.removed_workers,
+    /// Turns the only fact that release 0.5.0 has recorded of a removal into a whole record.
+    pub(super) fn adopt_removed_line(&mut self) {
+        if let Some(line) = self.removed_line.take() {
+            self.removals.push(Removal {
+                workers: line.workers.clone(),
+                rosters: vec![line.clone()],
+                line: Some(line),
+            });
         }
     }
 
-    /// Whether a worker has ever belonged to the removed job's checkpoints.
-    pub(super) fn is_of_removed_job(&self, worker: WorkerId) -> bool {
-        let mut rosters = self.removed_rosters.iter().chain(&self.removed_line);
-        has(self.removed(), worker) || rosters.any(|it| has(&it.workers, worker))
+    /// The place of the newest removed job that has this worker.
+    pub(super) fn removal_of(&self, worker: WorkerId) -> Option<usize> {
+        self.removals.iter().rposition(|it| it.has_member(worker))
     }
 
-    /// Forgets the removal, and returns the rosters that it has set aside.
-    pub(super) fn take_removal(&mut self) -> Vec<Roster> {
-        self.removed_workers.clear();
-        let line = self.removed_line.take();
-        let mut rosters = std::mem::take(&mut self.removed_rosters);
-        if rosters.is_empty() {
-            rosters.extend(line);
+    /// Ends the lines of the removed jobs that need a worker, because its journals are lost.
+    #[cfg(feature = "cli")]
+    pub(super) fn lose_removed_worker(&mut self, worker: WorkerId) {
+        for removal in &mut self.removals {
+            if removal.line_with(worker).is_some() {
+                removal.line = None;
+                removal.rosters.clear();
+            }
         }
-        rosters
     }
 
-    /// Notes that the job runs again. With `keeps_line`, a removed job can still be brought back.
-    pub(super) fn note_running(&mut self, keeps_line: bool) {
+    /// The recovery line of the job that was removed last.
+    pub(crate) fn last_removed_line(&self) -> Option<CheckpointId> {
+        let line = self.removals.last().and_then(|it| it.line.as_ref());
+        line.or(self.removed_line.as_ref()).map(|it| it.last)
+    }
+
+    /// Notes that the job runs again. Removed jobs with a line can still be brought back.
+    pub(super) fn note_running(&mut self) {
         self.is_removed = false;
-        if !keeps_line || self.removed_line.is_none() {
-            self.take_removal();
-        }
+        self.removed_line = None;
+        self.removals.retain(|it| it.line.is_some());
     }
 }
 
@@ -52,16 +96,15 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) {
         let is_recorded = self.records_rollbacks();
-        let mut line = self.line_id(job);
         if is_recorded {
             self.record_roster(job, changes);
-            line = line.or(self.recovery(job).recorded_line());
+            self.end_waits(job, self.line_id(job), by.log_index, changes);
         }
-        let line = line.map(|id| {
+        let line = self.own_line(job).map(|id| {
             let recorded = self.recovery(job).recorded_workers(id);
             Roster::at(id, self.workers_at(job, id, recorded))
         });
-        let members = self.members_of(job);
+        let workers = self.members_of(job);
 
         let present = self.workers_of(job).filter(|it| it.is_in_roster());
         for id in sorted(present.map(|it| it.id)) {
@@ -85,24 +128,48 @@ impl State {
                 rollback.waiting.clear();
             }
 
-            // New workers that have completed nothing do not replace an earlier removal's line.
-            if line.is_some() || it.removed_line.is_none() {
-                it.removed_line = line;
-                it.removed_rosters = rosters;
-                it.removed_workers = members;
+            // Workers that have completed nothing do not take the place of an earlier removed job.
+            it.removals.retain(|it| it.line.is_some());
+            if line.is_some() || it.removals.is_empty() {
+                it.removals.push(Removal {
+                    workers,
+                    rosters,
+                    line,
+                });
+            }
+            if it.removals.len() > REMOVALS_MAX {
+                it.removals.remove(0);
             }
         });
+    }
+
+    /// Converts the records of removed jobs when the cluster reaches version 16.
+    pub(in crate::domain) fn adopt_removed_lines(&mut self, changes: &mut Vec<StoreChange>) {
+        let jobs = self.jobs.keys();
+        let removed = jobs.filter(|it| self.recovery(it).removed_line.is_some());
+        for job in Vec::from_iter(removed.cloned()) {
+            self.change_recovery(&job, changes, Recovery::adopt_removed_line);
+        }
+    }
+
+    /// The recovery line. A job keeps it when `worker rm` removes its last worker.
+    pub(super) fn own_line(&self, job: &JobName) -> Option<CheckpointId> {
+        let recorded = self.recovery(job).recorded_line();
+        self.line_id(job)
+            .or(recorded.filter(|_| self.records_rollbacks()))
     }
 
     /// The workers that make up a job, also a removed one. Workers of `run` do not count.
     pub(crate) fn members_of(&self, job: &JobName) -> Vec<WorkerId> {
         let recovery = self.recovery(job);
         let roster = sorted(self.roster_of(job).map(|it| it.id));
-        let members = match recovery.rosters.last() {
+        let members = match (recovery.rosters.last(), recovery.removals.last()) {
             // The workers were removed one by one.
-            Some(last) if roster.is_empty() => &last.workers,
-            None if recovery.is_removed && roster.iter().all(|it| has(recovery.removed(), *it)) => {
-                recovery.removed()
+            (Some(last), _) if roster.is_empty() => &last.workers,
+            (None, Some(removal))
+                if recovery.is_removed && roster.iter().all(|it| has(&removal.workers, *it)) =>
+            {
+                &removal.workers
             }
             _ => return roster,
         };
@@ -110,73 +177,87 @@ impl State {
         kept.copied().collect()
     }
 
-    /// The recovery line of a removed job, unless new workers have completed a checkpoint since.
+    /// The checkpoint at which a job without a recovery line would come back.
     pub(crate) fn removed_line(&self, job: &JobName) -> Option<CheckpointId> {
-        let recovery = self.recovery(job);
-        let is_replaced = self.line_id(job).is_some() || !recovery.rosters.is_empty();
-        let line = recovery.removed_line.as_ref();
-        line.filter(|_| self.records_rollbacks() && !is_replaced)
-            .map(|it| it.last)
-    }
-
-    /// The workers that a job had at its removal, as far as they still exist.
-    pub(super) fn removed_workers(&self, job: &JobName) -> impl Iterator<Item = &Worker> + Clone {
-        let removed = self.recovery(job).removed().iter();
-        removed.filter_map(|it| self.workers.get(it))
-    }
-
-    /// The workers of a removed job that a checkpoint consists of. If the checkpoint was never
-    /// complete, those are the workers that have made any.
-    pub(super) fn removed_workers_at(&self, job: &JobName, id: CheckpointId) -> Vec<WorkerId> {
-        let recovery = self.recovery(job);
-        let mut rosters = recovery
-            .removed_rosters
-            .iter()
-            .chain(&recovery.removed_line);
-        if let Some(roster) = rosters.rfind(|it| it.has_completed(id)) {
-            return roster.workers.clone();
-        }
-        let workers = self.removed_workers(job);
-        sorted(
-            workers
-                .filter(|it| !it.checkpoints.is_empty())
-                .map(|it| it.id),
-        )
-    }
-
-    /// The newest checkpoint of a removed job that never had a recovery line. Workers without any
-    /// checkpoint do not count: one that was opened by mistake can no longer be taken out.
-    pub(super) fn newest_of_removed(&self, job: &JobName) -> Option<CheckpointId> {
-        if self.recovery(job).has_lost_line || self.roster_of(job).next().is_some() {
+        if !self.records_rollbacks() || self.line_id(job).is_some() {
             return None;
         }
-        let workers = self
-            .removed_workers(job)
-            .filter(|it| !it.checkpoints.is_empty());
-        let mut ids = workers.clone().next()?.checkpoints.keys().copied();
-        ids.rfind(|id| workers.clone().all(|it| it.checkpoints.contains_key(id)))
+        self.own_line(job)
+            .or(self.recovery(job).last_removed_line())
     }
 
     /// The checkpoint that a worker keeps for the recovery line of its removed job.
     pub(in crate::domain) fn removed_line_of(&self, worker: &Worker) -> Option<CheckpointId> {
-        let line = self.recovery(&worker.name.job).removed_line.as_ref();
-        line.filter(|it| self.records_rollbacks() && has(&it.workers, worker.id))
-            .map(|it| it.last)
+        let removals = self.recovery(&worker.name.job).removals.iter();
+        removals
+            .filter_map(|it| it.line_with(worker.id))
+            .next_back()
     }
 
-    /// Brings a removed job back with its recovery line, because one of its workers returns.
+    /// The recovery line that includes a worker: that of its job, or of its removed job.
+    #[cfg(feature = "server")]
+    pub(crate) fn line_with(&self, worker: &Worker) -> Option<CheckpointId> {
+        let recovery = self.recovery(&worker.name.job);
+        let is_included = |id: &CheckpointId| {
+            let recorded = recovery.recorded_workers(*id);
+            recorded.is_some_and(|it| has(it, worker.id))
+                || self.line_waits_for(worker) && worker.checkpoints.contains_key(id)
+        };
+        let line = self.own_line(&worker.name.job).filter(is_included);
+        line.or(self.removed_line_of(worker))
+    }
+
+    /// The workers of a removed job that a checkpoint consists of. If the checkpoint was never
+    /// complete, those are the workers that have made any.
+    pub(super) fn removed_workers_at(&self, removal: &Removal, id: CheckpointId) -> Vec<WorkerId> {
+        match removal.roster_at(id) {
+            Some(roster) => roster.workers.clone(),
+            None => self.with_checkpoints(removal).map(|it| it.id).collect(),
+        }
+    }
+
+    fn with_checkpoints(&self, removal: &Removal) -> impl Iterator<Item = &Worker> + Clone {
+        let workers = removal.workers.iter().filter_map(|it| self.workers.get(it));
+        workers.filter(|it| !it.checkpoints.is_empty())
+    }
+
+    /// The checkpoint at which a removed job comes back. If the job never had a recovery line,
+    /// workers without any checkpoint do not count, because they can no longer be taken out.
+    pub(super) fn return_point(&self, job: &JobName, removal: &Removal) -> Option<CheckpointId> {
+        if let Some(line) = &removal.line {
+            return Some(line.last);
+        }
+        if self.recovery(job).has_lost_line || self.roster_of(job).next().is_some() {
+            return None;
+        }
+        let workers = self.with_checkpoints(removal);
+        let mut ids = workers.clone().next()?.checkpoints.keys().copied();
+        ids.rfind(|id| workers.clone().all(|it| it.checkpoints.contains_key(id)))
+    }
+
+    /// Brings a removed job back with its recovery line, because one of its workers returns. If
+    /// other workers have taken the job's name, the worker joins those instead.
     pub(in crate::domain) fn return_job_of(
         &mut self,
         id: WorkerId,
         changes: &mut Vec<StoreChange>,
     ) {
         let job = &self.workers[&id].name.job;
-        if self.removed_line(job).is_none() || !self.recovery(job).is_of_removed_job(id) {
+        let recovery = self.recovery(job);
+        let Some(place) = recovery.removal_of(id) else {
+            return;
+        };
+        let removal = &recovery.removals[place];
+        // Workers that make no checkpoints, such as mirrors, do not depend on each other.
+        if self.with_checkpoints(removal).next().is_none()
+            || self.own_line(job).is_some()
+            || self.roster_of(job).any(|it| !removal.has_member(it.id))
+        {
             return;
         }
 
         let job = &job.clone();
-        for id in self.recovery(job).removed().to_vec() {
+        for id in removal.workers.clone() {
             if self.workers.get(&id).is_some_and(|it| !it.is_in_roster()) {
                 let (worker, of_job) = self.checkpoints_mut(id);
                 worker.retired_at_unix_ms = None;
@@ -185,34 +266,37 @@ impl State {
             }
         }
         self.change_recovery(job, changes, |it| {
-            it.rosters = it.take_removal();
+            let removal = it.removals.remove(place);
             it.is_removed = false;
-            it.has_lost_line = false;
+            if removal.line.is_some() {
+                it.rosters = removal.rosters;
+                it.has_lost_line = false;
+            }
         });
     }
 
-    /// Ends a removed job's line if a worker has lost that checkpoint. Returns the line then.
-    pub(super) fn lose_removed_line(
+    /// Ends the lines of removed jobs whose checkpoint a worker has lost.
+    pub(super) fn lose_removed_lines(
         &mut self,
         (job, worker): (&JobName, WorkerId),
         dropped: &[CheckpointId],
         changes: &mut Vec<StoreChange>,
-    ) -> Option<CheckpointId> {
-        let line = self.recovery(job).removed_line.as_ref()?;
-        if !self.records_rollbacks() || !has(&line.workers, worker) {
-            return None;
-        }
-
-        // A rollback does without the deleted workers, and warns of them.
-        let is_lost = match self.workers.contains_key(&worker) {
+    ) {
+        // A rollback does without deleted workers, and warns of them.
+        let is_lost = |line: &Roster| match self.workers.contains_key(&worker) {
             true => dropped.contains(&line.last),
             false => !line.workers.iter().any(|it| self.workers.contains_key(it)),
         };
-        let lost = is_lost.then_some(line.last)?;
-        self.change_recovery(job, changes, |it| {
-            it.removed_workers = it.removed().to_vec();
-            it.removed_line = None;
-        });
-        Some(lost)
+        let lost = |(place, removal): (usize, &Removal)| {
+            let line = removal.line.as_ref()?;
+            (has(&line.workers, worker) && is_lost(line)).then_some((place, line.last))
+        };
+        let removals = self.recovery(job).removals.iter().enumerate();
+        for (place, line) in Vec::from_iter(removals.filter_map(lost)) {
+            self.change_recovery(job, changes, |it| it.removals[place].line = None);
+            self.note_setback(job, (Some(line), None), changes);
+        }
     }
 }
+
+message! { Removal = pb::StoredRemoval { workers, rosters, line } }

@@ -2,7 +2,7 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::{Discard, Refusal, Roster, Savepoint, has, sorted};
+use super::{Discard, Recovery, Refusal, Removal, Roster, Savepoint, has, sorted};
 use crate::{
     domain::{
         CheckpointId, JobName, Offset, Rejected, State, StoreChange, TakeoverInfo, Worker,
@@ -30,8 +30,8 @@ pub(crate) struct Rollback {
     pub(crate) deleted: u64,
     /// The newest confirmed checkpoint that the rollback discards.
     pub(crate) discarded_line: Option<CheckpointId>,
-    /// The checkpoint belongs to a removed job, which comes back.
-    pub(crate) returns_removed: bool,
+    /// Set if a removed job comes back: its place among the removals before the rollback.
+    pub(crate) removal: Option<u64>,
 }
 
 fn newest(worker: &Worker) -> Option<CheckpointId> {
@@ -50,7 +50,8 @@ impl State {
         let failed = target.failed_rollback_epoch;
         if let Some(last) = last.filter(|it| failed.is_some_and(|own| own < it.rollback_epoch)) {
             // A restore at that rollback's checkpoint would now discard confirmed ones.
-            if self.line_id(job) > last.checkpoint && last.waiting != last.workers {
+            let line = self.line_id(job).or(self.removed_line(job));
+            if line > last.checkpoint && last.waiting != last.workers {
                 let why = "that epoch was rolled back already, and the job has completed a checkpoint since";
                 return Err(Refusal::Other(why.into()));
             }
@@ -61,7 +62,8 @@ impl State {
             return Ok(last.clone());
         }
 
-        let (checkpoint, returns_removed) = self.choose_checkpoint(job, named, target);
+        let (checkpoint, place) = self.choose_checkpoint(job, named, target);
+        let removal = place.map(|it| &self.recovery(job).removals[it]);
         if let Some(last) = last.filter(|it| it.checkpoint == checkpoint && failed.is_none())
             && self.is_awaited(job, last, target.worker.as_deref())
         {
@@ -69,13 +71,11 @@ impl State {
         }
 
         let all = match checkpoint {
-            Some(id) => self.workers_of_target(job, id, target, returns_removed)?,
+            Some(id) => self.workers_of_target(job, id, target, removal)?,
             None => self.workers_at_beginning(job, target)?,
         };
         let concerned = self.workers_of(job);
-        for worker in
-            concerned.filter(|it| has(&all, it.id) || !self.is_spared(it, returns_removed))
-        {
+        for worker in concerned.filter(|it| has(&all, it.id) || !self.is_spared(it, removal)) {
             if let Some(why) = self.harm_of_rollback(worker, checkpoint) {
                 return Err(Refusal::Other(why));
             }
@@ -94,9 +94,8 @@ impl State {
         let kept = all.iter().filter_map(|it| self.workers.get(it));
         let workers = sorted(kept.clone().map(|it| it.id));
         let mut present = sorted(self.roster_of(job).map(|it| it.id));
-        if returns_removed {
-            present.extend(self.removed_workers(job).map(|it| it.id));
-        }
+        let removed = removal.into_iter().flat_map(|it| &it.workers);
+        present.extend(removed.filter(|it| self.workers.contains_key(it)));
         Ok(Rollback {
             checkpoint,
             rollback_epoch: rollback_epoch
@@ -105,65 +104,80 @@ impl State {
             retired: sorted(present.into_iter().filter(|it| !has(&all, *it))),
             returned: sorted(kept.filter(|it| !it.is_in_roster()).map(|it| it.id)),
             deleted: (all.len() - workers.len()) as u64,
-            discarded_line: self.discarded_line(job, checkpoint, &workers, returns_removed),
-            returns_removed,
+            discarded_line: self.discarded_line(job, checkpoint, &workers, place.is_some()),
+            removal: place.map(|it| it as u64),
             workers,
         })
     }
 
-    /// The checkpoint that a rollback goes to, and whether it is one of a removed job.
+    /// The checkpoint that a rollback goes to. If that is one of a removed job, also its removal.
     fn choose_checkpoint(
         &self,
         job: &JobName,
         named: Option<CheckpointId>,
         target: &pb::RollbackTarget,
-    ) -> (Option<CheckpointId>, bool) {
-        let recovery = self.recovery(job);
-        if !self.records_rollbacks() {
-            return (named.or(self.line_id(job)), false);
-        }
-
+    ) -> (Option<CheckpointId>, Option<usize>) {
         if let Some(id) = named {
-            // New workers may have taken the name of a removed job, and made the same ids.
-            let is_present = match target.savepoint.as_ref().and(self.saved(job, id, target)) {
-                Some(saved) => {
-                    self.roster_of(job).any(|it| has(&saved.workers, it.id))
-                        || !saved
-                            .workers
-                            .iter()
-                            .any(|it| recovery.is_of_removed_job(*it))
-                }
-                None => {
-                    self.roster_of(job)
-                        .any(|it| it.checkpoints.contains_key(&id))
-                        || recovery.rosters.iter().any(|it| it.has_completed(id))
-                }
-            };
-            return (named, !is_present && !recovery.removed().is_empty());
+            return (named, self.removal_with(job, id, target));
+        }
+        if let Some(line) = self.own_line(job) {
+            return (Some(line), None);
         }
 
-        // A job whose workers were removed one by one has only a recorded line.
-        if let Some(line) = self.line_id(job).or(recovery.recorded_line()) {
-            return (Some(line), false);
-        }
+        let recovery = self.recovery(job);
+        let is_asker = |it: &Worker| Some(it.name.worker.as_str()) == target.worker.as_deref();
+        let of_asker = self
+            .workers_of(job)
+            .find(|it| is_asker(it))
+            .and_then(|it| recovery.removal_of(it.id));
+        let Some(place) = of_asker.or(recovery.removals.len().checked_sub(1)) else {
+            return (None, None);
+        };
 
         // The start of a new job under the same name must not bring the removed one back.
-        let is_of_new_job = self.roster_of(job).any(|it| {
-            target.allow_empty || Some(it.name.worker.as_str()) == target.worker.as_deref()
-        });
-        let removed = self
-            .removed_line(job)
-            .or_else(|| self.newest_of_removed(job));
-        let removed = removed.filter(|_| !is_of_new_job);
-        (removed, removed.is_some())
+        let removal = &recovery.removals[place];
+        let mut new = self.roster_of(job).filter(|it| !removal.has_member(it.id));
+        match self.return_point(job, removal) {
+            Some(id) if !new.any(|it| target.allow_empty || is_asker(it)) => {
+                (Some(id), Some(place))
+            }
+            _ => (None, None),
+        }
     }
 
-    /// Whether a worker belongs to a removed job, and the rollback to a new job of the same name.
-    fn is_spared(&self, worker: &Worker, returns_removed: bool) -> bool {
-        self.records_rollbacks()
-            && !returns_removed
-            && !worker.is_in_roster()
-            && self.recovery(&worker.name.job).is_of_removed_job(worker.id)
+    /// The removed job that a named checkpoint belongs to. New workers may have taken that job's
+    /// name and made the same ids, and then theirs are meant.
+    fn removal_with(
+        &self,
+        job: &JobName,
+        id: CheckpointId,
+        target: &pb::RollbackTarget,
+    ) -> Option<usize> {
+        let (recovery, mut roster) = (self.recovery(job), self.roster_of(job));
+        if let Some(saved) = target.savepoint.as_ref().and(self.saved(job, id, target)) {
+            let place = saved.workers.iter().find_map(|it| recovery.removal_of(*it));
+            return place.filter(|_| !roster.any(|it| has(&saved.workers, it.id)));
+        }
+
+        let is_present = roster.any(|it| it.checkpoints.contains_key(&id))
+            || recovery.rosters.iter().any(|it| it.has_completed(id));
+        let place = recovery
+            .removals
+            .iter()
+            .rposition(|it| it.roster_at(id).is_some());
+        place
+            .or(recovery.removals.len().checked_sub(1))
+            .filter(|_| !is_present)
+    }
+
+    /// Whether a worker belongs to a removed job, other than the one that is `returning`.
+    fn is_spared(&self, worker: &Worker, returning: Option<&Removal>) -> bool {
+        !worker.is_in_roster()
+            && self
+                .recovery(&worker.name.job)
+                .removal_of(worker.id)
+                .is_some()
+            && !returning.is_some_and(|it| it.has_member(worker.id))
     }
 
     /// The newest confirmed checkpoint that a rollback of these workers discards.
@@ -175,7 +189,7 @@ impl State {
         returns_removed: bool,
     ) -> Option<CheckpointId> {
         let recovery = self.recovery(job);
-        let present = self.line_id(job).or(recovery.recorded_line());
+        let present = self.own_line(job);
         let removed = workers
             .iter()
             .map(|it| self.removed_line_of(&self.workers[it]));
@@ -238,23 +252,25 @@ impl State {
         job: &JobName,
         id: CheckpointId,
         target: &pb::RollbackTarget,
-        returns_removed: bool,
+        removal: Option<&Removal>,
     ) -> Result<Vec<WorkerId>, Rejected> {
         let recovery = self.recovery(job);
 
         // A removed job's savepoint may have the id of another job's checkpoint, and vice versa.
-        let is_spared = |id| {
-            self.workers
+        let is_of_job = |id: &WorkerId| match removal {
+            Some(removal) => removal.has_member(*id),
+            None => self
+                .workers
                 .get(id)
-                .is_some_and(|it| self.is_spared(it, false))
+                .is_none_or(|it| !self.is_spared(it, None)),
         };
-        let saved = self.saved(job, id, target).filter(|it| {
-            target.savepoint.is_some() || it.workers.iter().all(is_spared) == returns_removed
-        });
+        let saved = self
+            .saved(job, id, target)
+            .filter(|it| target.savepoint.is_some() || it.workers.iter().any(is_of_job));
         let of_saved = saved.map(|it| &*it.workers);
-        let mut workers = match returns_removed {
-            true => of_saved.map_or_else(|| self.removed_workers_at(job, id), Vec::from),
-            false => self.workers_at(job, id, recovery.recorded_workers(id).or(of_saved)),
+        let mut workers = match removal {
+            Some(it) => of_saved.map_or_else(|| self.removed_workers_at(it, id), Vec::from),
+            None => self.workers_at(job, id, recovery.recorded_workers(id).or(of_saved)),
         };
         workers.extend(saved.into_iter().flat_map(|it| &it.workers));
         let workers = sorted(
@@ -320,16 +336,17 @@ impl State {
             ..Discard::default()
         };
 
-        let mut removed_rosters = None;
-        if plan.returns_removed {
-            self.change_recovery(job, changes, |it| removed_rosters = Some(it.take_removal()));
+        let mut removal = None;
+        if let Some(place) = plan.removal.and_then(|it| usize::try_from(it).ok()) {
+            self.end_waits(job, None, by.log_index, changes);
+            self.change_recovery(job, changes, |it| removal = Some(it.removals.remove(place)));
         }
 
         // The other workers keep their bytes for now: they may have nothing to do with the job.
         let others = self.workers_of(job).filter(|it| {
             !has(&plan.workers, it.id)
                 && !self.leases.contains_key(&it.id)
-                && !self.is_spared(it, plan.returns_removed)
+                && !self.is_spared(it, removal.as_ref())
                 && (it.is_in_roster() || newest(it) > plan.checkpoint)
         });
         let others: Vec<_> = others.map(|it| it.id).collect();
@@ -340,6 +357,15 @@ impl State {
         for id in &plan.workers {
             self.cut_back(*id, plan.checkpoint, changes);
         }
+
+        // A job with a line lets no other removed job return with one of these workers.
+        let reinstate = |recovery: &mut Recovery| {
+            if let Some((removal, id)) = removal.as_ref().zip(plan.checkpoint) {
+                let last = Roster::at(id, plan.workers.clone());
+                recovery.reinstate_rosters(removal.rosters.clone(), last);
+            }
+        };
+        self.change_recovery(job, changes, reinstate);
 
         // The roster changes only now, or it would complete checkpoints that are discarded.
         let fenced = [&*plan.workers, &*plan.retired].concat();
@@ -359,17 +385,15 @@ impl State {
                 .filter(|it| self.workers.contains_key(it))
                 .chain(others),
         );
-        let keeps_line = self.records_rollbacks();
         self.change_recovery(job, changes, |it| {
-            if let Some((rosters, id)) = removed_rosters.zip(plan.checkpoint) {
-                it.reinstate_rosters(rosters, Roster::at(id, plan.workers.clone()));
-            }
+            // The workers that were retired above belong to none of a returning job's checkpoints.
+            reinstate(it);
             it.add_discard(discard);
             it.left_out = left_out;
-            it.rollback = Some(plan);
+            it.rollback = Some(plan.clone());
             it.has_lost_line = false;
             it.reopened_line = None;
-            it.note_running(keeps_line);
+            it.note_running();
         });
     }
 
@@ -434,5 +458,5 @@ impl State {
 
 message! { Rollback = pb::StoredRollback {
     checkpoint, rollback_epoch, workers, waiting, retired, returned, deleted, discarded_line,
-    returns_removed
+    removal
 } }

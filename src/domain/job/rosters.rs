@@ -3,7 +3,7 @@
 //! While no worker joins or leaves, the complete checkpoints are those that all workers have. They
 //! are recorded just before the roster changes, so that they stay complete afterwards.
 
-use super::{Recovery, has, insert, sorted};
+use super::{Recovery, Removal, has, insert, sorted};
 use crate::{
     domain::{CheckpointId, JobName, State, StoreChange, Worker, WorkerId, wire::message},
     pb,
@@ -41,12 +41,10 @@ impl Recovery {
     }
 
     pub(super) fn recorded_workers(&self, id: CheckpointId) -> Option<&[WorkerId]> {
-        // New workers under the name of a removed job may have made the same ids.
-        let removed = self.removed_line.iter().filter(|_| self.is_removed);
         let roster = self
             .rosters
             .iter()
-            .chain(removed)
+            .chain(&self.removed_line)
             .rfind(|it| it.has_completed(id));
         roster.map(|it| &*it.workers)
     }
@@ -101,22 +99,12 @@ impl State {
             .removed_line
             .iter()
             .any(|it| has(&it.workers, worker.id))
+            || self.removed_line_of(worker).is_some()
             || is_saved && self.records_rollbacks();
         let outlasts = |it: &Worker| it.retired_at_unix_ms > worker.retired_at_unix_ms;
         is_of_removed && self.workers_of(job).any(outlasts)
             || of_line.is_some_and(|it| has(it, worker.id))
             || is_saved && self.workers_of(job).any(Worker::is_in_roster)
-    }
-
-    /// The workers that the recovery line consists of, also that of a removed job.
-    #[cfg(feature = "server")]
-    pub(crate) fn line_workers(&self, job: &JobName) -> Vec<WorkerId> {
-        let recovery = self.recovery(job);
-        match (self.line_id(job), self.removed_line(job)) {
-            (Some(id), _) => self.workers_at(job, id, recovery.recorded_workers(id)),
-            (None, Some(id)) => self.removed_workers_at(job, id),
-            (None, None) => Vec::new(),
-        }
     }
 
     /// Records the checkpoints that the present roster has completed.
@@ -166,9 +154,15 @@ impl State {
             return;
         }
         let job = &self.workers[&id].name.job.clone();
-        if has(&self.recovery(job).removed_workers, id) {
-            self.change_recovery(job, changes, |it| it.removed_workers.retain(|it| *it != id));
+        let is_listed = |it: &Removal| it.line.is_none() && has(&it.workers, id);
+        if self.recovery(job).removals.iter().any(is_listed) {
+            self.change_recovery(job, changes, |it| {
+                for removal in it.removals.iter_mut().filter(|it| is_listed(it)) {
+                    removal.workers.retain(|it| *it != id);
+                }
+            });
         }
+
         self.record_roster(job, changes);
         if let Some(roster) = self.recovery(job).rosters.last()
             && !has(&roster.workers, id)
@@ -229,8 +223,7 @@ impl State {
         }
         let job = &self.workers[&worker].name.job.clone();
         if self.recovery(job).is_removed {
-            let keeps_line = self.records_rollbacks();
-            self.change_recovery(job, changes, |it| it.note_running(keeps_line));
+            self.change_recovery(job, changes, Recovery::note_running);
         }
 
         if self.jobs[job].checkpoints.is_shared(id)
@@ -256,6 +249,7 @@ impl State {
         line: Option<CheckpointId>,
         changes: &mut Vec<StoreChange>,
     ) {
+        let before = line.or(self.recovery(job).recorded_line());
         self.lose_savepoints(job, worker, dropped, changes);
         if let Some(roster) = self.recovery(job).rosters.last()
             && has(&roster.workers, worker)
@@ -267,9 +261,8 @@ impl State {
             self.change_recovery(job, changes, |it| it.has_lost_line = true);
         }
 
-        self.note_setback(job, (line, self.line_id(job)), changes);
-        let removed_line = self.lose_removed_line((job, worker), dropped, changes);
-        self.note_setback(job, (removed_line, None), changes);
+        self.note_setback(job, (before, self.own_line(job)), changes);
+        self.lose_removed_lines((job, worker), dropped, changes);
     }
 
     /// Ends the rosters at the newest checkpoint up to `limit` that all its workers still have.

@@ -75,6 +75,7 @@ fields! { |it|
     job::Rollback = pb::StoredRollback: it.clone().into(), it.try_into();
     job::FencedWorker = pb::StoredFencedWorker: it.clone().into(), it.try_into();
     job::LineSetback = pb::LineSetback: it.clone().into(), it.try_into();
+    job::Removal = pb::StoredRemoval: it.clone().into(), it.try_into();
     job::Savepoint = pb::StoredSavepoint: it.clone().into(), it.try_into();
     job::JobRewind = pb::StoredJobRewind: it.clone().into(), it.try_into();
     NodeId = u64: it.0, Ok(Self(it));

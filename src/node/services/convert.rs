@@ -48,6 +48,7 @@ pub(super) fn worker_stat(state: &State, worker: &Worker, now: u64) -> pb::Worke
         retired_at_unix_ms: worker.retired_at_unix_ms,
         lost_epoch: state.lost_epoch(worker).map(|it| it.0),
         went_back: worker.epoch.era() < state.counters().first_epoch.era(),
+        part_of_line: state.line_with(worker).map(checkpoint_id_to_pb),
         rolled_back_from_epoch: state.rolled_back_from(worker).map(|it| it.0),
         lease: state.lease(worker.id).cloned().map(|mut lease| {
             lease.drop_silent(now);

@@ -144,16 +144,14 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
             unix_ms: it.unix_ms,
             checkpoint: it.checkpoint.map(checkpoint_id_to_pb),
             workers: it.workers.len() as u64,
+            worker_names: names(state, &it.workers),
             is_lost: it.is_lost || it.workers.iter().any(lacks),
         }
     });
     let recovery = state.recovery(job);
     Ok(pb::JobDetailsResponse {
         savepoints: savepoints.collect(),
-        removed_line: recovery
-            .removed_line
-            .as_ref()
-            .map(|it| checkpoint_id_to_pb(it.last)),
+        removed_line: recovery.last_removed_line().map(checkpoint_id_to_pb),
         rollback: recovery
             .rollback
             .as_ref()
@@ -164,7 +162,6 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
             true => names(state, &state.members_of(job)),
             false => Vec::new(),
         },
-        line_workers: names(state, &state.line_workers(job)),
         setbacks: recovery.setbacks.iter().cloned().map(Into::into).collect(),
     })
 }
@@ -188,7 +185,7 @@ fn rollback_stat(state: &State, job: &JobName, it: &Rollback) -> pb::RollBackRes
         returned_workers: names(&it.returned),
         deleted_workers: it.deleted,
         discarded_line: it.discarded_line.map(checkpoint_id_to_pb),
-        returns_removed_job: it.returns_removed,
+        returns_removed_job: it.removal.is_some(),
         is_done: state.recovery(job).rollback.as_ref() == Some(it),
     }
 }

@@ -66,6 +66,80 @@ fn a_new_job_under_the_same_name_leaves_the_removed_one_intact() {
 }
 
 #[test]
+fn two_removed_jobs_of_one_name_each_keep_their_line() {
+    let mut it = removed();
+    it.open("c");
+    it.all_make(&["c"], "1");
+    assert!(it.change(0, Step::Retire(true)));
+    assert_eq!(it.roll_back(|_| {}).unwrap().workers, [it.worker("c").id]);
+    assert_eq!(tails(&it, &["a", "b"]), [5, 4]);
+
+    it.accept(&take_over("j/a", None, RestorePoint::Line));
+    assert_eq!(it.bench.checkpoints("j/a"), [1, 2, 3, 4]);
+    it.retire("a");
+    assert!(it.change(0, Step::Retire(true)));
+    it.open("b");
+    assert_eq!(it.bench.state.line_id(&job()), Some(id("4")));
+    assert!(it.worker("a").is_in_roster() && !it.worker("c").is_in_roster());
+}
+
+#[test]
+fn a_returning_worker_confirms_nothing_for_the_workers_that_have_taken_the_name() {
+    let mut it = removed();
+    it.open("c");
+    it.open("d");
+    it.all_make(&["c"], "4");
+    it.open("a");
+    assert_eq!(it.verdict("4"), Verdict::Pending);
+}
+
+#[test]
+fn a_job_without_a_line_returns_as_a_whole_too() {
+    let mut it = Job::at(&["a", "b"], 0);
+    it.all_make(&["a"], "1");
+    assert!(it.change(0, Step::Retire(true)));
+    it.open("a");
+    assert_eq!(it.verdict("1"), Verdict::Pending);
+}
+
+#[test]
+fn a_wait_is_not_answered_by_another_job_of_the_same_name() {
+    let discarded_at = |it: &Job, text| it.bench.state.discarded_at(&job(), id(text));
+    let mut it = removed();
+    assert_eq!(
+        [discarded_at(&it, "4"), discarded_at(&it, "5")],
+        [0, it.bench.index]
+    );
+
+    it.open("c");
+    it.open("d");
+    it.all_make(&["c"], "2");
+    it.roll_back(|_| {});
+    assert_eq!(discarded_at(&it, "2"), it.bench.index);
+}
+
+#[test]
+fn a_job_that_the_last_release_has_removed_returns_as_a_whole() {
+    let mut it = Job::default();
+    let raise = |to| {
+        Command::RaiseVersion(RaiseVersion {
+            to,
+            members: Vec::new(),
+            skip_epochs: 0,
+        })
+    };
+    it.accept(&raise(ClusterVersion::JOBS));
+    it.open("a");
+    it.open("b");
+    it.all_make(&["a", "b"], "1");
+    assert!(it.change(0, Step::Retire(true)));
+
+    it.accept(&raise(ClusterVersion::NEWEST));
+    it.all_make(&["a"], "2");
+    assert_eq!(it.bench.state.line_id(&job()), Some(id("1")));
+}
+
+#[test]
 fn a_removed_job_has_its_earlier_checkpoints_with_their_own_workers() {
     let mut it = Job::at(&["a", "b"], 2);
     it.retire("b");
@@ -126,9 +200,41 @@ fn every_loss_of_confirmed_checkpoints_is_recorded() {
         .plan_rollback(&job(), &RollbackTarget::default());
     assert!(planned.is_err(), "{planned:?}");
 
+    let mut it = Job::at(&["a", "b"], 4);
+    it.retire("a");
+    it.retire("b");
+    it.accept(&take_over("j/a", None, RestorePoint::Checkpoint(id("2"))));
+    assert_eq!(last(&it), Some((fourth, second)));
+
     // A worker that joins late makes confirmed checkpoints incomplete again.
     let mut it = Job::at(&["a"], 4);
     it.open("b");
     it.all_make(&["b"], "1");
     assert_eq!(it.roll_back(|_| {}).unwrap().discarded_line, Some(id("4")));
+}
+
+#[cfg(feature = "cli")]
+#[test]
+fn a_removed_job_comes_back_from_the_archive_with_its_own_workers() {
+    let plan = |export| {
+        let mut new = Job::at(&[], 0);
+        for other in ["other/x", "other/y", "other/z"] {
+            new.accept(&open_worker(other, None));
+        }
+        let state = &mut new.bench.state;
+        state.import_job(export, &mut Vec::new());
+        let plan = state
+            .plan_rollback(&job(), &RollbackTarget::default())
+            .ok()?;
+        let all = plan.workers.iter().chain(&plan.retired);
+        Some(Vec::from_iter(
+            all.map(|it| state.workers[it].name.to_string()),
+        ))
+    };
+
+    let it = removed();
+    let mut export = it.bench.state.export_job(&job());
+    assert_eq!(plan(export.clone()).unwrap(), ["j/a", "j/b"]);
+    export.lose_workers(&[&it.worker("b").name], None);
+    assert_eq!(plan(export), None);
 }
