@@ -787,6 +787,23 @@ fn of_pieces() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// The part of a job's record that has the times of its rewinds.
+fn of_rewinds() -> Vec<(&'static str, Vec<u8>)> {
+    let period = crate::domain::job::PartialRewind {
+        from_unix_ms: 1,
+        to_unix_ms: 2,
+        is_open: true,
+    };
+    let recovery = pb::StoredRecovery {
+        partial_rewinds: vec![period.into()],
+        ..pb::StoredRecovery::default()
+    };
+    vec![(
+        "job-partial-rewind",
+        prost::Message::encode_to_vec(&recovery),
+    )]
+}
+
 fn line(name: &str, bytes: &[u8]) -> String {
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{name} {hex}")
@@ -799,7 +816,7 @@ fn every_command_and_stored_value_has_the_bytes_that_were_released() {
         assert_eq!(decode_command(encoded.clone()), Ok(command));
         line(name, &encoded)
     });
-    let records = [records(), of_pieces()].concat();
+    let records = [records(), of_pieces(), of_rewinds()].concat();
     let records = records.iter().map(|(name, bytes)| line(name, bytes));
     let found: Vec<String> = commands.chain(records).collect();
     let expected: Vec<&str> = EXPECTED.lines().collect();
