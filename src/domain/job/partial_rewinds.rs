@@ -56,7 +56,7 @@ impl PartialRewind {
 }
 
 impl State {
-    fn is_partly_rewound(&self, job: &JobName) -> bool {
+    pub(super) fn is_partly_rewound(&self, job: &JobName) -> bool {
         let last = self.recovery(job).partial_rewinds.last();
         last.is_some_and(|it| it.is_open)
     }
@@ -238,6 +238,13 @@ mod tests {
         stop_all(bench, 2);
         rewind(bench, "j/a", 1, 3000);
         assert_eq!(doubted(bench), [3, 4, 5, 6, 7, 8, 9]);
+        let job = "j".parse().unwrap();
+        assert!(
+            bench
+                .state
+                .plan_savepoint(&job, "mixed", (7, 4000))
+                .is_err()
+        );
 
         rewind(bench, "j/b", 2, 4500);
         rewind(bench, "j/a", 2, 6000);

@@ -183,6 +183,9 @@ impl State {
             Some(_) => return refuse("that name is taken; choose another, or use --rm".into()),
             None => {}
         }
+        if !is_undo && self.is_partly_rewound(job) {
+            return refuse("`job rewind` has rewound only some of its workers; repeat or undo that command first".into());
+        }
         let named = self.savepoints(job).filter(|it| !it.name.starts_with(UNDO));
         if !is_undo && named.count() >= BOOKMARKS_MAX {
             return refuse(format!(
