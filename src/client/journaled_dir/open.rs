@@ -178,10 +178,11 @@ impl Opening<'_> {
         let opened = self.place.client.open_worker(worker, held).await;
 
         // In a restored cluster, an open replaces the worker's epoch without taking the worker over.
+        // The first releases cannot be asked about that, and their refusal stands.
         if let Err(error) = &opened
             && let Some(Rejected::EpochFenced { held, current, .. }) = error.rejected()
             && held < current
-            && let Some(stat) = self.place.client.stat_worker(worker).await?
+            && let Ok(Some(stat)) = self.place.client.stat_worker(worker).await
             && let Some(lost) = stat.lost_epoch
         {
             let mut known = known.filter(|_| lost == held.0);

@@ -90,7 +90,7 @@ impl<'a> Checked<'a> {
             rollback_epoch,
             ..
         } = &self.restore;
-        takeover::take_over_for(client, options, None, *rollback_epoch).await
+        takeover::take_over(client, options, None, *rollback_epoch).await
     }
 
     /// Ties the takeover to a rollback.

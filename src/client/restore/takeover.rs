@@ -24,16 +24,9 @@ const TAKEOVERS_MAX: u32 = 4;
 ///
 /// A `runner` of `run` takes over only from an epoch in which it has held the lease. Its successor
 /// raises the epoch before it starts the program, so the servers then refuse a late takeover.
+///
+/// With a `rollback_epoch`, the servers refuse the takeover once that rollback is over.
 pub(in crate::client) async fn take_over(
-    client: &Client,
-    options: &RestoreOptions,
-    runner: Option<u64>,
-) -> Result<TakenOver, ClientError> {
-    take_over_for(client, options, runner, None).await
-}
-
-/// The same. With a `rollback_epoch`, the servers refuse the takeover once that rollback is over.
-pub(super) async fn take_over_for(
     client: &Client,
     options: &RestoreOptions,
     runner: Option<u64>,

@@ -258,7 +258,7 @@ impl VolumeCopy {
         self.catch_up(None).await?;
         self.repair(on_progress).await?;
         self.send_if_ahead(runner).await?;
-        let mut taken = takeover::take_over(&client, &options, Some(runner)).await?;
+        let mut taken = takeover::take_over(&client, &options, Some(runner), None).await?;
         let (mut known, mut checksums) = (None, None);
         match (
             self.catch_up(None).await?,
