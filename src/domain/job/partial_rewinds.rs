@@ -28,7 +28,10 @@ pub(crate) struct PartialRewind {
     pub(crate) is_open: bool,
 }
 
-#[cfg_attr(not(feature = "server"), expect(dead_code))]
+#[cfg_attr(
+    not(feature = "server"),
+    expect(dead_code, reason = "only servers and the archive judge times")
+)]
 impl PartialRewind {
     /// Whether it includes any time from `first` to `last`.
     pub(crate) fn overlaps(&self, first: u64, last: u64) -> bool {
