@@ -42,6 +42,7 @@ impl ClusterVersion {
     /// line when workers join or leave.
     pub const JOBS: Self = Self(15);
     /// The servers record which rollback has fenced a worker, and bring a removed job back.
+    /// They also notice when a legacy worker leaves its job, or joins it again.
     pub const ROLLBACKS: Self = Self(16);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::ROLLBACKS;

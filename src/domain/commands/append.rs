@@ -84,10 +84,17 @@ impl State {
             .collect();
         for journal in touched.ended {
             touched.journals.extend(self.forget_run(journal, changes));
+            self.forget_run_of_others(journal, changes);
         }
         for journal in touched.scanned {
             let found = self.find_checkpoints(journal, log_index, batch.at_unix_ms, changes);
             touched.journals.extend(found);
+            if let Some(log) = self.begin_joined_run(journal) {
+                touched.journals.insert(log);
+                touched.journals.extend(self.forget_run(log, changes));
+                let found = self.find_checkpoints(journal, log_index, batch.at_unix_ms, changes);
+                touched.journals.extend(found);
+            }
         }
         for journal in touched.journals {
             changes.push(StoreChange::Journal(journal));

@@ -58,12 +58,13 @@ impl State {
                 continue; // of another application's journals
             }
             self.add_checkpoint(family.owner, checkpoint, changes);
+            self.retire_departed(family.owner, (log_index, at_unix_ms), changes);
         }
         settled
     }
 
     /// The family of a journal, if findings of its ops journal are waiting; otherwise no checkpoint can have been completed.
-    fn waiting_family(&self, journal: JournalId) -> Option<CompleteFamily> {
+    pub(super) fn waiting_family(&self, journal: JournalId) -> Option<CompleteFamily> {
         let journal = self.journals.get(&journal)?;
         let worker = self.workers.get(&journal.owner)?;
         let prefix = name_of(journal)?.prefix;
@@ -89,7 +90,7 @@ impl State {
         first.map_or(0, |first| first.ended_runs)
     }
 
-    fn scan(&self, journal: &JournalId) -> Option<&JournalScan> {
+    pub(super) fn scan(&self, journal: &JournalId) -> Option<&JournalScan> {
         self.journals.get(journal)?.scan.as_ref()
     }
 

@@ -6,14 +6,17 @@
 //! | [`scan`] | reads event logs and `.checkpoint_ids` as the bytes come, in bounded memory |
 //! | `journals` | the journals of one application and worker, and where they may be cut |
 //! | `checkpoints` | joins what both journals say to durable checkpoints |
+//! | `membership` | workers that leave their job, or join it again |
 //! | `passed_parts` | parts of a rotated event log that no checkpoint needs any more |
 
 mod checkpoints;
 mod journals;
+mod membership;
 mod names;
 mod passed_parts;
 pub mod scan;
 
+pub(crate) use names::application;
 pub use names::{
     LegacyFamily, LegacyName, LegacyPart, behind_start, families, kind_by_name, ops_name,
 };

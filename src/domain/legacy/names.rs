@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::JournalKind;
+use crate::domain::{JournalKind, WorkerName};
 
 const OPS_SUFFIX: &str = ".journal";
 const EVENT_LOG_SUFFIX: &str = ".evlog.journal";
@@ -109,6 +109,11 @@ fn rotated(stem: &str) -> Option<(&str, u64)> {
     let is_start = digits.len() == START_DIGITS && digits.bytes().all(|b| b.is_ascii_hexdigit());
     let start = u64::from_str_radix(digits, 16).ok().filter(|_| is_start)?;
     Some((prefix, start))
+}
+
+/// The application in a worker's prefix; `None` if the prefix does not end with the worker's name.
+pub(crate) fn application<'a>(prefix: &'a str, worker: &WorkerName) -> Option<&'a str> {
+    prefix.strip_suffix(worker.as_str())?.strip_suffix('-')
 }
 
 /// The name of the ops journal of a prefix.

@@ -24,8 +24,8 @@ pub struct JournalScan {
     /// Only in an event log: the ids of entries that were ignored because of that, the newest last; at most 64 are kept.
     pub reused: Vec<u64>,
     /// How many runs of the worker have ended in this journal. An orderly shutdown removes the worker's files, but the journals
-    /// stay, and the next run appends to them. In an event log a new run begins with id 0 again; in an ops journal the old one
-    /// ends when `.checkpoint_ids` is removed.
+    /// stay, and the next run appends to them. In an event log a new run begins with id 0 again, or with the job's
+    /// current id if the worker joins; in an ops journal the old one ends when `.checkpoint_ids` is removed.
     pub ended_runs: u64,
     /// Offset at which the current run begins: behind the entry that ended the last one.
     pub run_from: Offset,
@@ -89,6 +89,27 @@ impl JournalScan {
     fn end_run(&mut self, end: Offset) {
         self.ended_runs += 1;
         self.run_from = end;
+    }
+
+    /// Lets `run` begin in an event log, if its first entry, with `id`, has arrived.
+    ///
+    /// If the old run had that id too, the entry was ignored, and so may have been some after it.
+    /// Their offsets are not known, so the next checkpoint is the first that is found.
+    pub(in crate::domain) fn begin_run_at(&mut self, id: u64, run: u64) -> bool {
+        if self.reused.contains(&id) {
+            self.waiting.clear();
+            self.passed = Some(id);
+            self.run_from = self.scan.boundary();
+        } else if let Some(end) = self.written(id) {
+            self.waiting.retain(|find| find.end() >= end);
+            self.passed = None;
+            self.run_from = end;
+        } else {
+            return false;
+        }
+        self.reused.clear();
+        self.ended_runs = run;
+        true
     }
 
     /// The run that a waiting finding belongs to: the number of runs that had ended before it.

@@ -2,6 +2,7 @@
 
 mod history;
 mod legacy_checkpoints;
+mod legacy_membership;
 mod line;
 mod model;
 mod random;

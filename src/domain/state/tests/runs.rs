@@ -7,7 +7,7 @@ use super::{
 use crate::codec::{evlog::Event, ops::Op};
 
 /// What a shutdown in order appends to the ops journal.
-fn shut_down() -> Bytes {
+pub(super) fn shut_down() -> Bytes {
     let path = "app-a.checkpoint_ids".into();
     op(Op::Remove { path })
 }
