@@ -21,8 +21,14 @@ use super::{
 use crate::{
     client::{AppendPhase, AppendProgress, AppendStream, AppendWatch, ClientError},
     codec::legacy::{self, Number, Reply},
-    domain::{JournalRef, Rejected},
-    env::{net, time},
+    domain::{
+        JournalRef, Rejected,
+        legacy::{LegacyName, application, kind_by_name},
+    },
+    env::{
+        net,
+        time::{self, Instant},
+    },
 };
 
 /// Bytes to read at a time. Small reads share a buffer of this size.
@@ -33,6 +39,8 @@ const READ_BYTES_MIN: usize = 4 << 10;
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the last status frame may wait for a worker that does not read.
 const LAST_STATUS: Duration = Duration::from_secs(5);
+/// A worker that finds the cluster's journal too long exits within this time.
+const EXITS_WITHIN: Duration = Duration::from_secs(2);
 
 /// An append that was accepted.
 #[derive(Debug)]
@@ -55,23 +63,70 @@ pub(super) async fn begin(
     };
     let client = connection.context.client.clone();
     let share = connection.context.budget.share();
+    let awaited = connection.awaited.get(&name).copied();
     let opening = async {
-        let seen = match store::look(&client, &journal).await {
-            Ok(seen) => seen,
-            Err(error) => return Err(refusal(&journal, name, offset, &error)),
-        };
+        let refused = |error| refusal(&journal, name.clone(), offset.clone(), &error);
+        let seen = store::look(&client, &journal).await.map_err(refused)?;
         if let Some(reply) = conflict(seen, &name, &offset) {
             return Err(reply);
         }
+        // IMPORTANT: Wallaroo measures its own file only when it connects, and exits if ours is
+        // longer. So a connection that has waited while another one appended must start over.
+        if awaited.is_some_and(|size| size < seen.tail) {
+            tracing::info!(%journal, "a legacy worker has waited for another writer, and must reconnect");
+            return Err(Reply::Locked(name.clone()));
+        }
+        let is_set_aside = store::is_set_aside(&client, &journal.owner);
+        if seen.tail > 0 && is_set_aside.await.map_err(refused)? {
+            return Ok((seen, None));
+        }
         let opened = store::open(&client, &journal, seen, WINDOW_BYTES).await;
-        opened.map_err(|error| refusal(&journal, name, offset, &error))
+        Ok((seen, Some(opened.map_err(refused)?)))
     };
-    let stream = match connection.held(opening).await? {
-        Ok(stream) => stream,
+    let (seen, stream) = match connection.held(opening).await? {
+        Ok(opened) => opened,
         Err(reply) => return Err(connection.refuse(reply).await),
     };
     connection.reply(&Reply::Ok).await?;
+    let stream = match stream {
+        Some(stream) => stream,
+        None => Box::pin(open_at_first_byte(connection, &journal, seen)).await?,
+    };
     Ok(Opened { stream, share })
+}
+
+/// Opens a journal of a retired worker, which brings the worker or its whole removed job back.
+/// That waits for the first byte, so that a new run which exits at once changes nothing.
+async fn open_at_first_byte(
+    connection: &mut Connection,
+    journal: &JournalRef,
+    seen: Seen,
+) -> Result<AppendStream, Ended> {
+    if !connection.sends_more().await? {
+        warn_of_exit(journal, seen.tail);
+        let status = legacy::status(seen.tail, seen.tail);
+        connection.socket.write_all(&status).await?;
+        return Err(Ended::Closed);
+    }
+    let client = connection.context.client.clone();
+    let opened = store::open(&client, journal, seen, WINDOW_BYTES);
+    Ok(connection.held(opened).await??)
+}
+
+/// Explains why a worker of Wallaroo may have gone without sending a byte. It exits without a
+/// useful message if the cluster has more of a journal than its own directory.
+fn warn_of_exit(journal: &JournalRef, bytes: u64) {
+    let (name, worker) = (journal.journal.as_str(), &journal.owner);
+    let parts = LegacyName::of(name, kind_by_name(name));
+    if parts.is_some_and(|it| application(it.prefix, &worker.worker).is_some()) {
+        let job = &worker.job;
+        tracing::warn!(
+            %journal, bytes,
+            "a legacy worker has gone without sending a byte. If it has exited, its directory lacks the journals of an earlier run, which the cluster still has. \
+             To continue that run, use `dos-cluster restore`. For a new run, start the gateways with another `--job`, which keeps the old data, \
+             or delete that data with `dos-cluster job rm {job} --now`. If only this worker is new, use `dos-cluster worker rm {worker} --now`"
+        );
+    }
 }
 
 /// The reason why the file, in this state, cannot be appended to at `offset`.
@@ -119,7 +174,7 @@ pub(super) async fn run(connection: Connection, opened: Opened) {
         mut stream,
         mut share,
     } = opened;
-    let half_closed = connection.is_half_closed();
+    let (half_closed, began) = (connection.is_half_closed(), Instant::now());
     let Connection {
         socket,
         reader,
@@ -156,6 +211,11 @@ pub(super) async fn run(connection: Connection, opened: Opened) {
         error = status.report(&mut watch) => End::Failed(error),
         never = &mut counted => match never {},
     };
+    let is_gone = matches!(end, End::Finished | End::Broken(_)) && !half_closed;
+    let from = stream.opened_at();
+    if is_gone && from.0 > 0 && stream.end() == from && began.elapsed() < EXITS_WITHIN {
+        warn_of_exit(&journal, from.0);
+    }
     let closed = tokio::select! {
         biased;
         closed = stream.close() => closed,

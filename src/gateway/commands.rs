@@ -60,7 +60,11 @@ pub(super) async fn list(connection: &mut Connection) -> Result<(), Ended> {
         });
         Ok(listed.collect())
     });
-    let listed = Box::pin(listed).await??;
+    let listed: Vec<Listed> = Box::pin(listed).await??;
+    for file in listed.iter().filter(|file| file.appending) {
+        let awaited = connection.awaited.entry(file.name.clone());
+        awaited.or_insert(file.size);
+    }
     connection
         .reply(&Reply::Data(legacy::listing(listed)))
         .await

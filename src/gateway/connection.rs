@@ -1,6 +1,6 @@
 //! Serves one connection: command mode, until an append begins or something ends it.
 
-use std::{future::Future, io, time::Duration};
+use std::{collections::BTreeMap, future::Future, io, time::Duration};
 
 use bytes::Bytes;
 use tokio::{
@@ -90,6 +90,8 @@ pub(super) struct Connection {
     pub(super) context: GatewayContext,
     /// The directory that requests refer to.
     pub(super) dir: Bytes,
+    /// The files of that directory that were listed as locked, with their sizes at the first time.
+    pub(super) awaited: BTreeMap<Bytes, u64>,
     /// When the worker closed its side.
     half_closed: Option<Instant>,
 }
@@ -101,6 +103,7 @@ impl Connection {
             reader: RequestReader::default(),
             context,
             dir: Bytes::new(),
+            awaited: BTreeMap::new(),
             half_closed: None,
         }
     }
@@ -179,6 +182,7 @@ impl Connection {
             Request::UseDir { dir } => {
                 // Copied, so that it does not keep the buffer alive in which it came.
                 self.dir = Bytes::copy_from_slice(dir.get(..DIR_BYTES_KEPT).unwrap_or(&dir));
+                self.awaited.clear();
                 self.reply(&Reply::Ok).await?;
             }
             Request::List => Box::pin(commands::list(self)).await?,
@@ -250,6 +254,22 @@ impl Connection {
                 () = abandoned => return Err(Ended::Closed),
             }
         }
+    }
+
+    /// Waits for a byte after the last request; returns false if the peer is gone without one.
+    pub(super) async fn sends_more(&mut self) -> Result<bool, Ended> {
+        let mut stops = self.context.stops.clone();
+        if self.reader.buffered() == 0 && self.half_closed.is_none() {
+            tokio::select! {
+                more = receive(&mut self.socket, &mut self.reader) => {
+                    if let Err(error) = more {
+                        tracing::debug!(%error, "a legacy connection broke");
+                    }
+                }
+                _ = stops.wait_for(|stops| *stops) => return Err(Ended::Closed),
+            }
+        }
+        Ok(self.reader.buffered() > 0)
     }
 
     /// Whether the peer has closed its side.

@@ -3,6 +3,7 @@
 use super::budget::WINDOW_BYTES;
 use crate::{
     client::{AppendOptions, AppendStream, Client, ClientError, Floor},
+    codec::wire::worker_to_pb,
     domain::{JobName, JournalRef, Offset, Rejected, WorkerRef, Writer, legacy::kind_by_name},
     pb,
 };
@@ -51,6 +52,16 @@ pub(super) async fn workers(client: &Client, job: &JobName) -> Result<Vec<String
     };
     let workers = listed.workers.into_iter().filter_map(|stat| stat.worker);
     Ok(workers.map(|worker| worker.worker).collect())
+}
+
+/// Whether a worker is retired, and has a checkpoint from which it could be restored.
+pub(super) async fn is_set_aside(client: &Client, worker: &WorkerRef) -> Result<bool, ClientError> {
+    let listed = client.list_workers(Some(&worker.job), Floor::Linearizable);
+    let name = Some(worker_to_pb(worker));
+    let mut workers = listed.await?.workers.into_iter();
+    Ok(workers.any(|it| {
+        it.worker == name && it.retired_at_unix_ms.is_some() && it.newest_checkpoint.is_some()
+    }))
 }
 
 /// The journals of a worker, by name; empty if the worker is unknown.
