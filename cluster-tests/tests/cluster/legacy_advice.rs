@@ -184,10 +184,8 @@ async fn a_worker_that_cannot_be_restored_starts_anew_by_what_the_operator_is_to
     phase("it died before its first checkpoint: there is none to choose");
     append(&cluster, LOG, "raw", b"").await;
     let failed = restore(&cluster, &to, &[]).await;
-    let failed = failed.exits_with(
-        6,
-        &["knows of no checkpoint", "its old incarnation is fenced"],
-    );
+    let failed = failed.exits_with(6, &["knows of no checkpoint"]);
+    assert!(!failed.stderr.contains("is fenced"), "{failed:?}");
     assert!(!failed.stderr.contains("restore again"), "{failed:?}");
     assert!(files(&to, &[neighbour]).is_empty(), "nothing is left of it");
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::{
+    legacy::{self, Others},
     listed::PlannedJournal,
     native::Native,
     options::{OnProgress, Restore, RestoreOptions},
@@ -129,7 +130,10 @@ impl Client {
         options.point = self.rollback_point(&options.worker, rollback_epoch).await?;
         let mut restore = Restore::new(self, options, on_progress).await?;
         restore.rollback_epoch = Some(rollback_epoch);
-        let found = Found::find(self, &restore.options, Goal::Worker).await?;
+        let mut found = Found::find(self, &restore.options, Goal::Worker).await?;
+        found
+            .preflight(self, &restore.options, Others::RollBack)
+            .await?;
         Box::pin(self.restore_found(restore, found)).await
     }
 
@@ -221,7 +225,9 @@ impl Client {
     ) -> Result<Vec<(Checked<'a>, Vec<PlannedJournal>)>, ClientError> {
         let (mut checked, mut journals) = (Vec::new(), Vec::new());
         for worker in workers {
-            let (options, found) = self.find_of_job(worker, options).await?;
+            let (options, found) = self
+                .find_of_job(worker, options, checked.is_empty())
+                .await?;
             let restore = Restore::new(self, options, on_progress).await?;
             journals.push(found.journals.clone());
             checked.push(Checked::new(restore, found).await?);
@@ -251,6 +257,10 @@ impl Client {
         listed.retain(|it| it.lease.is_none());
         if listed.is_empty() {
             return Ok((Vec::new(), None));
+        }
+
+        if options.point == RestorePoint::Line && !options.native && self.only_worker().is_none() {
+            Box::pin(legacy::refuse_held_line(self, job, &listed)).await?;
         }
 
         let (version, details) = (self.version_for(job).await?, self.job_details(job).await?);
@@ -334,20 +344,29 @@ impl Client {
         let (workers, rollback) = self.choose_workers(&mut options).await?;
         let mut plans = Vec::new();
         for worker in workers {
-            let (options, found) = self.find_of_job(&worker, &options).await?;
+            let (options, found) = self
+                .find_of_job(&worker, &options, plans.is_empty())
+                .await?;
             plans.push((worker, self.plan_found(&options, found).await?));
         }
         Ok((plans, rollback.map(|(_, planned)| planned)))
     }
 
-    /// Finds one of the workers, and its own options.
+    /// Finds one of the workers, and its own options. The first one gets the warnings about the job.
     async fn find_of_job(
         &self,
         worker: &WorkerRef,
         options: &JobRestoreOptions,
+        is_first: bool,
     ) -> Result<(RestoreOptions, Found), ClientError> {
         let mut options = options.of(worker);
         let mut found = Found::find(self, &options, Goal::Worker).await?;
+        let others = if is_first {
+            Others::RollBack
+        } else {
+            Others::Checked
+        };
+        found.preflight(self, &options, others).await?;
         if let Strategy::Native(native) | Strategy::Volume(Volume { native, .. }) =
             &mut found.strategy
         {

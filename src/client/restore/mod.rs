@@ -67,6 +67,7 @@ pub use report::{
 pub(crate) use volume::{dry_replay::DryReplay, fed::VolumeReplay};
 
 use super::{Client, ClientError};
+use legacy::Others;
 use options::Restore;
 pub(super) use pipeline::Checked;
 #[cfg(feature = "cli")]
@@ -85,7 +86,7 @@ impl Client {
     /// Before the takeover, so that the worker goes on: `LocalState` when the directory is in the way, in use or on a disk that is
     /// too small; `Local` when nothing can be created there; `BadRequest` for a rule that leads out of it, or when there is no such
     /// member to fetch from; `NoSuchWorker`; `Refused` when the options do not fit the worker, the cluster has only a part of a
-    /// legacy one, or one would be cut where the rest of its job does not go back to; `Rejected` by the takeover; or as any call.
+    /// legacy one, or its job could not go on with the restored one; `NotStartable` when a legacy one could not start; `Rejected` by the takeover; or as any call.
     /// After the takeover: `AfterTakeover` with the cause, such as bytes that do not verify, another takeover meanwhile, a file
     /// operation, or any call.
     pub async fn restore(
@@ -94,8 +95,10 @@ impl Client {
         on_progress: OnProgress<'_>,
     ) -> Result<RestoreReport, ClientError> {
         let restore = Restore::new(self, options, on_progress).await?;
-        let found = Found::find(self, &restore.options, Goal::Worker).await?;
-        found.refuse_lone_cut(self, &restore.options).await?;
+        let mut found = Found::find(self, &restore.options, Goal::Worker).await?;
+        found
+            .preflight(self, &restore.options, Others::GoOn)
+            .await?;
         self.restore_found(restore, found).await
     }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::{
+    legacy::Others,
     listed::PlannedJournal,
     options::RestoreOptions,
     report::Planned,
@@ -53,8 +54,8 @@ impl Client {
     /// Whatever would be refused before the takeover; except that for existing files, which need `force`, the plan says so.
     /// `Rejected` for an unknown checkpoint, or when there is no recovery line; or as any call.
     pub async fn plan_restore(&self, options: RestoreOptions) -> Result<RestorePlan, ClientError> {
-        let found = Found::find(self, &options, Goal::Worker).await?;
-        found.refuse_lone_cut(self, &options).await?;
+        let mut found = Found::find(self, &options, Goal::Worker).await?;
+        found.preflight(self, &options, Others::GoOn).await?;
         self.plan_found(&options, found).await
     }
 

@@ -7,11 +7,12 @@ use super::{
     options::{Restore, RestoreOptions},
     report::RefusedPath,
     space,
-    staging::Staging,
+    staging::{Numbered, Staging},
     strategy::{Found, Goal},
 };
 use crate::{
     client::{Client, ClientError},
+    domain::Epoch,
     env::task,
 };
 
@@ -29,6 +30,9 @@ pub struct Rehearsal {
     pub elapsed: Duration,
 }
 
+/// Creates the directory of a rehearsal.
+type Stage = fn(&Numbered, Epoch) -> Result<Staging, ClientError>;
+
 impl Client {
     /// Restores a worker as [`Client::restore`] would, next to the directory `options.to`, which is not touched; verifies it, and removes
     /// it. Nobody is fenced, and nothing changes in the cluster.
@@ -40,10 +44,22 @@ impl Client {
         &self,
         options: RestoreOptions,
     ) -> Result<Rehearsal, ClientError> {
-        while_cut(|| Box::pin(self.rehearse_once(options.clone()))).await
+        let stage: Stage = |place, epoch| Ok(Staging::make(place, epoch)?.0);
+        while_cut(|| Box::pin(self.rehearse_once(options.clone(), stage))).await
     }
 
-    async fn rehearse_once(&self, options: RestoreOptions) -> Result<Rehearsal, ClientError> {
+    /// Rehearses a restore that is about to begin. Leaves alone what interrupted ones have left.
+    pub(super) async fn try_restore(&self, options: &RestoreOptions) -> Result<(), ClientError> {
+        let stage: Stage = |place, _| Staging::trial(place);
+        while_cut(|| Box::pin(self.rehearse_once(options.clone(), stage))).await?;
+        Ok(())
+    }
+
+    async fn rehearse_once(
+        &self,
+        options: RestoreOptions,
+        stage: Stage,
+    ) -> Result<Rehearsal, ClientError> {
         let mut restore = Restore::new(self, options, &|_| {}).await?;
         let found = Found::find(self, &restore.options, Goal::Worker).await?;
         let mut taken = restore.without_takeover(&found).await?;
@@ -51,7 +67,7 @@ impl Client {
         let (place, epoch) = (strategy.staging(), taken.epoch);
         space::check(self, &place.parent, &[strategy.need(options, &needed)]).await?;
         strategy.retain_restorable(options, &mut taken)?;
-        let (staging, _) = task::blocking(move || Staging::make(&place, epoch)).await?;
+        let staging = task::blocking(move || stage(&place, epoch)).await?;
         let made = restore.remake(&mut strategy, &staging, &mut taken).await;
         task::blocking(move || staging.remove()).await;
         let replayed = made?;

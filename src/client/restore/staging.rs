@@ -189,18 +189,13 @@ impl Staging {
         }
     }
 
-    /// Does what a restore begins with, in the nearest existing directory, and undoes it. So missing rights, names that are too long
-    /// and quotas show before anything is fenced.
-    pub(super) fn try_out(
-        place: &Numbered,
-        journals: &[Needed],
-        in_segments: &Segmented,
-    ) -> Result<(), ClientError> {
+    /// Creates one for a trial, in the nearest existing directory.
+    pub(super) fn trial(place: &Numbered) -> Result<Self, ClientError> {
         let there = Numbered {
             parent: nearest(&place.parent),
             prefix: place.prefix.clone(),
         };
-        let trial = Self::create(&there, TRIAL).map_err(|error| match error {
+        Self::create(&there, TRIAL).map_err(|error| match error {
             ClientError::Local { source, .. } if there.parent != place.parent => {
                 ClientError::Local {
                     what: "create",
@@ -209,7 +204,17 @@ impl Staging {
                 }
             }
             other => other,
-        })?;
+        })
+    }
+
+    /// Does what a restore begins with, in the nearest existing directory, and undoes it. So missing rights, names that are too long
+    /// and quotas show before anything is fenced.
+    pub(super) fn try_out(
+        place: &Numbered,
+        journals: &[Needed],
+        in_segments: &Segmented,
+    ) -> Result<(), ClientError> {
+        let trial = Self::trial(place)?;
         let mut fetched = fetched_bytes(place);
         for (number, journal) in journals.iter().enumerate() {
             let path = trial.journal(&journal.name);

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::{
-    legacy::{Legacy, refuse_lone_cut},
+    legacy::{Legacy, Others, refuse_lone_cut},
     listed::{Listed, PlannedJournal, listed, padding_of, planned},
     native::Native,
     options::{Restore, RestoreOptions},
@@ -142,18 +142,20 @@ impl Found {
             .await
     }
 
-    /// Refuses to cut a legacy worker alone where the rest of its job would not find it again.
-    pub(super) async fn refuse_lone_cut(
-        &self,
+    /// Refuses the restore of a legacy worker that could not start, or with which its job could not go on.
+    pub(super) async fn preflight(
+        &mut self,
         client: &Client,
         options: &RestoreOptions,
+        others: Others,
     ) -> Result<(), ClientError> {
-        match (&self.strategy, self.checkpoint) {
-            (Strategy::Legacy(_), Some(to)) => {
-                refuse_lone_cut(client, &options.worker, &self.listed, to).await
-            }
-            _ => Ok(()),
+        let Strategy::Legacy(legacy) = &mut self.strategy else {
+            return Ok(());
+        };
+        if let Some(to) = self.checkpoint.filter(|_| others == Others::GoOn) {
+            refuse_lone_cut(client, &options.worker, &self.listed, to).await?;
         }
+        Box::pin(legacy.preflight(client, options, &self.journals, others)).await
     }
 }
 

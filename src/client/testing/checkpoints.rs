@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status};
 use super::{Answers, Node, bad_request, rejected};
 use crate::{
     codec::wire,
-    domain::{CheckpointId, Command, Outcome},
+    domain::{Checkpoint, Command, JournalId, Offset, Outcome},
     pb,
 };
 
@@ -47,12 +47,19 @@ impl pb::checkpoints_server::Checkpoints for Node {
                 && (wanted.worker.is_empty() || name.worker.as_str() == wanted.worker)
         });
         let ids = owners.flat_map(|owner| {
-            let stat = |id: &CheckpointId| pb::CheckpointStat {
+            let named = |(journal, offset): (&JournalId, &Offset)| {
+                Some(pb::NamedOffset {
+                    journal: shared.state.journal_by_id(*journal)?.name.to_string(),
+                    offset: offset.0,
+                })
+            };
+            let stat = |checkpoint: &Checkpoint| pb::CheckpointStat {
                 worker: Some(wire::worker_to_pb(&owner.name)),
-                id: Some(wire::checkpoint_id_to_pb(*id)),
+                id: Some(wire::checkpoint_id_to_pb(checkpoint.id)),
+                offsets: checkpoint.offsets.iter().filter_map(named).collect(),
                 ..pb::CheckpointStat::default()
             };
-            owner.checkpoints.keys().map(stat).collect::<Vec<_>>()
+            owner.checkpoints.values().map(stat).collect::<Vec<_>>()
         });
         Ok(Response::new(pb::ListCheckpointsResponse {
             checkpoints: ids.collect(),

@@ -1,6 +1,9 @@
 //! Advises an operator whose worker could not start from the restored files.
 
-use super::family::{Family, remove_command};
+use super::{
+    family::{Family, remove_command},
+    peers::INITIALIZER,
+};
 use crate::{
     client::{Client, ClientError, Floor},
     codec::wire,
@@ -19,8 +22,7 @@ pub(super) struct Advice {
 }
 
 impl Advice {
-    /// Asks the cluster for the worker's checkpoints as they are after the takeover, which has dropped those newer than the
-    /// restored one.
+    /// Asks the cluster for the checkpoints of the worker and of its job.
     pub(super) async fn look(
         client: &Client,
         worker: &WorkerRef,
@@ -32,7 +34,9 @@ impl Advice {
         let listed = listed.await?.checkpoints.into_iter();
         let mut known = listed.filter_map(|found| wire::checkpoint_id_from_pb(found.id).ok());
         let others = client.list_workers(Some(&worker.job), floor).await?;
-        let others = others.workers.into_iter().filter_map(|stat| {
+        let others = others.workers.into_iter();
+        let others = others.filter(|stat| stat.retired_at_unix_ms.is_none());
+        let others = others.filter_map(|stat| {
             let newest = wire::checkpoint_id_from_pb(stat.newest_checkpoint).ok()?;
             Some((newest, wire::worker_from_pb(stat.worker).ok()?))
         });
@@ -54,10 +58,32 @@ impl Advice {
     /// lose one that its job counts as complete.
     pub(super) fn lacks_checkpoint(&self) -> Option<String> {
         let (newest, other) = self.ahead.as_ref()?;
-        let (worker, job) = (&self.worker, &self.worker.job);
+        let (worker, cure) = (&self.worker, self.restore_all());
+        let outcome = match worker.worker.as_str() {
+            INITIALIZER => {
+                "do not start it, because the job would use that number again; instead".to_owned()
+            }
+            _ => format!("if the job goes back to it, {worker} exits; then"),
+        };
         Some(format!(
-            "{other} has completed checkpoint {newest}, whose end in the event log of {worker} never reached the cluster: if the job goes back to it, {worker} exits; then stop all workers of the job, restore them together at the recovery line (`dos-cluster restore --job {job} --all --to DIR`), and start them"
+            "{other} has completed checkpoint {newest}, whose end in the event log of {worker} never reached the cluster: {outcome} {cure}"
         ))
+    }
+
+    /// Warns that the restored event log has that checkpoint's number more than once.
+    pub(super) fn has_checkpoint_twice(&self) -> Option<String> {
+        let (newest, other) = self.ahead.as_ref()?;
+        let (worker, cure) = (&self.worker, self.restore_all());
+        Some(format!(
+            "{other} has completed checkpoint {newest}, but the job has used that number before, and {worker} would load the older state: {cure}"
+        ))
+    }
+
+    fn restore_all(&self) -> String {
+        let job = &self.worker.job;
+        format!(
+            "kill all workers of the job, restore them together at the recovery line (`dos-cluster restore --job {job} --all --to DIR`), and start them"
+        )
     }
 
     /// The error, with the next step. A worker would exit if it finds journals of its own, but none of its files; so its journals

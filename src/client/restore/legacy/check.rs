@@ -11,12 +11,12 @@ use super::{
 };
 use crate::{
     client::{ClientError, restore::staging::Staging},
-    domain::{CheckpointId, JournalName},
+    domain::{CheckpointId, JournalName, legacy::scan::CheckpointIds},
     env::fs,
 };
 
 /// Files, besides its event log, without which a worker exits.
-const REQUIRED: [&str; 5] = [
+pub(super) const REQUIRED: [&str; 5] = [
     "checkpoint_ids",
     "local-topology",
     LOCAL_KEYS,
@@ -96,10 +96,13 @@ pub(super) fn check(
         ));
     }
     if let Some(newest) = advice.may_go_back_to()
-        && newest.number > checkpoint.number
-        && places(staging, &logs, newest.number)?.is_empty()
+        && newest.number != checkpoint.number
     {
-        warnings.extend(advice.lacks_checkpoint());
+        match places(staging, &logs, newest.number)?.len() {
+            0 if newest.number > checkpoint.number => warnings.extend(advice.lacks_checkpoint()),
+            0 | 1 => {}
+            _ => warnings.extend(advice.has_checkpoint_twice()),
+        }
     }
     let lacks = missing(&REQUIRED_OF_OTHERS)?;
     if !lacks.is_empty() {
@@ -136,19 +139,28 @@ fn last_entry(path: &Path) -> Result<Option<CheckpointId>, ClientError> {
     };
     let mut entry = [0; ENTRY_BYTES];
     fs::read_exact_at(&file, &mut entry, at).map_err(failed)?;
-    Ok(completed_in(&entry))
+    Ok(ids_in(&entry).map(completed))
 }
 
-/// The checkpoint that the last entry in these bytes of `.checkpoint_ids` calls complete, with its rollback epoch.
-pub(super) fn completed_in(bytes: &[u8]) -> Option<CheckpointId> {
+/// The checkpoint that an entry calls complete.
+pub(super) fn completed(ids: CheckpointIds) -> CheckpointId {
+    CheckpointId {
+        rollback_epoch: ids.rollback,
+        number: ids.complete,
+    }
+}
+
+/// The last entry in these bytes of `.checkpoint_ids`.
+pub(super) fn ids_in(bytes: &[u8]) -> Option<CheckpointIds> {
     let entry = bytes.last_chunk::<ENTRY_BYTES>()?;
     let number = |at: usize| {
         let bytes = entry[at..].iter().take(8);
         bytes.fold(0, |number, byte| number << 8 | u64::from(*byte))
     };
-    Some(CheckpointId {
-        rollback_epoch: number(16),
-        number: number(8),
+    Some(CheckpointIds {
+        current: number(0),
+        complete: number(8),
+        rollback: number(16),
     })
 }
 

@@ -11,20 +11,23 @@ use crate::{
     env::fs::{self, File},
 };
 
-/// The id with which a log begins; no later checkpoint has it.
+/// The id with which a log begins, unless its worker joins a running job.
 const FIRST_ID: Event = Event::CheckpointId(0);
 
-/// Writes the file from its journal, whose entries must all be whole.
+/// Writes the file from its journal, whose entries must all be whole. `first_id` is the id
+/// with which the last run began, if there was an earlier one.
 ///
 /// # Errors
 /// When a file operation fails.
-pub(super) fn write(journal: &Path, to: &Path) -> Result<(), ClientError> {
+pub(super) fn write(journal: &Path, to: &Path, first_id: Option<u64>) -> Result<(), ClientError> {
     let source = fs::open(journal).map_err(|e| ClientError::local("open", journal, e))?;
     let length = length(journal, &source)?;
     let mut from = 0;
     // Malformed logs were refused before.
     let _ = read_events(journal, &source, length, |entry| {
-        if entry.event == FIRST_ID {
+        if entry.event == FIRST_ID
+            || first_id.is_some_and(|id| entry.event == Event::CheckpointId(id))
+        {
             from = entry.offset;
         }
     })?;

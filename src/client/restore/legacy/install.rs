@@ -153,6 +153,7 @@ impl SharedDir {
         &self,
         staging: &Staging,
         addresses: Option<&Addresses>,
+        first_id: Option<u64>,
     ) -> Result<(), ClientError> {
         let files = staging.files();
         let keys = files.join(self.family.file(LOCAL_KEYS));
@@ -163,7 +164,8 @@ impl SharedDir {
             .iter()
             .filter(|log| has_events(staging, log))
         {
-            event_log::write(&staging.journal(log), &files.join(event_log_of(log)))?;
+            let file = files.join(event_log_of(log));
+            event_log::write(&staging.journal(log), &file, first_id)?;
         }
         for (role, suffix) in ROLES {
             let Some((host, port)) = addresses.and_then(|addresses| addresses.host_and_port(role))

@@ -8,6 +8,9 @@ mod event_log;
 mod family;
 mod install;
 mod lone_cut;
+mod peers;
+mod preflight;
+mod recorded;
 mod replay;
 mod steps;
 mod torn_tail;
@@ -28,18 +31,22 @@ use crate::{
     domain::{Addresses, JournalName, Offset, TakenOver},
     env::task,
 };
-use addresses::Merged;
 use advice::Advice;
 use family::Family;
 use install::SharedDir;
 pub(super) use lone_cut::refuse_lone_cut;
+pub(super) use peers::refuse_held_line;
+pub(super) use preflight::Others;
 
 /// A legacy worker that is to be restored.
 #[derive(Debug)]
 pub(super) struct Legacy {
     family: Family,
     target: SharedDir,
-    addresses: Merged,
+    /// The new addresses; `None` if the current ones stay.
+    endpoint: Option<Addresses>,
+    /// What the operator should know, as far as it is known before the takeover.
+    warnings: Vec<String>,
     /// The worker's journals of other applications, or of none.
     others: Vec<JournalName>,
 }
@@ -57,9 +64,12 @@ impl Legacy {
         let Some(family) = Family::find(listed, options)? else {
             return Ok(None);
         };
+        let target = SharedDir::new(options, &family)?;
+        let merged = addresses::merge(client, options, &family).await?;
         Ok(Some(Self {
-            target: SharedDir::new(options, &family)?,
-            addresses: addresses::merge(client, options, &family).await?,
+            target,
+            endpoint: merged.endpoint,
+            warnings: merged.warnings,
             family,
             others: Vec::new(),
         }))
@@ -67,7 +77,7 @@ impl Legacy {
 
     /// The addresses for the takeover, and for the worker's files.
     pub(super) fn endpoint(&self) -> Option<Addresses> {
-        self.addresses.endpoint.clone()
+        self.endpoint.clone()
     }
 
     /// The part of a plan that only a legacy worker has.
@@ -75,7 +85,7 @@ impl Legacy {
         Planned {
             prefix: Some(self.family.prefix.clone()),
             endpoint: self.endpoint(),
-            warnings: self.addresses.warnings.clone(),
+            warnings: self.warnings.clone(),
         }
     }
 
@@ -154,7 +164,7 @@ impl Legacy {
                 let path = staging.journal(&family.ops);
                 let passed = |at| tell(&done, at);
                 let replayed = replay::replay(&family, &path, length, &staging.files(), passed)?;
-                target.complete(&staging, endpoint.as_ref())?;
+                target.complete(&staging, endpoint.as_ref(), replayed.first_id)?;
                 let startable = check::check(&family, &staging, &replayed, &advice)?;
                 let files = install::staged(&staging)?.into_iter();
                 let mut files: Vec<_> = files
@@ -168,7 +178,7 @@ impl Legacy {
         let (replayed, startable, files) = watching(replaying, watched, replayed_bytes).await?;
         restore.report(RestorePhase::Replaying, length, length);
         let mut warnings = startable.warnings;
-        warnings.append(&mut self.addresses.warnings);
+        warnings.append(&mut self.warnings);
         let counts = (replayed.records, replayed.unknown_records);
         Ok(Replayed {
             files: files.len().saturating_sub(taken.journals.len()) as u64,

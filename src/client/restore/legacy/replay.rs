@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::family::Family;
+use super::{check::ids_in, family::Family, steps::CHECKPOINT_IDS};
 use crate::{
     client::{
         ClientError,
@@ -34,6 +34,8 @@ pub(super) struct OpsReplay {
     pub(super) skipped: Vec<RefusedPath>,
     /// Offset of the last record that removed a file; an orderly shutdown of the worker removes them.
     pub(super) removed_at: Option<Offset>,
+    /// The checkpoint with which the last run began, if it followed a clean shutdown.
+    pub(super) first_id: Option<u64>,
 }
 
 /// Replays the journal at `path`, which has `length` bytes and no torn end, into the directory `files`. Calls `done` with the
@@ -51,6 +53,7 @@ pub(super) fn replay(
         replayer: Replayer::into_new_files(PathMap::new(files.to_owned())),
         files,
         local_keys: 0,
+        is_shut_down: false,
         replayed: OpsReplay::default(),
     };
     let failed = |error| match error {
@@ -85,6 +88,8 @@ struct Replay<'a> {
     files: &'a Path,
     /// Length of `.local-keys` so far, in bytes.
     local_keys: u64,
+    /// Whether `.checkpoint_ids` was removed, and not written since.
+    is_shut_down: bool,
     replayed: OpsReplay,
 }
 
@@ -104,6 +109,9 @@ impl Replay<'_> {
         };
         if NOT_FROM_OPS.contains(&suffix) {
             return Ok(());
+        }
+        if suffix == CHECKPOINT_IDS.as_bytes() {
+            self.follow_runs(&record.op);
         }
         let is_keys =
             suffix == LOCAL_KEYS && name.len() == self.family.prefix.len() + 1 + suffix.len();
@@ -125,6 +133,18 @@ impl Replay<'_> {
         };
         name_path(&mut self.replayed.refused, self.family, &path, offset, why);
         Ok(())
+    }
+
+    /// Notes where a run begins, by an operation on `.checkpoint_ids`.
+    fn follow_runs(&mut self, op: &Op) {
+        match op {
+            Op::Remove { .. } => self.is_shut_down = true,
+            Op::WriteV { data, .. } if self.is_shut_down => {
+                self.is_shut_down = false;
+                self.replayed.first_id = ids_in(data).map(|it| it.complete);
+            }
+            Op::WriteV { .. } | Op::SetLength { .. } => {}
+        }
     }
 
     /// The same operation on the file of that name below the directory.

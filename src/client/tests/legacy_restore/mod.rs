@@ -158,13 +158,7 @@ fn assert_resumes(cluster: &FakeCluster, directory: &Path, report: &RestoreRepor
 }
 
 fn not_startable(error: &ClientError, parts: &[&str]) {
-    let ClientError::AfterTakeover { source, .. } = error else {
-        panic!("{error}");
-    };
-    assert!(
-        matches!(**source, ClientError::NotStartable { .. }),
-        "{error}"
-    );
+    assert!(matches!(error, ClientError::NotStartable { .. }), "{error}");
     assert_eq!(error.kind(), ErrorKind::Verification);
     for part in parts {
         assert!(error.to_string().contains(part), "no {part:?} in {error}");
@@ -412,11 +406,15 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
         (started(), bad_log, &["malformed event log entry"]),
     ];
     for (ops, log, parts) in table {
-        let (_cluster, client) = cluster(&ops, &log).await;
+        let (cluster, client) = cluster(&ops, &log).await;
         let temp = tempfile::tempdir().unwrap();
+        let planned = client.plan_restore(options(temp.path())).await;
+        not_startable(&planned.unwrap_err(), parts);
         let error = client.restore(options(temp.path()), &quiet).await;
         let error = error.unwrap_err();
         not_startable(&error, parts);
+        assert_eq!(cluster.epoch(&worker()), Epoch(1), "nobody was fenced");
+        assert_eq!(cluster.journal(&journal(&format!("{P}.journal"))).0, ops);
         // The worker would find its journals longer than its files, and exit.
         for name in ["evlog.journal", "journal"] {
             let remove = format!("`dos-cluster journal rm 'job/worker/{P}.{name}'`");

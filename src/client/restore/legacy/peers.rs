@@ -1,0 +1,196 @@
+//! The other workers of a legacy worker's job: which have moved, and which have left.
+
+use std::net::SocketAddr;
+
+use super::{family::Family, recorded::Recorded};
+use crate::{
+    client::{
+        Client, ClientError, Floor,
+        restore::{
+            listed::{Listed, PlannedJournal, listed, planned},
+            options::RestoreOptions,
+        },
+    },
+    codec::wire,
+    domain::{CheckpointId, JobName, WorkerRef, legacy::application},
+    pb,
+};
+
+/// The name that Wallaroo gives to the worker that coordinates a job's checkpoints.
+pub(super) const INITIALIZER: &str = "initializer";
+
+/// Another worker of the same job and application.
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) name: WorkerRef,
+    pub(super) family: Family,
+    pub(super) journals: Vec<PlannedJournal>,
+    pub(super) newest: Option<CheckpointId>,
+    /// An error here does not stop a restore. A certificate may be for one worker only.
+    pub(super) recorded: Result<Recorded, ClientError>,
+}
+
+/// The workers of a list that are not retired, each with its newest checkpoint.
+fn present(workers: &[pb::WorkerStat]) -> Vec<(WorkerRef, Option<CheckpointId>)> {
+    let present = workers.iter().filter(|it| it.retired_at_unix_ms.is_none());
+    let named = |it: &pb::WorkerStat| {
+        let newest = wire::checkpoint_id_from_pb(it.newest_checkpoint).ok();
+        Some((wire::worker_from_pb(it.worker.clone()).ok()?, newest))
+    };
+    present.filter_map(named).collect()
+}
+
+async fn journals_of(client: &Client, worker: &WorkerRef) -> Result<Listed, ClientError> {
+    let answer = client.list_journals(None, Some(worker), Floor::Linearizable);
+    Ok(listed(answer.await?))
+}
+
+/// The journals that `other` has of the application that `own` belongs to.
+fn same_application(
+    (worker, own): (&WorkerRef, &Family),
+    other: &WorkerRef,
+    listed: &Listed,
+) -> Option<Family> {
+    let wanted = application(&own.prefix, &worker.worker)?;
+    let mut families = Family::all(listed).into_iter();
+    families.find(|it| application(&it.prefix, &other.worker) == Some(wanted))
+}
+
+/// Finds the peers of a worker, without those that are retired or shut down.
+pub(super) async fn find(
+    client: &Client,
+    worker: &WorkerRef,
+    own: &Family,
+) -> Result<Vec<Peer>, ClientError> {
+    let workers = client.list_workers(Some(&worker.job), Floor::Linearizable);
+    let mut workers = workers.await?.workers;
+    // The workers of a removed job come back together.
+    if present(&workers).is_empty() {
+        let last = workers.iter().map(|it| it.retired_at_unix_ms).max();
+        workers.retain(|it| Some(it.retired_at_unix_ms) == last);
+        for stat in &mut workers {
+            stat.retired_at_unix_ms = None;
+        }
+    }
+
+    let mut peers = Vec::new();
+    for (name, newest) in present(&workers).into_iter().filter(|it| it.0 != *worker) {
+        let listed = journals_of(client, &name).await?;
+        let Some(family) = same_application((worker, own), &name, &listed) else {
+            continue;
+        };
+        let recorded = Recorded::read(client, (&name, &family), None).await;
+        if recorded.as_ref().is_ok_and(|it| it.ids.is_none()) {
+            continue;
+        }
+        peers.push(Peer {
+            name,
+            family,
+            journals: planned(&listed, None),
+            newest,
+            recorded,
+        });
+    }
+    Ok(peers)
+}
+
+/// Warns of peers whose journals could not be read.
+pub(super) fn unread(peers: &[Peer]) -> Option<String> {
+    let mut unread = peers.iter();
+    let (name, error) = unread.find_map(|it| Some((&it.name, it.recorded.as_ref().err()?)))?;
+    Some(format!(
+        "the journals of {name} could not be read, so it is not known whether that worker has moved or has begun a later checkpoint: {error}"
+    ))
+}
+
+/// Warns if a worker of the job is no longer where its run began. Wallaroo records its peers'
+/// addresses when they first connect, and dials those whenever it starts from its files.
+pub(super) async fn moves(
+    client: &Client,
+    options: &RestoreOptions,
+    own: &Recorded,
+    peers: &[Peer],
+) -> Result<Option<String>, ClientError> {
+    if peers.is_empty() {
+        return Ok(None);
+    }
+    let (worker, job) = (&options.worker, &options.worker.job);
+    let known = client.endpoints(Some(job), None, Floor::Linearizable);
+    let known = known.await?.endpoints;
+    let given = options.endpoint.as_ref().and_then(|it| it.get("control"));
+
+    let readable = peers
+        .iter()
+        .filter_map(|it| Some((&it.name, it.recorded.as_ref().ok()?)));
+    let mut moves = Vec::new();
+    for (name, recorded) in readable.chain([(worker, own)]) {
+        let set = known.get(name).and_then(|it| it.addresses.get("control"));
+        let set = given.filter(|_| name == worker).or(set);
+        let now = set.map(str::to_owned).or_else(|| recorded.control());
+        if let Some((first, now)) = recorded.first_control.as_ref().zip(now) {
+            moves.extend(describe_move(name, first, &now));
+        }
+    }
+    Ok((!moves.is_empty()).then(|| {
+        format!(
+            "{}. Wallaroo keeps the first addresses in `.connection-addresses`, so each other worker that starts from its files dials those, and the job hangs, unless every worker's host redirects them with `dos-cluster endpoint watch --job {job}` and nftables: see \"Redirect the old addresses\" in the manual's page on Wallaroo",
+            moves.join("; ")
+        )
+    }))
+}
+
+fn describe_move(worker: &WorkerRef, first: &str, now: &str) -> Option<String> {
+    let ((first_host, first_port), (host, port)) = (first.rsplit_once(':')?, now.rsplit_once(':')?);
+    // A worker that listens on all addresses has not recorded its own.
+    let is_any = first
+        .parse::<SocketAddr>()
+        .is_ok_and(|it| it.ip().is_unspecified());
+    if port != first_port {
+        return Some(format!(
+            "{worker} has moved from {first} to {now}, but must keep its ports"
+        ));
+    }
+    (host != first_host && !is_any).then(|| format!("{worker} has moved from {first} to {now}"))
+}
+
+/// Refuses to go back to a recovery line that is held by a worker which the job no longer has.
+/// The servers retire such a worker, but not if its clean shutdown has not reached them.
+///
+/// # Errors
+/// `Refused`, with the command that releases the line; or as any call.
+pub(in crate::client::restore) async fn refuse_held_line(
+    client: &Client,
+    job: &JobName,
+    workers: &[pb::WorkerStat],
+) -> Result<(), ClientError> {
+    let workers = present(workers);
+    let mut names = workers.iter().map(|it| &it.0);
+    let Some(first) = names.find(|it| it.worker.as_str() == INITIALIZER) else {
+        return Ok(());
+    };
+    let line = client.line(job, Floor::Linearizable).await?.line;
+    let line = wire::checkpoint_id_from_pb(line).ok();
+    for own in Family::all(&journals_of(client, first).await?) {
+        let recorded = Recorded::read(client, (first, &own), None).await?;
+        let members = workers.iter().filter(|it| recorded.names(&it.0));
+        let reached = members.map(|it| it.1).min().flatten();
+        let Some(reached) = reached.filter(|it| Some(*it) > line && recorded.names(first)) else {
+            continue;
+        };
+        for (name, newest) in workers.iter().filter(|it| !recorded.names(&it.0)) {
+            let listed = journals_of(client, name).await?;
+            if *newest < Some(reached) && same_application((first, &own), name, &listed).is_some() {
+                let or = line.map_or_else(String::new, |it| {
+                    format!("; or go back all the same, with `--at {it}`")
+                });
+                return Err(ClientError::Refused {
+                    what: format!("restore job {job} at its recovery line"),
+                    why: format!(
+                        "{name} holds the line back, although the initializer no longer lists it as a worker, and the others would lose their checkpoints up to {reached}: run `dos-cluster worker rm {name}` and restore again{or}"
+                    ),
+                });
+            }
+        }
+    }
+    Ok(())
+}

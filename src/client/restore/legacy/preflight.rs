@@ -1,0 +1,123 @@
+//! Finds out, before anything is fenced or cut, whether a restored legacy worker could start and
+//! whether its job could go on with it.
+
+use super::{
+    Legacy,
+    check::REQUIRED,
+    family::Family,
+    install::LOCAL_KEYS,
+    peers::{self, INITIALIZER, Peer},
+    recorded::{LogEnd, Recorded, newest_within},
+};
+use crate::{
+    client::{
+        Client, ClientError,
+        restore::{listed::PlannedJournal, options::RestoreOptions},
+    },
+    domain::{Offset, RestorePoint, WorkerRef, legacy::scan::CheckpointIds},
+};
+
+/// What the other workers of the job do while one is restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::client::restore) enum Others {
+    /// They keep their state.
+    GoOn,
+    /// They are restored to the same point.
+    RollBack,
+    /// The same, and the restore of another worker has already looked at them.
+    Checked,
+}
+
+impl Legacy {
+    /// Refuses what is known to fail or to harm the job, and notes warnings. Changes nothing.
+    ///
+    /// # Errors
+    /// `Refused` when the whole job must be restored; `NotStartable`; or as any call.
+    pub(in crate::client::restore) async fn preflight(
+        &mut self,
+        client: &Client,
+        options: &RestoreOptions,
+        journals: &[PlannedJournal],
+        others: Others,
+    ) -> Result<(), ClientError> {
+        let worker = &options.worker;
+        let own = (worker, &self.family);
+        let ops = journals.iter().find(|it| it.name == self.family.ops);
+        let recorded = Recorded::read(client, own, ops.map(|it| Offset(it.bytes_restored())));
+        let recorded = recorded.await?;
+        let newest = newest_within(client, own, journals).await?;
+        let log_end = LogEnd::read(client, own, journals, newest.as_ref()).await?;
+
+        // The servers have checked both journals up to a checkpoint that they have found. If that
+        // is not the one to start from, only a whole replay can tell, and say what is wrong.
+        let found = newest.and_then(|it| it.id).map(|it| it.number);
+        let has_files = REQUIRED
+            .iter()
+            .all(|it| *it == LOCAL_KEYS || recorded.has_file(it));
+        let is_found = recorded.ids.is_some_and(|it| Some(it.complete) == found);
+        if !has_files || !is_found || recorded.is_malformed || log_end.is_malformed {
+            client.try_restore(options).await?;
+        }
+        let is_alone = others == Others::GoOn || options.point == RestorePoint::Latest;
+        let may_lag = is_alone && worker.worker.as_str() == INITIALIZER;
+        if others == Others::Checked && !may_lag {
+            return Ok(());
+        }
+
+        let peers = peers::find(client, worker, &self.family).await?;
+        if let Some(ids) = recorded.ids.filter(|_| may_lag) {
+            refuse_reuse(client, (worker, ids, &log_end), &peers).await?;
+        }
+        if others != Others::Checked {
+            let moves = peers::moves(client, options, &recorded, &peers).await?;
+            self.warnings
+                .extend(peers::unread(&peers).into_iter().chain(moves));
+        }
+        Ok(())
+    }
+}
+
+/// Refuses to restore an initializer that is behind its job. It numbers the checkpoints, so it
+/// would use numbers again, and a worker that rolls back loads the first checkpoint of a number.
+async fn refuse_reuse(
+    client: &Client,
+    (worker, ids, own_end): (&WorkerRef, CheckpointIds, &LogEnd),
+    peers: &[Peer],
+) -> Result<(), ClientError> {
+    let refusal = |holder: &WorkerRef, number: u64| {
+        let (job, complete) = (&worker.job, ids.complete);
+        Err(ClientError::Refused {
+            what: format!("restore worker {worker} without the rest of its job going back"),
+            why: format!(
+                "it would take its job back to checkpoint {complete}, but the event log of {holder} already has checkpoint {number}; the job could use such numbers again, and load the wrong state at a later restart: kill all workers of the job, and restore them together with `dos-cluster restore --job {job} --all --to DIR`"
+            ),
+        })
+    };
+    for peer in peers {
+        if let Some(newest) = peer.newest.filter(|it| it.number > ids.complete) {
+            return refusal(&peer.name, newest.number);
+        }
+    }
+
+    // A checkpoint that nobody has called complete has used its number up, too.
+    let is_unknown = |id: &u64| *id > ids.current;
+    if let Some(id) = own_end.highest_id.filter(is_unknown) {
+        return refusal(worker, id);
+    }
+    for peer in peers.iter().filter(|it| it.recorded.is_ok()) {
+        let end = log_end(client, (&peer.name, &peer.family), &peer.journals).await?;
+        if let Some(id) = end.highest_id.filter(is_unknown) {
+            return refusal(&peer.name, id);
+        }
+    }
+    Ok(())
+}
+
+async fn log_end(
+    client: &Client,
+    of: (&WorkerRef, &Family),
+    journals: &[PlannedJournal],
+) -> Result<LogEnd, ClientError> {
+    let newest = newest_within(client, of, journals).await?;
+    LogEnd::read(client, of, journals, newest.as_ref()).await
+}
