@@ -34,6 +34,7 @@ mod health;
 mod joining;
 mod legacy_advice;
 mod legacy_edges;
+mod legacy_jobs;
 mod legacy_line;
 mod legacy_metrics;
 mod legacy_protocol;
