@@ -17,7 +17,10 @@ use crate::{
         ops::fold::{Bounds, Excerpt, Extract, RANGES_MAX, Source, Walk},
         wire::journal_from_pb,
     },
-    domain::{Journal, JournalRef, Offset, State, limits::TOO_MANY_READERS},
+    domain::{
+        Journal, JournalKind, JournalRef, Offset, OffsetRange, State, history::Shared,
+        limits::TOO_MANY_READERS,
+    },
     env::time::{self, Duration, Instant},
     node::{
         context::{ActiveNode, NodeContext},
@@ -33,14 +36,18 @@ const MESSAGE_BYTES: usize = 256 << 10;
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// A host that takes no message for so long loses its turn.
 const TAKEN_WITHIN: Duration = Duration::from_secs(120);
+/// Most memory for the indexes that one read of all files makes. Only volumes are indexed in advance.
+const INDEX_BYTES_MAX: u64 = 64 << 20;
 
 type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
 
 /// Bounds the memory of all reads. Hashes and records may read a whole volume, so they have turns of their own, and no rewind waits for them.
+/// So do the resumes of jobs.
 #[derive(Debug)]
 pub(in crate::node) struct ReadPermits {
     long: Semaphore,
     data: Semaphore,
+    all: Semaphore,
     /// These calls have a turn, or wait for one.
     calls: Arc<Semaphore>,
 }
@@ -50,6 +57,7 @@ impl Default for ReadPermits {
         Self {
             long: Semaphore::new(2),
             data: Semaphore::new(4),
+            all: Semaphore::new(4),
             calls: Semaphore::new(64).into(),
         }
     }
@@ -192,11 +200,13 @@ impl FilesRead {
 
     async fn send_all(&mut self) -> Result<(), End> {
         let context = self.keeper.context.clone();
-        let ReadPermits { long, data, .. } = &context.file_reads;
-        let is_long = self.request.hashes || !self.request.records_of.is_empty();
-        let _turn = self
-            .keep_alive(if is_long { long } else { data }.acquire())
-            .await?;
+        let permits = &context.file_reads;
+        let turns = match &self.request {
+            it if it.hashes || !it.records_of.is_empty() => &permits.long,
+            it if it.all => &permits.all,
+            _ => &permits.data,
+        };
+        let _turn = self.keep_alive(turns.acquire()).await?;
         let (mut work, position) = self.begin().await?;
         loop {
             let parts;
@@ -257,10 +267,7 @@ impl FilesRead {
     /// Unlike the leader's walks, this one replicates no index, and does not yield to commits.
     async fn walk(&mut self, view: Journal, to: u64) -> Result<Box<Walk>, End> {
         let mut walk = self.keeper.begin_walk(&view, Vec::new());
-        while let Some(range) = self
-            .keeper
-            .with_shared(&view, |it| walk.wanted(it, Offset(to)))??
-        {
+        while let Some(range) = self.wanted(&view, &mut walk, Offset(to))? {
             let pushed;
             (walk, pushed) = self
                 .keeper
@@ -269,9 +276,24 @@ impl FilesRead {
                 })
                 .await;
             pushed?;
+            if self.request.all && walk.memory_bytes() > INDEX_BYTES_MAX {
+                return Err(End::Refused("it has too many records that are not indexed"));
+            }
             self.send(Vec::new(), None).await?;
         }
         Ok(walk)
+    }
+
+    /// What a walk must read next. A journal that was never folded has no history.
+    fn wanted(
+        &self,
+        view: &Journal,
+        walk: &mut Walk,
+        to: Offset,
+    ) -> Result<Option<OffsetRange>, End> {
+        let (state, nothing) = (self.keeper.view().read(), Shared::default());
+        let shared = state.history(view.id).map_or(&nothing, |it| &it.shared);
+        Ok(walk.wanted(shared, to)?)
     }
 
     /// Leaves out an empty message, unless the host needs a sign of life.
@@ -305,7 +327,11 @@ fn views(
     let history = state
         .history(journal.id)
         .filter(|_| state.is_volume(journal));
-    let history = history.ok_or_else(|| refusal(name, "its worker is not one of `run`"))?;
+    let is_plain =
+        request.since.is_none() && request.records_of.is_empty() && !request.checks_rewind;
+    if history.is_none() && !(request.all && is_plain && journal.kind == JournalKind::Ops) {
+        return Err(refusal(name, "its worker is not one of `run`"));
+    }
     if !state.has_pieces() {
         return Err(refusal(
             name,
@@ -331,7 +357,7 @@ fn views(
     let position = request.position;
     match request.since {
         None => Ok((view(position, position)?, None)),
-        Some(since) if Offset(since) < history.kept_from(journal) => {
+        Some(since) if history.is_some_and(|it| Offset(since) < it.kept_from(journal)) => {
             Err(refusal(name, &format!("its records at {since} are gone")))
         }
         Some(since) if request.records_of.is_empty() => {

@@ -13,7 +13,7 @@
 //! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
 //! | `readers.rs` | which bases are being read at this member |
 //! | `source.rs` | reads a journal from this member's store |
-//! | `files.rs` | sends parts of the files to hosts that repair their copies |
+//! | `files.rs` | sends parts of the files to hosts that repair their copies, and all files to workers that resume |
 //! | `feed.rs` | gives the journals to the archive |
 //! | `space.rs` | how much free space a majority has, and how much of it a fold may use |
 //! | `stat.rs` | what clients and the status are told |

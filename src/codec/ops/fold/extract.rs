@@ -134,6 +134,7 @@ pub(crate) struct Extract {
     new: Files,
     old: Option<Files>,
     wanted: BTreeMap<Bytes, Vec<Range<u64>>>,
+    selects_all: bool,
     gives_hashes: bool,
     bounds: Bounds,
     current: Option<Current>,
@@ -161,6 +162,7 @@ impl Extract {
             new: Files::new(new),
             old: old.map(Files::new),
             wanted,
+            selects_all: request.all || request.hashes,
             gives_hashes: request.hashes,
             bounds,
             current: None,
@@ -217,7 +219,7 @@ impl Extract {
         parts: &mut Vec<FilePart>,
     ) -> Result<(), S::Error> {
         let mut next = self.wanted.keys().next().cloned();
-        if next.is_none() && self.old.is_none() && !self.gives_hashes {
+        if next.is_none() && self.old.is_none() && !self.selects_all {
             self.is_swept = true;
             return Ok(());
         }
@@ -241,7 +243,7 @@ impl Extract {
             .as_mut()
             .is_some_and(|it| it.enter(&path) != length);
         let mut wanted = self.wanted.remove(&path).unwrap_or_default();
-        wanted.extend(self.gives_hashes.then_some(0..u64::MAX));
+        wanted.extend(self.selects_all.then_some(0..u64::MAX));
         wanted.sort_by_key(|it| it.start);
         if is_resized || !wanted.is_empty() {
             let content = length.map_or(Content::IsMissing(true), Content::Length);
