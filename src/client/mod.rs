@@ -9,6 +9,7 @@
 //! Client          one per process, cheap to clone: unary calls, each retried within its deadline
 //! Job             workers that make checkpoints together, and resume together after a failure
 //! AppendStream    one writer of one journal; survives the loss of nodes, ends for good when fenced
+//! Consumer        reads a job's raw journals, and never joins the bytes of two runs
 //! EndpointWatch   where the workers of a job are reached, and each change of it
 //! read            a range of a journal, verified; goes on at another node when one fails
 //! restore         fence, fetch from all members, verify, replay, rename into place
@@ -26,6 +27,7 @@ mod call;
 mod calls;
 mod choice;
 mod connections;
+mod consumer;
 pub mod dump;
 mod endpoints;
 mod error;
@@ -44,8 +46,6 @@ mod local_journal;
 mod mirror;
 mod patience;
 mod read;
-#[cfg(any(feature = "cli", sim))]
-#[cfg_attr(sim, allow(unused, reason = "the simulation has no commands"))]
 mod read_files;
 pub mod replay;
 pub mod restore;
@@ -60,6 +60,7 @@ mod testing;
 #[cfg(feature = "server")]
 mod tests;
 pub(crate) mod volume;
+mod waiting;
 
 use std::{
     fmt,
@@ -71,6 +72,7 @@ use std::{
 pub use append::{AppendOptions, AppendPhase, AppendProgress, AppendStream, AppendWatch};
 pub use backup::{BackupFileReader, BackupPart, BackupSource};
 pub use calls::*;
+pub use consumer::Consumer;
 pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
 #[cfg(feature = "cli")]
@@ -86,7 +88,7 @@ pub use lists::ListedEndpoints;
 pub use mirror::dir as mirror_dir;
 pub use mirror::{JournalMirror, MirrorHandle, MirrorStatus};
 pub use read::{Floor, JournalReader};
-pub use stream_job::{Job, JobError, JobWorker};
+pub use stream_job::{CopyPoint, Job, JobError, JobWorker, ResumeOptions};
 
 use crate::{
     domain::Offset,

@@ -680,7 +680,6 @@ pub fn space(path: &Path) -> io::Result<Space> {
 }
 
 /// The result of a removal, for which it is no failure that there was nothing to remove.
-#[cfg(feature = "server")]
 pub(crate) fn unless_missing(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

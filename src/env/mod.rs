@@ -9,6 +9,7 @@
 //! | [`fs`] | files and directories, the lock on a file, syncing a directory |
 //! | [`limits`] | what the system lets the process have |
 //! | [`net`] | listeners, connections, gRPC channels over them |
+//! | `observe` | reading files that other code writes; never simulated |
 //! | `tls` | certificates, and whom they trust |
 //! | `sync` | locks |
 //! | `sys` | the system calls that no library wraps |
@@ -22,6 +23,7 @@ pub mod limits;
 #[cfg(sim)]
 mod linked;
 pub mod net;
+pub(crate) mod observe;
 mod read_only;
 pub mod rng;
 #[cfg(feature = "server")]

@@ -2,7 +2,10 @@
 
 #![expect(unsafe_code, reason = "no library has safe wrappers for these calls")]
 
-use std::{io, os::fd::RawFd};
+use std::{
+    io,
+    os::fd::{AsRawFd, RawFd},
+};
 
 /// The beginning of a socket's `struct tcp_info`. What the kernel does not have stays zero.
 pub(super) fn tcp_info<const BYTES: usize>(socket: RawFd) -> io::Result<[u8; BYTES]> {
@@ -62,4 +65,35 @@ pub(crate) fn stop_thread(process: i32, thread: i32) -> io::Result<()> {
     // SAFETY: the call takes only numbers, and SIGSTOP runs no handler.
     let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, libc::SIGSTOP) };
     checked(result)
+}
+
+/// Whether no process has a file open for writing, or mapped for it. False if that is unknown, for
+/// example because the file is another user's.
+pub(super) fn has_no_writer(file: &std::fs::File) -> bool {
+    const F_SETSIG: i32 = 10;
+
+    // SAFETY: these commands take only numbers, and the descriptor is open.
+    let set = |command, value: i32| unsafe { libc::fcntl(file.as_raw_fd(), command, value) } == 0;
+
+    // The kernel grants a read lease only in that case. A writer that comes during the lease causes
+    // a signal: SIGIO would end the process, whereas SIGURG is ignored.
+    set(F_SETSIG, libc::SIGURG)
+        && set(libc::F_SETLEASE, libc::F_RDLCK)
+        && set(libc::F_SETLEASE, libc::F_UNLCK)
+}
+
+/// Gives this thread its own table of file descriptors. From then on it must use none that another
+/// thread has opened, and hand none over.
+pub(super) fn use_own_descriptors() -> io::Result<()> {
+    // SAFETY: both calls take only numbers, and close no descriptor of another thread.
+    let emptied = unsafe {
+        libc::syscall(
+            libc::SYS_close_range,
+            3,
+            u32::MAX,
+            libc::CLOSE_RANGE_UNSHARE,
+        )
+    };
+    // Before Linux 5.9, the table can only be copied.
+    checked(emptied).or_else(|_| checked(unsafe { libc::unshare(libc::CLONE_FILES) }))
 }

@@ -1,7 +1,8 @@
 """Replicated state and checkpoints for the workers of a stream job.
 
 Begin with `connect`. Every call that waits releases the GIL, ends at Ctrl-C, and takes
-a `timeout` in seconds.
+a `timeout` in seconds. Each has a twin for asyncio, whose name ends in `_async`, and
+which ends when its task is cancelled. Long waits are logged to the logger `dos_cluster`.
 """
 
 from ._errors import (
@@ -13,13 +14,14 @@ from ._errors import (
     Timeout,
     Unavailable,
 )
-from ._native import Checkpoint, Cluster, Job, Journal, Worker, connect
+from ._native import Checkpoint, Cluster, Follower, Job, Journal, Worker, connect
 
 __all__ = [
     "Checkpoint",
     "Cluster",
     "Error",
     "Fenced",
+    "Follower",
     "Job",
     "Journal",
     "NotPermitted",

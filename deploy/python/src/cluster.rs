@@ -3,25 +3,21 @@
 use std::path::PathBuf;
 
 use dos_cluster::{
-    client::{self, AppendOptions, AppendStream, Client, ClientError, ClientOptions, Floor},
-    domain::{JournalKind, JournalRef, Offset},
+    client::{self, AppendOptions, AppendStream, Client, ClientOptions, Consumer},
+    domain::{JournalKind, JournalRef, Offset, WorkerName},
 };
 use pyo3::{prelude::*, types::PyTuple};
 
 use crate::{
-    errors::{exception, parse},
+    arguments::{self, Seconds},
+    call::{Call, change, query},
+    errors::exception,
+    follower::Follower,
     job::Job,
     journal::{Journal, Stream},
-    runtime::{Handle, change, query, runtime, seconds},
+    logging,
+    runtime::{Handle, runtime},
 };
-
-#[derive(FromPyObject)]
-pub(crate) enum Endpoints {
-    #[pyo3(annotation = "str")]
-    Text(String),
-    #[pyo3(annotation = "Sequence[str]")]
-    List(Vec<String>),
-}
 
 /// Returns a client of a cluster. It connects at its first call.
 ///
@@ -30,44 +26,91 @@ pub(crate) enum Endpoints {
 #[pyfunction]
 #[pyo3(signature = (endpoints=None, *, identity=None, timeout=10.0))]
 pub(crate) fn connect(
-    endpoints: Option<Endpoints>,
-    identity: Option<PathBuf>,
-    timeout: f64,
+    py: Python<'_>,
+    #[pyo3(from_py_with = arguments::endpoints)] endpoints: Option<String>,
+    #[pyo3(from_py_with = arguments::identity)] identity: Option<PathBuf>,
+    #[pyo3(from_py_with = arguments::timeout)] timeout: f64,
 ) -> PyResult<Cluster> {
     let _entered = runtime()?.enter();
-    let endpoints = match endpoints {
-        Some(Endpoints::Text(text)) => text,
-        Some(Endpoints::List(list)) => list.join(","),
-        None => std::env::var("DOS_CLUSTER_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1".into()),
-    };
+    let endpoints = endpoints.or_else(|| std::env::var("DOS_CLUSTER_ENDPOINTS").ok());
 
-    let mut options = ClientOptions::new(endpoints.split(','));
-    options.timeout = seconds(timeout)?;
+    let mut options = ClientOptions::new(endpoints.as_deref().unwrap_or("127.0.0.1").split(','));
+    options.timeout = Seconds::new(timeout)?.0;
     options.attempt_timeout = options.attempt_timeout.min(options.timeout);
     let client = match identity {
         Some(path) => Client::with_identity(options, path),
         None => Client::new(options),
     };
-    Ok(Cluster(Handle::new("cluster", client.map_err(exception)?)))
+    let client = client.map_err(exception)?;
+
+    logging::flush(py)?;
+    Ok(Cluster {
+        consumer: Handle::new("cluster", Consumer::new(&client)),
+        client: Handle::new("cluster", client),
+    })
 }
 
 /// A client of a cluster. Threads may share it, and all objects that come from it.
 #[pyclass(frozen, module = "dos_cluster")]
-pub(crate) struct Cluster(Handle<Client>);
+pub(crate) struct Cluster {
+    client: Handle<Client>,
+    consumer: Handle<Consumer>,
+}
+
+impl Cluster {
+    fn opening(&self, journal: JournalRef) -> PyResult<Call<Journal>> {
+        let client = self.client.get()?;
+        Ok(change(async move {
+            let (epoch, _) = client.open_worker(&journal.owner, None).await?;
+            let options = AppendOptions {
+                give_up_after: None,
+                ..AppendOptions::of(&client)
+            };
+            let stream =
+                AppendStream::open(&client, &journal, JournalKind::Raw, epoch, None, options)
+                    .await?;
+            Ok(Journal(Handle::new("journal", Stream::new(stream, None))))
+        }))
+    }
+
+    fn reading(
+        &self,
+        journal: JournalRef,
+        start: u64,
+        size: Option<usize>,
+        confirmed: bool,
+    ) -> PyResult<Call<Vec<u8>>> {
+        let (consumer, from, size) = (
+            self.consumer.get()?,
+            Offset(start),
+            size.unwrap_or(usize::MAX),
+        );
+        Ok(query(async move {
+            Ok(match confirmed {
+                true => consumer.read_confirmed(&journal, from, size).await?,
+                false => consumer.read(&journal, from, size).await?,
+            })
+        }))
+    }
+}
 
 #[pymethods]
 impl Cluster {
     /// Returns a job. All its workers must name the same `workers`.
-    fn job(&self, name: &str, workers: Vec<String>) -> PyResult<Job> {
-        let client = self.0.get()?;
-        let workers = workers
-            .iter()
-            .map(|it| parse(it))
-            .collect::<PyResult<Vec<_>>>()?;
-        Ok(Job(Handle::new(
-            "job",
-            client::Job::new(&client, parse(name)?, workers),
-        )))
+    fn job(
+        &self,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+        #[pyo3(from_py_with = arguments::workers)] workers: Vec<WorkerName>,
+    ) -> PyResult<Job> {
+        let job = client::Job::new(
+            &*self.client.get()?,
+            arguments::parse("name", &name)?,
+            workers,
+        );
+        Ok(Job {
+            job: Handle::new("job", job),
+            consumer: Handle::new("job", self.consumer.get()?),
+        })
     }
 
     /// Opens the raw journal JOB/WORKER/NAME for appending, and fences its earlier writer.
@@ -77,50 +120,70 @@ impl Cluster {
     fn open_journal(
         &self,
         py: Python<'_>,
-        journal: &str,
-        timeout: Option<f64>,
+        #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
+        timeout: Option<Seconds>,
     ) -> PyResult<Journal> {
-        let (client, journal) = (self.0.get()?, parse::<JournalRef>(journal)?);
-        let stream = change(py, timeout, async {
-            let (epoch, _) = client.open_worker(&journal.owner, None).await?;
-            let options = AppendOptions {
-                give_up_after: None,
-                ..AppendOptions::of(&client)
-            };
-            AppendStream::open(&client, &journal, JournalKind::Raw, epoch, None, options).await
-        })?;
-        Ok(Journal(Handle::new("journal", Stream::new(stream, None))))
+        self.opening(journal)?.wait(py, timeout)
+    }
+
+    /// `open_journal` for asyncio.
+    fn open_journal_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.opening(journal)?.into_coroutine(py)
     }
 
     /// Returns the durable bytes of the journal JOB/WORKER/NAME from `start` on, at most `size`.
-    #[pyo3(signature = (journal, start=0, *, size=None, timeout=None))]
+    ///
+    /// With `confirmed`, these are only the bytes that the recovery line covers. Raises
+    /// `RolledBack` if this client has read bytes before `start` that a rollback has discarded.
+    #[pyo3(signature = (journal, start=0, *, size=None, confirmed=false, timeout=None))]
     fn read(
         &self,
         py: Python<'_>,
-        journal: &str,
-        start: u64,
-        size: Option<usize>,
-        timeout: Option<f64>,
+        #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
+        #[pyo3(from_py_with = arguments::start)] start: u64,
+        #[pyo3(from_py_with = arguments::size)] size: Option<usize>,
+        #[pyo3(from_py_with = arguments::confirmed)] confirmed: bool,
+        timeout: Option<Seconds>,
     ) -> PyResult<Vec<u8>> {
-        let (client, journal, size) = (self.0.get()?, parse(journal)?, size.unwrap_or(usize::MAX));
-        query(py, timeout, async {
-            let mut reader = client
-                .read(&journal, Offset(start), None, Floor::Linearizable)
-                .await?;
-            let mut bytes = Vec::new();
-            while bytes.len() < size
-                && let Some((_, more)) = reader.next().await?
-            {
-                bytes.extend_from_slice(&more);
-            }
-            bytes.truncate(size);
-            Ok::<_, ClientError>(bytes)
-        })
+        self.reading(journal, start, size, confirmed)?
+            .wait(py, timeout)
+    }
+
+    /// `read` for asyncio.
+    #[pyo3(signature = (journal, start=0, *, size=None, confirmed=false))]
+    fn read_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
+        #[pyo3(from_py_with = arguments::start)] start: u64,
+        #[pyo3(from_py_with = arguments::size)] size: Option<usize>,
+        #[pyo3(from_py_with = arguments::confirmed)] confirmed: bool,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.reading(journal, start, size, confirmed)?
+            .into_coroutine(py)
+    }
+
+    /// Returns an iterator over the confirmed bytes of the journal JOB/WORKER/NAME from `start` on.
+    ///
+    /// `timeout` is how long a `for` loop waits for each chunk.
+    #[pyo3(signature = (journal, start=0, *, timeout=None))]
+    fn follow(
+        &self,
+        #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
+        #[pyo3(from_py_with = arguments::start)] start: u64,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Follower> {
+        Ok(Follower::new(&*self.client.get()?, journal, start, timeout))
     }
 
     /// Closes the connections, once no job, worker or journal uses them any more.
     fn close(&self) {
-        self.0.close();
+        self.consumer.close();
+        self.client.close();
     }
 
     fn __enter__(this: Py<Self>) -> Py<Self> {

@@ -1,6 +1,6 @@
 //! Turns the client's errors into Python's exceptions.
 
-use std::{fmt::Display, str::FromStr};
+use std::fmt::Display;
 
 use dos_cluster::{
     client::{ClientError, Effect, ErrorKind, JobError},
@@ -58,8 +58,4 @@ pub(crate) fn exception(error: impl Into<JobError>) -> PyErr {
 
 pub(crate) fn bad_value(why: impl Display) -> PyErr {
     PyValueError::new_err(why.to_string())
-}
-
-pub(crate) fn parse<T: FromStr<Err: Display>>(name: &str) -> PyResult<T> {
-    name.parse().map_err(bad_value)
 }

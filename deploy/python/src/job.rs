@@ -3,17 +3,20 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use dos_cluster::{
-    client::{self, Floor, RollbackOptions},
+    client::{self, Consumer, CopyPoint, Floor, ResumeOptions, RollbackOptions},
     codec::wire::checkpoint_id_from_pb,
-    domain::CheckpointId,
+    domain::{CheckpointId, WorkerName},
 };
 use pyo3::prelude::*;
 
 use crate::{
-    errors::parse,
-    runtime::{Handle, change, query},
+    arguments::{self, Seconds},
+    call::{Call, Nothing, change, nothing, query},
+    runtime::Handle,
     worker::Worker,
 };
+
+type AddressesByWorker = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The id of a checkpoint. It prints as on the command line: ROLLBACK_EPOCH:NUMBER.
 #[pyclass(frozen, eq, hash, module = "dos_cluster")]
@@ -23,7 +26,10 @@ pub(crate) struct Checkpoint(pub(crate) CheckpointId);
 #[pymethods]
 impl Checkpoint {
     #[new]
-    fn new(rollback_epoch: u64, number: u64) -> Self {
+    fn new(
+        #[pyo3(from_py_with = arguments::rollback_epoch)] rollback_epoch: u64,
+        #[pyo3(from_py_with = arguments::number)] number: u64,
+    ) -> Self {
         Self(CheckpointId {
             rollback_epoch,
             number,
@@ -57,7 +63,112 @@ impl Checkpoint {
 
 /// Workers that make checkpoints together, and resume together after a failure.
 #[pyclass(frozen, module = "dos_cluster")]
-pub(crate) struct Job(pub(crate) Handle<client::Job>);
+pub(crate) struct Job {
+    pub(crate) job: Handle<client::Job>,
+    /// That of the `Cluster` which has made this job.
+    pub(crate) consumer: Handle<Consumer>,
+}
+
+impl Job {
+    fn resuming(
+        &self,
+        worker: WorkerName,
+        directory: PathBuf,
+        exclude: Option<Vec<String>>,
+        scan: bool,
+    ) -> PyResult<Call<Worker>> {
+        let (job, consumer) = (self.job.get()?, self.consumer.get()?);
+        let mut options = ResumeOptions::default();
+        (options.exclude, options.scan) = (exclude.unwrap_or_default(), scan);
+        Ok(change(async move {
+            let resumed = job.resume_with(worker, &directory, options).await?;
+            // The worker takes its offsets in its peers' journals from the checkpoint.
+            consumer.forget(job.name());
+            Ok(Worker::new(resumed))
+        }))
+    }
+
+    fn waiting(&self, id: CheckpointId) -> PyResult<Call<Nothing>> {
+        let job = self.job.get()?;
+        Ok(query(async move { job.wait(id).await.map(nothing) }))
+    }
+
+    fn copying(
+        &self,
+        worker: WorkerName,
+        directory: PathBuf,
+        at: Option<CopyPoint>,
+    ) -> PyResult<Call<Checkpoint>> {
+        let job = self.job.get()?;
+        Ok(query(async move {
+            job.copy(worker, &directory, at.unwrap_or_default())
+                .await
+                .map(Checkpoint)
+        }))
+    }
+
+    fn adding_savepoint(&self, name: String) -> PyResult<Call<Nothing>> {
+        let job = self.job.get()?;
+        Ok(change(async move {
+            Ok(nothing(
+                job.client().add_savepoint(job.name(), &name).await?,
+            ))
+        }))
+    }
+
+    fn removing_savepoint(&self, name: String) -> PyResult<Call<Nothing>> {
+        let job = self.job.get()?;
+        Ok(change(async move {
+            Ok(nothing(
+                job.client().remove_savepoint(job.name(), &name).await?,
+            ))
+        }))
+    }
+
+    fn listing_savepoints(&self) -> PyResult<Call<BTreeMap<String, Checkpoint>>> {
+        let job = self.job.get()?;
+        Ok(query(async move {
+            let details = job.client().job_details(job.name()).await?;
+            let kept = details.savepoints.into_iter().filter(|it| !it.is_lost);
+            let named = kept.filter_map(|it| {
+                Some((
+                    it.name,
+                    Checkpoint(checkpoint_id_from_pb(it.checkpoint).ok()?),
+                ))
+            });
+            Ok(named.collect())
+        }))
+    }
+
+    fn rewinding(&self, savepoint: String) -> PyResult<Call<Nothing>> {
+        let job = self.job.get()?;
+        let mut options = RollbackOptions::default();
+        (options.savepoint, options.by) = (Some(savepoint), "Job.rewind in Python".into());
+        Ok(change(async move {
+            Ok(nothing(
+                job.client().roll_back_job(job.name(), options).await?,
+            ))
+        }))
+    }
+
+    fn listing_addresses(&self) -> PyResult<Call<AddressesByWorker>> {
+        let job = self.job.get()?;
+        Ok(query(async move {
+            let listed = job
+                .client()
+                .endpoints(Some(job.name()), None, Floor::Linearizable)
+                .await?;
+            let workers = listed.endpoints.iter().map(|(name, endpoint)| {
+                let by_role = endpoint
+                    .addresses
+                    .iter()
+                    .map(|(role, address)| (role.into(), address.into()));
+                (name.worker.to_string(), by_role.collect())
+            });
+            Ok(workers.collect())
+        }))
+    }
+}
 
 #[pymethods]
 impl Job {
@@ -65,39 +176,124 @@ impl Job {
     ///
     /// The directory must be missing, empty or this worker's; all its content is replaced. If the
     /// worker has run before, the other workers get `RolledBack`, and must resume too.
-    #[pyo3(signature = (worker, directory, *, timeout=None))]
+    ///
+    /// Checkpoints save the whole directory, except for the patterns in `exclude`. With
+    /// `scan=False`, they save only the changes that were made with the worker's methods.
+    #[pyo3(signature = (worker, directory, *, exclude=None, scan=true, timeout=None))]
     fn resume(
         &self,
         py: Python<'_>,
-        worker: &str,
-        directory: PathBuf,
-        timeout: Option<f64>,
+        #[pyo3(from_py_with = arguments::worker)] worker: WorkerName,
+        #[pyo3(from_py_with = arguments::directory)] directory: PathBuf,
+        #[pyo3(from_py_with = arguments::exclude)] exclude: Option<Vec<String>>,
+        #[pyo3(from_py_with = arguments::scan)] scan: bool,
+        timeout: Option<Seconds>,
     ) -> PyResult<Worker> {
-        // The program may change its working directory later.
-        let (job, directory) = (self.0.get()?, std::path::absolute(directory)?);
-        change(py, timeout, job.resume(parse(worker)?, &directory)).map(Worker::new)
+        self.resuming(worker, directory, exclude, scan)?
+            .wait(py, timeout)
+    }
+
+    /// `resume` for asyncio.
+    #[pyo3(signature = (worker, directory, *, exclude=None, scan=true))]
+    fn resume_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::worker)] worker: WorkerName,
+        #[pyo3(from_py_with = arguments::directory)] directory: PathBuf,
+        #[pyo3(from_py_with = arguments::exclude)] exclude: Option<Vec<String>>,
+        #[pyo3(from_py_with = arguments::scan)] scan: bool,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.resuming(worker, directory, exclude, scan)?
+            .into_coroutine(py)
     }
 
     /// Waits until every worker has made a checkpoint. Its results may be published then.
     ///
     /// Raises `RolledBack` if a rollback has discarded the checkpoint.
     #[pyo3(signature = (checkpoint, *, timeout=None))]
-    fn wait(&self, py: Python<'_>, checkpoint: &Checkpoint, timeout: Option<f64>) -> PyResult<()> {
-        query(py, timeout, self.0.get()?.wait(checkpoint.0))
+    fn wait(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::checkpoint)] checkpoint: CheckpointId,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Nothing> {
+        self.waiting(checkpoint)?.wait(py, timeout)
+    }
+
+    /// `wait` for asyncio.
+    fn wait_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::checkpoint)] checkpoint: CheckpointId,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.waiting(checkpoint)?.into_coroutine(py)
+    }
+
+    /// Copies a worker's files into a missing or empty directory, and returns their checkpoint.
+    ///
+    /// `at` is a savepoint's name or a checkpoint, and by default the recovery line. Nobody is fenced.
+    #[pyo3(signature = (worker, directory, *, at=None, timeout=None))]
+    fn copy(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::worker)] worker: WorkerName,
+        #[pyo3(from_py_with = arguments::directory)] directory: PathBuf,
+        #[pyo3(from_py_with = arguments::at)] at: Option<CopyPoint>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Checkpoint> {
+        self.copying(worker, directory, at)?.wait(py, timeout)
+    }
+
+    /// `copy` for asyncio.
+    #[pyo3(signature = (worker, directory, *, at=None))]
+    fn copy_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::worker)] worker: WorkerName,
+        #[pyo3(from_py_with = arguments::directory)] directory: PathBuf,
+        #[pyo3(from_py_with = arguments::at)] at: Option<CopyPoint>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.copying(worker, directory, at)?.into_coroutine(py)
     }
 
     /// Names the recovery line, and keeps it until the savepoint is removed.
     #[pyo3(signature = (name, *, timeout=None))]
-    fn add_savepoint(&self, py: Python<'_>, name: &str, timeout: Option<f64>) -> PyResult<()> {
-        let job = self.0.get()?;
-        change(py, timeout, job.client().add_savepoint(job.name(), name)).map(drop)
+    fn add_savepoint(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Nothing> {
+        self.adding_savepoint(name)?.wait(py, timeout)
+    }
+
+    /// `add_savepoint` for asyncio.
+    fn add_savepoint_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.adding_savepoint(name)?.into_coroutine(py)
     }
 
     /// Removes a savepoint.
     #[pyo3(signature = (name, *, timeout=None))]
-    fn remove_savepoint(&self, py: Python<'_>, name: &str, timeout: Option<f64>) -> PyResult<()> {
-        let job = self.0.get()?;
-        change(py, timeout, job.client().remove_savepoint(job.name(), name)).map(drop)
+    fn remove_savepoint(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Nothing> {
+        self.removing_savepoint(name)?.wait(py, timeout)
+    }
+
+    /// `remove_savepoint` for asyncio.
+    fn remove_savepoint_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.removing_savepoint(name)?.into_coroutine(py)
     }
 
     /// Returns the checkpoint of each savepoint, by its name.
@@ -105,51 +301,44 @@ impl Job {
     fn savepoints(
         &self,
         py: Python<'_>,
-        timeout: Option<f64>,
+        timeout: Option<Seconds>,
     ) -> PyResult<BTreeMap<String, Checkpoint>> {
-        let job = self.0.get()?;
-        let details = query(py, timeout, job.client().job_details(job.name()))?;
-        let kept = details.savepoints.into_iter().filter(|it| !it.is_lost);
-        Ok(kept
-            .filter_map(|it| {
-                Some((
-                    it.name,
-                    Checkpoint(checkpoint_id_from_pb(it.checkpoint).ok()?),
-                ))
-            })
-            .collect())
+        self.listing_savepoints()?.wait(py, timeout)
+    }
+
+    /// `savepoints` for asyncio.
+    fn savepoints_async<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.listing_savepoints()?.into_coroutine(py)
     }
 
     /// Rolls the job back to a savepoint, and discards all later checkpoints for good.
     #[pyo3(signature = (savepoint, *, timeout=None))]
-    fn rewind(&self, py: Python<'_>, savepoint: String, timeout: Option<f64>) -> PyResult<()> {
-        let job = self.0.get()?;
-        let mut options = RollbackOptions::default();
-        (options.savepoint, options.by) = (Some(savepoint), "Job.rewind in Python".into());
-        change(py, timeout, job.client().roll_back_job(job.name(), options)).map(drop)
+    fn rewind(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::savepoint)] savepoint: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Nothing> {
+        self.rewinding(savepoint)?.wait(py, timeout)
+    }
+
+    /// `rewind` for asyncio.
+    fn rewind_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::savepoint)] savepoint: String,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.rewinding(savepoint)?.into_coroutine(py)
     }
 
     /// Returns the addresses that the workers have published last, as {worker: {role: "HOST:PORT"}}.
     #[pyo3(signature = (*, timeout=None))]
-    fn addresses(
-        &self,
-        py: Python<'_>,
-        timeout: Option<f64>,
-    ) -> PyResult<BTreeMap<String, BTreeMap<String, String>>> {
-        let job = self.0.get()?;
-        let listed = query(
-            py,
-            timeout,
-            job.client()
-                .endpoints(Some(job.name()), None, Floor::Linearizable),
-        )?;
-        let workers = listed.endpoints.iter().map(|(name, endpoint)| {
-            let by_role = endpoint
-                .addresses
-                .iter()
-                .map(|(role, address)| (role.into(), address.into()));
-            (name.worker.to_string(), by_role.collect())
-        });
-        Ok(workers.collect())
+    fn addresses(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<AddressesByWorker> {
+        self.listing_addresses()?.wait(py, timeout)
+    }
+
+    /// `addresses` for asyncio.
+    fn addresses_async<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.listing_addresses()?.into_coroutine(py)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Weak,
-    atomic::{AtomicU64, Ordering::SeqCst},
+    atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
 
 use dos_cluster::{
@@ -13,8 +13,10 @@ use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyTuple};
 use tokio::sync::Mutex;
 
 use crate::{
+    arguments::{self, Seconds},
+    call::{Call, change},
     errors::bad_value,
-    runtime::{Handle, change},
+    runtime::Handle,
 };
 
 pub(crate) struct Stream {
@@ -23,6 +25,7 @@ pub(crate) struct Stream {
     /// The end of the last append that has returned.
     end: AtomicU64,
     worker: Option<Weak<JobWorker>>,
+    is_removed: AtomicBool,
 }
 
 impl Stream {
@@ -32,6 +35,7 @@ impl Stream {
             end: stream.end().0.into(),
             appends: stream.into(),
             worker: worker.map(Arc::downgrade),
+            is_removed: false.into(),
         }
     }
 
@@ -39,7 +43,11 @@ impl Stream {
         Offset(self.end.load(SeqCst))
     }
 
-    async fn append(&self, data: &[u8]) -> Result<u64, JobError> {
+    pub(crate) fn note_removed(&self) {
+        self.is_removed.store(true, SeqCst);
+    }
+
+    async fn append(&self, data: Vec<u8>) -> Result<u64, JobError> {
         let mut appends = self.appends.lock().await;
         if appends.end() != self.end() {
             let what = format!("append to journal {}", appends.journal());
@@ -47,15 +55,21 @@ impl Stream {
             return Err(ClientError::Refused { what, why }.into());
         }
 
-        let end = self
-            .explain(appends.append(data.to_vec().into()).await)
-            .await?;
+        let appended = self
+            .watch
+            .reporting_stalls(appends.append(data.into()))
+            .await;
+        let end = self.explain(appended).await?;
         self.end.store(end.0, SeqCst);
         Ok(end.0)
     }
 
     pub(crate) async fn sync(&self, offset: Offset) -> Result<u64, JobError> {
-        let waited = self.watch.clone().wait_durable(offset).await;
+        let mut watch = self.watch.clone();
+        let waited = self
+            .watch
+            .reporting_stalls(watch.wait_durable(offset))
+            .await;
         Ok(self.explain(waited).await?.durable.0)
     }
 
@@ -71,6 +85,39 @@ impl Stream {
 #[pyclass(frozen, module = "dos_cluster")]
 pub(crate) struct Journal(pub(crate) Handle<Stream>);
 
+impl Journal {
+    fn stream(&self) -> PyResult<Arc<Stream>> {
+        let stream = self.0.get()?;
+        match stream.is_removed.load(SeqCst) {
+            true => Err(bad_value("the journal was removed")),
+            false => Ok(stream),
+        }
+    }
+
+    fn appending(&self, data: PyBackedBytes) -> PyResult<Call<u64>> {
+        let stream = self.stream()?;
+        if stream
+            .worker
+            .as_ref()
+            .is_some_and(|it| it.strong_count() == 0)
+        {
+            return Err(bad_value("the journal's worker is closed"));
+        }
+        Ok(change(async move { stream.append(data.to_vec()).await }))
+    }
+
+    fn syncing(&self, offset: Option<u64>) -> PyResult<Call<u64>> {
+        let stream = self.stream()?;
+        let (offset, end) = (offset.map_or(stream.end(), Offset), stream.end());
+        if offset > end {
+            return Err(bad_value(format!(
+                "offset {offset} is after the journal's end, {end}"
+            )));
+        }
+        Ok(change(async move { stream.sync(offset).await }))
+    }
+}
+
 #[pymethods]
 impl Journal {
     /// The offset after the last appended byte.
@@ -83,35 +130,49 @@ impl Journal {
     ///
     /// Waits while 8 MiB are on their way. A crash may leave only the first part of an append.
     #[pyo3(signature = (data, *, timeout=None))]
-    fn append(&self, py: Python<'_>, data: PyBackedBytes, timeout: Option<f64>) -> PyResult<u64> {
-        let stream = self.0.get()?;
-        if stream
-            .worker
-            .as_ref()
-            .is_some_and(|it| it.strong_count() == 0)
-        {
-            return Err(bad_value("the journal's worker is closed"));
-        }
-        change(py, timeout, stream.append(&data))
+    fn append(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::data)] data: PyBackedBytes,
+        timeout: Option<Seconds>,
+    ) -> PyResult<u64> {
+        self.appending(data)?.wait(py, timeout)
+    }
+
+    /// `append` for asyncio.
+    fn append_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::data)] data: PyBackedBytes,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.appending(data)?.into_coroutine(py)
     }
 
     /// Waits until a majority has fsynced all bytes, or those before `offset`. Returns their end.
     #[pyo3(signature = (offset=None, *, timeout=None))]
-    fn sync(&self, py: Python<'_>, offset: Option<u64>, timeout: Option<f64>) -> PyResult<u64> {
-        let stream = self.0.get()?;
-        let (offset, end) = (offset.map_or(stream.end(), Offset), stream.end());
-        if offset > end {
-            return Err(bad_value(format!(
-                "offset {offset} is after the journal's end, {end}"
-            )));
-        }
-        change(py, timeout, stream.sync(offset))
+    fn sync(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::optional_offset)] offset: Option<u64>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<u64> {
+        self.syncing(offset)?.wait(py, timeout)
+    }
+
+    /// `sync` for asyncio.
+    #[pyo3(signature = (offset=None))]
+    fn sync_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::optional_offset)] offset: Option<u64>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.syncing(offset)?.into_coroutine(py)
     }
 
     /// Syncs the journal, and closes it.
     #[pyo3(signature = (*, timeout=None))]
-    fn close(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<()> {
-        if self.0.get().is_ok() {
+    fn close(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<()> {
+        if self.stream().is_ok() {
             self.sync(py, None, timeout)?;
         }
         self.0.close();

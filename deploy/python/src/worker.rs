@@ -1,59 +1,118 @@
 //! A running worker of a job.
 
-use std::{collections::BTreeMap, io::ErrorKind, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io::ErrorKind,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use dos_cluster::{
-    client::{ClientError, JobError, JobWorker, JournaledDir},
+    client::{ClientError, JobWorker},
     domain::{Addresses, JournalName},
 };
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyTuple};
-use tokio::sync::Mutex;
+use tokio::sync::Mutex as AsyncMutex;
 
 use crate::{
-    errors::{bad_value, parse},
+    arguments::{self, Seconds},
+    call::{Call, Nothing, change, nothing, query, refuse_in_handler},
+    errors::bad_value,
     job::Checkpoint,
     journal::{Journal, Stream},
-    runtime::{Handle, change, query},
+    runtime::{Handle, runtime},
 };
 
-type Streams = BTreeMap<JournalName, Arc<Stream>>;
+/// The raw journals that checkpoints cover.
+#[derive(Default)]
+struct Streams {
+    open: Mutex<BTreeMap<JournalName, Arc<Stream>>>,
+    /// Locked while one is opened, because a second stream would fence the first.
+    opening: AsyncMutex<()>,
+}
+
+impl Streams {
+    fn open(&self) -> MutexGuard<'_, BTreeMap<JournalName, Arc<Stream>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// A worker's files and checkpoints.
 ///
-/// Paths are relative to `directory`. Change the files only through these methods, which do not
-/// wait for the cluster.
+/// Any library may change the files in `directory`. The methods for files do the same, with paths
+/// that are relative to it, and do not wait for the cluster.
 #[pyclass(frozen, module = "dos_cluster")]
 pub(crate) struct Worker {
     worker: Handle<JobWorker>,
-    streams: Handle<Mutex<Streams>>,
+    streams: Handle<Streams>,
 }
 
 impl Worker {
     pub(crate) fn new(worker: JobWorker) -> Self {
         Self {
             worker: Handle::new("worker", worker),
-            streams: Handle::new("worker", Mutex::default()),
+            streams: Handle::new("worker", Streams::default()),
         }
     }
 
     fn change_files(
         &self,
         py: Python<'_>,
-        work: impl FnOnce(&JournaledDir) -> Result<(), ClientError> + Send,
+        work: impl FnOnce(&JobWorker) -> Result<(), ClientError> + Send,
     ) -> PyResult<()> {
+        refuse_in_handler()?;
+        let _entered = runtime()?.enter();
         let worker = self.worker.get()?;
-        change(py, None, async {
-            match work(worker.files()) {
-                Ok(()) => Ok(()),
-                Err(error) => Err(worker.explain(error).await),
+        match py.detach(|| work(&worker)) {
+            Ok(()) => Ok(()),
+            Err(error) => change(async move { Err(worker.explain(error).await) }).wait(py, None),
+        }
+    }
+
+    fn checkpointing(&self) -> PyResult<Call<Checkpoint>> {
+        let (worker, streams) = (self.worker.get()?, self.streams.get()?);
+        Ok(change(async move {
+            let (streams, mut covered) = (streams.open().clone(), BTreeMap::new());
+            for (name, stream) in streams {
+                let end = stream.end();
+                stream.sync(end).await?;
+                covered.insert(name, end);
             }
-        })
+            worker.checkpoint_covering(covered).await.map(Checkpoint)
+        }))
+    }
+
+    fn checking(&self) -> PyResult<Call<Nothing>> {
+        let worker = self.worker.get()?;
+        Ok(query(async move { worker.check().await.map(nothing) }))
+    }
+
+    fn opening(&self, name: &str) -> PyResult<Call<Journal>> {
+        let (worker, streams) = (self.worker.get()?, self.streams.get()?);
+        let name: JournalName = arguments::parse("name", name)?;
+        Ok(change(async move {
+            let _turn = streams.opening.lock().await;
+            let known = streams.open().get(&name).cloned();
+            let stream = match known {
+                Some(stream) => stream,
+                None => Stream::new(worker.open_journal(name.clone()).await?, Some(&worker)).into(),
+            };
+            streams.open().insert(name, stream.clone());
+            Ok(Journal(Handle::new("journal", stream)))
+        }))
+    }
+
+    fn publishing(&self, addresses: Addresses) -> PyResult<Call<Nothing>> {
+        let worker = self.worker.get()?;
+        Ok(change(async move {
+            worker.publish_addresses(addresses).await.map(nothing)
+        }))
     }
 }
 
 #[pymethods]
 impl Worker {
-    /// The directory with the worker's files, which any library may read.
+    /// The directory with the worker's files.
     #[getter]
     fn directory(&self) -> PyResult<PathBuf> {
         Ok(self.worker.get()?.files().path().into())
@@ -66,7 +125,11 @@ impl Worker {
     }
 
     /// Returns the content of a file. A missing file is empty.
-    fn read(&self, py: Python<'_>, path: &str) -> PyResult<Vec<u8>> {
+    fn read(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::path)] path: String,
+    ) -> PyResult<Vec<u8>> {
         let directory = self.directory()?;
         if path.starts_with('/') || path.split('/').any(|it| it == "..") {
             return Err(bad_value(format!(
@@ -82,10 +145,16 @@ impl Worker {
     }
 
     /// Replaces the content of a file, or creates the file.
-    fn write(&self, py: Python<'_>, path: &str, data: PyBackedBytes) -> PyResult<()> {
-        self.change_files(py, |files| {
-            files.write_at(path, 0, &data)?;
-            files.set_len(path, data.len() as u64)
+    fn write(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::path)] path: String,
+        #[pyo3(from_py_with = arguments::data)] data: PyBackedBytes,
+    ) -> PyResult<()> {
+        // In this order, the next checkpoint knows the file's last block, and does not send it again.
+        self.change_files(py, |worker| {
+            worker.files().set_len(&path, data.len() as u64)?;
+            worker.files().write_at(&path, 0, &data)
         })
     }
 
@@ -93,66 +162,97 @@ impl Worker {
     fn write_at(
         &self,
         py: Python<'_>,
-        path: &str,
-        offset: u64,
-        data: PyBackedBytes,
+        #[pyo3(from_py_with = arguments::path)] path: String,
+        #[pyo3(from_py_with = arguments::offset)] offset: u64,
+        #[pyo3(from_py_with = arguments::data)] data: PyBackedBytes,
     ) -> PyResult<()> {
-        self.change_files(py, |files| files.write_at(path, offset, &data))
+        self.change_files(py, |worker| worker.files().write_at(&path, offset, &data))
     }
 
     /// Shortens a file, or extends it with zeros.
-    fn truncate(&self, py: Python<'_>, path: &str, length: u64) -> PyResult<()> {
-        self.change_files(py, |files| files.set_len(path, length))
+    fn truncate(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::path)] path: String,
+        #[pyo3(from_py_with = arguments::length)] length: u64,
+    ) -> PyResult<()> {
+        self.change_files(py, |worker| worker.files().set_len(&path, length))
     }
 
     /// Removes a file, if it exists.
-    fn remove(&self, py: Python<'_>, path: &str) -> PyResult<()> {
-        self.change_files(py, |files| files.remove(path))
+    fn remove(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::path)] path: String,
+    ) -> PyResult<()> {
+        self.change_files(py, |worker| worker.files().remove(&path))
     }
 
     /// Makes the next checkpoint of the files and raw journals. Returns once a majority has it.
     ///
-    /// After `OutcomeUnknown` or `Unavailable`, call it again before any further change, or resume.
+    /// No file may change during the call. After a timeout or a cancellation, call it again before
+    /// any further change, or resume.
     #[pyo3(signature = (*, timeout=None))]
-    fn checkpoint(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Checkpoint> {
-        let (worker, streams) = (self.worker.get()?, self.streams.get()?);
-        change(py, timeout, async {
-            let streams = streams.lock().await.clone();
-            let mut covered = BTreeMap::new();
-            for (name, stream) in streams {
-                let end = stream.end();
-                stream.sync(end).await?;
-                covered.insert(name, end);
-            }
-            worker.checkpoint_covering(covered).await.map(Checkpoint)
-        })
+    fn checkpoint(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Checkpoint> {
+        self.checkpointing()?.wait(py, timeout)
+    }
+
+    /// `checkpoint` for asyncio.
+    fn checkpoint_async<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.checkpointing()?.into_coroutine(py)
     }
 
     /// Raises `RolledBack` or `Fenced` if this worker must stop. Call it while waiting for a peer.
     #[pyo3(signature = (*, timeout=None))]
-    fn check(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<()> {
-        query(py, timeout, self.worker.get()?.check())
+    fn check(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Nothing> {
+        self.checking()?.wait(py, timeout)
+    }
+
+    /// `check` for asyncio.
+    fn check_async<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.checking()?.into_coroutine(py)
     }
 
     /// Opens a raw journal of this worker. Checkpoints cover it, and rollbacks truncate it.
     ///
     /// A restore puts it into `directory`, so no file may have its name.
     #[pyo3(signature = (name, *, timeout=None))]
-    fn open_journal(&self, py: Python<'_>, name: &str, timeout: Option<f64>) -> PyResult<Journal> {
-        let (worker, streams, name) = (
-            self.worker.get()?,
+    fn open_journal(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Journal> {
+        self.opening(&name)?.wait(py, timeout)
+    }
+
+    /// `open_journal` for asyncio.
+    fn open_journal_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.opening(&name)?.into_coroutine(py)
+    }
+
+    /// Removes a raw journal of this worker, if it exists.
+    ///
+    /// The cluster frees its space once the next checkpoint is confirmed, and another one is made.
+    fn remove_journal(
+        &self,
+        py: Python<'_>,
+        #[pyo3(from_py_with = arguments::name)] name: String,
+    ) -> PyResult<()> {
+        let (streams, name) = (
             self.streams.get()?,
-            parse::<JournalName>(name)?,
+            arguments::parse::<JournalName>("name", &name)?,
         );
-        let stream = change(py, timeout, async {
-            let mut streams = streams.lock().await;
-            if !streams.contains_key(&name) {
-                let stream = Stream::new(worker.open_journal(name.clone()).await?, Some(&worker));
-                streams.insert(name.clone(), stream.into());
+        self.change_files(py, |worker| {
+            if let Some(stream) = streams.open().remove(&name) {
+                stream.note_removed();
             }
-            Ok::<_, JobError>(streams[&name].clone())
-        })?;
-        Ok(Journal(Handle::new("journal", stream)))
+            worker.remove_journal(name)
+        })
     }
 
     /// Publishes where the other workers reach this one, as {role: "HOST:PORT"}.
@@ -160,11 +260,19 @@ impl Worker {
     fn publish_addresses(
         &self,
         py: Python<'_>,
-        addresses: BTreeMap<String, String>,
-        timeout: Option<f64>,
-    ) -> PyResult<()> {
-        let addresses = Addresses::new(addresses).map_err(bad_value)?;
-        change(py, timeout, self.worker.get()?.publish_addresses(addresses))
+        #[pyo3(from_py_with = arguments::addresses)] addresses: Addresses,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Nothing> {
+        self.publishing(addresses)?.wait(py, timeout)
+    }
+
+    /// `publish_addresses` for asyncio.
+    fn publish_addresses_async<'py>(
+        &self,
+        py: Python<'py>,
+        #[pyo3(from_py_with = arguments::addresses)] addresses: Addresses,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.publishing(addresses)?.into_coroutine(py)
     }
 
     /// Unlocks the directory. The next resume discards all changes after the recovery line.

@@ -167,6 +167,14 @@ impl Files {
         Ok(true)
     }
 
+    /// Closes all files, so that the next change goes to the file that has the name by then. Nothing
+    /// may be held back.
+    pub(super) fn close_all(&mut self) {
+        while let Some(open) = self.open.pop_front() {
+            self.sync_later(open.path);
+        }
+    }
+
     /// Makes everything durable.
     ///
     /// # Errors
@@ -227,7 +235,17 @@ impl Files {
             unsynced.remove(&path); // it is synced with the open ones
         }
         let opening = |error| AccessError::Io("open", error);
-        let file = match look(&path)? {
+        let mut found = look(&path)?;
+
+        // A journal has no record for the removal of a directory, whose name a file may take later.
+        if self.buffered.is_some() && found.as_ref().is_some_and(fs::Metadata::is_dir) {
+            let removed = remove_if_no_files(&path);
+            let is_removed =
+                removed.map_err(|error| AccessError::Io("remove the directory", error))?;
+            found = found.filter(|_| !is_removed);
+        }
+
+        let file = match found {
             Some(found) if found.is_symlink() => return Err(AccessError::Symlink(path)),
             // Check before opening: opening a pipe would wait for its reader.
             Some(found) if !found.is_file() => return Err(AccessError::NotAFile(path)),
@@ -358,6 +376,18 @@ fn is_large(root: &Path) -> io::Result<bool> {
         left.extend(paths.into_iter().filter(is_dir));
     }
     Ok(false)
+}
+
+/// Removes a tree that has only directories. Returns false if it has anything else.
+fn remove_if_no_files(root: &Path) -> io::Result<bool> {
+    let mut left = vec![root.to_path_buf()];
+    while let Some(path) = left.pop() {
+        if !fs::symlink_metadata(&path)?.is_dir() {
+            return Ok(false);
+        }
+        left.extend(fs::list_dir(&path)?.iter().map(|name| path.join(name)));
+    }
+    fs::remove_dir_all(root).map(|()| true)
 }
 
 /// The paths in a directory; none if it is gone, or may not be read.

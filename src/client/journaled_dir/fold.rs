@@ -1,17 +1,17 @@
-//! Asks the servers to fold a worker's history once it has outgrown the files, and then frees the beginning of the local journal.
+//! Asks the servers to fold a worker's history once it has outgrown the files.
 //!
 //! The servers read only their own bytes. The worker chooses the moment, because it knows which checkpoints are still on their way.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::OptionFuture;
 use tokio::sync::watch;
 
-use super::{Mode, file_records::bytes_of};
+use super::{Mode, file_records::bytes_of, trim::Trimmer};
 use crate::{
     client::{
-        Client, ClientError, Floor, WorkerIdentity,
-        identity::Provenance,
-        local_journal::{Beginning, Local, MadeFiles, Segments},
+        Client, ClientError, Floor,
+        local_journal::Local,
         mirror::{MirrorHandle, stat},
         replay::PathMap,
         retry::Backoff,
@@ -35,6 +35,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const DURABLE_WITHIN: Duration = Duration::from_secs(1);
 /// How often the cluster is asked at first whether a fold is done, and at last.
 const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+/// A checkpoint frees the local journal once that is so long. Each trim writes the names of all
+/// files, so many files raise this.
+const RELEASED_BYTES_MIN: u64 = 4 << 20;
+const RELEASED_BYTES_PER_FILE: u64 = 256;
 
 /// When the history of a [`JournaledDir`](super::JournaledDir) is folded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +111,8 @@ impl Drop for OnItsWay {
 pub(super) struct Compactor {
     task: JoinHandle<()>,
     options: watch::Sender<FoldOptions>,
+    /// The local journal is not needed before this offset.
+    needed_from: watch::Sender<Offset>,
     is_closed: Arc<Mutex<bool>>,
 }
 
@@ -118,24 +125,48 @@ impl Drop for Compactor {
 }
 
 impl Compactor {
-    pub(super) fn start(folding: Folding) -> Self {
-        let mut options = FoldOptions::default();
-        if folding.mode == Mode::Volume {
-            options.times = 0; // the servers decide
-        }
-        let options = watch::channel(options).0;
-        let is_closed = folding.is_closed.clone();
-        let task = task::spawn(folding.run(options.subscribe()));
+    pub(super) fn start(folding: Folding, trimmer: Trimmer) -> Self {
+        let options = watch::channel(FoldOptions::default()).0;
+        let needed_from = watch::channel(trimmer.begin).0;
+        let is_closed = trimmer.is_closed.clone();
+
+        // The servers decide when a volume is folded, and its writer trims its local journal.
+        let is_volume = folding.mode == Mode::Volume;
+        options.send_modify(|it| it.times = if is_volume { 0 } else { it.times });
+        let trimming = (!is_volume).then(|| trimmer.run(needed_from.subscribe()));
+
+        let folding = folding.run(options.subscribe(), needed_from.clone());
+        let task = task::spawn(async {
+            futures::join!(folding, OptionFuture::from(trimming));
+        });
         Self {
             task,
             options,
+            needed_from,
             is_closed,
         }
+    }
+
+    /// Frees the local journal of so many `files` up to the end of a durable record, if that pays.
+    pub(super) fn release(&self, end: Offset, files: u64) {
+        let least = RELEASED_BYTES_MIN.max(files * RELEASED_BYTES_PER_FILE);
+        raise(&self.needed_from, end, least);
     }
 
     pub(super) fn set(&self, options: FoldOptions) {
         self.options.send_replace(options);
     }
+}
+
+/// Moves an offset to `to`, if that is at least `step` later.
+fn raise(offset: &watch::Sender<Offset>, to: Offset, step: u64) {
+    offset.send_if_modified(|known| {
+        let is_due = to.since(*known) >= step;
+        if is_due {
+            *known = to;
+        }
+        is_due
+    });
 }
 
 /// What there is to fold.
@@ -144,30 +175,30 @@ pub(super) struct Folding {
     pub(super) client: Client,
     pub(super) journal: JournalRef,
     pub(super) mode: Mode,
-    pub(super) identity: WorkerIdentity,
-    pub(super) provenance: Provenance,
-    pub(super) directory: PathBuf,
+    pub(super) epoch: Epoch,
     pub(super) map: PathMap,
     pub(super) local: Arc<Mutex<Local>>,
     pub(super) mirror: MirrorHandle,
     pub(super) checkpoints: Checkpoints,
     /// How much of the journal the cluster has replaced: the end of the base, and where the journal's own records go on.
     pub(super) folded: (Offset, Offset),
-    /// Where the local journal begins.
-    pub(super) begin: Offset,
-    pub(super) is_closed: Arc<Mutex<bool>>,
 }
 
 impl Folding {
-    async fn run(mut self, mut options: watch::Receiver<FoldOptions>) {
-        if let Err(error) = self.release_left().await {
-            tracing::info!(journal = %self.journal, %error, "the beginning of the local journal keeps its room");
-        }
+    async fn run(
+        mut self,
+        mut options: watch::Receiver<FoldOptions>,
+        needed_from: watch::Sender<Offset>,
+    ) {
+        raise(&needed_from, self.folded.1, 1);
+
         // The length of the history when the files were last measured.
         let mut measured = 0;
         loop {
             let wanted = *options.borrow_and_update();
-            if let Err(error) = self.fold_if_outgrown(wanted, &mut measured).await {
+            let folded = self.fold_if_outgrown(wanted, &mut measured).await;
+            raise(&needed_from, self.folded.1, 1);
+            if let Err(error) = folded {
                 if self.mirror.failure().is_some() {
                     return;
                 }
@@ -185,9 +216,6 @@ impl Folding {
         measured: &mut u64,
     ) -> Result<(), ClientError> {
         let (base_end, own_from) = self.folded;
-        if own_from > self.begin {
-            self.trim().await?;
-        }
         if options.times == 0 {
             return Ok(());
         }
@@ -213,7 +241,6 @@ impl Folding {
         }
         if self.fold(length).await? {
             *measured = 0;
-            self.trim().await?;
         }
         Ok(())
     }
@@ -231,7 +258,7 @@ impl Folding {
             self.checkpoints.all_from(at).await;
             let begin = BeginFold {
                 journal: self.journal.clone(),
-                epoch: Some(self.identity.epoch),
+                epoch: Some(self.epoch),
                 cuts: None,
                 at,
                 rewind: None,
@@ -269,7 +296,7 @@ impl Folding {
                 Ok(found) => {
                     let found = found.stat.unwrap_or_default();
                     // IMPORTANT: the folds of a later incarnation say nothing about the local journal.
-                    if found.token.map(|token| Epoch(token.epoch)) != Some(self.identity.epoch) {
+                    if found.token.map(|token| Epoch(token.epoch)) != Some(self.epoch) {
                         return Err(ClientError::JournalCut {
                             journal: self.journal.clone(),
                         });
@@ -285,60 +312,5 @@ impl Folding {
             }
             time::sleep(backoff.pause()).await;
         }
-    }
-
-    /// Gives back the room of the local journal's beginning, which the cluster needs no more.
-    async fn trim(&mut self) -> Result<(), ClientError> {
-        let (_, at) = self.folded;
-        let made = self.local.lock().made.clone();
-        let beginning = Beginning { at, made };
-        if self.releases(&beginning) {
-            let (directory, journal) = (self.directory.clone(), self.journal.journal.clone());
-            self.provenance.confirm(&self.client).await;
-            let (identity, provenance) = (self.identity.clone(), self.provenance.clone());
-            self.while_open(move |file| {
-                // A cluster that goes back to before this fold must be recognised as older.
-                identity.write_with(&directory, &provenance)?;
-                // IMPORTANT: what is released must not be needed to know the files.
-                beginning.write(&directory, &journal)?;
-                beginning.release(file)
-            })
-            .await?;
-        }
-        self.begin = at;
-        Ok(())
-    }
-
-    /// The journal of a volume is trimmed by its writer, earlier and further.
-    fn releases(&self, beginning: &Beginning) -> bool {
-        beginning.is_long() && self.mode == Mode::Plain
-    }
-
-    /// Does what a crash has left to do, that came before the beginning of the local journal was released.
-    async fn release_left(&self) -> Result<(), ClientError> {
-        let beginning = Beginning {
-            at: self.begin,
-            made: MadeFiles::default(),
-        };
-        if !self.releases(&beginning) {
-            return Ok(());
-        }
-        self.while_open(move |file| beginning.release(file)).await
-    }
-
-    /// Changes the local journal's file, unless the directory is closed: then it may be another process's.
-    async fn while_open(
-        &self,
-        change: impl FnOnce(&Segments) -> Result<(), ClientError> + Send + 'static,
-    ) -> Result<(), ClientError> {
-        let (file, is_closed) = (self.local.lock().journal.file(), self.is_closed.clone());
-        let changing = move || {
-            let is_closed = is_closed.lock();
-            match *is_closed {
-                true => Ok(()),
-                false => change(&file),
-            }
-        };
-        task::blocking(changing).await
     }
 }

@@ -14,11 +14,16 @@
 //!
 //! If the directory is refused, that happens before any writer is fenced. So opening the wrong directory does no harm to the
 //! worker that runs. A cluster that went back behind the local journal first gets the files as a [`new_beginning`].
+//!
+//! The worker of a job may also let other code change the files. Its checkpoints [`scan`] for those changes.
 
 mod file_records;
 mod fold;
+mod names;
 pub(super) mod new_beginning;
 pub(super) mod open;
+pub(super) mod scan;
+mod trim;
 pub(super) mod went_back;
 
 use std::{
@@ -37,13 +42,16 @@ use super::{
     local_journal::{Local, replay_error},
     mirror::{JournalMirror, MirrorHandle, MirrorStatus},
     replay::{FILE_BYTES_MAX, PathMap, ReplayError, Replayer},
+    waiting::through_outages,
 };
 use crate::{
-    codec::ops::{Op, OpRecord},
+    codec::ops::Op,
     domain::{CheckpointId, Epoch, JournalName, Offset, WorkerRef},
     env::{fs, sync::Mutex, task},
 };
 use fold::{Checkpoints, Compactor};
+use names::Names;
+use scan::{Index, Scanner};
 
 pub use fold::FoldOptions;
 
@@ -71,6 +79,20 @@ pub(super) enum Mode {
     Volume,
 }
 
+/// The locks that a change holds. They are taken in this order, with that of the names between them.
+struct Changing<'a> {
+    index: MutexGuard<'a, Option<Index>>,
+    local: MutexGuard<'a, Local>,
+}
+
+/// What a checkpoint does when the cluster does not answer its commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnOutage {
+    Fail,
+    /// Wait however long it takes, and log that.
+    Wait,
+}
+
 /// A durable checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt {
@@ -91,11 +113,9 @@ pub struct JournaledDir {
     pub(super) directory: PathBuf,
     journal: JournalName,
     /// How far the worker's other journals were durable when this was opened.
-    others: BTreeMap<JournalName, Offset>,
-    /// Raw journals that the worker has begun since. No file may get their names.
-    reserved: Mutex<Vec<JournalName>>,
-    /// The last files that were removed. A rollback may bring them back.
-    removed: Mutex<std::collections::VecDeque<Bytes>>,
+    others: Mutex<BTreeMap<JournalName, Offset>>,
+    names: Arc<Mutex<Names>>,
+    scanner: Scanner,
     map: PathMap,
     pub(super) local: Arc<Mutex<Local>>,
     pub(super) mirror: JournalMirror,
@@ -138,7 +158,7 @@ impl JournaledDir {
     /// through a file), and for a range that no file can have; nothing is changed then. The error that stopped the mirror for
     /// good; nothing is changed then either. `Local` when a file operation failed: then only a new open or a restore helps.
     pub fn write_at(&self, path: &str, offset: u64, data: &[u8]) -> Result<(), ClientError> {
-        let mut local = self.ready(path)?;
+        let mut changing = self.ready(path)?;
         let end = offset.checked_add(data.len() as u64);
         if end.is_none_or(|end| end > FILE_BYTES_MAX) {
             let why = no_file_holds(offset, data.len() as u64);
@@ -154,7 +174,7 @@ impl JournaledDir {
                 data: Bytes::copy_from_slice(part),
             };
             // Only the first part can be refused; after it the file is open.
-            self.change(&mut local, op)?;
+            self.change(&mut changing, op)?;
             at = at.saturating_add(part.len() as u64);
             rest = behind;
             if rest.is_empty() {
@@ -168,9 +188,9 @@ impl JournaledDir {
     /// # Errors
     /// As [`JournaledDir::write_at`].
     pub fn set_len(&self, path: &str, length: u64) -> Result<(), ClientError> {
-        let mut local = self.ready(path)?;
+        let mut changing = self.ready(path)?;
         let path = Bytes::copy_from_slice(path.as_bytes());
-        self.change(&mut local, Op::SetLength { path, length })
+        self.change(&mut changing, Op::SetLength { path, length })
     }
 
     /// Removes the file at `path`; it is no error if it does not exist.
@@ -178,12 +198,9 @@ impl JournaledDir {
     /// # Errors
     /// As [`JournaledDir::write_at`].
     pub fn remove(&self, path: &str) -> Result<(), ClientError> {
-        let mut local = self.ready(path)?;
-        let path = Bytes::copy_from_slice(path.as_bytes());
-        let mut removed = self.removed.lock();
-        removed.push_front(path.clone());
-        removed.truncate(1024);
-        self.change(&mut local, Op::Remove { path })
+        let removed = Bytes::copy_from_slice(path.as_bytes());
+        self.names.lock().note_removed(&removed);
+        self.change(&mut self.ready(path)?, Op::Remove { path: removed })
     }
 
     /// Makes a checkpoint of everything changed before this call. The returned future may be awaited elsewhere while changes
@@ -206,13 +223,22 @@ impl JournaledDir {
         id: CheckpointId,
         others: BTreeMap<JournalName, Offset>,
     ) -> impl Future<Output = Result<Receipt, ClientError>> + Send + 'static {
+        self.checkpoint_with(id, others, OnOutage::Fail)
+    }
+
+    pub(super) fn checkpoint_with(
+        &self,
+        id: CheckpointId,
+        others: BTreeMap<JournalName, Offset>,
+        on_outage: OnOutage,
+    ) -> impl Future<Output = Result<Receipt, ClientError>> + Send + 'static {
         let (end, broken, on_its_way) = {
             let local = self.local();
             let end = local.journal.length();
             (end, local.broken.clone(), self.checkpoints.enter(end))
         };
         // Include the other journals, because a restore at this checkpoint cuts whatever it does not cover.
-        let mut offsets = self.others.clone();
+        let mut offsets = self.others.lock().clone();
         offsets.extend(others);
         offsets.insert(self.journal.clone(), end);
         let (client, handle) = (self.client.clone(), self.handle.clone());
@@ -222,10 +248,17 @@ impl JournaledDir {
             if let Some(broken) = broken {
                 return Err(broken);
             }
-            handle.wait_durable(end).await?;
-            let log_index = client
-                .commit_checkpoint(&worker, epoch, id, offsets.clone())
-                .await?;
+            let commit = || client.commit_checkpoint(&worker, epoch, id, offsets.clone());
+            let log_index = match on_outage {
+                OnOutage::Fail => {
+                    handle.wait_durable(end).await?;
+                    commit().await?
+                }
+                OnOutage::Wait => {
+                    handle.reporting_stalls(handle.wait_durable(end)).await?;
+                    through_outages(commit).await?
+                }
+            };
             drop(on_its_way);
             Ok(Receipt {
                 id,
@@ -315,34 +348,21 @@ impl JournaledDir {
         self.local.lock()
     }
 
-    /// Keeps files away from the name of a raw journal, which a restore puts into the directory.
-    pub(super) fn reserve_for_journal(&self, name: &JournalName) -> Result<(), ClientError> {
-        let mut reserved = self.reserved.lock();
-        if self.identity.journals.contains_key(name) || reserved.contains(name) {
-            return Ok(());
+    /// Frees the local journal up to a checkpoint, in the background. This is for a worker that is
+    /// restored at each start, and so never needs those records again.
+    pub(super) fn release_journal(&self, checkpoint: &Receipt) {
+        if let Some(end) = checkpoint.offsets.get(&self.journal) {
+            self.folder.release(*end, self.local().made.count());
         }
-
-        let (_no_change, path) = (self.local(), name.as_str());
-        if identity::is_reserved(&self.map, path.as_bytes(), self.identity.journals.keys())
-            || fs::symlink_metadata(self.directory.join(path)).is_ok()
-            || self.removed.lock().iter().any(|it| it == path)
-        {
-            return Err(ClientError::BadRequest {
-                what: format!("open journal {name}"),
-                why: "a file of the worker has or had that name".into(),
-            });
-        }
-        reserved.push(name.clone());
-        Ok(())
     }
 
     /// Locks the local state, if `path` may be changed now.
-    fn ready(&self, path: &str) -> Result<MutexGuard<'_, Local>, ClientError> {
+    fn ready(&self, path: &str) -> Result<Changing<'_>, ClientError> {
         let bad = |why| self.bad_change(path.as_bytes(), why);
         let resolved = self.map.resolve(path.as_bytes());
         resolved.map_err(|refusal| bad(refusal.to_string()))?;
-        let reserved = self.reserved.lock();
-        let journals = self.identity.journals.keys().chain(&*reserved);
+        let (index, names) = (self.scanner.lock(), self.names.lock());
+        let journals = self.identity.journals.keys().chain(&names.raw_journals);
         if identity::is_reserved(&self.map, path.as_bytes(), journals) {
             return Err(bad(
                 "the name is taken by the journal or the identity".into()
@@ -354,7 +374,7 @@ impl JournaledDir {
         let local = self.local();
         match &local.broken {
             Some(broken) => Err(broken.clone()),
-            None => Ok(local),
+            None => Ok(Changing { index, local }),
         }
     }
 
@@ -370,13 +390,30 @@ impl JournaledDir {
         }
     }
 
-    /// Writes the journal first, then the file, then the mirror.
-    fn change(&self, local: &mut Local, op: Op) -> Result<(), ClientError> {
-        let tag = match op {
-            Op::Remove { .. } => 0,
-            _ => local.next_tag,
+    /// Makes a change, and keeps the scan's index in step with it.
+    fn change(&self, changing: &mut Changing<'_>, op: Op) -> Result<(), ClientError> {
+        let Changing { index, local } = changing;
+        let Some(index) = &mut **index else {
+            return self.apply(local, op);
         };
-        let record = OpRecord { tag, op };
+
+        // `ready` has refused a path that does not resolve.
+        let names = self.map.resolve(op.path()).unwrap_or_default();
+        let path = Bytes::from(names.join(&b'/'));
+        for gone in index.in_the_way_of(&path) {
+            let removal = Op::Remove { path: gone.clone() };
+            index.note(gone, &removal);
+            self.mirror.grown(local.append_applied(removal)?);
+        }
+
+        let applied = self.apply(local, op.clone());
+        local.files.close_files();
+        applied.map(|()| index.note(path, &op))
+    }
+
+    /// Writes the journal first, then the file, then the mirror.
+    fn apply(&self, local: &mut Local, op: Op) -> Result<(), ClientError> {
+        let record = local.record_of(op);
         let at = match local.journal.append(&record) {
             Ok(at) => at,
             Err(error @ ClientError::BadRequest { .. }) => return Err(error),
@@ -386,8 +423,7 @@ impl JournaledDir {
             }
         };
         let Err(error) = local.files.apply(at.0, &record) else {
-            local.made.note(&record.op);
-            local.next_tag += u64::from(tag != 0);
+            local.note_applied(&record);
             self.mirror.grown(local.journal.length());
             return Ok(());
         };

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 use super::{
     JournaledDir, JournaledDirOptions, Mode,
     fold::{Checkpoints, Compactor, Folding},
+    names::Names,
     new_beginning::{self, Place},
+    scan::Scanner,
+    trim::Trimmer,
     went_back::{There, how_to_adopt},
 };
 use crate::{
@@ -132,30 +135,37 @@ impl Opening<'_> {
             JournalMirror::start(stream, local.journal.file(), length, mode == Mode::Volume);
         let (handle, local) = (mirror.handle(), Arc::new(Mutex::new(local)));
         let (checkpoints, map) = (Checkpoints::new(), PathMap::new(directory.to_owned()));
-        let folder = Compactor::start(Folding {
+        let folding = Folding {
             client: client.clone(),
             journal: journal.clone(),
             mode,
-            identity: identity.clone(),
-            provenance,
-            directory: directory.to_owned(),
+            epoch: identity.epoch,
             map: map.clone(),
             local: local.clone(),
             mirror: handle.clone(),
             checkpoints: checkpoints.clone(),
             folded: (there.base_end, there.own_from),
+        };
+        let trimmer = Trimmer {
+            client: client.clone(),
+            journal: journal.clone(),
+            identity: identity.clone(),
+            provenance,
+            directory: directory.to_owned(),
+            local: local.clone(),
             begin,
             is_closed: Arc::default(),
-        });
+        };
+        let folder = Compactor::start(folding, trimmer);
         Ok(Some(JournaledDir {
             client: client.clone(),
             handle,
+            names: Arc::new(Mutex::new(Names::of(&identity))),
             identity,
             directory: directory.to_owned(),
             journal: name.clone(),
-            others,
-            reserved: Mutex::default(),
-            removed: Mutex::default(),
+            others: Mutex::new(others),
+            scanner: Scanner::default(),
             map,
             local,
             mirror,

@@ -48,9 +48,12 @@ impl MadeFiles {
         before.min(length)
     }
 
-    #[cfg(feature = "cli")]
     pub(in crate::client) fn count(&self) -> u64 {
         self.0.len() as u64
+    }
+
+    pub(in crate::client) fn has(&self, path: &[u8]) -> bool {
+        self.0.contains_key(path)
     }
 
     #[cfg(feature = "cli")]

@@ -9,7 +9,7 @@ use crate::{
         identity::{self, WorkerIdentity},
         replay::{PathMap, ReplayError, Replayer},
     },
-    codec::ops::OpRecord,
+    codec::ops::{Op, OpRecord},
     domain::{JournalName, Offset},
     env::task,
 };
@@ -26,9 +26,39 @@ pub(in crate::client) struct Local {
     pub(in crate::client) broken: Option<ClientError>,
 }
 
-#[cfg(feature = "cli")]
 impl Local {
+    /// The next record. Changes are numbered from 1, but removals have no number.
+    pub(in crate::client) fn record_of(&self, op: Op) -> OpRecord {
+        let tag = match op {
+            Op::Remove { .. } => 0,
+            _ => self.next_tag,
+        };
+        OpRecord { tag, op }
+    }
+
+    /// Follows a record that is in the journal and in the files.
+    pub(in crate::client) fn note_applied(&mut self, record: &OpRecord) {
+        self.made.note(&record.op);
+        self.next_tag += u64::from(record.tag != 0);
+    }
+
+    /// Appends a change that the files have already. Returns the journal's new length.
+    pub(in crate::client) fn append_applied(&mut self, op: Op) -> Result<Offset, ClientError> {
+        if let Some(broken) = &self.broken {
+            return Err(broken.clone());
+        }
+
+        let record = self.record_of(op);
+        if let Err(error) = self.journal.append(&record) {
+            self.broken = Some(error.clone());
+            return Err(error);
+        }
+        self.note_applied(&record);
+        Ok(self.journal.length())
+    }
+
     /// Takes what spares the next opening its work for each file.
+    #[cfg(feature = "cli")]
     pub(in crate::client) fn take_end(&mut self) -> Beginning {
         Beginning {
             at: self.journal.length(),

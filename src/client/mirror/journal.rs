@@ -106,6 +106,12 @@ impl JournalMirror {
         self.local.send_modify(|known| *known = length.max(*known));
     }
 
+    /// Does what [`Self::grown`] does, from another thread. The mirror cannot close while it exists.
+    pub(in crate::client) fn announcer(&self) -> impl Fn(Offset) + Send + use<> {
+        let local = self.local.clone();
+        move |length| local.send_modify(|known| *known = length.max(*known))
+    }
+
     /// A handle to watch the mirror from elsewhere.
     #[must_use]
     pub fn handle(&self) -> MirrorHandle {
@@ -184,6 +190,11 @@ impl MirrorHandle {
     pub async fn wait_durable(&self, offset: Offset) -> Result<AppendProgress, ClientError> {
         let waited = self.stream.clone().wait_durable(offset).await;
         waited.map_err(|error| self.failure().unwrap_or(error))
+    }
+
+    /// See [`AppendWatch::reporting_stalls`].
+    pub(in crate::client) async fn reporting_stalls<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.stream.reporting_stalls(wait).await
     }
 
     fn gone(&self) -> ClientError {

@@ -220,6 +220,11 @@ impl Replayer {
         written.map_err(|(path, source)| ReplayError::Sync { path, source })
     }
 
+    /// Closes the open files, because other code may rename or replace them.
+    pub(in crate::client) fn close_files(&mut self) {
+        self.files.close_all();
+    }
+
     fn check_open(&self) -> Result<(), ReplayError> {
         match &self.failed {
             None => Ok(()),

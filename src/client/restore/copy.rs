@@ -28,13 +28,37 @@ impl Client {
         .await
     }
 
+    /// The same for the worker of a job, without fetching its history.
+    pub(in crate::client) async fn copy_current_files(
+        &self,
+        options: RestoreOptions,
+    ) -> Result<RestoreReport, ClientError> {
+        while_cut(|| {
+            Box::pin(async {
+                let found = Found::find(self, &options, Goal::Copy(&[])).await?;
+                let mut restore = Restore::new(self, options.clone(), &|_| {}).await?;
+                restore.skips_history = true;
+                self.copy(restore, found).await
+            })
+        })
+        .await
+    }
+
     pub(super) async fn copy_found(
         &self,
         options: RestoreOptions,
         found: Found,
         on_progress: OnProgress<'_>,
     ) -> Result<RestoreReport, ClientError> {
-        let mut restore = Restore::new(self, options, on_progress).await?;
+        self.copy(Restore::new(self, options, on_progress).await?, found)
+            .await
+    }
+
+    async fn copy(
+        &self,
+        mut restore: Restore<'_>,
+        found: Found,
+    ) -> Result<RestoreReport, ClientError> {
         let mut taken = restore.without_takeover(&found).await?;
         let checked = Checked::new(restore, found).await?;
         Checked::try_out(self, std::slice::from_ref(&checked)).await?;

@@ -107,6 +107,8 @@ pub(super) struct Restore<'a> {
     pub(super) began: Instant,
     /// The rollback that the restore belongs to.
     pub(super) rollback_epoch: Option<u64>,
+    /// Whether a native worker's [current files](super::native::current_files) are fetched instead of its history.
+    pub(super) skips_history: bool,
     /// Set if nobody is fenced and nothing may change in the cluster: the journals as they were listed.
     unfenced: Option<Vec<pb::JournalStat>>,
 }
@@ -129,6 +131,7 @@ impl<'a> Restore<'a> {
             on_progress,
             began,
             rollback_epoch: None,
+            skips_history: false,
             unfenced: None,
         })
     }

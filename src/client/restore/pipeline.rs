@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use super::{
     fetch::{self, Fetched},
     folds::{self, Folds},
+    native::current_files,
     options::{Restore, RestorePhase},
     owner::Created,
     report::{Replayed, RestoreReport, RestoredJournal},
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, Floor, identity::Provenance},
-    domain::TakenOver,
+    domain::{JournalKind, TakenOver},
     env::task,
 };
 
@@ -33,7 +34,8 @@ pub(in crate::client) struct Checked<'a> {
 impl<'a> Checked<'a> {
     /// Checks the target, and creates what is missing around it.
     pub(super) async fn new(mut restore: Restore<'a>, found: Found) -> Result<Self, ClientError> {
-        let needed = found.needed();
+        let mut needed = found.needed();
+        needed.retain(|it| !restore.skips_history || it.kind == JournalKind::Raw);
         let in_segments = found
             .in_segments(restore.client, &restore.options.worker)
             .await?;
@@ -53,15 +55,29 @@ impl<'a> Checked<'a> {
         })
     }
 
-    /// Makes all checks for one worker, whose takeover is left to the caller.
+    /// Makes all checks for the worker of a job, whose takeover is left to the caller.
     pub(in crate::client) async fn of_worker(
         client: &'a Client,
         options: super::RestoreOptions,
     ) -> Result<Self, ClientError> {
-        let restore = Restore::new(client, options, &|_| {}).await?;
+        let mut restore = Restore::new(client, options, &|_| {}).await?;
+        restore.skips_history = true;
         let found = Found::find(client, &restore.options, super::Goal::Worker).await?;
+        let (worker, needed) = (restore.options.worker.clone(), found.needed());
         let checked = Self::new(restore, found).await?;
         Self::try_out(client, std::slice::from_ref(&checked)).await?;
+
+        let parent = checked.strategy.staging().parent;
+        for ops in needed.iter().filter(|it| it.kind == JournalKind::Ops) {
+            let journal = (&worker.journal(ops.name.clone()), ops.end);
+            Box::pin(current_files::check_space(
+                client,
+                journal,
+                ops.bytes(),
+                &parent,
+            ))
+            .await?;
+        }
         Ok(checked)
     }
 

@@ -35,7 +35,7 @@ const MAKE_ROOM: &str = "make room, or choose a directory on a larger disk";
 #[derive(Debug, Clone)]
 pub(super) struct Needed {
     pub(super) name: JournalName,
-    kind: JournalKind,
+    pub(super) kind: JournalKind,
     /// Where it ends once it is restored.
     pub(super) end: Offset,
     /// A part that needs none: what a fold has left out.
@@ -68,7 +68,7 @@ impl Needed {
         })
     }
 
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.end.0 - self.padding.to.since(self.padding.from)
     }
 }

@@ -281,6 +281,12 @@ impl Strategy {
                 return Box::pin(volume.make(restore, sources, staging, taken)).await;
             }
             Self::Native(native) => {
+                if restore.skips_history {
+                    let made = native.fetch_current_files(restore, sources, staging, taken);
+                    if let Some(made) = Box::pin(made).await? {
+                        return Ok(Some(made));
+                    }
+                }
                 fetched = sources.fetch(restore, staging, taken).await?;
                 native
                     .replay(restore, staging, taken, &sources.folds, None)

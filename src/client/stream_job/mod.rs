@@ -4,6 +4,8 @@
 //! workers, which resume too. They join that rollback instead of making another one, because the
 //! cluster records who has not resumed yet. So workers never roll each other back for ever.
 
+mod copy;
+mod removed_journals;
 mod resume;
 mod worker;
 
@@ -13,12 +15,18 @@ use std::{
     time::Duration,
 };
 
-use super::{Client, ClientError};
+use super::{
+    Client, ClientError,
+    waiting::{Reminder, through_outages},
+};
 use crate::{
     codec::wire::checkpoint_id_from_pb,
     domain::{CheckpointId, Epoch, JobName, WorkerName, checkpoint::DISCARDED},
     env::sync::Mutex,
+    pb,
 };
+pub use copy::CopyPoint;
+pub use resume::ResumeOptions;
 pub use worker::JobWorker;
 
 /// How often a wait looks for a rollback that came before it.
@@ -74,7 +82,7 @@ impl Job {
     }
 
     /// Waits until every worker has made a checkpoint of [`JobWorker::checkpoint`], however long
-    /// they take. Its results may be published then.
+    /// they or an outage take. Its results may be published then. A long wait is logged.
     ///
     /// # Errors
     /// `RolledBack` if a rollback has discarded the checkpoint; `EpochFenced` instead if another
@@ -84,24 +92,43 @@ impl Job {
         if id.number == 0 {
             return Ok(());
         }
+
+        let mut reminder = Reminder::new();
         loop {
-            match self.client.await_line(&self.name, id, LOOK_EVERY).await {
+            let answer = match through_outages(|| {
+                self.client.await_line(&self.name, id, LOOK_EVERY)
+            })
+            .await
+            {
                 Ok(answer) if answer.reached => return Ok(()),
-                Ok(_) => {}
+                Ok(answer) => answer,
                 Err(ClientError::Failed { reason, .. }) if reason.contains(DISCARDED) => break,
                 Err(error) => return Err(error.into()),
-            }
+            };
 
             // The servers allow for an id that is made again, but these workers never reuse one.
-            if let Some(rollback) = self.client.job_details(&self.name).await?.rollback
+            let details = through_outages(|| self.client.job_details(&self.name)).await?;
+            if let Some(rollback) = details.rollback
                 && rollback.rollback_epoch > id.rollback_epoch
                 && checkpoint_id_from_pb(rollback.checkpoint).ok() < Some(id)
             {
                 break;
             }
+
+            reminder.remind(|| {
+                let late = Vec::from_iter(answer.late.iter().map(describe)).join(", ");
+                format!("checkpoint {id} of job {}; late workers: {late}", self.name)
+            });
         }
 
-        Box::pin(self.refuse_replaced()).await?;
+        through_outages(|| self.refuse_replaced()).await?;
         Err(JobError::RolledBack(self.name.clone()))
+    }
+}
+
+fn describe(late: &pb::WorkerCheckpoint) -> String {
+    match checkpoint_id_from_pb(late.newest) {
+        Ok(newest) => format!("{} (at {newest})", late.worker),
+        Err(_) => format!("{} (no checkpoint yet)", late.worker),
     }
 }

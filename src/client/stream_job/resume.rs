@@ -8,6 +8,7 @@ use crate::{
         ClientError, Effect, Floor, JournaledDir, JournaledDirOptions, RollbackOptions,
         WorkerIdentity,
         identity::{Provenance, is_marked},
+        journaled_dir::scan::{self, Excludes},
         restore::{Checked, RestoreOptions},
     },
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
@@ -15,8 +16,31 @@ use crate::{
         ClusterVersion, Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef,
         limits::NAME_BYTES_MAX,
     },
+    env::task,
     pb,
 };
+
+/// Options of [`Job::resume_with`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ResumeOptions {
+    /// Whether each checkpoint looks for changes that other code has made in the directory. Without
+    /// that, only the changes through [`JobWorker::files`] survive. The default is true.
+    pub scan: bool,
+    /// Patterns for files and directories that the scan leaves out, and that a resume therefore
+    /// deletes. `*.tmp` matches names at any depth. A pattern with a slash, as in `/cache` or
+    /// `logs/**/*.gz`, matches paths from the top of the directory.
+    pub exclude: Vec<String>,
+}
+
+impl Default for ResumeOptions {
+    fn default() -> Self {
+        Self {
+            scan: true,
+            exclude: Vec::new(),
+        }
+    }
+}
 
 /// One start of a worker.
 #[derive(Debug, Clone)]
@@ -74,14 +98,29 @@ impl Job {
     /// That must be missing, empty or this worker's; all its content is replaced.
     ///
     /// # Errors
-    /// Before anybody is fenced: `LocalState` if the directory is in use, has other files, or is
-    /// from another cluster; `Refused` if the job has other workers. Or as
+    /// Before anybody is fenced: `LocalState` if the directory is in use, has other files (also those
+    /// of another user or worker), or is from another cluster; `Refused` if the job has other workers. Or as
     /// [a restore](crate::client::Client::restore). The call may be repeated.
     pub async fn resume(
         &self,
         worker: WorkerName,
         directory: &Path,
     ) -> Result<JobWorker, JobError> {
+        self.resume_with(worker, directory, ResumeOptions::default())
+            .await
+    }
+
+    /// The same, with options for the worker's checkpoints.
+    ///
+    /// # Errors
+    /// `BadRequest` for a malformed pattern; or as [`Job::resume`].
+    pub async fn resume_with(
+        &self,
+        worker: WorkerName,
+        directory: &Path,
+        options: ResumeOptions,
+    ) -> Result<JobWorker, JobError> {
+        let excludes = Some(Excludes::new(&options.exclude)?).filter(|_| options.scan);
         let worker = self.member(worker);
         if !self.workers.contains(&worker.worker) {
             return Err(self
@@ -94,7 +133,9 @@ impl Job {
 
         self.resumed.lock().remove(&worker.worker);
         loop {
-            if let Some(resumed) = Box::pin(self.try_resume(&worker, directory)).await? {
+            if let Some(resumed) =
+                Box::pin(self.try_resume(&worker, directory, excludes.clone())).await?
+            {
                 let epochs = (resumed.attempt.epoch, resumed.attempt.rollback_epoch);
                 self.resumed.lock().insert(worker.worker, epochs);
                 return Ok(resumed);
@@ -123,20 +164,26 @@ impl Job {
         Ok(())
     }
 
-    /// `None` if another worker has rolled the job back meanwhile.
+    /// `None` if another worker has rolled the job back meanwhile. Without `excludes`, the scan is off.
     async fn try_resume(
         &self,
         worker: &WorkerRef,
         directory: &Path,
+        excludes: Option<Excludes>,
     ) -> Result<Option<JobWorker>, ClientError> {
         let (client, by) = (&self.client, resumed_by(worker));
+        let force = self.may_replace(worker, directory).await?;
         let options = RestoreOptions {
-            force: self.may_replace(worker, directory).await?,
+            force,
             native: true,
             ..RestoreOptions::new(worker.clone(), directory, &by)
         };
         self.register().await?;
         let restore = Box::pin(Checked::of_worker(client, options)).await?;
+        if force {
+            let directory = directory.to_owned();
+            task::blocking(move || scan::refuse_foreign(&directory)).await?;
+        }
 
         let (stat, rollback) = self.roll_back_for(worker).await?;
         let line = checkpoint_id_from_pb(rollback.checkpoint).ok();
@@ -162,21 +209,11 @@ impl Job {
                     refused.path, refused.why
                 )));
             }
-            Box::pin(JournaledDir::open(
-                client,
-                worker,
-                directory,
-                JournaledDirOptions::default(),
-            ))
-            .await
+            Box::pin(self.open_restored(worker, directory, excludes)).await
         };
 
         match opened.await {
-            Ok(files) => Ok(Some(JobWorker::new(
-                attempt,
-                files,
-                line.unwrap_or_default(),
-            ))),
+            Ok(files) => JobWorker::new(attempt, files, line.unwrap_or_default()).map(Some),
             // The answer to the takeover was lost, and its repetition met the raised epoch.
             Err(ClientError::Rejected {
                 effect: Effect::Unknown,
@@ -186,6 +223,23 @@ impl Job {
             Err(_) if attempt.was_rolled_back().await? => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    async fn open_restored(
+        &self,
+        worker: &WorkerRef,
+        directory: &Path,
+        excludes: Option<Excludes>,
+    ) -> Result<JournaledDir, ClientError> {
+        let options = JournaledDirOptions::default();
+        let files = JournaledDir::open(&self.client, worker, directory, options).await?;
+
+        let restored = directory.to_owned();
+        let attributes = task::blocking(move || scan::apply_attributes(&restored)).await?;
+        if let Some(excludes) = excludes {
+            files.begin_scans(excludes, attributes).await?;
+        }
+        Ok(files)
     }
 
     /// Whether a directory is a worker's. Refuses one that may have the only copy of checkpoints.
@@ -328,7 +382,7 @@ impl Job {
         )))
     }
 
-    fn member(&self, worker: WorkerName) -> WorkerRef {
+    pub(super) fn member(&self, worker: WorkerName) -> WorkerRef {
         WorkerRef {
             job: self.name.clone(),
             worker,

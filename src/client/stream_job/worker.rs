@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use tokio::sync::Mutex as AsyncMutex;
 
-use super::{JobError, resume::Attempt};
+use super::{JobError, removed_journals::RemovedJournals, resume::Attempt};
 use crate::{
-    client::{AppendOptions, AppendStream, ClientError, Floor, JournaledDir},
+    client::{
+        AppendOptions, AppendStream, ClientError, Floor, JournaledDir, journaled_dir::OnOutage,
+        waiting::through_outages,
+    },
     domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, Rejected, WorkerRef},
     env::sync::Mutex,
 };
@@ -18,18 +21,32 @@ pub struct JobWorker {
     pub(super) attempt: Attempt,
     files: JournaledDir,
     last: Mutex<CheckpointId>,
-    /// Locked during a checkpoint. Has how far the checkpoints cover the raw journals.
-    covered: AsyncMutex<BTreeMap<JournalName, Offset>>,
+    removed: RemovedJournals,
+    /// Locked during a checkpoint.
+    progress: AsyncMutex<Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// How far the checkpoints cover the raw journals.
+    covered: BTreeMap<JournalName, Offset>,
+    /// Whether the last commit may have arrived without an answer. Its repetition must be the same.
+    is_unanswered: bool,
 }
 
 impl JobWorker {
-    pub(super) fn new(attempt: Attempt, files: JournaledDir, last: CheckpointId) -> Self {
-        Self {
+    pub(super) fn new(
+        attempt: Attempt,
+        files: JournaledDir,
+        last: CheckpointId,
+    ) -> Result<Self, ClientError> {
+        Ok(Self {
             attempt,
+            removed: RemovedJournals::read(&files)?,
             files,
             last: Mutex::new(last),
-            covered: AsyncMutex::default(),
-        }
+            progress: AsyncMutex::default(),
+        })
     }
 
     /// The worker's name.
@@ -37,7 +54,8 @@ impl JobWorker {
         &self.attempt.worker
     }
 
-    /// The worker's files. Pass their errors to [`JobWorker::explain`].
+    /// The worker's files. Pass their errors to [`JobWorker::explain`]. Other code may change the
+    /// files too, unless the [scan](super::ResumeOptions::scan) is off.
     pub fn files(&self) -> &JournaledDir {
         &self.files
     }
@@ -47,11 +65,13 @@ impl JobWorker {
         *self.last.lock()
     }
 
-    /// Makes all changes so far durable, as the checkpoint with the next number.
+    /// Makes the directory's files durable, as the checkpoint with the next number. Waits through
+    /// any outage, and logs a long wait.
     ///
     /// # Errors
-    /// `RolledBack`; or as [`JournaledDir::checkpoint`]. A call that has failed or was cancelled
-    /// uses up no number. Repeat it before any further change, or resume the worker.
+    /// `RolledBack`; `Refused` for a file that cannot be saved, or that changes during the call;
+    /// or as [`JournaledDir::checkpoint`]. A call that has failed or was cancelled uses up no
+    /// number. Unless it was `Refused`, repeat it before any further change, or resume the worker.
     pub async fn checkpoint(&self) -> Result<CheckpointId, JobError> {
         self.checkpoint_covering(BTreeMap::new()).await
     }
@@ -64,9 +84,9 @@ impl JobWorker {
         &self,
         raw: BTreeMap<JournalName, Offset>,
     ) -> Result<CheckpointId, JobError> {
-        let mut covered = self.covered.lock().await;
+        let mut progress = self.progress.lock().await;
         for (journal, offset) in raw {
-            let end = covered.entry(journal).or_default();
+            let end = progress.covered.entry(journal).or_default();
             *end = offset.max(*end);
         }
 
@@ -74,11 +94,40 @@ impl JobWorker {
             rollback_epoch: self.attempt.rollback_epoch,
             number: self.last_checkpoint().number.saturating_add(1),
         };
-        if let Err(error) = self.files.checkpoint_covering(id, covered.clone()).await {
+        if let Err(error) = Box::pin(self.commit(id, &mut progress)).await {
             return Err(self.explain(error).await);
         }
         *self.last.lock() = id;
         Ok(id)
+    }
+
+    async fn commit(&self, id: CheckpointId, progress: &mut Progress) -> Result<(), ClientError> {
+        let removed = self.removed.names();
+        progress.covered.retain(|name, _| !removed.contains(name));
+        if !progress.is_unanswered {
+            self.removed
+                .prune(removed, &self.files, &self.attempt)
+                .await?;
+        }
+        self.files.scan().await?;
+
+        progress.is_unanswered = true;
+        let commit = self
+            .files
+            .checkpoint_with(id, progress.covered.clone(), OnOutage::Wait);
+        self.files.release_journal(&commit.await?);
+        progress.is_unanswered = false;
+        Ok(())
+    }
+
+    /// Leaves a raw journal out of all further checkpoints. Once the recovery line has reached the
+    /// first of those, a later checkpoint deletes the journal. Close its stream first. A journal
+    /// that the worker does not have is no error.
+    ///
+    /// # Errors
+    /// As [`JournaledDir::write_at`].
+    pub fn remove_journal(&self, name: JournalName) -> Result<(), ClientError> {
+        self.removed.add(&self.files, name)
     }
 
     /// Opens a raw journal of this worker, which waits through any outage.
@@ -87,6 +136,11 @@ impl JobWorker {
     /// `BadRequest` if a file has that name, because a restore makes the journal a file of the
     /// directory; or as [`AppendStream::open`].
     pub async fn open_journal(&self, name: JournalName) -> Result<AppendStream, JobError> {
+        if self.removed.names().contains(&name) {
+            let what = format!("open journal {name}");
+            let why = "it was removed, and is not deleted yet; choose another name".into();
+            return Err(ClientError::BadRequest { what, why }.into());
+        }
         self.files.reserve_for_journal(&name)?;
 
         let (client, journal) = (&self.attempt.job.client, self.name().journal(name));
@@ -150,7 +204,7 @@ impl JobWorker {
         ) {
             return error.into();
         }
-        match Box::pin(self.attempt.was_rolled_back()).await {
+        match through_outages(|| self.attempt.was_rolled_back()).await {
             Ok(true) => JobError::RolledBack(self.name().job.clone()),
             Ok(false) => error.into(),
             Err(unanswered) => unanswered.into(),

@@ -1,5 +1,6 @@
 //! Restores a worker that has a directory for itself: its journals are replayed into files, and together they become the directory.
 
+pub(super) mod current_files;
 mod in_place;
 pub(super) mod replay;
 pub(super) mod target;

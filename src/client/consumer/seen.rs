@@ -1,0 +1,161 @@
+//! Remembers the last bytes that were read of a journal, to notice when a rollback has replaced them.
+//!
+//! The servers count a journal's truncations, but do not keep their offsets. So after a truncation,
+//! a read that continues an earlier one first compares the bytes before its start.
+
+use std::collections::VecDeque;
+
+use crate::{domain::Offset, pb};
+
+/// Most bytes that are kept for the comparison.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+/// Most reads whose ends are known.
+const ENDS_MAX: usize = 64;
+
+/// The reads between two truncations.
+#[derive(Debug, Default)]
+struct Run {
+    /// The journal's id, and the number of its truncations.
+    id: (u64, u64),
+    /// The last bytes that were read, and where they end.
+    kept: VecDeque<u8>,
+    to: u64,
+    /// Where the kept bytes begin, or the read that has brought them if that is earlier.
+    from: u64,
+    ends: VecDeque<u64>,
+}
+
+impl Run {
+    fn kept_from(&self) -> u64 {
+        self.to - self.kept.len() as u64
+    }
+
+    fn leads_to(&self, at: u64) -> bool {
+        self.from < at && at <= self.to
+    }
+
+    fn note(&mut self, from: u64, bytes: &[u8]) {
+        let to = from + bytes.len() as u64;
+        if !(self.kept_from()..=self.to).contains(&from) {
+            self.kept.clear();
+            self.to = from;
+        }
+        let new = usize::try_from(to.saturating_sub(self.to)).unwrap_or(usize::MAX);
+        self.kept
+            .extend(&bytes[bytes.len() - new.min(KEPT_BYTES_MAX)..]);
+        self.kept
+            .drain(..self.kept.len().saturating_sub(KEPT_BYTES_MAX));
+        self.to = self.to.max(to);
+        self.from = self.kept_from().min(from);
+
+        self.ends.push_front(to);
+        self.ends.truncate(ENDS_MAX);
+    }
+}
+
+/// What a read at some offset has to do first.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Precondition {
+    None,
+    /// The journal must still have these bytes just before the offset.
+    Bytes(Vec<u8>),
+    /// The read continues one from before a truncation, whose bytes are not kept.
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    current: Run,
+    earlier: Option<Run>,
+}
+
+impl Seen {
+    pub(super) fn precondition(&mut self, journal: &pb::JournalStat, at: Offset) -> Precondition {
+        let id = (journal.id, journal.end_cuts());
+        if self.current.id != id {
+            let ended = std::mem::replace(
+                &mut self.current,
+                Run {
+                    id,
+                    ..Run::default()
+                },
+            );
+            if !ended.ends.is_empty() {
+                self.earlier = Some(ended);
+            }
+        }
+
+        // A reader may have used only a part of its last read, so any offset within that counts.
+        let (at, current) = (at.0, &self.current);
+        let is_continued = |it: &&Run| {
+            !current.ends.contains(&at)
+                && (it.ends.contains(&at) || it.leads_to(at) && !current.leads_to(at))
+        };
+        let Some(earlier) = self.earlier.as_ref().filter(is_continued) else {
+            return Precondition::None;
+        };
+        match usize::try_from(at.saturating_sub(earlier.kept_from())) {
+            Ok(bytes @ 1..) if at <= earlier.to => {
+                Precondition::Bytes(earlier.kept.range(..bytes).copied().collect())
+            }
+            _ => Precondition::Unknown,
+        }
+    }
+
+    /// Follows a precondition that has failed. If that may have been a false alarm, it is the last.
+    pub(super) fn note_refusal(&mut self, at: Offset, failed: &Precondition) {
+        if *failed == Precondition::Unknown || self.current.leads_to(at.0) {
+            self.earlier = None;
+        }
+    }
+
+    pub(super) fn note_read(&mut self, journal: &pb::JournalStat, from: Offset, bytes: &[u8]) {
+        if self.current.id == (journal.id, journal.end_cuts()) && !bytes.is_empty() {
+            self.current.note(from.0, bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(cuts: u64) -> pb::JournalStat {
+        pb::JournalStat {
+            id: 1,
+            cuts,
+            ..pb::JournalStat::default()
+        }
+    }
+
+    fn read(seen: &mut Seen, cuts: u64, at: u64, bytes: &[u8]) -> Precondition {
+        let first = seen.precondition(&after(cuts), Offset(at));
+        seen.note_read(&after(cuts), Offset(at), bytes);
+        first
+    }
+
+    #[test]
+    fn only_a_read_that_continues_one_from_before_a_truncation_is_checked() {
+        let (mut seen, before) = (Seen::default(), |it: &[u8]| Precondition::Bytes(it.into()));
+        assert_eq!(read(&mut seen, 0, 0, b"abc"), Precondition::None);
+        assert_eq!(read(&mut seen, 0, 3, b"def"), Precondition::None);
+
+        assert_eq!(read(&mut seen, 1, 6, b""), before(b"abcdef"));
+        assert_eq!(read(&mut seen, 2, 4, b""), before(b"abcd"));
+        assert_eq!(read(&mut seen, 2, 7, b""), Precondition::None);
+
+        // After one reader has begun anew, another may still be at the old end.
+        assert_eq!(read(&mut seen, 2, 0, b"abcUVWXYZ"), Precondition::None);
+        assert_eq!(read(&mut seen, 2, 5, b""), Precondition::None);
+        assert_eq!(read(&mut seen, 2, 6, b""), before(b"abcdef"));
+    }
+
+    #[test]
+    fn the_start_of_a_long_read_cannot_be_checked() {
+        let (mut seen, long) = (Seen::default(), vec![7; KEPT_BYTES_MAX + 10]);
+        read(&mut seen, 0, 5, &long);
+        assert_eq!(read(&mut seen, 1, 16, b""), Precondition::Bytes(vec![7]));
+        assert_eq!(read(&mut seen, 1, 15, b""), Precondition::Unknown);
+        assert_eq!(read(&mut seen, 1, 5, b""), Precondition::None);
+    }
+}

@@ -1,0 +1,158 @@
+//! Reads files that other code writes, without disturbing it, and tells whether their timestamps
+//! will show the next change. This always uses the real disk.
+
+use std::{
+    ffi::OsStr,
+    fs::{File, Metadata},
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
+    path::Path,
+};
+
+use rustix::{
+    fs::{FsWord, Mode, OFlags, SeekFrom},
+    time::{ClockId, clock_gettime},
+};
+
+#[cfg(not(sim))]
+use super::sys::{has_no_writer, use_own_descriptors};
+
+/// ext4, XFS and Btrfs update a file's ctime at the first write through each new mapping. tmpfs
+/// does not, and overlayfs hides the mappings of a file that was closed.
+const TRUSTED_FILE_SYSTEMS: [FsWord; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+
+/// The part of a file's metadata that a change of its content usually changes too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub(crate) inode: (u64, u64),
+    pub(crate) length: u64,
+    pub(crate) mtime: (i64, i64),
+    ctime: (i64, i64),
+}
+
+impl Stamp {
+    pub(crate) fn of(found: &Metadata) -> Self {
+        Self {
+            inode: (found.dev(), found.ino()),
+            length: found.len(),
+            mtime: (found.mtime(), found.mtime_nsec()),
+            ctime: (found.ctime(), found.ctime_nsec()),
+        }
+    }
+}
+
+/// A file that is open for reading.
+#[derive(Debug)]
+pub(crate) struct Observed {
+    file: File,
+    pub(crate) stamp: Stamp,
+    /// Whether any later change of the content is certain to change the stamp.
+    pub(crate) is_settled: bool,
+    is_sparse: bool,
+}
+
+impl Observed {
+    /// Follows no link, and does not wait for the writer of a pipe.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+
+        // IMPORTANT: the order matters. A writer that comes after the test for writers gets a ctime
+        // of at least `now`. A writer that has a mapping already may change no timestamp at all.
+        let now = clock_gettime(ClockId::RealtimeCoarse);
+        let is_quiet = TRUSTED_FILE_SYSTEMS.contains(&rustix::fs::fstatfs(&file)?.f_type)
+            && has_no_writer(&file);
+        let found = file.metadata()?;
+
+        // With small inodes, ext4 stores only whole seconds.
+        let stamp = Stamp::of(&found);
+        let is_old = stamp.ctime.1 != 0 && stamp.ctime < (now.tv_sec, now.tv_nsec);
+        Ok(Self {
+            file,
+            stamp,
+            is_settled: is_quiet && is_old,
+            is_sparse: found.blocks().saturating_mul(512) < found.len(),
+        })
+    }
+
+    /// Skips the hole at `at`, if there is one. Returns the file's length if no data follows.
+    pub(crate) fn next_data(&self, at: u64) -> u64 {
+        if !self.is_sparse {
+            return at;
+        }
+        match rustix::fs::seek(&self.file, SeekFrom::Data(at)) {
+            Err(rustix::io::Errno::NXIO) => self.stamp.length,
+            found => found.unwrap_or(at).min(self.stamp.length),
+        }
+    }
+
+    pub(crate) fn read_exact_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, at)
+    }
+
+    /// Whether the stamp is still the one that the file had when it was opened.
+    pub(crate) fn has_same_stamp(&self) -> io::Result<bool> {
+        Ok(Stamp::of(&self.file.metadata()?) == self.stamp)
+    }
+}
+
+#[cfg(sim)]
+fn has_no_writer(_: &File) -> bool {
+    false
+}
+
+#[cfg(sim)]
+fn use_own_descriptors() -> io::Result<()> {
+    Ok(())
+}
+
+/// Calls `each` with the names in a directory that are `wanted`, and their metadata. Leaves out
+/// names that vanish meanwhile.
+pub(crate) fn list(
+    directory: &Path,
+    wanted: impl Fn(&OsStr) -> bool,
+    mut each: impl FnMut(&OsStr, Metadata),
+) -> io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if wanted(&name) {
+            match entry.metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                found => each(&name, found?),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs `reader` on a thread with its own table of file descriptors, and `meanwhile` on this one.
+/// `reader` must use only descriptors that it opens itself.
+///
+/// Closing a file releases all POSIX locks that the descriptor table's owner has on it. Without
+/// a table of its own, a reader would unlock the SQLite databases of this process.
+pub(crate) fn keeping_locks<R: Send, M>(
+    reader: impl FnOnce() -> R + Send,
+    meanwhile: impl FnOnce() -> M,
+) -> io::Result<(R, M)> {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("dos-scan".into());
+        let thread = thread.spawn_scoped(scope, || (use_own_descriptors(), reader()))?;
+        let done = meanwhile();
+        let (separated, read) = thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+
+        if let Err(error) = separated {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    "checkpoints release this process's fcntl locks on the worker's files, because \
+                     close_range and unshare both fail ({error}); let no other process open them"
+                );
+            });
+        }
+        Ok((read, done))
+    })
+}
