@@ -5,10 +5,13 @@ import os
 import socket
 import subprocess
 import time
+import unittest
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+import dos_cluster
 
 PROGRAM = os.environ["DOS_TEST_PROGRAM"]
 
@@ -67,8 +70,53 @@ class Servers(ExitStack):
         assert done.returncode == 0, done
         return done.stdout
 
+    def signal(self, number: int) -> None:
+        for node in self.nodes.values():
+            node.send_signal(number)
+
+    def journals(self, worker: str) -> dict[str, int]:
+        """The lengths of a worker's journals, by their names."""
+        listed = json.loads(self.dos(f"journal list {worker} -o json"))
+        return {it["journal"].split("/")[-1]: it["tail"] for it in listed["journals"]}
+
     def leader(self) -> str:
         said = subprocess.run(
             [PROGRAM, "status", "-o", "json"], capture_output=True, check=False
         )
         return str(json.loads(said.stdout)["leader"])
+
+
+class WithServers(unittest.TestCase):
+    """Tests that share their servers. Each has a directory, and a job with the one worker `w`."""
+
+    servers: Servers
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.servers = Servers()
+        cls.addClassCleanup(cls.servers.close)
+        cls.servers.form()
+
+    def setUp(self) -> None:
+        self.name = self.id().rpartition(".test_")[2]
+        self.top = self.servers.top / self.name
+        self.top.mkdir()
+        self.cluster = dos_cluster.connect(timeout=60)
+        self.job = self.cluster.job(self.name, ["w"])
+
+    def resume(
+        self, exclude: list[str] | None = None, scan: bool = True
+    ) -> dos_cluster.Worker:
+        worker = self.job.resume("w", self.top / "w", exclude=exclude, scan=scan)
+        self.addCleanup(worker.close)
+        return worker
+
+
+def disk_use(directory: Path) -> int:
+    """The bytes that a directory takes, whose files may vanish meanwhile."""
+    blocks = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                blocks += Path(parent, name).lstat().st_blocks
+    return blocks * 512

@@ -10,8 +10,12 @@ top=$PWD work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
-profile=dev script=test_package.py
-[ "$3" != bench ] || profile=release script=bench.py
+tests=$top/cluster-tests/python/package
+case $3 in
+bench) profile=release run="$tests/bench.py" ;;
+git) profile=dev run="$tests/main.py" && export DOS_TEST_CHECKPOINTS=1000 ;;
+*) profile=dev run="$tests/main.py" ;;
+esac
 install() { pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$work/site" "$@"; }
 if [ "$3" = git ]; then
 	MATURIN_PEP517_ARGS="--profile $profile" install "git+file://$top#subdirectory=deploy/python"
@@ -23,6 +27,6 @@ fi
 cd "$work"
 export PYTHONPATH="$work/site"
 python -m mypy.stubtest dos_cluster
-python "$top/cluster-tests/python/package/test_offered.py"
 # The servers have fixed ports, so they get a network of their own.
-unshare --map-root-user --net sh -ec 'ip link set lo up; exec python "$0"' "$top/cluster-tests/python/package/$script"
+[ "$(id -u)" = 0 ] && as_root= || as_root=--map-root-user
+unshare $as_root --net sh -ec 'ip link set lo up; exec python "$0"' "$run"

@@ -103,7 +103,3 @@ class Offered(unittest.TestCase):
             stubs = ast.parse("def f(a: str, b: int = 1, *, c: T = None): ...").body
             found = list(losses(SimpleNamespace(f=changed), stubs))
             self.assertEqual(not found, is_compatible, found)
-
-
-if __name__ == "__main__":
-    unittest.main()

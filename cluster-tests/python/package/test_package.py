@@ -17,7 +17,7 @@ from pathlib import Path
 import dos_cluster as dos
 from servers import Servers, until
 
-EXAMPLE = Path(__file__).parents[3] / "deploy/python/examples/wordcount.py"
+EXAMPLES = Path(__file__).parents[3] / "deploy/python/examples"
 
 
 class Package(unittest.TestCase):
@@ -37,7 +37,12 @@ class Package(unittest.TestCase):
         words = [f"word{n}" for n in random.Random(1).choices(range(300), k=20_050)]
         (self.top / "text").write_text(" ".join(words))
         self.servers.dos("certs issue --role writer --job words --out words.pem")
-        line = ["env", "DOS_CLUSTER_IDENTITY=words.pem", sys.executable, str(EXAMPLE)]
+        line = [
+            "env",
+            "DOS_CLUSTER_IDENTITY=words.pem",
+            sys.executable,
+            f"{EXAMPLES}/wordcount.py",
+        ]
         first, second = (
             self.servers.start(*line, it, "text", it) for it in ("w1", "w2")
         )
@@ -55,6 +60,35 @@ class Package(unittest.TestCase):
 
         counts = [json.loads(it.communicate(timeout=200)[0]) for it in (first, second)]
         self.assertEqual(counts[0] | counts[1], Counter(words))
+
+        # Of the five outboxes, the last two are left.
+        self.assertEqual(
+            sorted(self.servers.journals("words/w1")),
+            ["outbox-3", "outbox-4", "w1.journal"],
+        )
+
+        self.servers.dos("job bookmark words rescale")
+        line = [sys.executable, f"{EXAMPLES}/rescale.py"]
+        three = [
+            self.servers.start(*line, it, f"new-{it}") for it in ("w1", "w2", "w3")
+        ]
+        shares = [json.loads(it.communicate(timeout=200)[0]) for it in three]
+        self.assertEqual(shares[0] | shares[1] | shares[2], Counter(words))
+        self.assertEqual(sum(map(len, shares)), len(set(words)))
+
+    def test_the_example_of_the_readme_survives_a_lost_directory(self) -> None:
+        line = [sys.executable, f"{EXAMPLES}/orders.py"]
+        first, second = (self.servers.start(*line, it, it) for it in ("w1", "w2"))
+        until((self.top / "w2/state.db").exists)
+        self.job.wait(dos.Checkpoint(0, 5), timeout=60)
+
+        second.kill()
+        self.assertEqual(
+            second.communicate()[0], "", "it had finished before the fault"
+        )
+        shutil.rmtree(self.top / "w2")
+        for it in (first, self.servers.start(*line, "w2", "w2")):
+            self.assertEqual(it.communicate(timeout=200)[0], "4950\n")
 
     def test_a_restart_rolls_the_peer_back_and_fences_the_old_process(self) -> None:
         a, b = self.resume("a"), self.resume("b")
@@ -203,6 +237,32 @@ class Package(unittest.TestCase):
             self.servers.serve(name)
         self.assertEqual(a.checkpoint().number, 2)
 
+    def test_calls_outlast_an_outage_and_log_what_they_wait_for(self) -> None:
+        self.job = dos.connect(timeout=3).job("orders", ["a", "b"])
+        a, b = self.resume("a"), self.resume("b")
+        first = a.checkpoint()
 
-if __name__ == "__main__":
-    unittest.main()
+        with (
+            ThreadPoolExecutor() as pool,
+            self.assertLogs("dos_cluster", "WARNING") as logs,
+        ):
+
+            def says(*words: str) -> bool:
+                return any(all(it in line for it in words) for line in logs.output)
+
+            confirmed = pool.submit(self.job.wait, first, timeout=100)
+            until(lambda: says("checkpoint 0:1 of job orders", "b (no checkpoint yet)"))
+
+            # One worker has data to send, and the other only its commit.
+            self.servers.signal(signal.SIGSTOP)
+            b.write("state", b"1")
+            made = [pool.submit(it.checkpoint, timeout=100) for it in (a, b)]
+            until(
+                lambda: (
+                    says("cluster", "commit checkpoint 0:2")
+                    and says("orders/b/b.journal")
+                )
+            )
+            self.servers.signal(signal.SIGCONT)
+            self.assertEqual([it.result().number for it in made], [2, 1])
+            confirmed.result()
