@@ -218,7 +218,7 @@ pub enum ClientError {
     },
     /// The end of the journal was cut off during a read, so bytes that were read already may be gone.
     #[error(
-        "journal {journal} was cut while it was read (a rollback, a takeover or a truncation): read it again from the start"
+        "journal {journal} was cut while it was read (a rollback, a takeover, a truncation or a removal): read it again from the start"
     )]
     JournalCut {
         /// The journal.

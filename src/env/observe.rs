@@ -156,3 +156,8 @@ pub(crate) fn keeping_locks<R: Send, M>(
         Ok((read, done))
     })
 }
+
+/// Reads a whole file, and [keeps](keeping_locks) this process's locks on it.
+pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    keeping_locks(|| std::fs::read(path), || ())?.0
+}

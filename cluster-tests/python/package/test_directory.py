@@ -181,7 +181,7 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
         def is_refused() -> bool:
             try:
                 worker.checkpoint()
-            except dos.Error as error:
+            except dos.FileChanged as error:
                 self.assertRegex(str(error), "busy.*changed while it was being saved")
                 return True
             return False
@@ -199,6 +199,7 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
         with path.open("wb") as file:
             fcntl.lockf(file, fcntl.LOCK_EX)
             worker.checkpoint()
+            worker.read("locked")
             rival = f"import fcntl; fcntl.lockf(open({str(path)!r}, 'ab'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
             tried = subprocess.run(
                 [sys.executable, "-c", rival], capture_output=True, check=False
@@ -231,7 +232,7 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
             worker.write("old.tmp", b"saved before it was excluded")
             worker.checkpoint()
 
-        with self.resume(exclude=["*.tmp", "/cache/", "d/l*s"]) as worker:
+        with self.resume(exclude=["*.tmp", "/cache/", "d/l*s", "kept/"]) as worker:
             for name in names:
                 (worker.directory / name).parent.mkdir(parents=True, exist_ok=True)
                 (worker.directory / name).touch()
@@ -246,8 +247,18 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
             set(self.saved()), {"d", "d/cache", "d/cache/kept", "kept", "new"}
         )
 
-        for pattern in ("", "../a", "[a"):
+        for pattern in ("", "../a", "[a", "!kept"):
             self.assertRaisesRegex(ValueError, "exclude", self.resume, [pattern])
+
+    def test_no_name_is_taken_that_would_fail_the_next_resume(self) -> None:
+        worker = self.resume()
+        worker.write("out/part", b"1")
+        worker.checkpoint()
+        shutil.rmtree(worker.directory / "out")
+        self.assertRaisesRegex(ValueError, "has or had", worker.open_journal, "out")
+        self.assertRaisesRegex(
+            ValueError, "reserved", worker.write, ".dos-attributes", b""
+        )
 
     def test_a_deleted_directory_is_not_saved_as_an_empty_one(self) -> None:
         worker = self.resume()

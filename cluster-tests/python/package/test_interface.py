@@ -5,12 +5,21 @@ import io
 import signal
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import dos_cluster as dos
 import numpy as np
-from servers import WithServers
+from servers import WithServers, until
+
+
+def yields(follower: dos.Follower) -> bool:
+    """Whether a chunk comes within the follower's timeout."""
+    try:
+        return bool(next(follower))
+    except dos.Timeout:
+        return False
 
 
 class Interface(WithServers):
@@ -53,8 +62,38 @@ class Interface(WithServers):
         self.assertEqual((next(follower), follower.position), (b"pay carol 300\n", 25))
 
         # A rewind discards confirmed bytes too.
+        late = dos.connect(timeout=60)
+        self.assertEqual(late.read(out, 25, confirmed=True), b"")
         self.job.rewind("ann")
         self.assertRaises(dos.RolledBack, next, follower)
+        self.assertRaises(dos.RolledBack, late.read, out, 25)
+
+    def test_a_resume_does_not_hide_a_rollback_from_a_reader_beside_it(self) -> None:
+        out = f"{self.name}/w/out"
+        with self.resume() as worker, worker.open_journal("out") as journal:
+            journal.append(b"old")
+        self.assertEqual(self.cluster.read(out), b"old")
+        with self.resume().open_journal("out") as journal:
+            journal.append(b"another")
+        self.assertRaises(dos.RolledBack, self.cluster.read, out, 3)
+
+    def test_a_consumer_gets_the_rest_of_a_removed_journal_and_then_an_error(
+        self,
+    ) -> None:
+        worker = self.resume()
+        for name in ("old", "new"):
+            worker.open_journal(name).append(b"last")
+        worker.checkpoint()
+        worker.remove_journal("old")
+        worker.checkpoint()
+
+        for name, why in (("old", "worker has removed"), ("new", "job was removed")):
+            follower = self.cluster.follow(f"{self.name}/w/{name}", 1, timeout=0)
+            until(partial(yields, follower))
+            self.assertEqual(follower.position, 4)
+            self.assertRaisesRegex(dos.Error, why, until, partial(yields, follower))
+            if name == "old":
+                self.servers.dos(f"job rm {self.name} --yes")
 
     def test_coroutines_share_one_thread_and_can_be_cancelled(self) -> None:
         job = self.cluster.job(self.name, ["a", "b"])
@@ -62,7 +101,7 @@ class Interface(WithServers):
 
         async def main() -> None:
             early = asyncio.ensure_future(anext(follower))
-            with (
+            async with (
                 await job.resume_async("a", self.top / "a") as a,
                 await job.resume_async("b", self.top / "b") as b,
             ):
@@ -91,6 +130,19 @@ class Interface(WithServers):
                         else attempt.result()
                     )
                     self.assertEqual(made.number, number)
+
+                pending = asyncio.ensure_future(a.checkpoint_async())
+                await asyncio.sleep(0)
+                self.assertRaisesRegex(
+                    dos.Error, "cannot change", a.write, "state", b""
+                )
+                self.assertRaisesRegex(dos.Error, "cannot change", out.append, b"two")
+                await pending
+                async with out:
+                    await out.append_async(b"two")
+                self.assertEqual(
+                    await self.cluster.read_async(f"{self.name}/a/out"), b"onetwo"
+                )
 
                 await job.add_savepoint_async("one")
                 await job.rewind_async("one")

@@ -8,6 +8,7 @@ which ends when its task is cancelled. Long waits are logged to the logger `dos_
 from ._errors import (
     Error,
     Fenced,
+    FileChanged,
     NotPermitted,
     OutcomeUnknown,
     RolledBack,
@@ -21,6 +22,7 @@ __all__ = [
     "Cluster",
     "Error",
     "Fenced",
+    "FileChanged",
     "Follower",
     "Job",
     "Journal",

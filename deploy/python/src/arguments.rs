@@ -187,9 +187,13 @@ pub(crate) fn data(given: Given<'_, '_>) -> PyResult<PyBackedBytes> {
     }
 
     let view = PyMemoryView::from(given).map_err(|cause| {
-        let error = wrong_type("data", "bytes or another buffer", given);
-        error.set_cause(given.py(), Some(cause));
-        error
+        match cause.is_instance_of::<PyTypeError>(given.py()) {
+            true => wrong_type("data", "bytes or another buffer", given),
+            false => bad_value(format!(
+                "`data` gives no buffer, so convert it to bytes: {}",
+                cause.value(given.py())
+            )),
+        }
     })?;
 
     // In a buffer's format, `O` is a pointer to an object. Names of fields stand between colons.

@@ -10,9 +10,10 @@ use pyo3::{prelude::*, types::PyTuple};
 
 use crate::{
     arguments::{self, Seconds},
-    call::{Call, change, query},
+    call::{Call, change, nothing, query},
     errors::exception,
     follower::Follower,
+    gate::Gate,
     job::Job,
     journal::{Journal, Stream},
     logging,
@@ -69,7 +70,10 @@ impl Cluster {
             let stream =
                 AppendStream::open(&client, &journal, JournalKind::Raw, epoch, None, options)
                     .await?;
-            Ok(Journal(Handle::new("journal", Stream::new(stream, None))))
+            Ok(Journal(Handle::new(
+                "journal",
+                Stream::new(stream, None, Gate::default()),
+            )))
         }))
     }
 
@@ -193,5 +197,15 @@ impl Cluster {
     #[pyo3(signature = (*_exception))]
     fn __exit__(&self, _exception: &Bound<'_, PyTuple>) {
         self.close();
+    }
+
+    fn __aenter__(this: Py<Self>, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        query(async { Ok(this) }).into_coroutine(py)
+    }
+
+    #[pyo3(signature = (*_exception))]
+    fn __aexit__<'py>(&self, _exception: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
+        self.close();
+        query(async { Ok(nothing(())) }).into_coroutine(_exception.py())
     }
 }

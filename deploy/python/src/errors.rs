@@ -14,6 +14,7 @@ use pyo3::{
 
 import_exception!(dos_cluster._errors, Error);
 import_exception!(dos_cluster._errors, Fenced);
+import_exception!(dos_cluster._errors, FileChanged);
 import_exception!(dos_cluster._errors, NotPermitted);
 import_exception!(dos_cluster._errors, OutcomeUnknown);
 import_exception!(dos_cluster._errors, RolledBack);
@@ -25,6 +26,7 @@ pub(crate) fn exception(error: impl Into<JobError>) -> PyErr {
     let text = error.to_string();
     let error = match error {
         JobError::RolledBack(_) => return RolledBack::new_err(text),
+        JobError::FileChanged(_) => return FileChanged::new_err(text),
         JobError::Client(error) => error,
         _ => return Error::new_err(text),
     };

@@ -6,11 +6,11 @@ use std::sync::{
 };
 
 use dos_cluster::{
-    client::{Client, Consumer},
+    client::{Client, ClientError, Consumer},
     domain::{JournalRef, Offset},
 };
 use pyo3::prelude::*;
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, task::JoinSet};
 
 use crate::{
     arguments::Seconds,
@@ -20,13 +20,19 @@ use crate::{
 
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
+struct Reader {
+    consumer: Consumer,
+    /// The next chunk. A wait that is given up leaves the fetch running, so short waits add up.
+    fetch: JoinSet<Result<Vec<u8>, ClientError>>,
+}
+
 /// Yields a journal's bytes as the job confirms them, with `for` or `async for`. It never ends.
 ///
 /// A chunk ends where a checkpoint does, or after 4 MiB.
 #[pyclass(frozen, module = "dos_cluster")]
 pub(crate) struct Follower {
     /// Locked while a chunk is awaited.
-    consumer: Handle<Mutex<Consumer>>,
+    reader: Handle<Mutex<Reader>>,
     journal: JournalRef,
     position: Arc<AtomicU64>,
     timeout: Option<Seconds>,
@@ -40,7 +46,13 @@ impl Follower {
         timeout: Option<Seconds>,
     ) -> Self {
         Self {
-            consumer: Handle::new("follower", Mutex::new(Consumer::new(client))),
+            reader: Handle::new(
+                "follower",
+                Mutex::new(Reader {
+                    consumer: Consumer::new(client),
+                    fetch: JoinSet::new(),
+                }),
+            ),
             journal,
             position: Arc::new(start.into()),
             timeout,
@@ -48,17 +60,24 @@ impl Follower {
     }
 
     fn next(&self) -> PyResult<Call<Vec<u8>>> {
-        let (consumer, journal, position) = (
-            self.consumer.get()?,
+        let (reader, journal, position) = (
+            self.reader.get()?,
             self.journal.clone(),
             self.position.clone(),
         );
         Ok(query(async move {
-            let consumer = consumer.lock().await;
-            let from = Offset(position.load(SeqCst));
-            let chunk = consumer
-                .next_confirmed(&journal, from, CHUNK_BYTES_MAX)
-                .await?;
+            let mut reader = reader.lock().await;
+            if reader.fetch.is_empty() {
+                let (consumer, from) = (reader.consumer.clone(), Offset(position.load(SeqCst)));
+                reader.fetch.spawn(async move {
+                    consumer
+                        .next_confirmed(&journal, from, CHUNK_BYTES_MAX)
+                        .await
+                });
+            }
+
+            let fetched = reader.fetch.join_next().await.expect("a fetch was begun");
+            let chunk = fetched.expect("a fetch is aborted only with its follower")?;
             position.fetch_add(chunk.len() as u64, SeqCst);
             Ok(chunk)
         }))

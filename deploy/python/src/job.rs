@@ -83,7 +83,7 @@ impl Job {
         Ok(change(async move {
             let resumed = job.resume_with(worker, &directory, options).await?;
             // The worker takes its offsets in its peers' journals from the checkpoint.
-            consumer.forget(job.name());
+            consumer.note_resume(job.name());
             Ok(Worker::new(resumed))
         }))
     }

@@ -14,8 +14,9 @@ use tokio::sync::Mutex;
 
 use crate::{
     arguments::{self, Seconds},
-    call::{Call, change},
+    call::{Call, change, nothing, query},
     errors::bad_value,
+    gate::Gate,
     runtime::Handle,
 };
 
@@ -25,16 +26,18 @@ pub(crate) struct Stream {
     /// The end of the last append that has returned.
     end: AtomicU64,
     worker: Option<Weak<JobWorker>>,
+    gate: Gate,
     is_removed: AtomicBool,
 }
 
 impl Stream {
-    pub(crate) fn new(stream: AppendStream, worker: Option<&Arc<JobWorker>>) -> Self {
+    pub(crate) fn new(stream: AppendStream, worker: Option<&Arc<JobWorker>>, gate: Gate) -> Self {
         Self {
             watch: stream.watch(),
             end: stream.end().0.into(),
             appends: stream.into(),
             worker: worker.map(Arc::downgrade),
+            gate,
             is_removed: false.into(),
         }
     }
@@ -103,6 +106,7 @@ impl Journal {
         {
             return Err(bad_value("the journal's worker is closed"));
         }
+        stream.gate.check()?;
         Ok(change(async move { stream.append(data.to_vec()).await }))
     }
 
@@ -190,5 +194,26 @@ impl Journal {
             self.0.close();
         }
         self.close(kind.py(), None)
+    }
+
+    fn __aenter__(this: Py<Self>, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        query(async { Ok(this) }).into_coroutine(py)
+    }
+
+    #[pyo3(signature = (kind, /, *_rest))]
+    fn __aexit__<'py>(
+        &self,
+        kind: &Bound<'py, PyAny>,
+        _rest: &Bound<'py, PyTuple>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let unsynced = self.stream().ok().filter(|_| kind.is_none());
+        self.0.close();
+        let closing = change(async move {
+            match unsynced {
+                Some(stream) => stream.sync(stream.end()).await.map(nothing),
+                None => Ok(None),
+            }
+        });
+        closing.into_coroutine(kind.py())
     }
 }

@@ -6,6 +6,7 @@ mod call;
 mod cluster;
 mod errors;
 mod follower;
+mod gate;
 mod job;
 mod journal;
 mod logging;

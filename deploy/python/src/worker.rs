@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    io::ErrorKind,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -17,7 +16,8 @@ use tokio::sync::Mutex as AsyncMutex;
 use crate::{
     arguments::{self, Seconds},
     call::{Call, Nothing, change, nothing, query, refuse_in_handler},
-    errors::bad_value,
+    errors::exception,
+    gate::Gate,
     job::Checkpoint,
     journal::{Journal, Stream},
     runtime::{Handle, runtime},
@@ -45,6 +45,7 @@ impl Streams {
 pub(crate) struct Worker {
     worker: Handle<JobWorker>,
     streams: Handle<Streams>,
+    gate: Gate,
 }
 
 impl Worker {
@@ -52,6 +53,7 @@ impl Worker {
         Self {
             worker: Handle::new("worker", worker),
             streams: Handle::new("worker", Streams::default()),
+            gate: Gate::default(),
         }
     }
 
@@ -61,6 +63,7 @@ impl Worker {
         work: impl FnOnce(&JobWorker) -> Result<(), ClientError> + Send,
     ) -> PyResult<()> {
         refuse_in_handler()?;
+        self.gate.check()?;
         let _entered = runtime()?.enter();
         let worker = self.worker.get()?;
         match py.detach(|| work(&worker)) {
@@ -69,9 +72,22 @@ impl Worker {
         }
     }
 
-    fn checkpointing(&self) -> PyResult<Call<Checkpoint>> {
-        let (worker, streams) = (self.worker.get()?, self.streams.get()?);
+    /// Gives a call its worker once the call begins. A task that is cancelled before that may stay
+    /// in memory for long, and must not keep the directory locked.
+    fn later(&self) -> PyResult<impl FnOnce() -> Result<Arc<JobWorker>, ClientError> + use<>> {
+        let worker = Arc::downgrade(&self.worker.get()?);
+        Ok(move || {
+            worker.upgrade().ok_or_else(|| ClientError::BadRequest {
+                what: "use the worker".into(),
+                why: "it is closed".into(),
+            })
+        })
+    }
+
+    fn checkpointing(&self, gate: Option<Gate>) -> PyResult<Call<Checkpoint>> {
+        let (worker, streams) = (self.later()?, self.streams.get()?);
         Ok(change(async move {
+            let (worker, _closed) = (worker()?, gate.as_ref().map(Gate::close));
             let (streams, mut covered) = (streams.open().clone(), BTreeMap::new());
             for (name, stream) in streams {
                 let end = stream.end();
@@ -83,19 +99,27 @@ impl Worker {
     }
 
     fn checking(&self) -> PyResult<Call<Nothing>> {
-        let worker = self.worker.get()?;
-        Ok(query(async move { worker.check().await.map(nothing) }))
+        let worker = self.later()?;
+        Ok(query(async move { worker()?.check().await.map(nothing) }))
     }
 
     fn opening(&self, name: &str) -> PyResult<Call<Journal>> {
-        let (worker, streams) = (self.worker.get()?, self.streams.get()?);
-        let name: JournalName = arguments::parse("name", name)?;
+        let (worker, streams) = (self.later()?, self.streams.get()?);
+        let (name, gate) = (
+            arguments::parse::<JournalName>("name", name)?,
+            self.gate.clone(),
+        );
         Ok(change(async move {
-            let _turn = streams.opening.lock().await;
+            let (worker, _turn) = (worker()?, streams.opening.lock().await);
             let known = streams.open().get(&name).cloned();
             let stream = match known {
                 Some(stream) => stream,
-                None => Stream::new(worker.open_journal(name.clone()).await?, Some(&worker)).into(),
+                None => Stream::new(
+                    worker.open_journal(name.clone()).await?,
+                    Some(&worker),
+                    gate,
+                )
+                .into(),
             };
             streams.open().insert(name, stream.clone());
             Ok(Journal(Handle::new("journal", stream)))
@@ -103,9 +127,9 @@ impl Worker {
     }
 
     fn publishing(&self, addresses: Addresses) -> PyResult<Call<Nothing>> {
-        let worker = self.worker.get()?;
+        let worker = self.later()?;
         Ok(change(async move {
-            worker.publish_addresses(addresses).await.map(nothing)
+            worker()?.publish_addresses(addresses).await.map(nothing)
         }))
     }
 }
@@ -130,18 +154,10 @@ impl Worker {
         py: Python<'_>,
         #[pyo3(from_py_with = arguments::path)] path: String,
     ) -> PyResult<Vec<u8>> {
-        let directory = self.directory()?;
-        if path.starts_with('/') || path.split('/').any(|it| it == "..") {
-            return Err(bad_value(format!(
-                "{path:?} is not a path within the worker's directory"
-            )));
-        }
-        match py.detach(|| std::fs::read(directory.join(path))) {
-            Err(error) if error.kind() == ErrorKind::NotFound && directory.exists() => {
-                Ok(Vec::new())
-            }
-            read => Ok(read?),
-        }
+        let _entered = runtime()?.enter();
+        let worker = self.worker.get()?;
+        let content = py.detach(|| worker.files().read(&path));
+        Ok(content.map_err(exception)?.unwrap_or_default())
     }
 
     /// Replaces the content of a file, or creates the file.
@@ -151,11 +167,7 @@ impl Worker {
         #[pyo3(from_py_with = arguments::path)] path: String,
         #[pyo3(from_py_with = arguments::data)] data: PyBackedBytes,
     ) -> PyResult<()> {
-        // In this order, the next checkpoint knows the file's last block, and does not send it again.
-        self.change_files(py, |worker| {
-            worker.files().set_len(&path, data.len() as u64)?;
-            worker.files().write_at(&path, 0, &data)
-        })
+        self.change_files(py, |worker| worker.files().replace(&path, &data))
     }
 
     /// Overwrites a file from `offset` on. Creates the file if it is missing.
@@ -194,12 +206,14 @@ impl Worker {
     /// any further change, or resume.
     #[pyo3(signature = (*, timeout=None))]
     fn checkpoint(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Checkpoint> {
-        self.checkpointing()?.wait(py, timeout)
+        self.gate.check()?;
+        self.checkpointing(None)?.wait(py, timeout)
     }
 
     /// `checkpoint` for asyncio.
     fn checkpoint_async<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        self.checkpointing()?.into_coroutine(py)
+        self.checkpointing(Some(self.gate.clone()))?
+            .into_coroutine(py)
     }
 
     /// Raises `RolledBack` or `Fenced` if this worker must stop. Call it while waiting for a peer.
@@ -288,5 +302,15 @@ impl Worker {
     #[pyo3(signature = (*_exception))]
     fn __exit__(&self, _exception: &Bound<'_, PyTuple>) {
         self.close();
+    }
+
+    fn __aenter__(this: Py<Self>, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        query(async { Ok(this) }).into_coroutine(py)
+    }
+
+    #[pyo3(signature = (*_exception))]
+    fn __aexit__<'py>(&self, _exception: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
+        self.close();
+        query(async { Ok(nothing(())) }).into_coroutine(_exception.py())
     }
 }

@@ -17,7 +17,9 @@ use crate::{
 use seen::{Precondition, Seen};
 
 /// Most journals whose last reads are remembered.
-const JOURNALS_MAX: usize = 64;
+const JOURNALS_MAX: usize = 32;
+/// How much is remembered of the bytes before a reader's first offset.
+const PRECEDING_BYTES: u64 = 4096;
 /// How long one wait for the next checkpoint lasts.
 const WAIT_SLICE: Duration = Duration::from_secs(5);
 /// The pause while there is nothing to wait on, because the job has not begun, for example.
@@ -60,7 +62,8 @@ impl Consumer {
     /// checkpoint, such as a savepoint's, discards those.
     ///
     /// # Errors
-    /// As [`Consumer::read`].
+    /// `Refused` at the end of a journal that was removed, alone or with its job; or as
+    /// [`Consumer::read`].
     pub async fn read_confirmed(
         &self,
         journal: &JournalRef,
@@ -84,7 +87,7 @@ impl Consumer {
         let (job, mut reminder, mut awaited) = (&journal.owner.job, Reminder::new(), None);
         loop {
             let found = through_outages(|| async {
-                let line = self.line(job).await?;
+                let (line, _) = self.line(job).await?;
                 Ok((
                     line,
                     self.read_confirmed(journal, from, bytes_max.max(1)).await?,
@@ -92,7 +95,7 @@ impl Consumer {
             });
             let line = match found.await {
                 Ok((line, bytes)) if bytes.is_empty() => line.unwrap_or_default(),
-                Err(error) if from == Offset::ZERO && is_unknown(&error) => {
+                Err(error) if from == Offset::ZERO && awaited.is_none() && is_unknown(&error) => {
                     reminder.remind(|| format!("journal {journal} to be created"));
                     time::sleep(LOOK_EVERY).await;
                     continue;
@@ -112,10 +115,13 @@ impl Consumer {
         }
     }
 
-    /// Forgets the reads of a job's journals. Call this when the reader itself goes back to a
-    /// checkpoint of that job, and takes its offsets from there.
-    pub fn forget(&self, job: &JobName) {
-        self.seen.lock().retain(|(it, _)| it.owner.job != *job);
+    /// Call this when the reader itself goes back to a checkpoint of a job, and takes its offsets
+    /// from there. An offset within an earlier long read is then no longer refused on suspicion.
+    pub fn note_resume(&self, job: &JobName) {
+        let mut all = self.seen.lock();
+        for (_, seen) in all.iter_mut().filter(|(it, _)| it.owner.job == *job) {
+            seen.trust_offsets();
+        }
     }
 
     async fn read_some(
@@ -129,7 +135,7 @@ impl Consumer {
             let read = async {
                 self.check_continuation(journal, &stat, from).await?;
                 let end = match only_confirmed {
-                    true => self.confirmed_end(journal).await?,
+                    true => self.confirmed_end(journal, from).await?,
                     false => Offset(stat.tail),
                 };
                 let to = from.advance(bytes_max).map_or(end, |it| it.min(end));
@@ -137,7 +143,9 @@ impl Consumer {
             };
             let error = match read.await {
                 Ok(bytes) => {
-                    self.with_seen(journal, |it| it.note_read(&stat, from, &bytes));
+                    self.with_seen(journal, |it| {
+                        it.note_read(&stat, from, &bytes, !only_confirmed)
+                    });
                     return Ok(bytes);
                 }
                 Err(error) if error.kind().is_outage() => return Err(error),
@@ -160,18 +168,26 @@ impl Consumer {
     ) -> Result<(), ClientError> {
         let precondition = self.with_seen(journal, |it| it.precondition(stat, at));
         match &precondition {
-            Precondition::None => return Ok(()),
+            // A reader that begins with an offset must notice a truncation while it waits there.
+            Precondition::None => {
+                if at.0 <= stat.tail && !self.with_seen(journal, |it| it.leads_to(at)) {
+                    let from = Offset(at.0.saturating_sub(PRECEDING_BYTES));
+                    let before = self.fetch(journal, stat, (from, at)).await?;
+                    self.with_seen(journal, |it| it.note_read(stat, from, &before, false));
+                }
+                return Ok(());
+            }
             Precondition::Bytes(before) if at.0 <= stat.tail => {
                 let from = Offset(at.0 - before.len() as u64);
                 if self.fetch(journal, stat, (from, at)).await? == *before {
-                    self.with_seen(journal, |it| it.note_read(stat, from, before));
+                    self.with_seen(journal, |it| it.note_read(stat, from, before, false));
                     return Ok(());
                 }
             }
             _ => {}
         }
 
-        self.with_seen(journal, |it| it.note_refusal(at, &precondition));
+        self.with_seen(journal, |it| it.note_refusal(at));
         Err(cut(journal))
     }
 
@@ -201,11 +217,22 @@ impl Consumer {
         Ok(bytes)
     }
 
-    /// How far the recovery line covers a journal.
-    async fn confirmed_end(&self, journal: &JournalRef) -> Result<Offset, ClientError> {
+    /// How far the recovery line covers a journal. Fails if nothing can ever follow `from`.
+    async fn confirmed_end(
+        &self,
+        journal: &JournalRef,
+        from: Offset,
+    ) -> Result<Offset, ClientError> {
         let (worker, mut earlier) = (&journal.owner, None);
+        let covered = |it: &pb::CheckpointStat| {
+            let own = it
+                .offsets
+                .iter()
+                .find(|it| it.journal == journal.journal.as_str());
+            Offset(own.map_or(0, |it| it.offset))
+        };
         loop {
-            let line = self.line(&worker.job).await?;
+            let (line, is_job_removed) = self.line(&worker.job).await?;
             if line == earlier {
                 return Ok(Offset::ZERO);
             }
@@ -215,25 +242,36 @@ impl Consumer {
                 self.client
                     .list_checkpoints(&worker.job, Some(worker), Floor::Linearizable);
             let id = |it: &pb::CheckpointStat| checkpoint_id_from_pb(it.id).ok();
-            let confirmed = listed
-                .await?
-                .checkpoints
-                .into_iter()
-                .filter(|it| id(it) <= line);
-            if let Some(newest) = confirmed.max_by_key(id) {
-                let mut offsets = newest.offsets.into_iter();
-                let own = offsets.find(|it| it.journal == journal.journal.as_str());
-                return Ok(Offset(own.map_or(0, |it| it.offset)));
-            }
+            let mut confirmed = listed.await?.checkpoints;
+            confirmed.retain(|it| id(it) <= line);
+            let Some(newest) = confirmed.iter().max_by_key(|it| id(it)) else {
+                // The line may have moved on, and its checkpoint expired.
+                earlier = line;
+                continue;
+            };
 
-            // The line may have moved on, and its checkpoint expired.
-            earlier = line;
+            // A worker removes a journal by leaving it out of its checkpoints.
+            let end = confirmed.iter().map(covered).max().unwrap_or_default();
+            if from < end || !is_job_removed && covered(newest) == end {
+                return Ok(end);
+            }
+            let why = if is_job_removed {
+                "its job was removed"
+            } else {
+                "its worker has removed it"
+            };
+            return Err(ClientError::Refused {
+                what: format!("read more of journal {journal}"),
+                why: why.into(),
+            });
         }
     }
 
-    async fn line(&self, job: &JobName) -> Result<Option<CheckpointId>, ClientError> {
+    /// The recovery line, and whether the job is removed.
+    async fn line(&self, job: &JobName) -> Result<(Option<CheckpointId>, bool), ClientError> {
         let answer = self.client.line(job, Floor::Linearizable).await?;
-        Ok(checkpoint_id_from_pb(answer.line.or(answer.removed_line)).ok())
+        let line = checkpoint_id_from_pb(answer.line.or(answer.removed_line));
+        Ok((line.ok(), answer.removed_line.is_some()))
     }
 
     async fn stat(&self, journal: &JournalRef) -> Result<pb::JournalStat, ClientError> {

@@ -11,6 +11,8 @@ use crate::{domain::Offset, pb};
 const KEPT_BYTES_MAX: usize = 1 << 20;
 /// Most reads whose ends are known.
 const ENDS_MAX: usize = 64;
+/// Most runs before the current one that are remembered.
+const EARLIER_RUNS_MAX: usize = 3;
 
 /// The reads between two truncations.
 #[derive(Debug, Default)]
@@ -22,7 +24,10 @@ struct Run {
     to: u64,
     /// Where the kept bytes begin, or the read that has brought them if that is earlier.
     from: u64,
+    /// The ends of reads that no later read has continued.
     ends: VecDeque<u64>,
+    /// Whether an offset that cannot be checked must be refused.
+    has_unconfirmed: bool,
 }
 
 impl Run {
@@ -48,6 +53,7 @@ impl Run {
         self.to = self.to.max(to);
         self.from = self.kept_from().min(from);
 
+        self.ends.retain(|it| *it != from);
         self.ends.push_front(to);
         self.ends.truncate(ENDS_MAX);
     }
@@ -66,7 +72,8 @@ pub(super) enum Precondition {
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     current: Run,
-    earlier: Option<Run>,
+    /// The newest comes first.
+    earlier: VecDeque<Run>,
 }
 
 impl Seen {
@@ -81,37 +88,59 @@ impl Seen {
                 },
             );
             if !ended.ends.is_empty() {
-                self.earlier = Some(ended);
+                self.earlier.push_front(ended);
+                self.earlier.truncate(EARLIER_RUNS_MAX);
             }
         }
 
         // A reader may have used only a part of its last read, so any offset within that counts.
-        let (at, current) = (at.0, &self.current);
-        let is_continued = |it: &&Run| {
-            !current.ends.contains(&at)
-                && (it.ends.contains(&at) || it.leads_to(at) && !current.leads_to(at))
-        };
-        let Some(earlier) = self.earlier.as_ref().filter(is_continued) else {
+        let (at, runs) = (at.0, || [&self.current].into_iter().chain(&self.earlier));
+        let continued = runs().find(|it| it.ends.contains(&at));
+        let continued = continued.or_else(|| runs().find(|it| it.leads_to(at)));
+        let Some(run) = continued.filter(|it| !std::ptr::eq(*it, &self.current)) else {
             return Precondition::None;
         };
-        match usize::try_from(at.saturating_sub(earlier.kept_from())) {
-            Ok(bytes @ 1..) if at <= earlier.to => {
-                Precondition::Bytes(earlier.kept.range(..bytes).copied().collect())
+        match usize::try_from(at.saturating_sub(run.kept_from())) {
+            Ok(bytes @ 1..) if at <= run.to => {
+                Precondition::Bytes(run.kept.range(..bytes).copied().collect())
             }
-            _ => Precondition::Unknown,
+            _ if run.has_unconfirmed => Precondition::Unknown,
+            _ => Precondition::None,
         }
     }
 
-    /// Follows a precondition that has failed. If that may have been a false alarm, it is the last.
-    pub(super) fn note_refusal(&mut self, at: Offset, failed: &Precondition) {
-        if *failed == Precondition::Unknown || self.current.leads_to(at.0) {
-            self.earlier = None;
+    /// Whether a read since the last truncation has returned the byte before `at`.
+    pub(super) fn leads_to(&self, at: Offset) -> bool {
+        self.current.leads_to(at.0)
+    }
+
+    /// Follows a refused read. If that may have continued a read of the current run instead, the
+    /// offset is not refused again.
+    pub(super) fn note_refusal(&mut self, at: Offset) {
+        if self.leads_to(at) {
+            for run in &mut self.earlier {
+                run.ends.retain(|it| *it != at.0);
+            }
         }
     }
 
-    pub(super) fn note_read(&mut self, journal: &pb::JournalStat, from: Offset, bytes: &[u8]) {
+    /// From now on, only offsets that are known to be wrong are refused for the reads so far.
+    pub(super) fn trust_offsets(&mut self) {
+        for run in self.earlier.iter_mut().chain([&mut self.current]) {
+            run.has_unconfirmed = false;
+        }
+    }
+
+    pub(super) fn note_read(
+        &mut self,
+        journal: &pb::JournalStat,
+        from: Offset,
+        bytes: &[u8],
+        may_go: bool,
+    ) {
         if self.current.id == (journal.id, journal.end_cuts()) && !bytes.is_empty() {
             self.current.note(from.0, bytes);
+            self.current.has_unconfirmed |= may_go;
         }
     }
 }
@@ -130,7 +159,7 @@ mod tests {
 
     fn read(seen: &mut Seen, cuts: u64, at: u64, bytes: &[u8]) -> Precondition {
         let first = seen.precondition(&after(cuts), Offset(at));
-        seen.note_read(&after(cuts), Offset(at), bytes);
+        seen.note_read(&after(cuts), Offset(at), bytes, true);
         first
     }
 
@@ -157,5 +186,13 @@ mod tests {
         assert_eq!(read(&mut seen, 1, 16, b""), Precondition::Bytes(vec![7]));
         assert_eq!(read(&mut seen, 1, 15, b""), Precondition::Unknown);
         assert_eq!(read(&mut seen, 1, 5, b""), Precondition::None);
+
+        // A refusal holds, also after further runs, until the reader has gone back to a checkpoint.
+        seen.note_refusal(Offset(15));
+        read(&mut seen, 1, 0, b"ab");
+        assert_eq!(read(&mut seen, 2, 15, b""), Precondition::Unknown);
+        seen.trust_offsets();
+        assert_eq!(read(&mut seen, 2, 15, b""), Precondition::None);
+        assert_eq!(read(&mut seen, 2, 16, b""), Precondition::Bytes(vec![7]));
     }
 }

@@ -29,6 +29,7 @@ pub(super) mod went_back;
 use std::{
     collections::BTreeMap,
     future::Future,
+    io::ErrorKind,
     path::{Path, PathBuf},
     sync::{Arc, MutexGuard},
 };
@@ -47,7 +48,7 @@ use super::{
 use crate::{
     codec::ops::Op,
     domain::{CheckpointId, Epoch, JournalName, Offset, WorkerRef},
-    env::{fs, sync::Mutex, task},
+    env::{fs, observe, sync::Mutex, task},
 };
 use fold::{Checkpoints, Compactor};
 use names::Names;
@@ -158,7 +159,59 @@ impl JournaledDir {
     /// through a file), and for a range that no file can have; nothing is changed then. The error that stopped the mirror for
     /// good; nothing is changed then either. `Local` when a file operation failed: then only a new open or a restore helps.
     pub fn write_at(&self, path: &str, offset: u64, data: &[u8]) -> Result<(), ClientError> {
+        self.write(&mut self.ready(path)?, path, offset, data)
+    }
+
+    /// Replaces the content of the file at `path`, or creates the file. No checkpoint has only a
+    /// part of this change.
+    ///
+    /// # Errors
+    /// As [`JournaledDir::write_at`].
+    pub fn replace(&self, path: &str, data: &[u8]) -> Result<(), ClientError> {
+        // In this order, the scan knows the file's last block, and does not send it again.
         let mut changing = self.ready(path)?;
+        let resize = Op::SetLength {
+            path: Bytes::copy_from_slice(path.as_bytes()),
+            length: data.len() as u64,
+        };
+        self.change(&mut changing, resize)?;
+        self.write(&mut changing, path, 0, data)
+    }
+
+    /// Reads the file at `path`; `None` if there is none. Unlike an ordinary read, this does not
+    /// release the `fcntl` locks that the process has on the file, as SQLite does.
+    ///
+    /// # Errors
+    /// `BadRequest` for a path that leaves the directory; or `Local`.
+    pub fn read(&self, path: &str) -> Result<Option<Vec<u8>>, ClientError> {
+        if let Err(refusal) = self.map.resolve(path.as_bytes()) {
+            let (what, why) = (
+                format!("read {path:?} in {}", self.directory.display()),
+                refusal.to_string(),
+            );
+            return Err(ClientError::BadRequest { what, why });
+        }
+
+        let path = self.directory.join(path);
+        match observe::read(&path) {
+            Err(error)
+                if error.kind() == ErrorKind::NotFound && fs::metadata(&self.directory).is_ok() =>
+            {
+                Ok(None)
+            }
+            read => read
+                .map(Some)
+                .map_err(|error| ClientError::local("read", path, error)),
+        }
+    }
+
+    fn write(
+        &self,
+        changing: &mut Changing<'_>,
+        path: &str,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<(), ClientError> {
         let end = offset.checked_add(data.len() as u64);
         if end.is_none_or(|end| end > FILE_BYTES_MAX) {
             let why = no_file_holds(offset, data.len() as u64);
@@ -174,7 +227,7 @@ impl JournaledDir {
                 data: Bytes::copy_from_slice(part),
             };
             // Only the first part can be refused; after it the file is open.
-            self.change(&mut changing, op)?;
+            self.change(changing, op)?;
             at = at.saturating_add(part.len() as u64);
             rest = behind;
             if rest.is_empty() {
@@ -360,7 +413,11 @@ impl JournaledDir {
     fn ready(&self, path: &str) -> Result<Changing<'_>, ClientError> {
         let bad = |why| self.bad_change(path.as_bytes(), why);
         let resolved = self.map.resolve(path.as_bytes());
-        resolved.map_err(|refusal| bad(refusal.to_string()))?;
+        if resolved.map_err(|refusal| bad(refusal.to_string()))?[0]
+            == scan::ATTRIBUTES_FILE.as_bytes()
+        {
+            return Err(bad("the name is reserved".into()));
+        }
         let (index, names) = (self.scanner.lock(), self.names.lock());
         let journals = self.identity.journals.keys().chain(&names.raw_journals);
         if identity::is_reserved(&self.map, path.as_bytes(), journals) {

@@ -53,14 +53,22 @@ impl JournaledDir {
         }
 
         let (local, path) = (self.local(), name.as_str());
+        let is_in_the_way = |file: &[u8]| {
+            let rest = file
+                .strip_prefix(b"./")
+                .unwrap_or(file)
+                .strip_prefix(path.as_bytes());
+            matches!(rest, Some([] | [b'/', ..]))
+        };
         if identity::is_own_name(path.as_bytes())
+            || path == super::scan::ATTRIBUTES_FILE
             || fs::symlink_metadata(self.directory.join(path)).is_ok()
-            || local.made.has(path.as_bytes())
-            || names.removed_files.iter().any(|it| it == path)
+            || local.made.any(is_in_the_way)
+            || names.removed_files.iter().any(|it| is_in_the_way(it))
         {
             return Err(ClientError::BadRequest {
                 what: format!("open journal {name}"),
-                why: "a file of the worker has or had that name".into(),
+                why: "a file or directory of the worker has or had that name".into(),
             });
         }
         names.raw_journals.insert(name.clone());

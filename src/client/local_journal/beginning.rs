@@ -52,8 +52,8 @@ impl MadeFiles {
         self.0.len() as u64
     }
 
-    pub(in crate::client) fn has(&self, path: &[u8]) -> bool {
-        self.0.contains_key(path)
+    pub(in crate::client) fn any(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+        self.0.keys().any(|path| is_wanted(path))
     }
 
     #[cfg(feature = "cli")]

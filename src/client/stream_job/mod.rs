@@ -11,6 +11,7 @@ mod worker;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -39,6 +40,11 @@ pub enum JobError {
     /// The job was rolled back. Drop the worker, and [resume](Job::resume) it.
     #[error("job {0} was rolled back; resume the worker, and do not publish unconfirmed results")]
     RolledBack(JobName),
+    /// A file has changed while a checkpoint was saving it. The call has made no checkpoint.
+    #[error(
+        "cannot save {0:?} in a checkpoint: it has changed while it was being saved; pause its writer, and repeat the call"
+    )]
+    FileChanged(PathBuf),
     /// Any other failure. After `EpochFenced`, another process is this worker: do not resume it.
     #[error(transparent)]
     Client(#[from] ClientError),

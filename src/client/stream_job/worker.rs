@@ -7,7 +7,8 @@ use tokio::sync::Mutex as AsyncMutex;
 use super::{JobError, removed_journals::RemovedJournals, resume::Attempt};
 use crate::{
     client::{
-        AppendOptions, AppendStream, ClientError, Floor, JournaledDir, journaled_dir::OnOutage,
+        AppendOptions, AppendStream, ClientError, Floor, JournaledDir,
+        journaled_dir::{OnOutage, scan::ScanError},
         waiting::through_outages,
     },
     domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, Rejected, WorkerRef},
@@ -66,12 +67,12 @@ impl JobWorker {
     }
 
     /// Makes the directory's files durable, as the checkpoint with the next number. Waits through
-    /// any outage, and logs a long wait.
+    /// any outage, and logs a long wait. A change during the call may or may not be included.
     ///
     /// # Errors
-    /// `RolledBack`; `Refused` for a file that cannot be saved, or that changes during the call;
-    /// or as [`JournaledDir::checkpoint`]. A call that has failed or was cancelled uses up no
-    /// number. Unless it was `Refused`, repeat it before any further change, or resume the worker.
+    /// `RolledBack`; `FileChanged`; `Refused` for a file that cannot be saved; or as
+    /// [`JournaledDir::checkpoint`]. A call that has failed or was cancelled uses up no number. If
+    /// its effect is unknown, repeat it before any further change, or resume the worker.
     pub async fn checkpoint(&self) -> Result<CheckpointId, JobError> {
         self.checkpoint_covering(BTreeMap::new()).await
     }
@@ -94,14 +95,16 @@ impl JobWorker {
             rollback_epoch: self.attempt.rollback_epoch,
             number: self.last_checkpoint().number.saturating_add(1),
         };
-        if let Err(error) = Box::pin(self.commit(id, &mut progress)).await {
-            return Err(self.explain(error).await);
+        match Box::pin(self.commit(id, &mut progress)).await {
+            Ok(()) => {}
+            Err(ScanError::Changed(path)) => return Err(JobError::FileChanged(path)),
+            Err(ScanError::Client(error)) => return Err(self.explain(error).await),
         }
         *self.last.lock() = id;
         Ok(id)
     }
 
-    async fn commit(&self, id: CheckpointId, progress: &mut Progress) -> Result<(), ClientError> {
+    async fn commit(&self, id: CheckpointId, progress: &mut Progress) -> Result<(), ScanError> {
         let removed = self.removed.names();
         progress.covered.retain(|name, _| !removed.contains(name));
         if !progress.is_unanswered {

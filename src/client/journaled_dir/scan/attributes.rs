@@ -16,7 +16,7 @@ use crate::{
     env::fs,
 };
 
-pub(super) const FILE: &str = ".dos-attributes";
+pub(in crate::client) const FILE: &str = ".dos-attributes";
 
 /// Empty for a directory of ordinary files.
 pub(super) fn encode(tree: &Tree) -> Vec<u8> {

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    attributes,
+    ScanError, attributes,
     blocks::{Blocks, READ_BYTES, Sink},
     tree::{Excludes, Tree, place},
 };
@@ -66,7 +66,7 @@ impl Index {
         (root, ops_journals): (PathBuf, Vec<JournalName>),
         (excludes, attributes): (Excludes, &[u8]),
         context: &Context<'_>,
-    ) -> Result<Self, ClientError> {
+    ) -> Result<Self, ScanError> {
         let mut tree = Tree::list(&root, &Excludes::default())?;
         tree.leave_out(&ops_journals);
         let names = context.journals.iter();
@@ -113,7 +113,7 @@ impl Index {
     }
 
     /// Appends the records that make the journal's files equal to the directory's.
-    pub(super) fn save(&mut self, context: &Context<'_>) -> Result<(), ClientError> {
+    pub(super) fn save(&mut self, context: &Context<'_>) -> Result<(), ScanError> {
         let tree = self.list(context)?;
         if self.update(&tree, context)?.is_none() {
             return Ok(());
@@ -131,7 +131,7 @@ impl Index {
             None => self.update(&tree, context)?,
         };
         changed.map_or(Ok(()), |path| {
-            Err(changed_meanwhile(place(&self.root, &path)))
+            Err(ScanError::Changed(place(&self.root, &path)))
         })
     }
 
@@ -165,7 +165,7 @@ impl Index {
     }
 
     /// One pass. Returns a path that had changed, if any.
-    fn update(&mut self, tree: &Tree, context: &Context<'_>) -> Result<Option<Bytes>, ClientError> {
+    fn update(&mut self, tree: &Tree, context: &Context<'_>) -> Result<Option<Bytes>, ScanError> {
         // Removals come first, because a new file may have the name of a former directory.
         let gone = self
             .files
@@ -187,7 +187,7 @@ impl Index {
         &mut self,
         tree: &Tree,
         context: &Context<'_>,
-    ) -> Result<Option<Bytes>, ClientError> {
+    ) -> Result<Option<Bytes>, ScanError> {
         let is_unchanged = |path, stamp| {
             let saved = self.files.get::<Bytes>(path);
             saved.is_some_and(|it| it.is_settled && it.stamp == Some(stamp))
@@ -212,9 +212,9 @@ impl Index {
                 match saved.read((&place, path), &mut buffer, send, is_cancelled) {
                     Ok(true) => Ok(()),
                     Err(error) if !is_sign_of_change(&error) => {
-                        Err(ClientError::local("read", place, error))
+                        Err(ClientError::local("read", place, error).into())
                     }
-                    _ => Err(changed_meanwhile(place)),
+                    _ => Err(ScanError::Changed(place)),
                 }
             })
         };
@@ -227,7 +227,8 @@ impl Index {
 
         let (read, appended) = observe::keeping_locks(read, append)
             .map_err(|error| ClientError::local("start a thread to read", root, error))?;
-        appended.and_then(|changed| read.map(|()| changed))
+        let changed = appended?;
+        read.map(|()| changed)
     }
 }
 
@@ -254,13 +255,6 @@ impl SavedFile {
 
 fn is_sign_of_change(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
-}
-
-fn changed_meanwhile(path: PathBuf) -> ClientError {
-    ClientError::Refused {
-        what: format!("save {path:?} in a checkpoint"),
-        why: "it has changed while it was being saved; stop its writer during checkpoints, or exclude it".into(),
-    }
 }
 
 fn lock_inode(root: &Path) -> Result<(u64, u64), ClientError> {

@@ -13,13 +13,16 @@ mod blocks;
 mod index;
 mod tree;
 
-use std::sync::{
-    Arc, MutexGuard,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 pub(in crate::client) use self::{
-    attributes::apply as apply_attributes,
+    attributes::{FILE as ATTRIBUTES_FILE, apply as apply_attributes},
     tree::{Excludes, refuse_foreign},
 };
 use super::JournaledDir;
@@ -31,6 +34,14 @@ use crate::{
 };
 use index::Context;
 pub(super) use index::Index;
+
+#[derive(Debug, thiserror::Error)]
+pub(in crate::client) enum ScanError {
+    #[error("{0:?} has changed while it was being read")]
+    Changed(PathBuf),
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
 
 /// Has no index while the scan is off. A scan holds the lock, so the directory's methods wait for it.
 #[derive(Debug, Default)]
@@ -76,7 +87,7 @@ impl JournaledDir {
             self.directory.clone(),
             ops.map(|(name, _)| name.clone()).collect(),
         );
-        self.with_index(move |index, context| {
+        let begun = self.with_index(move |index, context| {
             // The journal has these files already.
             let context = Context {
                 append: &|_| Ok(()),
@@ -88,18 +99,25 @@ impl JournaledDir {
                 &context,
             )?);
             Ok(())
+        });
+        begun.await.map_err(|error| match error {
+            ScanError::Client(error) => error,
+            changed => ClientError::unusable(
+                &self.directory,
+                changed.to_string(),
+                "stop its writer, and resume again",
+            ),
         })
-        .await
     }
 
     /// Appends all changes that were made without this type's methods, unless the scan is off.
     ///
     /// # Errors
-    /// `Refused` names a path that cannot be saved, or that has changed during the call. The
-    /// journal may then end with a torn copy, so no checkpoint may follow before a call succeeds.
-    pub(in crate::client) async fn scan(&self) -> Result<(), ClientError> {
+    /// A path cannot be saved, or has changed during the call. The journal may then end with a torn
+    /// copy, so no checkpoint may follow before a call succeeds.
+    pub(in crate::client) async fn scan(&self) -> Result<(), ScanError> {
         if let Some(failure) = self.handle.failure() {
-            return Err(failure);
+            return Err(failure.into());
         }
         self.with_index(|index, context| index.as_mut().map_or(Ok(()), |it| it.save(context)))
             .await
@@ -107,8 +125,8 @@ impl JournaledDir {
 
     async fn with_index(
         &self,
-        work: impl FnOnce(&mut Option<Index>, &Context<'_>) -> Result<(), ClientError> + Send + 'static,
-    ) -> Result<(), ClientError> {
+        work: impl FnOnce(&mut Option<Index>, &Context<'_>) -> Result<(), ScanError> + Send + 'static,
+    ) -> Result<(), ScanError> {
         let (index, local) = (self.scanner.0.clone(), self.local.clone());
         let (names, announce) = (self.names.clone(), self.mirror.announcer());
         let cancel = CancelOnDrop::default();

@@ -27,51 +27,62 @@ use crate::{
 
 /// The paths that the scan leaves out, as in a `.gitignore` without `!`.
 #[derive(Debug, Clone, Default)]
-pub(in crate::client) struct Excludes {
-    names: Vec<Pattern>,
-    paths: Vec<Pattern>,
+pub(in crate::client) struct Excludes(Vec<Exclude>);
+
+#[derive(Debug, Clone)]
+struct Exclude {
+    pattern: Pattern,
+    /// Whether it is for paths from the top, rather than for names.
+    is_path: bool,
+    only_directories: bool,
 }
 
 impl Excludes {
     pub(in crate::client) fn new(patterns: &[String]) -> Result<Self, ClientError> {
-        let mut excludes = Self::default();
-        for given in patterns {
+        let parse = |given: &String| {
             let bad = |why: &str| ClientError::BadRequest {
                 what: format!("exclude {given:?}"),
                 why: why.into(),
             };
-            let text = given.trim_end_matches('/');
-            let is_path = text.contains('/');
-            let text = text.trim_start_matches("./").trim_start_matches('/');
+            let path = given.trim_end_matches('/');
+            let text = path.trim_start_matches("./").trim_start_matches('/');
             if text.split('/').any(|name| matches!(name, "" | "." | "..")) {
                 return Err(bad(
                     "a pattern is a name, or a path within the worker's directory",
                 ));
             }
-
-            let pattern = Pattern::new(text).map_err(|error| bad(error.msg))?;
-            match is_path {
-                true => excludes.paths.push(pattern),
-                false => excludes.names.push(pattern),
+            if given.starts_with('!') {
+                return Err(bad("a pattern cannot make an exception to another one"));
             }
-        }
-        Ok(excludes)
+
+            Ok(Exclude {
+                pattern: Pattern::new(text).map_err(|error| bad(error.msg))?,
+                is_path: path.contains('/'),
+                only_directories: given.ends_with('/'),
+            })
+        };
+        patterns
+            .iter()
+            .map(parse)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
-    fn has(&self, parent: &[u8], name: &[u8]) -> bool {
+    fn has(&self, parent: &[u8], name: &[u8], is_directory: bool) -> bool {
         let options = MatchOptions {
             require_literal_separator: true,
             ..MatchOptions::new()
         };
-        let is_among = |patterns: &[Pattern], text: &[u8]| {
-            let mut patterns = patterns.iter();
-            patterns.any(|it| it.matches_with(&String::from_utf8_lossy(text), options))
+        let matches = |it: &Exclude| {
+            let text = join(if it.is_path { parent } else { b"" }, name);
+            (is_directory || !it.only_directories)
+                && it
+                    .pattern
+                    .matches_with(&String::from_utf8_lossy(&text), options)
         };
 
         // The library's own files are saved whatever the patterns say.
-        !(parent.is_empty() && name.starts_with(b".dos-"))
-            && (is_among(&self.names, name)
-                || !self.paths.is_empty() && is_among(&self.paths, &join(parent, name)))
+        !(parent.is_empty() && name.starts_with(b".dos-")) && self.0.iter().any(matches)
     }
 }
 
@@ -198,11 +209,15 @@ fn entries(
         name => identity::is_own_name(name) || name.starts_with(b".dos-restoring-"),
     };
     let is_wanted = |name: &OsStr| {
-        !(parent.is_empty() && is_internal(name) || excludes.has(parent, name.as_bytes()))
+        !(parent.is_empty() && is_internal(name) || excludes.has(parent, name.as_bytes(), false))
     };
 
     let mut found = Vec::new();
-    let add = |name: &OsStr, metadata| found.push((join(parent, name.as_bytes()), metadata));
+    let add = |name: &OsStr, metadata: Metadata| {
+        if !(metadata.is_dir() && excludes.has(parent, name.as_bytes(), true)) {
+            found.push((join(parent, name.as_bytes()), metadata));
+        }
+    };
     observe::list(&directory, is_wanted, add)
         .map_err(|error| ClientError::local("list", directory, error))?;
     Ok(found)
