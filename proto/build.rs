@@ -13,6 +13,12 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "BlockHash",
     "ChangeJob",
     "Deploy",
+    "DeployAttempt",
+    "DeployEntry",
+    "DeployProgress",
+    "DeployRecord",
+    "DeployStart",
+    "DeployTurn",
     "Deploys",
     "FencePast",
     "FilePart",
@@ -28,12 +34,14 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "NoteDeploy",
     "ReadFilesRequest",
     "ReadFilesResponse",
+    "RecordDeploy",
     "RepairStat",
     "ReportRepair",
     "ReportUsage",
     "RewindStep",
     "RollBackRequest",
     "RollBackResponse",
+    "RollbackStart",
     "RollbackTarget",
     "RunnerDeploy",
     "SavepointStat",
@@ -84,6 +92,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Some messages were released with these, which prost leaves out once there is a list of messages inside.
         .type_attribute(".dos.v1.Lease", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.Deploys", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.DeployRecord", "#[derive(Eq, Hash)]")
+        .enum_attribute(".dos.v1.RecordDeploy.step", "#[derive(Eq)]")
         .type_attribute(".dos.v1.TlsStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")

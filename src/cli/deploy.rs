@@ -6,18 +6,20 @@ use clap::Args;
 
 use super::{confirm::confirm, run::line::RunFlags};
 use crate::{
-    console::{Context, Exit, Failure, arguments::positive_duration, fields, or_dash},
+    console::{
+        Column, Context, Exit, Failure, arguments::positive_duration, fields, or_dash, table,
+    },
     domain::WorkerRef,
     health::words::listed,
     quote::argument,
     run::env_file::EnvFile,
     ssh::{
         Application, Targets,
-        deploy::{self, Deployed, Release, Rollback, user},
+        deploy::{self, Deployed, ListedDeploy, Release, Rollback, user},
     },
 };
 
-/// Deploy a program to a primary and its standbys, through ssh
+/// Deploy a program to its hosts through ssh, or roll a deploy back
 #[derive(Debug, Args)]
 #[command(mut_arg("ssh", |it| it.required(true)))]
 #[command(after_help = "\
@@ -25,6 +27,8 @@ Examples:
   dos-cluster deploy --ssh root@n1,root@n2 --user shop shop/web --dir /srv/shop \\
     --copy ./shop --env-file shop.env --publish 80=3000,from=host -- {app}/serve
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback
+  dos-cluster deploy --ssh root@n1,root@n2 shop/web --history
+  dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback --to 3
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --remove
 
 Gives each host the application, a systemd unit with `run --standby`, the user, fuse3 and a certificate. Returns when the program serves and
@@ -33,12 +37,16 @@ the standbys have caught up. In --address, --advertise and --host-name, {host} s
 Run it again for a new version. It updates the standbys, switches over with a bookmark, and
 updates the old primary. A host that is left out does not take over any more. If the new version
 does not serve, the old one is put back, and the exit code is 1. Exit code 4 means that nothing
-was changed.")]
+was changed.
+
+--rollback undoes the last deploy, together with the writes of its version. If that deploy was
+refused or undone, or was rolled back already, no write is discarded. To go further back, name an
+entry of --history with --to.")]
 pub(super) struct Deploy {
     #[command(flatten)]
     targets: Targets,
     /// User that runs the program; it is created where it is missing
-    #[arg(long, value_name = "NAME", value_parser = user::name, required_unless_present_any = ["remove", "rollback"])]
+    #[arg(long, value_name = "NAME", value_parser = user::name, required_unless_present_any = ["remove", "rollback", "history"])]
     user: Option<String>,
     /// Folder with the application, which each host gets beside its earlier versions; {app} in an argument and $DOS_APP name the copy
     #[arg(long, value_name = "DIR", conflicts_with = "remove")]
@@ -56,6 +64,12 @@ pub(super) struct Deploy {
     /// current version
     #[arg(long, conflicts_with = "remove")]
     rollback: bool,
+    /// Entry of --history that the rollback returns to [default: the one before the last deploy]
+    #[arg(long, value_name = "ENTRY", requires = "rollback")]
+    to: Option<u64>,
+    /// Show the last deploys and rollbacks
+    #[arg(long, conflicts_with_all = ["remove", "rollback", "copy"])]
+    history: bool,
     /// Do not ask before a rollback
     #[arg(long, requires = "rollback")]
     yes: bool,
@@ -66,33 +80,66 @@ pub(super) struct Deploy {
 impl Deploy {
     async fn roll_back(&self, context: &Context, worker: WorkerRef) -> Result<Exit, Failure> {
         let name = worker.to_string();
-        let Some(rollback) = Rollback::check(context, &self.targets, worker).await? else {
+        let Some(rollback) = Rollback::check(context, &self.targets, worker, self.to).await? else {
             return Ok(Exit::Done);
         };
-        context.output.warn(&format!("warning: {}", rollback.cost));
-        if !self.yes {
-            confirm(
-                context,
-                "Go back to the previous version and its files",
-                &[&name],
-            )
-            .await?;
+        if let Some(cost) = &rollback.cost {
+            context.output.warn(&format!("warning: {cost}"));
+            if !self.yes {
+                confirm(context, "Go back to that version and its files", &[&name]).await?;
+            }
         }
 
         let source = rollback.source.clone();
         let done = rollback.run(context, self.wait).await?;
         context.output.show(&done, |it| {
-            let copy = format!(
-                "{source} && dos-cluster restore --copy --at {} --to DIR {}",
-                it.discarded,
-                argument(&name)
-            );
-            fields(&[
+            let copy = |at| {
+                let worker = argument(&name);
+                format!("{source} && dos-cluster restore --copy --at {at} --to DIR {worker}")
+            };
+            let mut lines = vec![
                 ("rolled back", it.worker.clone()),
-                ("to the files of", it.bookmark.clone()),
-                ("to read the discarded writes", copy),
-            ])
+                ("to entry", it.entry.to_string()),
+                ("updated hosts", or_dash(listed(&it.hosts))),
+            ];
+            lines.extend(it.bookmark.clone().map(|it| ("to the files of", it)));
+            lines.extend(
+                it.discarded
+                    .as_ref()
+                    .map(|it| ("to read the discarded writes", copy(it))),
+            );
+            fields(&lines)
         })?;
+        Ok(Exit::Done)
+    }
+
+    async fn show_history(&self, context: &Context, worker: WorkerRef) -> Result<Exit, Failure> {
+        fn yes_or_no(is: bool) -> String {
+            if is { "yes" } else { "no" }.into()
+        }
+        let columns: &[Column<ListedDeploy>] = &[
+            ("entry", |it| it.entry.to_string()),
+            ("time", |it| it.time.clone()),
+            ("action", |it| {
+                it.rollback_to
+                    .map_or("deploy".into(), |to| format!("rollback to {to}"))
+            }),
+            ("version", |it| it.version.clone()),
+            ("state", |it| it.state.into()),
+            ("served", |it| yes_or_no(it.served)),
+            ("target", |it| yes_or_no(it.is_target)),
+            ("bookmark", |it| or_dash(it.bookmark.as_ref())),
+        ];
+
+        let history = deploy::history(context, &self.targets, worker).await?;
+        context
+            .output
+            .show(&history, |it| table(&it.deploys, columns))?;
+        if let Some(time) = &history.unfinished_deploy {
+            context.output.talk(&format!(
+                "note: the last deploy, at {time}, has not succeeded"
+            ));
+        }
         Ok(Exit::Done)
     }
 
@@ -101,15 +148,30 @@ impl Deploy {
         if self.rollback {
             return Box::pin(self.roll_back(context, worker)).await;
         }
+        if self.history {
+            return Box::pin(self.show_history(context, worker)).await;
+        }
         let Some(user) = self.user.clone().filter(|_| !self.remove) else {
             deploy::remove(context, &self.targets, worker).await?;
             return Ok(Exit::Done);
         };
+
+        let release = match self.release(user) {
+            Ok(release) => release,
+            Err(it) => return Err(deploy::note_refusal(context, &self.targets, &worker, it).await),
+        };
+        if let Some(deployed) = deploy::deploy(context, &self.targets, worker, release).await? {
+            show(context, &deployed)?;
+        }
+        Ok(Exit::Done)
+    }
+
+    fn release(&self, user: String) -> Result<Release, Failure> {
         let line = self
             .flags
             .line(self.targets.ssh.len(), self.copy.is_some())?;
         let env_file = self.flags.env_file().map(PathBuf::as_path);
-        let release = Release {
+        Ok(Release {
             line,
             user,
             variables: env_file
@@ -123,11 +185,7 @@ impl Deploy {
                 .transpose()?,
             wait: self.wait,
             no_bookmark: self.no_bookmark,
-        };
-        if let Some(deployed) = deploy::deploy(context, &self.targets, worker, release).await? {
-            show(context, &deployed)?;
-        }
-        Ok(Exit::Done)
+        })
     }
 }
 

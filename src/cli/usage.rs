@@ -14,6 +14,8 @@ use crate::console::{
     output::Format,
 };
 
+const ROLLBACK: &str = "to undo a deploy: dos-cluster deploy --ssh HOST,HOST JOB/WORKER --rollback";
+
 /// Show the help of a command
 #[derive(Debug, Args)]
 #[command(
@@ -59,18 +61,39 @@ pub(super) fn report(words: &[OsString], error: clap::Error) -> Exit {
         log::set_format(LogFormat::Json);
     }
     let for_programs = exit == Exit::Usage && wants_json(words);
+    let is_guess = guesses_rollback(words, &error);
+    let failure = || match is_guess {
+        true => failure(&error).try_next(ROLLBACK),
+        false => failure(&error),
+    };
     if for_programs {
-        Output::new(Format::Json).failure(&failure(&error));
-    } else if error.kind() == ErrorKind::MissingSubcommand
+        Output::new(Format::Json).failure(&failure());
+    } else if is_guess
+        || error.kind() == ErrorKind::MissingSubcommand
         || (exit == Exit::Usage && !log::is_plain())
     {
         // clap would list all commands, even hidden ones, and knows nothing of the log's format.
-        Output::new(Format::Table).failure(&failure(&error));
+        Output::new(Format::Table).failure(&failure());
     } else {
         // If nobody reads the output, there is nothing to report.
         error.print().ok();
     }
     exit
+}
+
+/// Whether a wrong command line looks for a way to undo a deploy, as `worker rollback` does.
+fn guesses_rollback(words: &[OsString], error: &clap::Error) -> bool {
+    let is_guess = |word: &str| ["rollback", "roll-back", "revert", "undo"].contains(&word);
+    match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(word)) if error.kind() == ErrorKind::InvalidSubcommand => {
+            is_guess(word)
+        }
+        _ => {
+            let follows =
+                |it: &[OsString]| it[0] == "deploy" && it[1].to_str().is_some_and(is_guess);
+            error.use_stderr() && words.windows(2).any(follows)
+        }
+    }
 }
 
 /// Repeats the parse without environment variables: clap's usage lines would show options set there as if they were required. A
@@ -191,6 +214,21 @@ mod tests {
             "x -o json -o table",
         ] {
             assert!(!wants_json(&words(line)), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_guess_at_a_rollback_is_recognised() {
+        for (line, expected) in [
+            ("x worker rollback shop/web", true),
+            ("x rollback shop/web", true),
+            ("x worker undo", true),
+            ("x deploy rollback shop/web", true),
+            ("x job rollback", false),
+            ("x worker nonsense", false),
+        ] {
+            let error = help::parse(words(line)).unwrap_err();
+            assert_eq!(guesses_rollback(&words(line), &error), expected, "{line}");
         }
     }
 

@@ -42,9 +42,18 @@ pub(crate) const STANDBYS_MAX: usize = 8;
 pub(crate) const PUBLISHED_PORTS_MAX: usize = 16;
 /// Most replaced beginnings that are kept of one journal. Beyond it two are merged, which shortens no reach.
 pub(crate) const GENERATIONS_MAX: usize = 256;
-/// Most bookmarks of one worker that people have made, and that undo rewinds.
+/// Most bookmarks of one worker that people have made. Deploys can have as many again.
 pub(crate) const BOOKMARKS_MAX: usize = 64;
+/// Most bookmarks of one worker that undo rewinds.
 pub(crate) const UNDOS_MAX: usize = 256;
+/// Most entries in the record of a worker's deploys.
+pub(crate) const DEPLOYS_MAX: usize = 10;
+/// How many versions of a deployed program each host keeps.
+pub(crate) const VERSIONS_KEPT: usize = 3;
+const _: () = assert!(
+    VERSIONS_KEPT + 1 < DEPLOYS_MAX && DEPLOYS_MAX < BOOKMARKS_MAX,
+    "at each limit there is something that no rollback needs"
+);
 /// Most positions whose times one call asks for.
 #[cfg(feature = "server")]
 pub(crate) const POSITIONS_MAX: usize = 4096;

@@ -7,6 +7,7 @@
 mod bench;
 pub mod checkpoint;
 pub mod commands;
+pub(crate) mod deploys;
 mod deprecated;
 pub mod endpoint;
 pub(crate) mod history;

@@ -44,8 +44,10 @@ impl ClusterVersion {
     /// The servers record which rollback has fenced a worker, and bring a removed job back.
     /// They also notice when a legacy worker leaves its job, or joins it again.
     pub const ROLLBACKS: Self = Self(16);
+    /// The servers [record](super::RecordDeploy) each deploy, and make its bookmark.
+    pub const DEPLOY_RECORDS: Self = Self(17);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::ROLLBACKS;
+    pub const NEWEST: Self = Self::DEPLOY_RECORDS;
 }
 
 impl Default for ClusterVersion {

@@ -456,7 +456,9 @@ fn files_unused(report: &Report, found: &mut Finding) {
 }
 
 fn hosts_differ(report: &Report, found: &mut Finding) {
-    found.advise("repeat the last `dos-cluster deploy`, and name that host in --ssh");
+    found.advise(
+        "repeat the last `dos-cluster deploy` or its --rollback, and name that host in --ssh",
+    );
     for stat in &report.differing_hosts {
         let (name, all) = concerned(stat);
         found.fact(format!("{all}: {}", stat.why));

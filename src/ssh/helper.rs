@@ -88,10 +88,10 @@ pub(super) enum Step {
         app: String,
         unix_s: u64,
     },
-    /// Removes all but so many entries of a directory. The `current` one stays, and those that were current last.
+    /// Removes the entries of a directory, except those that are `needed`, and so many of the newest others.
     Prune {
         dir: String,
-        current: Option<String>,
+        needed: Vec<String>,
         keep: usize,
     },
 }
@@ -116,11 +116,7 @@ impl Step {
                 Ok(transfer::redate(app.as_ref(), unix_s.cast_signed())?)
             }
             Self::Run(words) => run(words).await.map(drop),
-            Self::Prune { dir, current, keep } => Ok(transfer::prune(
-                dir.as_ref(),
-                current.as_deref().map(Path::new),
-                *keep,
-            )?),
+            Self::Prune { dir, needed, keep } => Ok(transfer::prune(dir.as_ref(), needed, *keep)?),
             Self::Write { path, text, owner } => {
                 let file = Path::new(path);
                 fs::create_dir_all_synced(file.parent().unwrap_or(file))?;

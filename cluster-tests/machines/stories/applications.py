@@ -71,7 +71,7 @@ def versions(*hosts: Machine) -> None:
         assert ("sent 1 file, 0.1 MB" in said) == (version > 0)
     for it in hosts:
         assert sorted(it.sh("cat /opt/dos-cluster/*/*/version").split()) == ["1", "2", "3"]
-        assert it.sh("stat -c '%U %a' /etc/dos-cluster/workers/*.secrets/*") == 2 * "shop 600\n"
+        assert it.sh("stat -c '%U %a' /etc/dos-cluster/workers/*.secrets/*") == 3 * "shop 600\n"
 
     say("a deploy of the same repairs a copy, and outdates no host")
     standby = next(it for it in hosts if it is not holder())

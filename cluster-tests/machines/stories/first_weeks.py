@@ -121,7 +121,7 @@ def destructive_migration(customers: Customers) -> None:
     expect(f"{rollback.strip()} --yes", 0, bookmark)
     customers.check("n1", "n2")
     assert [request("n1", "GET", it) for it in ("/VERSION", "/SECRET_KEY")] == ["2", django_site.SECRET]
-    expect(f"{rollback.strip()} --yes", 4, "no version before")
+    expect(f"{rollback.strip()} --yes", 4, "already")
 
 
 def missed_deploy(n1: Machine, n2: Machine) -> None:

@@ -28,7 +28,9 @@ Examples:
 Prints the checkpoint, and the rollback epoch for the ids of the next checkpoints. Everything after
 that checkpoint is gone for good. Until a worker is restored, a repeated command changes nothing.
 If every host runs this before it starts its worker, give --worker: then all get the same rollback.
-Then run `restore --rollback EPOCH` on each host. A removed job comes back at its recovery line.")]
+Then run `restore --rollback EPOCH` on each host. A removed job comes back at its recovery line.
+
+To undo a deploy, use `dos-cluster deploy --rollback`.")]
 pub(super) struct Rollback {
     /// The job
     job: JobName,

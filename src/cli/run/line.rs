@@ -22,7 +22,7 @@ impl Args for RunFlags {
     fn augment_args(command: Command) -> Command {
         let unless_removed = |it: Arg| {
             it.required(false)
-                .required_unless_present_any(["remove", "rollback"])
+                .required_unless_present_any(["remove", "rollback", "history"])
         };
         let advertise = |text: &str| super::clients::host(&text.replace(HOST, "host"));
         let run =

@@ -45,7 +45,9 @@ Examples:
   dos-cluster worker bookmark shop/db before-migration
   dos-cluster worker rewind shop/db --at '10m ago'
   dos-cluster worker switchover shop/db
-  dos-cluster worker rm wordcount/w3")]
+  dos-cluster worker rm wordcount/w3
+
+To undo a deploy, use `dos-cluster deploy --rollback`.")]
 pub(super) struct Worker {
     #[command(subcommand)]
     verb: Verb,

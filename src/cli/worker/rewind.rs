@@ -35,6 +35,7 @@ Examples:
 The program keeps running while its host fetches the data that differs. Then it is killed, and
 `run` restarts it on the earlier files. Standbys follow. The replaced files get a bookmark, and
 the command prints how to get them back. To look first, use `dos-cluster restore --copy`.
+To undo a deploy, with its code, use `dos-cluster deploy --rollback`.
 
 With a live primary, exit code 0 means that the program serves again. Exit code 4 means that
 nothing was stopped: the state is not kept exactly or is corrupt, a disk lacks the space, or the

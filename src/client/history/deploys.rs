@@ -1,14 +1,21 @@
-//! The bookmark of a deploy, which has the last write of the version before it.
+//! Reads and writes [the record of deploys](crate::domain::deploys).
 //!
-//! Only the host that starts the new version knows that moment. So `deploy` leaves a *pending*
-//! bookmark, whose name has the new version's digest. The first host that takes over with that
-//! version replaces it, after it has fenced the old version and before it starts the program.
+//! A deploy's bookmark has the last write of the version before it. Only the host that starts the
+//! new version knows that moment, so the servers make the bookmark when that host records its start.
+//!
+//! Release 0.5.0 has no record. Its `deploy`, and any deploy to its servers, leaves a *pending*
+//! bookmark, whose name has the new version's digest. The host replaces that with the real one.
 
 use super::{Located, sortable_time};
 use crate::{
-    client::{Client, ClientError},
-    domain::WorkerRef,
-    pb,
+    client::{
+        Client, ClientError,
+        call::{NodeCall, stub},
+        calls::unary,
+    },
+    codec::wire::worker_to_pb,
+    domain::{ClusterVersion, WorkerRef},
+    pb::{self, record_deploy::Step, workers_client::WorkersClient},
 };
 
 const PREFIX: &str = "deploy-";
@@ -36,15 +43,75 @@ impl Client {
             .bookmarks)
     }
 
-    /// Replaces the pending bookmarks of a deploy by ones of the present files. Safe to repeat.
-    pub(crate) async fn complete_bookmarks(
+    /// Empty if no deploy is recorded.
+    pub(crate) async fn deploy_record(
+        &self,
+        worker: &WorkerRef,
+    ) -> Result<pb::DeployRecord, ClientError> {
+        let stat = self.stat_worker(worker).await?;
+        Ok(stat
+            .and_then(|it| it.lease?.deploys?.record)
+            .unwrap_or_default())
+    }
+
+    /// Whether the servers can record deploys, and some host has run the worker.
+    pub(crate) async fn records_deploys(&self, worker: &WorkerRef) -> Result<bool, ClientError> {
+        let stat = self.stat_worker(worker).await?;
+        Ok(stat.is_some_and(|it| it.lease.is_some())
+            && self.version_for(&worker.job).await? >= ClusterVersion::DEPLOY_RECORDS)
+    }
+
+    pub(crate) async fn record_deploy(
+        &self,
+        worker: &WorkerRef,
+        step: Step,
+    ) -> Result<(), ClientError> {
+        let plan = self.plan(format!("record a deploy of worker {worker}"), true);
+        let request = pb::RecordDeploy {
+            worker: Some(worker_to_pb(worker)),
+            at_unix_ms: 0,
+            step: Some(step),
+        };
+        unary!(self, plan, WorkersClient.record_deploy(request)).map(drop)
+    }
+
+    /// The same if the cluster [can do that](Self::records_deploys). Returns whether it can.
+    pub(crate) async fn try_record_deploy(
+        &self,
+        worker: &WorkerRef,
+        step: Step,
+    ) -> Result<bool, ClientError> {
+        let records = self.records_deploys(worker).await?;
+        if records {
+            self.record_deploy(worker, step).await?;
+        }
+        Ok(records)
+    }
+
+    /// Records that the present files pass to a version, which makes its bookmark. Safe to repeat.
+    pub(crate) async fn start_version(
         &self,
         worker: &WorkerRef,
         deploy: pb::Deploy,
     ) -> Result<(), ClientError> {
-        let (all, suffix) = (self.bookmarks(worker).await?, pending("", deploy));
-        for name in all.iter().filter_map(|it| it.name.strip_suffix(&suffix)) {
-            if !all.iter().any(|it| it.name == name) {
+        let both = futures::future::try_join(self.deploy_record(worker), self.bookmarks(worker));
+        let ((record, all), suffix) = (both.await?, pending("", deploy));
+        let names = || all.iter().filter_map(|it| it.name.strip_suffix(&suffix));
+
+        // A failover within one version writes nothing.
+        let is_news = !record.runs(deploy.digest) || record.pending.is_some();
+        let mut recorded = None;
+        if is_news && !record.entries.is_empty() {
+            recorded = names().next_back();
+            let start = pb::DeployStart {
+                deploy: Some(deploy),
+                bookmark: recorded.unwrap_or_default().into(),
+            };
+            self.record_deploy(worker, Step::Start(start)).await?;
+        }
+
+        for name in names() {
+            if recorded != Some(name) && !all.iter().any(|it| it.name == name) {
                 self.add_bookmark(worker, name, true).await?;
             }
             self.remove_bookmark(worker, &pending(name, deploy)).await?;

@@ -97,6 +97,13 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
+    async fn record_deploy(
+        &self,
+        _: Request<pb::RecordDeploy>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        Err(Status::unimplemented("not in the fake"))
+    }
+
     async fn report_space(
         &self,
         _: Request<pb::ChangeTimeline>,

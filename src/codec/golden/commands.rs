@@ -296,6 +296,20 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "record-deploy",
+            Command::RecordDeploy(crate::domain::RecordDeploy {
+                worker: worker(),
+                at_unix_ms: 4,
+                step: pb::record_deploy::Step::Begin(pb::DeployStart {
+                    deploy: Some(pb::Deploy {
+                        serial: 2,
+                        digest: 3,
+                    }),
+                    bookmark: "b".into(),
+                }),
+            }),
+        ),
+        (
             "note-restore",
             Command::NoteRestore(NoteRestore {
                 complete_unix_ms: 1,

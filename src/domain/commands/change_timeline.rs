@@ -4,7 +4,7 @@ use super::{Decision, set_endpoint::bounded};
 use crate::{
     domain::{
         ClusterVersion, JournalId, JournalName, Offset, Rejected, State, StoreChange, WorkerRef,
-        history::{UNDO, VOLUME_JOURNAL, changed, is_bookmark_name},
+        history::{DEPLOY_BOOKMARK_ID, UNDO, VOLUME_JOURNAL, changed, is_bookmark_name},
         limits::{BOOKMARKS_MAX, UNDOS_MAX},
         rejected::what,
         wire::{CodecError, Field, required},
@@ -47,6 +47,8 @@ impl State {
             Step::AddBookmark(new) => {
                 self.check_bookmarks(id, false)?;
                 let new = pb::Bookmark {
+                    // Otherwise it would count against no limit.
+                    id: new.id - u64::from(self.is_of_deploy(new)),
                     position: tail.0,
                     unix_ms: it.at_unix_ms,
                     is_undo: false,
@@ -104,7 +106,11 @@ impl State {
         }
     }
 
-    /// Refuses one more bookmark of a kind.
+    fn is_of_deploy(&self, bookmark: &pb::Bookmark) -> bool {
+        bookmark.id == DEPLOY_BOOKMARK_ID && self.version() >= ClusterVersion::DEPLOY_RECORDS
+    }
+
+    /// Refuses one more bookmark of a kind. Those of deploys do not count.
     pub(in crate::domain) fn check_bookmarks(
         &self,
         id: JournalId,
@@ -118,7 +124,8 @@ impl State {
         let all = self
             .history(id)
             .into_iter()
-            .flat_map(|it| &it.timeline.bookmarks);
+            .flat_map(|it| &it.timeline.bookmarks)
+            .filter(|it| !self.is_of_deploy(it));
         match all.filter(|it| it.is_undo == is_undo).count() < most {
             true => Ok(()),
             false => Err(Rejected::TooMany {

@@ -28,6 +28,7 @@ mod outcome;
 mod prune_journal;
 mod raise_version;
 mod record_backup;
+mod record_deploy;
 mod remove_worker;
 mod report_copy;
 mod report_repair;
@@ -66,6 +67,7 @@ pub use outcome::{Outcome, outcome_from_pb, outcome_to_pb};
 pub use prune_journal::PruneJournal;
 pub use raise_version::RaiseVersion;
 pub use record_backup::RecordBackup;
+pub use record_deploy::RecordDeploy;
 pub use remove_worker::RemoveWorker;
 pub use report_copy::ReportCopy;
 pub use report_repair::ReportRepair;
@@ -214,6 +216,8 @@ commands! { |state, log_index, it, changes|
     FencePast(FencePast) since ROLLBACKS => Ok(state.fence_past(log_index, it, changes));
     /// Takes a worker over for its restore after a rollback.
     JoinRollback(JoinRollback) since ROLLBACKS => state.join_rollback(log_index, it, changes);
+    /// Records a step of a deploy, or of its rollback.
+    RecordDeploy(RecordDeploy) since DEPLOY_RECORDS => state.record_deploy(it, changes);
 }
 
 #[cfg(feature = "server")]
@@ -227,6 +231,7 @@ impl Command {
             | Self::Takeover(Takeover { at_unix_ms, .. })
             | Self::SetEndpoint(SetEndpoint { at_unix_ms, .. })
             | Self::RecordBackup(RecordBackup { at_unix_ms, .. })
+            | Self::RecordDeploy(RecordDeploy { at_unix_ms, .. })
             | Self::TendHistory(TendHistory { at_unix_ms, .. })
             | Self::ChangeTimeline(ChangeTimeline { at_unix_ms, .. })
             | Self::ControlProgram(ControlProgram { at_unix_ms, .. })

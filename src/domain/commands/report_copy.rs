@@ -36,9 +36,10 @@ impl State {
             self.open_for_run(log_index, &report.worker, None, report.at_unix_ms, changes)?;
         }
         let worker = self.worker(&report.worker)?;
-        let id = worker.id;
+        let (id, epoch) = (worker.id, worker.epoch.0);
         if let Some(mut lease) = self.lease_or_new(worker, is_offer) {
             report.apply_to(&mut lease);
+            lease.record_report(&report.report, epoch, report.at_unix_ms);
             self.put_lease(id, lease);
             changes.push(StoreChange::Worker(id));
         }

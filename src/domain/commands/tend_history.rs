@@ -299,6 +299,8 @@ impl State {
         };
         self.fence_worker(owner, by, changes);
         let epoch = self.workers[&owner].epoch.0;
+        let undo = format!("{UNDO}{epoch}");
+        self.record_rewind(owner, (rewind.id, &undo), changes);
         let history = self.history_mut(id, changes);
         let mark = history.marks.add(unix_ms, tail);
         history.size = pb::FilesSize {
@@ -310,7 +312,7 @@ impl State {
             .timeline
             .bookmarks
             .extend(undone.map(|position| pb::Bookmark {
-                name: format!("{UNDO}{epoch}"),
+                name: undo,
                 id: rewind.id,
                 position,
                 unix_ms: mark.unix_ms.saturating_sub(1),

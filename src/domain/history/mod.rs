@@ -38,7 +38,7 @@ pub(crate) use ranges::{List, RangeSet, StoredRange};
 #[cfg(feature = "cli")]
 pub(crate) use revive::Revived;
 pub(crate) use shared::{Piece, Shared};
-pub(crate) use timeline::{UNDO, is_bookmark_name};
+pub(crate) use timeline::{DEPLOY_BOOKMARK_ID, UNDO, is_bookmark_name};
 #[cfg(feature = "server")]
 pub(crate) use {costs::NewBase, item::HistoryRecord, shared::Layout};
 

@@ -13,6 +13,8 @@ const DOUBTS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 64;
 /// How the bookmarks of rewinds begin.
 pub(crate) const UNDO: &str = "undo-";
+/// The id of each bookmark that the servers make for a deploy.
+pub(crate) const DEPLOY_BOOKMARK_ID: u64 = u64::MAX;
 
 /// Whether a bookmark can have this name. It needs no quotes in a shell, and is neither a number nor a flag.
 pub(crate) fn is_bookmark_name(name: &str) -> bool {

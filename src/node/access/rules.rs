@@ -85,6 +85,7 @@ rules! {
     "Workers/Stat" | "WorkerWatches/Watch" => View, |r: WorkerRef| worker(r);
     "Workers/Bookmark" => Write audited, |r: ChangeTimeline| bookmark(r)?;
     "Workers/NoteDeploy" => Write audited, |r: NoteDeploy| worker(r.worker.as_ref()?).and(if r.runner.is_some() { " of a host" } else { " is current" });
+    "Workers/RecordDeploy" => Write audited, |r: RecordDeploy| worker(r.worker.as_ref()?);
     "Workers/ReportRepair" => Write, |r: ReportRepair| worker(r.worker.as_ref()?);
     "Workers/ReportUsage" => Write, |r: ReportUsage| worker(r.worker.as_ref()?);
     "Workers/ReportSpace" => Write, |r: ChangeTimeline| worker(r.worker.as_ref()?);

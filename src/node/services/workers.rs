@@ -233,6 +233,25 @@ impl pb::workers_server::Workers for Workers {
         Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
+    async fn record_deploy(
+        &self,
+        request: Request<pb::RecordDeploy>,
+    ) -> Result<Response<pb::ReportCopyResponse>, Status> {
+        if let Some(pb::record_deploy::Step::Begin(start)) = &request.get_ref().step
+            && !start.bookmark.is_empty()
+        {
+            history::check_not_full(&*self.context.active()?).map_err(NodeError::Refused)?;
+        }
+        decide(
+            &self.context,
+            request,
+            Command::RecordDeploy,
+            Outcome::into_recorded,
+        )
+        .await?;
+        Ok(Response::new(pb::ReportCopyResponse {}))
+    }
+
     async fn control_program(
         &self,
         request: Request<pb::ControlProgram>,

@@ -232,7 +232,7 @@ impl Supervisor<'_> {
                 .await?;
             await_ports(self.ports, held, run.standby).await?;
             if let Some(deploy) = run.deploy {
-                match Box::pin(host.client.complete_bookmarks(&host.worker, deploy)).await {
+                match Box::pin(host.client.start_version(&host.worker, deploy)).await {
                     Err(error) if crate::run::is_transient(&error) => return Err(error.into()),
                     Err(error) => {
                         let cure = "to start without it, remove the pending one with `worker bookmark --rm`";

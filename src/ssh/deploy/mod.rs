@@ -4,7 +4,8 @@
 //! line      the flags of `run`                     service   the unit, and the files beside it
 //! host      what a machine has, and lacks          user      the program's user and its home
 //! rollout   changes the hosts, or puts them back   serving   decides whether the program serves
-//! rollback  returns to the previous version        outcome   what follows a success or a failure
+//! rollback  returns to an earlier version          outcome   what follows a success or a failure
+//! record    the deploys so far, and their units
 //! ```
 //!
 //! The application and its variables have a path for each version, so an earlier unit still finds its own.
@@ -12,6 +13,7 @@
 mod host;
 mod line;
 mod outcome;
+mod record;
 mod remove;
 mod rollback;
 mod rollout;
@@ -34,10 +36,7 @@ use super::{
 };
 use crate::{
     ca::authority::BACKDATED,
-    client::{
-        Client, Effect,
-        history::deploys::{bookmark_of, pending},
-    },
+    client::{Client, Effect, history::deploys::bookmark_of},
     console::{Context, Exit, Failure},
     domain::{WorkerRef, old_hosts::host_of},
     env::{fs, time},
@@ -47,6 +46,8 @@ use crate::{
 };
 use host::Host;
 pub(crate) use line::{HOST, RunCommand};
+use record::History;
+pub(crate) use record::{ListedDeploy, history, note_refusal};
 pub(crate) use remove::remove;
 pub(crate) use rollback::Rollback;
 use rollout::Rollout;
@@ -55,7 +56,6 @@ pub(crate) use service::parse_stamp;
 use service::{Setting, stamp_of};
 
 const WAIT: Duration = Duration::from_secs(60);
-const VERSIONS_KEPT: usize = 3;
 const HOST_DOWN: &str = "if a host is down, leave it out of --ssh. It then does not take over until a deploy has named it again";
 
 /// What the hosts are to run.
@@ -115,6 +115,7 @@ struct Before {
     serves: bool,
     /// Of the new deploy.
     serial: u64,
+    history: History,
 }
 
 /// The time also orders a deploy after those that a restored cluster has forgotten.
@@ -139,10 +140,8 @@ pub(crate) async fn deploy(
     worker: WorkerRef,
     mut release: Release,
 ) -> Result<Option<Deployed>, Failure> {
-    let site = Site::of(context, targets)?;
-    let client = site.cluster(context)?.client()?;
+    let (site, client) = announce(context, targets, &worker).await?;
     let service = Service::of(worker);
-    checks::require_reachable(&client.addresses()).await?;
     let (mut hosts, mut problems) = survey(context, targets, &site, &service).await?;
     let is_one_down = (1..targets.ssh.len()).contains(&hosts.len());
     let app = release
@@ -201,6 +200,23 @@ pub(crate) async fn deploy(
     Box::pin(deployment.deploy(hosts, &setting, &before))
         .await
         .map(Some)
+}
+
+/// Records the attempt before anything can refuse it. Otherwise a rollback after the refusal would
+/// take the deploy before this one for the bad one.
+async fn announce(
+    context: &Context,
+    targets: &Targets,
+    worker: &WorkerRef,
+) -> Result<(Site, Client), Failure> {
+    let site = Site::of(context, targets)?;
+    let client = site.cluster(context)?.client()?;
+    checks::require_reachable(&client.addresses()).await?;
+    if !targets.dry_run {
+        let attempt = pb::record_deploy::Step::Attempt(true);
+        client.try_record_deploy(worker, attempt).await?;
+    }
+    Ok((site, client))
 }
 
 async fn survey(
@@ -362,8 +378,10 @@ impl Deployment<'_> {
         let serves = hosts.last().is_some_and(holds)
             && ProgramState::of(&lease, status.now_unix_ms) == ProgramState::Serving;
 
+        let history = History::read(hosts, &self.service, &lease).await?;
         let current = lease.deploys.and_then(|it| it.current);
         Ok(Before {
+            history,
             serial: next_serial(hosts, current, status.now_unix_ms),
             status,
             stat,
@@ -405,27 +423,23 @@ impl Deployment<'_> {
             plan.add(&machine.name, self.service.start(""));
         }
         for host in hosts {
-            plan.add(&host.machine.name, self.tidy(host));
+            plan.add(&host.machine.name, self.tidy(host, &[]));
         }
         plan
     }
 
-    /// The steps after a deploy that has succeeded.
-    fn tidy(&self, host: &Host) -> Vec<Step> {
-        let prune = |dir: &String, current: &Option<String>, keep| Step::Prune {
+    /// The steps after a deploy that has succeeded. They keep its files, and the `needed` ones.
+    fn tidy(&self, host: &Host, needed: &[String]) -> Vec<Step> {
+        let service = &self.service;
+        let needed = needed.iter().chain(&self.app).chain(&self.secrets);
+        let prune = |dir: &String| Step::Prune {
             dir: dir.clone(),
-            current: current.clone(),
-            keep,
+            needed: needed.clone().cloned().collect(),
+            keep: 0,
         };
-        let mut steps = vec![
-            prune(&self.service.applications, &self.app, VERSIONS_KEPT),
-            // A rollback needs the variables of the previous version.
-            prune(
-                &self.service.secrets,
-                &self.secrets,
-                1 + self.secrets.iter().len(),
-            ),
-        ];
+        let mut steps =
+            Vec::from([&service.applications, &service.secrets, &service.units].map(prune));
+        steps.push(Step::run(&["rm", "-f", &service.served, &service.previous]));
         steps.extend(
             host.replaces_program
                 .then(|| Step::run(&["rm", "-f", PREVIOUS])),
@@ -433,13 +447,13 @@ impl Deployment<'_> {
         steps
     }
 
-    /// Gives the hosts all that the running version does not notice. Returns the bookmark.
+    /// Gives the hosts all that the running version does not notice.
     async fn prepare(
         &self,
         hosts: &mut [Host],
         before: &Before,
-        deploy: pb::Deploy,
-    ) -> Result<Option<String>, Failure> {
+        text: &str,
+    ) -> Result<(), Failure> {
         let endpoints = site::endpoints(&before.status);
         for host in &mut *hosts {
             host.machine.apply(host.steps.clone()).await?;
@@ -454,9 +468,12 @@ impl Deployment<'_> {
                     }])
                     .await?;
             }
-            if before.current() != Some(deploy) {
-                rollback::forget_earlier_deploy(host, &self.service, deploy).await?;
+            let mut units = before.history.save_units(&self.service);
+            if !host.machine.has(&self.service.saved_unit(text)).await? {
+                units.push(self.service.save_unit(text));
+                host.added.push(self.service.saved_unit(text));
             }
+            host.machine.apply(units).await?;
             host.plan_connection(
                 &self.service,
                 &self.site.keyring,
@@ -467,15 +484,7 @@ impl Deployment<'_> {
         }
         self.site.remember(&before.status)?;
         self.remember(hosts)?;
-        let bookmark = self.bookmark_name(before);
-        if let Some(name) = &bookmark {
-            let made = self
-                .client
-                .add_bookmark(&self.service.worker, &pending(name, deploy), true)
-                .await;
-            made.map_err(|it| Failure::from(it).try_next("--no-bookmark"))?;
-        }
-        Ok(bookmark)
+        self.record_begin(before, stamp_of(text)).await
     }
 
     /// Notes how `exec` and `logs` reach the hosts.
@@ -499,26 +508,26 @@ impl Deployment<'_> {
         })
     }
 
-    /// The unit to go back to. After an interrupted deploy, only one that serves or has served is known to be good. What has served on an
-    /// outdated host is older than the files.
+    /// The unit to go back to. After an interrupted deploy, only the record knows which is good.
     async fn last_good(&self, hosts: &[Host], before: &Before) -> Result<Option<String>, Failure> {
         if before.serves {
             return Ok(hosts.last().and_then(|it| it.unit.clone()));
         }
-        let deploys = pb::Deploys {
-            current: before.current(),
-            runners: Vec::new(),
-        };
-        let mut served = Vec::new();
-        for host in hosts {
-            if !deploys.outdates(stamp_of(host.unit.as_deref().unwrap_or_default()))
-                && let Some(unit) = host.machine.read(&self.service.served).await?
-                && host.can_run(&unit).await?
-            {
-                served.push(unit);
+        let history = &before.history;
+        let installed = hosts.iter().filter_map(|it| it.unit.as_deref());
+        let forgotten = installed.filter(|it| history.is_forgotten(it));
+        let recorded = history
+            .record
+            .last_good()
+            .and_then(|it| history.unit(it.digest()));
+        if let Some(unit) = forgotten.max_by_key(|it| stamp_of(it).serial).or(recorded) {
+            for host in hosts {
+                if host.can_run(unit).await? {
+                    return Ok(Some(unit.into()));
+                }
             }
         }
-        Ok(served.into_iter().max_by_key(|it| stamp_of(it).serial))
+        Ok(None)
     }
 
     async fn deploy(
@@ -530,8 +539,7 @@ impl Deployment<'_> {
         let old = self.last_good(&hosts, before).await?;
         let (line, serial) = (&self.release.line, before.serial);
         let (text, deploy) = self.service.text(line, setting, serial, before.current());
-        let bookmark = self
-            .prepare(&mut hosts, before, deploy)
+        self.prepare(&mut hosts, before, &text)
             .await
             .map_err(|it| it.after("the program goes on as it was"))?;
 
@@ -547,41 +555,11 @@ impl Deployment<'_> {
             if outcome::is_lost_connection(&failure) {
                 return Err(self.unknown_outcome(&failure));
             }
-            // The higher serial makes the version that has failed the outdated one.
-            let back = old.as_deref().map(stamp_of).or(before.current());
-            let back = back.map(|it| pb::Deploy {
-                serial: serial.saturating_add(1),
-                ..it
-            });
-            let mut failure = self.undo(&mut rollout, failure, old.as_deref(), back).await;
-            if let Err(other) = rollout.keep_if_held(deploy, serial.saturating_add(2)).await {
-                failure.message += &format!(
-                    "\nthe cluster cannot tell which version runs: {}",
-                    other.message
-                );
-            }
-            let is_resumed =
-                deploy.serial != serial && back.is_some_and(|it| it.digest != deploy.digest);
-            return Err(self.or_rewind(failure, bookmark, deploy, is_resumed).await);
+            let versions = (deploy, old.as_deref());
+            return Err(Box::pin(self.give_up(&mut rollout, failure, versions, before)).await);
         }
 
-        let finished = async {
-            self.note_previous(&rollout, old, deploy).await?;
-            if let Some(why) = rollout
-                .make_current(Some(pb::Deploy { serial, ..deploy }))
-                .await?
-            {
-                self.context.output.warn(&format!(
-                    "warning: a host that has missed this deploy can still take over: {why}"
-                ));
-            }
-            rollout.finish(&text).await?;
-            for host in &rollout.hosts {
-                host.machine.apply(self.tidy(host)).await?;
-            }
-            self.remember(&rollout.hosts)
-        };
-        if let Err(failure) = finished.await {
+        if let Err(failure) = Box::pin(self.finish(&mut rollout, &text, before)).await {
             let message = format!(
                 "the new version has served, but not all hosts are ready: {}{}",
                 failure.message,
@@ -594,7 +572,12 @@ impl Deployment<'_> {
             return Err(failure.try_next("the same command, which continues"));
         }
         self.tell_expiry(&before.status);
-        self.summary(&rollout, bookmark).await
+        let deployed = self.summary(&rollout, self.bookmark_name(before)).await?;
+        let step = pb::record_deploy::Step::Succeed(deploy);
+        self.client
+            .try_record_deploy(&self.service.worker, step)
+            .await?;
+        Ok(deployed)
     }
 
     async fn undo(
@@ -617,7 +600,13 @@ impl Deployment<'_> {
             }
             rollout.await_old().await
         };
-        let outcome = match undone.await {
+        let undone = undone.await;
+        let cure = "--rollback, which also gives the old version the files that it has left";
+        let failure = match &undone {
+            Err(_) if old.is_some() => failure.try_next(cure),
+            _ => failure,
+        };
+        let outcome = match undone {
             Ok(()) if is_new => "the units were taken away again".into(),
             Ok(()) => "all hosts have what they had before".into(),
             Err(failure) => format!(

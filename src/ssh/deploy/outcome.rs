@@ -1,16 +1,12 @@
 //! What a deploy records and says once its new version has served, has failed, or is out of sight.
 
-use super::{Deployment, rollback::Previous, rollout::Rollout, service::stamp_of};
+use super::{Before, Deployment, rollout::Rollout, service::stamp_of};
 use crate::{
-    client::{
-        Effect,
-        history::deploys::{bookmark_of, pending},
-    },
+    client::{Effect, history::deploys::pending},
     console::{Exit, Failure},
     env::{time, tls},
-    pb,
+    pb::{self, record_deploy::Step as Recorded},
     quote::argument,
-    ssh::helper::Step,
 };
 
 /// Such a failure says nothing about the program.
@@ -19,50 +15,121 @@ pub(super) fn is_lost_connection(failure: &Failure) -> bool {
 }
 
 impl Deployment<'_> {
-    /// Gives all hosts the record that a rollback needs. `old` was the last good unit.
-    pub(super) async fn note_previous(
+    /// Records the deploy, whose bookmark is made when its version starts.
+    pub(super) async fn record_begin(
         &self,
-        rollout: &Rollout<'_>,
-        old: Option<String>,
+        before: &Before,
         deploy: pb::Deploy,
     ) -> Result<(), Failure> {
+        let (client, worker) = (&self.client, &self.service.worker);
+        before.history.store(client, worker).await?;
+        let bookmark = self.bookmark_name(before);
+        let begun = async {
+            let start = pb::DeployStart {
+                deploy: Some(pb::Deploy {
+                    serial: before.serial,
+                    ..deploy
+                }),
+                bookmark: bookmark.clone().unwrap_or_default(),
+            };
+            if !client
+                .try_record_deploy(worker, Recorded::Begin(start))
+                .await?
+                && let Some(name) = &bookmark
+            {
+                self.context.output.warn("warning: this deploy cannot be rolled back, because not all servers have release 0.6.0");
+                client
+                    .add_bookmark(worker, &pending(name, deploy), true)
+                    .await?;
+            }
+            Ok(())
+        };
+        begun.await.map_err(|it: Failure| match bookmark {
+            Some(_) => it.try_next("--no-bookmark"),
+            None => it,
+        })
+    }
+
+    /// Finishes a deploy whose version serves, or whose worker is stopped.
+    pub(super) async fn finish(
+        &self,
+        rollout: &mut Rollout<'_>,
+        text: &str,
+        before: &Before,
+    ) -> Result<(), Failure> {
+        let worker = &self.service.worker;
+        let deploy = pb::Deploy {
+            serial: before.serial,
+            ..stamp_of(text)
+        };
         // No host takes a stopped worker over, and its files have the last write already.
         let lease = rollout.lease().await?;
         if lease.stop().is_some() && lease.holder.is_none() {
-            self.client
-                .complete_bookmarks(&self.service.worker, deploy)
-                .await?;
+            self.client.start_version(worker, deploy).await?;
+        }
+        rollout.record_serving().await?;
+        if let Some(why) = rollout.make_current(Some(deploy)).await? {
+            self.context.output.warn(&format!(
+                "warning: a host that has missed this deploy can still take over: {why}"
+            ));
         }
 
-        // After an interrupted deploy the new version serves, but no host has noted that yet.
-        let mut served = Vec::new();
+        rollout.finish(text).await?;
+        let mut needed = before.history.needed_paths(&self.service, deploy.digest);
+        needed.push(self.service.saved_unit(text));
         for host in &rollout.hosts {
-            served.extend(host.machine.read(&self.service.served).await?);
+            host.machine.apply(self.tidy(host, &needed)).await?;
         }
-        let is_other = |unit: &String| stamp_of(unit).digest != deploy.digest;
-        let is_unnoted = served.iter().all(is_other);
-        let newest = served
-            .into_iter()
-            .filter(|_| is_unnoted)
-            .max_by_key(|it| stamp_of(it).serial);
-        let Some(unit) = old.filter(is_other).or(newest) else {
-            return Ok(());
-        };
+        self.remember(&rollout.hosts)
+    }
 
-        let previous = Previous {
-            unit,
-            bookmark: bookmark_of(deploy.serial),
-            replaced_by: deploy.digest,
-        };
-        let write = Step::write(
-            &self.service.previous,
-            &serde_json::json!(previous).to_string(),
-            None,
-        );
-        for host in &rollout.hosts {
-            host.machine.apply(vec![write.clone()]).await?;
+    /// Undoes a deploy whose version does not serve. `old` is the last good unit.
+    pub(super) async fn give_up(
+        &self,
+        rollout: &mut Rollout<'_>,
+        mut failure: Failure,
+        (deploy, old): (pb::Deploy, Option<&str>),
+        before: &Before,
+    ) -> Failure {
+        // The higher serial makes the version that has failed the outdated one.
+        let back = old.map(stamp_of).or(before.current());
+        let back = back.map(|it| pb::Deploy {
+            serial: before.serial.saturating_add(1),
+            ..it
+        });
+        let is_given_up = old.is_none_or(|it| stamp_of(it).digest != deploy.digest);
+        let worker = &self.service.worker;
+        if is_given_up
+            && let Err(error) = self
+                .client
+                .try_record_deploy(worker, Recorded::Fail(deploy))
+                .await
+        {
+            failure.message += &format!(
+                "
+the cluster does not know that this deploy has failed: {error}"
+            );
         }
-        Ok(())
+
+        let mut failure = self.undo(rollout, failure, old, back).await;
+        if let Err(other) = rollout
+            .keep_if_held(deploy, before.serial.saturating_add(2))
+            .await
+        {
+            failure.message += &format!(
+                "
+the cluster cannot tell which version runs: {}",
+                other.message
+            );
+        }
+
+        // An interrupted attempt may have started the version, and made the bookmark.
+        let record = &before.history.record;
+        let resumed = record
+            .entry(record.running)
+            .filter(|it| is_given_up && it.digest() == deploy.digest && !it.bookmark.is_empty());
+        self.or_rewind(failure, self.bookmark_name(before), deploy, resumed)
+            .await
     }
 
     pub(super) fn tell_expiry(&self, status: &pb::StatusResponse) {
@@ -91,29 +158,38 @@ impl Deployment<'_> {
         .try_next("the same command, which finishes or undoes the deploy")
     }
 
-    /// Offers a rewind if the new version was started. If the deploy `is_resumed`, an interrupted
-    /// attempt has started it, and has made the bookmark.
-    pub(super) async fn or_rewind(
+    /// Offers a rewind if the new version was started, by this deploy or by the `resumed` one.
+    async fn or_rewind(
         &self,
         mut failure: Failure,
         bookmark: Option<String>,
         deploy: pb::Deploy,
-        is_resumed: bool,
+        resumed: Option<&pb::DeployEntry>,
     ) -> Failure {
         failure.effect = Some(Effect::Unknown);
-        let (Some(name), worker) = (bookmark, &self.service.worker) else {
+        let (Some(own), worker) = (bookmark, &self.service.worker) else {
             return failure;
         };
-        // If the cluster cannot tell, the rewind itself refuses a bookmark that was never made.
-        let unused = self
-            .client
-            .remove_bookmark(worker, &pending(&name, deploy))
-            .await;
-        let name = match unused {
-            _ if is_resumed => bookmark_of(deploy.serial),
-            Ok(_) => return failure,
-            Err(_) => name,
+        let all = self.client.bookmarks(worker).await;
+        let has = |name: &str| {
+            all.as_ref()
+                .map(|all| all.iter().any(|it| it.name == name))
+                .ok()
         };
+        let unused = pending(&own, deploy);
+        if has(&unused) == Some(true)
+            && let Err(error) = self.client.remove_bookmark(worker, &unused).await
+        {
+            failure.message += &format!(
+                "
+{error}"
+            );
+        }
+        // If the cluster cannot tell, the rewind itself refuses a bookmark that was never made.
+        let name = resumed.map_or(own, |it| it.bookmark.clone());
+        if has(&name) == Some(false) {
+            return failure;
+        }
 
         failure.message += "\nif the new version has damaged the files, a rewind returns to the old version's last write before it. \
             That also discards what the old version writes from now on";

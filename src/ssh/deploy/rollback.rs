@@ -1,13 +1,15 @@
-//! Returns a worker to its previous version, together with the files that this version has left.
+//! Returns a worker to an earlier version, together with the files that this version has left.
 //!
-//! The worker stays stopped until both the files and all units are back. So neither version ever
-//! runs on the files of the other, and an interrupted rollback can be repeated.
+//! [The record](crate::domain::deploys) decides what is done. The worker stays stopped until both
+//! the files and all units are back, so neither version ever runs on the files of the other. The
+//! servers record the rewind when they finish it, so a repeated rollback never rewinds twice.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{
     HOST_DOWN, WAIT,
     host::Host,
+    record::History,
     rollout::Rollout,
     service::{Service, app_of, stamp_of},
     survey,
@@ -18,9 +20,9 @@ use crate::{
         history::{When, exact_time},
     },
     console::{Context, Exit, Failure, output::whoami},
-    domain::{ControlProgram, WorkerRef},
-    env::time::Duration,
-    pb,
+    domain::{ControlProgram, WorkerRef, deploys::plan::RollbackPlan, limits::UNDOS_MAX},
+    env::{rng, time::Duration},
+    pb::{self, record_deploy::Step as Recorded},
     ssh::{
         Plan, Targets,
         checks::{self, Problems},
@@ -30,37 +32,41 @@ use crate::{
 };
 
 const COMMAND: &str = "dos-cluster deploy --rollback";
-
-/// What each host keeps of the version before the current one, as JSON.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Previous {
-    pub(super) unit: String,
-    /// Has the last write of that version.
-    pub(super) bookmark: String,
-    /// The digest of the deploy that has followed it.
-    pub(super) replaced_by: u64,
-}
+const SEE_HISTORY: &str = "--history in place of --rollback, which lists the entries that `--rollback --to ENTRY` can name";
 
 #[derive(Debug, Serialize)]
 pub(crate) struct RolledBack {
     pub(crate) worker: String,
-    pub(crate) bookmark: String,
-    /// The `--at` of the files that were replaced.
-    pub(crate) discarded: String,
+    /// The entry of the history whose version the hosts have now.
+    pub(crate) entry: u64,
+    /// The hosts that were given it.
+    pub(crate) hosts: Vec<String>,
+    /// The files that the rollback has returned to, and the `--at` of those that it has replaced.
+    pub(crate) bookmark: Option<String>,
+    pub(crate) discarded: Option<String>,
 }
 
 /// A rollback that nothing speaks against.
 pub(crate) struct Rollback {
     client: Client,
     service: Service,
+    /// Those that it changes.
     hosts: Vec<Host>,
-    previous: Previous,
-    /// Later than that of any deploy so far.
-    serial: u64,
-    /// Tells the user which writes are lost.
-    pub(crate) cost: String,
+    history: History,
+    plan: RollbackPlan,
+    unit: String,
+    /// The unit's deploy, but later than any so far.
+    deploy: pb::Deploy,
+    /// The id of its rewind.
+    rewind: u64,
+    /// Tells the user which writes are lost, if any are.
+    pub(crate) cost: Option<String>,
     /// The shell command that points other commands at this cluster.
     pub(crate) source: String,
+}
+
+fn refusal(worker: &WorkerRef, why: impl std::fmt::Display) -> Failure {
+    Failure::refused(format!("cannot roll worker {worker} back: {why}"))
 }
 
 impl Rollback {
@@ -69,6 +75,7 @@ impl Rollback {
         context: &Context,
         targets: &Targets,
         worker: WorkerRef,
+        to: Option<u64>,
     ) -> Result<Option<Self>, Failure> {
         let site = Site::of(context, targets)?;
         let (client, service) = (
@@ -76,55 +83,136 @@ impl Rollback {
             Service::of(worker.clone()),
         );
         checks::require_reachable(&client.addresses()).await?;
-        let (hosts, problems) = survey(context, targets, &site, &service).await?;
+        let (mut hosts, problems) = survey(context, targets, &site, &service).await?;
         problems.refuse().map_err(|it| it.try_next(HOST_DOWN))?;
 
         let now_ms = client.status().await?.now_unix_ms;
-        let lease = client
-            .stat_worker(&worker)
-            .await?
-            .and_then(|it| it.lease)
-            .unwrap_or_default();
-        let current = lease
-            .deploys
-            .as_ref()
-            .and_then(|it| it.current)
-            .unwrap_or_default();
-        let is_begun = lease.stop().is_some_and(|it| it.by.contains(COMMAND));
-        let previous = find_previous(&hosts, &service, current, is_begun).await?;
-        check_hosts(&hosts, &previous, lease.live_holder(now_ms)).await?;
-
-        let (name, bookmarks) = (&previous.bookmark, client.bookmarks(&worker).await?);
-        let cost = describe_cost(&worker, name, &bookmarks)?;
-        if !is_begun {
-            let to = client
-                .locate(&worker, &When::Bookmark(name.clone()), None)
-                .await?;
-            client.check_rewind(&worker, &to).await?;
+        let stat = client.stat_worker(&worker).await?;
+        let lease = stat.and_then(|it| it.lease).unwrap_or_default();
+        let history = History::read(&hosts, &service, &lease).await?;
+        let plan = history.record.plan_rollback(to, lease.serving_digest());
+        let plan = plan.map_err(|why| refusal(&worker, why).try_next(SEE_HISTORY))?;
+        if !client.records_deploys(&worker).await? {
+            return Err(refusal(&worker, "that needs release 0.6.0 on all servers")
+                .try_next("dos-cluster init --ssh HOST,HOST,HOST --upgrade"));
         }
 
-        if targets.dry_run {
-            let mut plan = Plan::default();
-            plan.add(
-                Plan::HERE,
-                [format!("stop the program and rewind its files: {cost}")],
-            );
-            for host in &hosts {
-                plan.add(&host.machine.name, service.start(""));
-            }
-            return plan.show(context).map(|()| None);
-        }
+        let target = plan.target();
+        let current = lease.deploys.as_ref().and_then(|it| it.current);
+        let deploy = pb::Deploy {
+            serial: super::next_serial(&hosts, current, now_ms),
+            digest: target.digest(),
+        };
+        let unit = history
+            .unit(deploy.digest)
+            .map(String::from)
+            .ok_or_else(|| {
+                let why = format!(
+                    "these hosts no longer have the version of entry {}",
+                    target.number
+                );
+                refusal(&worker, why).try_next(SEE_HISTORY)
+            })?;
+        choose_hosts(&mut hosts, &worker, &plan, &lease, now_ms)?;
+        check_hosts(&hosts, &unit).await?;
 
-        let serial = super::next_serial(&hosts, Some(current), now_ms);
-        Ok(Some(Self {
+        let mut rollback = Self {
             client,
             service,
             hosts,
-            previous,
-            serial,
-            cost,
+            history,
+            plan,
+            unit,
+            deploy,
+            rewind: rng::u64(),
+            cost: None,
             source: site.source(),
-        }))
+        };
+        rollback.check_files().await?;
+        match targets.dry_run {
+            true => rollback.steps().show(context).map(|()| None),
+            false => Ok(Some(rollback)),
+        }
+    }
+
+    /// Checks that the servers would rewind the files, and finds out what that costs.
+    async fn check_files(&mut self) -> Result<(), Failure> {
+        let (RollbackPlan::Rewind(target, name), worker) = (&self.plan, &self.service.worker)
+        else {
+            return Ok(());
+        };
+        let found = self.client.ask_for(worker, 0).await?;
+        let timeline = found.timeline.unwrap_or_default();
+        let bookmark = timeline.bookmarks.iter().find(|it| it.name == *name);
+        let bookmark = bookmark.ok_or_else(|| {
+            refusal(
+                worker,
+                format!("the bookmark {name} has expired, or was removed"),
+            )
+            .try_next("deploy the earlier version, which then gets the present files")
+        })?;
+        self.cost = Some(format!(
+            "the rollback discards all writes to {worker} since {}, when the version of entry {} had stopped (bookmark {name})",
+            exact_time(bookmark.unix_ms),
+            target.number
+        ));
+
+        // IMPORTANT: the rewind of an interrupted rollback may end at any moment. A second one
+        // beside it would have none of the discarded writes in its undo.
+        let begun = self
+            .history
+            .record
+            .entries
+            .iter()
+            .find(|it| it.awaits_rewind());
+        let begun = begun.and_then(|it| it.rollback.as_ref());
+        let own = begun.filter(|it| it.bookmark == *name && it.rewind != timeline.refused_rewind);
+        self.rewind = own.map_or(self.rewind, |it| it.rewind);
+        match found.history.and_then(|it| it.folding?.rewind) {
+            Some(other) if other.id == self.rewind => return Ok(()),
+            Some(other) => {
+                let why = format!("a rewind by {} is under way", other.by);
+                return Err(refusal(worker, why).try_next("the same command, once that has ended"));
+            }
+            None => {}
+        }
+
+        if timeline.bookmarks.iter().filter(|it| it.is_undo).count() >= UNDOS_MAX {
+            let why = format!("it has {UNDOS_MAX} bookmarks that undo rewinds");
+            return Err(refusal(worker, why).try_next("remove one with `worker bookmark --rm`"));
+        }
+        let when = When::Bookmark(name.clone());
+        let to = self.client.locate(worker, &when, None).await?;
+        Ok(self.client.check_rewind(worker, &to).await?)
+    }
+
+    fn steps(&self) -> Plan {
+        let mut plan = Plan::default();
+        let rewind = |cost| format!("stop the program and rewind its files: {cost}");
+        plan.add(Plan::HERE, self.cost.as_ref().map(rewind));
+        for host in &self.hosts {
+            plan.add(&host.machine.name, self.service.start(""));
+        }
+        plan
+    }
+
+    /// The user may have taken a long time to confirm.
+    async fn check_unchanged(&self) -> Result<(), Failure> {
+        let worker = &self.service.worker;
+        self.history.store(&self.client, worker).await?;
+        let (now, then) = (
+            self.client.deploy_record(worker).await?,
+            &self.history.record,
+        );
+        let outline = |record: &pb::DeployRecord| {
+            let entries = record.entries.iter();
+            Vec::from_iter(entries.map(|it| (it.number, it.deploy, it.files.clone())))
+        };
+        match outline(&now) == outline(then) {
+            true => Ok(()),
+            false => Err(refusal(worker, "its history has changed meanwhile")
+                .try_next("the same command, which plans anew")),
+        }
     }
 
     pub(crate) async fn run(
@@ -132,28 +220,19 @@ impl Rollback {
         context: &Context,
         wait: Option<Duration>,
     ) -> Result<RolledBack, Failure> {
-        let deploy = pb::Deploy {
-            serial: self.serial,
-            ..stamp_of(&self.previous.unit)
-        };
+        self.check_unchanged().await?;
         let hosts = std::mem::take(&mut self.hosts);
-        let mut rollout = Rollout::new(
-            &self.client,
-            &self.service,
-            hosts,
-            wait.unwrap_or(WAIT),
-            deploy,
-        );
+        let names = hosts.iter().map(|it| it.machine.name.clone()).collect();
+        let (client, worker) = (&self.client, &self.service.worker);
+        let wait = wait.unwrap_or(WAIT);
+        let mut rollout = Rollout::new(client, &self.service, hosts, wait, self.deploy);
         let unfinished = |failure| Failure {
             exit: Exit::Error,
             effect: Some(Effect::Unknown),
             ..failure
         };
 
-        context
-            .output
-            .talk("stopping the program; if this command is interrupted, repeat it");
-        let discarded = Box::pin(self.put_back(context, &mut rollout, deploy))
+        Box::pin(self.put_back(context, &mut rollout))
             .await
             .map_err(|it| {
                 unfinished(it)
@@ -166,81 +245,82 @@ impl Rollback {
                 unfinished(failure).before("the previous version and its files are back, but")
             );
         }
+        if !matches!(self.plan, RollbackPlan::UpdateHosts(_)) {
+            client
+                .record_deploy(worker, Recorded::Succeed(self.deploy))
+                .await?;
+        }
 
+        let record = client.deploy_record(worker).await?;
+        let entry = record.entry(record.running);
+        let done = entry.and_then(|it| Some((it.rollback.as_ref()?, &it.bookmark)));
         Ok(RolledBack {
-            worker: self.service.worker.to_string(),
-            bookmark: self.previous.bookmark,
-            discarded,
+            worker: worker.to_string(),
+            entry: done.map_or(self.plan.target().number, |it| it.0.to),
+            hosts: names,
+            bookmark: done.map(|it| it.0.bookmark.clone()),
+            discarded: done.map(|it| it.1.clone()),
         })
     }
 
-    /// Returns the `--at` of the files that were replaced.
-    async fn put_back(
-        &self,
-        context: &Context,
-        rollout: &mut Rollout<'_>,
-        deploy: pb::Deploy,
-    ) -> Result<String, Failure> {
-        let Self {
-            client,
-            service,
-            previous,
-            ..
-        } = self;
-        self.set_stopped(true).await?;
+    async fn put_back(&self, context: &Context, rollout: &mut Rollout<'_>) -> Result<(), Failure> {
+        let (client, service) = (&self.client, &self.service);
         for host in &rollout.hosts {
-            host.machine.apply(vec![service.unit.step("stop")]).await?;
+            host.machine.apply(self.history.save_units(service)).await?;
+        }
+        if let RollbackPlan::Rewind(target, bookmark) = &self.plan {
+            let start = pb::RollbackStart {
+                to: target.number,
+                bookmark: bookmark.clone(),
+                rewind: self.rewind,
+            };
+            client
+                .record_deploy(&service.worker, Recorded::RollBack(start))
+                .await?;
+            context
+                .output
+                .talk("stopping the program; if this command is interrupted, repeat it");
+            self.set_stopped(true).await?;
+            for host in &rollout.hosts {
+                host.machine.apply(vec![service.unit.step("stop")]).await?;
+            }
         }
 
         // IMPORTANT: from now on the new version cannot take over, even if somebody starts the worker.
         client
-            .note_deploy(&service.worker, None, Some(deploy))
+            .note_deploy(&service.worker, None, Some(self.deploy))
             .await?;
-        let to = client
-            .locate(
-                &service.worker,
-                &When::Bookmark(previous.bookmark.clone()),
-                None,
-            )
-            .await?;
-        // A repeated rollback rewinds again, so its undo would lack the discarded writes.
-        let discarded = format!("discarded-{}", previous.bookmark);
-        if !client
-            .bookmarks(&service.worker)
-            .await?
-            .iter()
-            .any(|it| it.name == discarded)
-        {
-            client
-                .add_bookmark(&service.worker, &discarded, true)
-                .await?;
+        if let RollbackPlan::Rewind(_, bookmark) = &self.plan {
+            let undo = self.rewind_files(bookmark).await?;
+            context.output.talk(&format!(
+                "rewound the files; the replaced ones have the bookmark {undo}"
+            ));
         }
-        let id = client
-            .begin_rewind(&service.worker, &to, whoami(COMMAND))
-            .await?;
-        client.await_rewind(&service.worker, id, |_| {}).await?;
-        context.output.talk(&format!(
-            "rewound the files; the replaced ones have the bookmark {discarded}"
-        ));
 
-        let mut steps = vec![Step::write(&service.served, &previous.unit, None)];
-        steps.extend(app_of(&previous.unit).map(|app| Step::Redate {
+        let redate = Vec::from_iter(app_of(&self.unit).map(|app| Step::Redate {
             app,
-            unix_s: self.serial / 1000,
+            unix_s: self.deploy.serial / 1000,
         }));
-        // The next deploy keeps the copies that were current last.
-        steps.extend(
-            super::service::needs(&previous.unit)
-                .iter()
-                .map(|it| Step::run(&["touch", it])),
-        );
         for nth in 0..rollout.hosts.len() {
-            rollout.hosts[nth].machine.apply(steps.clone()).await?;
-            rollout.change_next(&previous.unit).await?;
+            rollout.hosts[nth].machine.apply(redate.clone()).await?;
+            rollout.change_next(&self.unit).await?;
         }
+        match self.plan {
+            RollbackPlan::UpdateHosts(_) => Ok(()),
+            _ => self.set_stopped(false).await,
+        }
+    }
 
-        self.set_stopped(false).await?;
-        Ok(discarded)
+    /// Returns the `--at` of the files that were replaced.
+    async fn rewind_files(&self, bookmark: &str) -> Result<When, Failure> {
+        let (client, worker) = (&self.client, &self.service.worker);
+        let to = client
+            .locate(worker, &When::Bookmark(bookmark.into()), None)
+            .await?;
+        client
+            .begin_rewind_as(self.rewind, worker, &to, whoami(COMMAND))
+            .await?;
+        Ok(client.await_rewind(worker, self.rewind, |_| {}).await?.1)
     }
 
     async fn set_stopped(&self, stopped: bool) -> Result<(), Failure> {
@@ -255,104 +335,55 @@ impl Rollback {
     }
 }
 
-/// Says which writes a rewind to the bookmark with this name discards.
-fn describe_cost(
+/// Keeps the hosts that must be changed. Refuses a rollback that would change nothing.
+fn choose_hosts(
+    hosts: &mut Vec<Host>,
     worker: &WorkerRef,
-    name: &str,
-    bookmarks: &[pb::Bookmark],
-) -> Result<String, Failure> {
-    let bookmark = bookmarks.iter().find(|it| it.name == name).ok_or_else(|| {
-        Failure::refused(format!(
-            "cannot roll worker {worker} back: the bookmark {name} has expired, or was never made"
-        ))
-        .try_next("deploy the previous version, which then gets the present files")
-    })?;
-    let time = exact_time(bookmark.unix_ms);
-    let mut cost = format!(
-        "the rollback discards all writes to {worker} since {time}, when the previous version had stopped (bookmark {name})"
-    );
-
-    let of_deploys = bookmarks
-        .iter()
-        .map(|it| it.name.as_str())
-        .filter(|it| it.starts_with("deploy-2") && !it.contains("pending"));
-    if let Some(later) = of_deploys.max().filter(|it| *it > name) {
-        cost += &format!(
-            ". A later deploy has failed, or has kept the version; to undo only that one, use `worker rewind --at {later}`"
-        );
-    }
-    Ok(cost)
-}
-
-/// Before a version returns, deletes the record of its earlier deploy, whose bookmark is too old.
-pub(super) async fn forget_earlier_deploy(
-    host: &Host,
-    service: &Service,
-    deploy: pb::Deploy,
+    plan: &RollbackPlan,
+    lease: &pb::Lease,
+    now_ms: u64,
 ) -> Result<(), Failure> {
-    let text = host
-        .machine
-        .read(&service.previous)
-        .await?
-        .unwrap_or_default();
-    if serde_json::from_str(&text).is_ok_and(|it: Previous| it.replaced_by == deploy.digest) {
-        host.machine
-            .apply(vec![Step::run(&["rm", &service.previous])])
-            .await?;
+    let (target, deploys) = (plan.target(), lease.deploys.clone().unwrap_or_default());
+    let restarts_all = match plan {
+        RollbackPlan::Rewind(..) => true,
+        RollbackPlan::Finish(_) => lease.serving_digest() != Some(target.digest()),
+        RollbackPlan::UpdateHosts(_) => false,
+    };
+    if let Some(holder) = lease.live_holder(now_ms)
+        && (restarts_all || deploys.of(holder.id).digest != target.digest())
+        && !hosts.iter().any(|it| it.may_be(&holder.host))
+    {
+        let why = format!("{} runs the program", holder.host);
+        return Err(refusal(worker, why)
+            .try_next("name that host in --ssh too, or first run `dos-cluster worker stop`"));
     }
+
+    let differs =
+        |host: &Host| host.unit.as_deref().map(|it| stamp_of(it).digest) != Some(target.digest());
+    let is_current = deploys
+        .current
+        .is_none_or(|it| it.digest == target.digest());
+    if matches!(plan, RollbackPlan::UpdateHosts(_)) && is_current && !hosts.iter().any(differs) {
+        let why = match &target.rollback {
+            Some(done) => format!("it was rolled back to entry {} already", done.to),
+            None => format!(
+                "no later deploy than that of entry {} has replaced its version",
+                target.number
+            ),
+        };
+        let why = format!("{why}, so nothing was changed. To go further back, name the target");
+        return Err(refusal(worker, why).try_next(SEE_HISTORY));
+    }
+    hosts.retain(|it| restarts_all || differs(it) || it.state.pid.is_none());
     Ok(())
 }
 
-/// A rollback that `is_begun` may have made the previous version the `current` one already.
-async fn find_previous(
-    hosts: &[Host],
-    service: &Service,
-    current: pb::Deploy,
-    is_begun: bool,
-) -> Result<Previous, Failure> {
-    let mut found = Vec::<Previous>::new();
-    for Host { machine, .. } in hosts {
-        if let Some(text) = machine.read(&service.previous).await? {
-            let corrupt = |why| {
-                machine.failure(format!(
-                    "{} is corrupt ({why}); delete it",
-                    service.previous
-                ))
-            };
-            found.push(serde_json::from_str(&text).map_err(corrupt)?);
-        }
-    }
-
-    // A host that has missed a deploy has an older record.
-    let newest = found.into_iter().max_by(|a, b| a.bookmark.cmp(&b.bookmark));
-    let mut units = hosts.iter().flat_map(|it| &it.unit);
-    let is_begun = is_begun || units.all(|it| stamp_of(it).digest != current.digest);
-    let fits = |it: &Previous| {
-        it.replaced_by == current.digest || is_begun && stamp_of(&it.unit).digest == current.digest
-    };
-    newest.filter(fits).ok_or_else(|| {
-        Failure::refused(format!(
-            "cannot roll worker {} back: these hosts know no version before the current one. \
-            It is the first, was rolled back to, or was deployed by a release before 0.5.0",
-            service.worker
-        ))
-        .try_next("if its deploy was interrupted, repeat that first")
-    })
-}
-
-async fn check_hosts(
-    hosts: &[Host],
-    previous: &Previous,
-    holder: Option<&pb::Runner>,
-) -> Result<(), Failure> {
+async fn check_hosts(hosts: &[Host], unit: &str) -> Result<(), Failure> {
     let mut problems = Problems::default();
     for host in hosts {
-        if host.unit.is_none() || !host.can_run(&previous.unit).await? {
-            problems.add(&host.machine.name, "it lacks the previous version; leave it out of --ssh, and deploy that version to it afterwards");
+        if host.unit.is_none() || !host.can_run(unit).await? {
+            problems.add(&host.machine.name, "it lacks the earlier version; leave it out of --ssh, and deploy that version to it afterwards");
         }
-    }
-    if let Some(other) = holder.filter(|holder| !hosts.iter().any(|it| it.may_be(&holder.host))) {
-        problems.add(&other.host, "it runs the program; name that host in --ssh too, or first run `dos-cluster worker stop`");
     }
     problems.refuse()
 }

@@ -143,14 +143,6 @@ impl<'a> Rollout<'a> {
 
     /// Changes the other hosts.
     pub(super) async fn finish(&mut self, text: &str) -> Result<(), Failure> {
-        // The version of a stopped worker is not known to be good, but no earlier one may follow it.
-        let note = match self.lease().await?.serves() {
-            true => Step::write(&self.service.served, text, None),
-            false => Step::run(&["rm", "-f", &self.service.served]),
-        };
-        for host in &self.hosts {
-            host.machine.apply(vec![note.clone()]).await?;
-        }
         while self.changed < self.hosts.len() {
             self.change_next(text).await?;
         }
@@ -190,7 +182,7 @@ impl<'a> Rollout<'a> {
                         steps.extend(service.remove_unit(host.state.exists));
                         steps.push(Step::Prune {
                             dir: service.applications.clone(),
-                            current: None,
+                            needed: Vec::new(),
                             keep: 1,
                         });
                     }
@@ -220,7 +212,19 @@ impl<'a> Rollout<'a> {
         if !self.hosts.is_empty() {
             self.changed = self.hosts.len();
             self.await_serving().await?;
+            self.record_serving().await?;
             self.await_standbys().await?;
+        }
+        Ok(())
+    }
+
+    /// Records that the awaited version has served for long enough, unless the worker is stopped.
+    pub(super) async fn record_serving(&self) -> Result<(), Failure> {
+        if self.lease().await?.serving_digest() == Some(self.deploy.digest) {
+            let step = pb::record_deploy::Step::Serve(self.deploy);
+            self.client
+                .try_record_deploy(&self.service.worker, step)
+                .await?;
         }
         Ok(())
     }

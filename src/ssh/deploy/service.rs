@@ -28,9 +28,10 @@ pub(in crate::ssh) struct Service {
     pub(super) identity: String,
     /// The variables that differ between hosts, or over time.
     pub(super) variables: String,
-    /// The last unit whose program has served.
+    /// The directory with the unit of each version that a rollback can return to.
+    pub(super) units: String,
+    /// Left by releases up to 0.5.0: the last unit whose program has served, and the one before.
     pub(super) served: String,
-    /// The record of [the version before that](super::rollback::Previous).
     pub(super) previous: String,
     /// The directories with the versions of the application, and of the file of `--env-file`.
     pub(super) applications: String,
@@ -107,14 +108,15 @@ impl Service {
         if name.replace('.', "/") != worker.to_string() {
             name += &format!(".{:08x}", crc32c::crc32c(worker.to_string().as_bytes()));
         }
-        let [identity, variables, served, previous, secrets] =
-            ["pem", "env", "served", "previous", "secrets"]
+        let [identity, variables, units, served, previous, secrets] =
+            ["pem", "env", "units", "served", "previous", "secrets"]
                 .map(|kind| format!("/etc/dos-cluster/workers/{name}.{kind}"));
         Self {
             worker,
             unit: Unit(format!("dos-run-{name}.service")),
             identity,
             variables,
+            units,
             served,
             previous,
             secrets,
@@ -242,6 +244,14 @@ WantedBy=multi-user.target
         ]
     }
 
+    pub(super) fn saved_unit(&self, text: &str) -> String {
+        format!("{}/{:016x}", self.units, stamp_of(text).digest)
+    }
+
+    pub(super) fn save_unit(&self, text: &str) -> Step {
+        Step::write(&self.saved_unit(text), text, None)
+    }
+
     pub(super) fn start(&self, text: &str) -> Vec<Step> {
         let [enable, sync] = self.unit.enable();
         vec![
@@ -267,6 +277,7 @@ WantedBy=multi-user.target
             &self.unit.path(),
             &self.identity,
             &self.variables,
+            &self.units,
             &self.served,
             &self.previous,
             &self.secrets,

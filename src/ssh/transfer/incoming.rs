@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, utimensat};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use super::{Entry, Kind};
 use crate::env::fs;
@@ -229,20 +229,13 @@ pub(in crate::ssh) fn redate(app: &Path, unix_s: i64) -> io::Result<()> {
 }
 
 /// See [`Step::Prune`](crate::ssh::helper::Step::Prune).
-pub(in crate::ssh) fn prune(dir: &Path, current: Option<&Path>, keep: usize) -> io::Result<()> {
-    if let Some(current) = current {
-        set_time(
-            current,
-            Timespec {
-                tv_sec: 0,
-                tv_nsec: UTIME_NOW,
-            },
-        )?;
-    }
+pub(in crate::ssh) fn prune(
+    dir: &Path,
+    needed: &[impl AsRef<Path>],
+    keep: usize,
+) -> io::Result<()> {
     let others = newest_first(dir)?
         .into_iter()
-        .filter(|it| Some(it.as_path()) != current);
-    others
-        .skip(keep.saturating_sub(current.iter().len()))
-        .try_for_each(|it| remove(&it))
+        .filter(|it| needed.iter().all(|needed| needed.as_ref() != it));
+    others.skip(keep).try_for_each(|it| remove(&it))
 }

@@ -64,7 +64,7 @@ fn a_version_costs_what_differs_and_has_its_name_only_when_it_is_right() {
     assert_eq!(fs::list_dir(&host).unwrap(), [&*first.version()]);
     assert_eq!(copy(&read(), &host).unwrap(), ["serve"]);
 
-    prune(&host, Some(&host.join(first.version())), 1).unwrap();
+    prune(&host, &[host.join(first.version())], 0).unwrap();
     assert_eq!(fs::list_dir(&host).unwrap(), [&*first.version()]);
 }
 

@@ -28,7 +28,7 @@ use super::{admin, files::forge, secured};
 const PROBE: &str = "Health/Check";
 const ANY_ROLE: &str = "Health/ ServerReflection/ Cluster/Status";
 const LISTS: &str = "/List /Scan /Stat /WatchEndpoints WorkerWatches/ /Locate Line";
-const WRITES: &str = "Journals/ Checkpoints/ Workers/Open Workers/Takeover Workers/SetEndpoint Workers/ChangeLease Workers/Report Workers/Bookmark Workers/Control Workers/NoteDeploy Jobs/JoinRollback";
+const WRITES: &str = "Journals/ Checkpoints/ Workers/Open Workers/Takeover Workers/SetEndpoint Workers/ChangeLease Workers/Report Workers/Bookmark Workers/Control Workers/NoteDeploy Workers/RecordDeploy Jobs/JoinRollback";
 const CLIENT_PORT: &str = "Journals/ Checkpoints/ Workers/ WorkerWatches/ Jobs/ Backups/ Cluster/";
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
