@@ -66,6 +66,18 @@ tests:
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-behind
   - interval: 1m
     input_series:
+      - { series: 'dos_lag_seconds{job="dos-cluster", instance="n2"}', values: 5x60 90x120 }
+    alert_rule_test:
+      - { alertname: DosMemberStalled, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosMemberStalled
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, instance: n2, severity: warning }
+            exp_annotations:
+              summary: "n2 is more than a minute behind the cluster"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-behind
+  - interval: 1m
+    input_series:
       - { series: 'dos_disk_band{job="dos-cluster", instance="n1"}', values: 1x60 2x120 }
     alert_rule_test:
       - { alertname: DosDiskLow, eval_time: 65m, exp_alerts: [] }

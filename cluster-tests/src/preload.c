@@ -8,6 +8,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -39,8 +40,20 @@ static void count(const char *name) {
     errno = before;
 }
 
+// Syncs below the directory `state/` wait while `state_hangs` is set, as if it had a disk of its own.
+static void hang_in_state(int file) {
+    if (setting("state_hangs") == 0) return;
+    char link[32], path[PATH_MAX] = {0};
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    if (readlink(link, path, sizeof path - 1) < 0 || strstr(path, "/state/") == NULL) return;
+
+    count("hung_syncs");
+    while (setting("state_hangs") != 0) usleep(20000);
+}
+
 static int slowly(long call, int file) {
     count("syncs");
+    hang_in_state(file);
     long ms = setting("sync_ms");
     struct timespec left = {ms / 1000, ms % 1000 * 1000000};
     while (ms > 0 && nanosleep(&left, &left) != 0) {}

@@ -53,6 +53,12 @@ impl TestNode {
         .unwrap();
     }
 
+    /// Has the syncs of its state hang, or go on. Those of its log are not affected.
+    pub fn hang_state(&self, hangs: bool) {
+        let setting = u8::from(hangs).to_string();
+        std::fs::write(self.faults_dir().join("state_hangs"), setting).unwrap();
+    }
+
     /// From now on its reads of one byte of a file fail, under any of the file's names. Keep the
     /// result, so that no new file gets the same inode.
     #[must_use]

@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "{{ $labels.member }} stays more than 1,000 log entries behind"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-behind
+      - alert: DosMemberStalled
+        expr: dos_lag_seconds > 60
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is more than a minute behind the cluster"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-member-is-behind
       - alert: DosDiskLow
         expr: dos_disk_band >= 2
         for: 5m

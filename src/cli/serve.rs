@@ -230,8 +230,10 @@ async fn run_until(
 fn start_again() -> Failure {
     tracing::info!("starting again, with an empty log and state");
     log::flush();
-    let program = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
-    let error = Command::new(program)
+    // After a package upgrade the path ends in "(deleted)", but the link still opens this program.
+    let program = std::env::current_exe().ok().filter(|it| it.exists());
+    let error = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()))
+        .arg0(std::env::args_os().next().unwrap_or_default())
         .args(std::env::args_os().skip(1))
         .exec();
     Failure::error(format!("cannot start again: {error}")).try_next("start the node again")

@@ -39,6 +39,16 @@ pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
     rustix::io::Errno::from_io_error(error).is_some_and(|code| CORRUPT_READS.contains(&code))
 }
 
+/// The errors of `stat`, `open` and `link` for a file whose metadata is corrupt.
+#[cfg(feature = "server")]
+pub(crate) const CORRUPT_METADATA: [rustix::io::Errno; 2] =
+    [rustix::io::Errno::BADMSG, rustix::io::Errno::UCLEAN];
+
+#[cfg(feature = "server")]
+pub(crate) fn has_corrupt_metadata(error: &io::Error) -> bool {
+    rustix::io::Errno::from_io_error(error).is_some_and(|code| CORRUPT_METADATA.contains(&code))
+}
+
 /// Resolves all links in a path; a simulated disk has none.
 pub fn canonicalize(path: &Path) -> io::Result<std::path::PathBuf> {
     #[cfg(not(sim))]

@@ -132,12 +132,16 @@ fn cluster(report: &Report, found: &mut Finding) {
         } else if report.takes_no_data {
             found.title = "Writes have stopped";
             found.command("or make room on the full disk", JOBS);
+        } else {
+            refill_blocks_election(report, found);
         }
     } else if report.takes_no_data {
         found.title = "The cluster is full";
         found.command("", JOBS);
     } else if report.syncs_nothing {
-        found.advise("see which disk it is: dos_log_sync_seconds of each server");
+        found.advise(
+            "see which disk it is: dos_log_sync_seconds and dos_lag_seconds of each server",
+        );
     } else if let Some(moved) = report.moved.first() {
         found.advise(format!(
             "start {moved} again: from there it tells the others where it finds them"
@@ -145,6 +149,26 @@ fn cluster(report: &Report, found: &mut Finding) {
     } else {
         found.advise("dos-cluster status, in a moment: an election takes about a second");
     }
+}
+
+/// Explains why a majority answers and still elects nobody, if a voter has lost entries.
+fn refill_blocks_election(report: &Report, found: &mut Finding) {
+    let voters = report.nodes.iter().filter(|it| it.voter && it.answers());
+    let (emptied, whole): (Vec<_>, Vec<_>) = voters.partition(|it| it.has_lost_entries);
+    let Some(emptied) = emptied.first().filter(|_| report.leader.is_none()) else {
+        return;
+    };
+    found.fact(format!(
+        "{} votes only for a member that has all the log entries which it has lost, because a missing member may have helped to commit them",
+        emptied.named()
+    ));
+
+    let best = whole.into_iter().max_by_key(|it| it.last_log_index);
+    let name = best.unwrap_or(emptied).name();
+    found.add(Step {
+        advice: format!("if the missing members are lost for good, stop {name}, and see what a new cluster made of it would have"),
+        ..way_back()
+    });
 }
 
 /// The advice for a member whose server runs, but without its data.
@@ -230,10 +254,14 @@ fn member_behind(report: &Report, found: &mut Finding) {
     {
         let (name, lag) = (node.name(), node.lag.unwrap_or(0));
         let entries = if lag == 1 { "entry" } else { "entries" };
-        found.fact(format!(
-            "{} is {lag} log {entries} behind the leader",
-            node.named()
-        ));
+        let by_entries = format!("is {lag} log {entries} behind the leader");
+        let age = span(node.lag_ms.unwrap_or(0) / 1000);
+        let by_time = format!("has not stored what was committed {age} ago");
+        found.fact(match (node.is_stalled, lag) {
+            (false, _) => format!("{} {by_entries}", node.named()),
+            (true, 0) => format!("{} {by_time}", node.named()),
+            (true, _) => format!("{} {by_entries}, and {by_time}", node.named()),
+        });
         found.command(
             "it catches up by itself if its disk and network allow; see whether the lag shrinks",
             "dos-cluster status --watch",

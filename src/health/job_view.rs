@@ -54,6 +54,9 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         archive: None,
         backup_old_after_s: all.backup_old_after_s,
         settled_index: all.settled_index,
+        lag_ms: all.lag_ms,
+        is_stalled: all.is_stalled,
+        has_lost_entries: all.has_lost_entries,
 
         largest_job: if is_largest {
             all.largest_job

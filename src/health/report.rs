@@ -340,6 +340,11 @@ impl Report {
                     self.takes_no_data = !leader.no_new_data.is_empty();
                     text(&leader.no_new_data)
                 })
+                .or_else(|| {
+                    self.syncs_nothing = leader.is_stalled;
+                    let ms = leader.lag_ms.filter(|_| leader.is_stalled)?;
+                    Some(format!("a disk of the leader hangs: it has not stored what was committed {ms} ms ago"))
+                })
             }
             Some(Witness::Leaderless(_)) => {
                 let lacks = if answering * 2 <= all {
@@ -534,7 +539,9 @@ fn member_row<E: Display>(
         peer_address: text(&member.peer_address),
         http_address: text(&member.http_address),
         lag,
-        behind: lag >= Some(BEHIND_ENTRIES) || lag > Some(0) && applied < settled.max(),
+        behind: row.is_stalled
+            || lag >= Some(BEHIND_ENTRIES)
+            || lag > Some(0) && applied < settled.max(),
         is_missing,
         last_answer_ms: status.last_answer_ms.filter(|_| !is_leader),
         ..row

@@ -35,6 +35,14 @@ pub(crate) struct NodeRow {
     pub(crate) state_hash: Option<String>,
     /// How many log entries it is behind the leader.
     pub(crate) lag: Option<u64>,
+    /// The age of the oldest committed entry that it lacks; `null` for one that does not tell.
+    pub(crate) lag_ms: Option<u64>,
+    /// Whether it says that this is too long.
+    #[serde(skip)]
+    pub(crate) is_stalled: bool,
+    /// Whether it has lost log entries, and votes only for a candidate that has them.
+    #[serde(skip)]
+    pub(crate) has_lost_entries: bool,
     /// Milliseconds since the leader last heard from it.
     pub(crate) last_answer_ms: Option<u64>,
     /// The disk under its data directory; `null` for one that does not tell.
@@ -229,6 +237,9 @@ pub(super) fn answered_row(address: &str, status: &pb::StatusResponse) -> NodeRo
         state_hash: when(status.state_hash).map(|hash| format!("{hash:016x}")),
         disk: DiskRow::of(status),
         problem: text(&status.problem),
+        lag_ms: status.lag_ms,
+        is_stalled: status.is_stalled,
+        has_lost_entries: status.has_lost_entries,
         sync_us: status.sync_us,
         scrubbed_unix_ms: status.scrubbed_unix_ms,
         tls: status.tls.clone().map(|tls| TlsRow {

@@ -33,7 +33,7 @@ use crate::{
         self, StorageError,
         gate::WriteGate,
         identity::{DataDir, OldData},
-        state::StateStore,
+        state::{RocksStore, StateStore},
         wal::{LogId, Vote, Wal, WalOptions},
     },
 };
@@ -116,6 +116,13 @@ pub(super) struct ActiveNode {
 pub(super) struct Stores {
     pub(super) wal: Wal,
     state: Arc<dyn StateStore>,
+}
+
+/// The last log index in a state that is not open. `None` if it is empty or cannot be read, which
+/// means that no part of the log can be spared.
+fn stored_index(state_dir: &std::path::Path) -> Option<u64> {
+    let mark = RocksStore::open_to_read(state_dir).ok()??.applied().ok()?;
+    Some(raft::end_of_image(mark).ok()?.index)
 }
 
 /// Everything that outlives a phase.
@@ -353,7 +360,8 @@ impl NodeContext {
                 on_sync: Some(Arc::new(move |took, bytes| metrics.log_sync(took, bytes))),
                 ..WalOptions::default()
             };
-            let (wal, recovered) = Wal::open(&log_dir, options, gate.clone())?;
+            let (wal, recovered, was_corrupt) =
+                Wal::open_and_repair(&log_dir, options, &gate, || stored_index(&state_dir))?;
             let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
             tracing::info!(
                 purged_index = index(recovered.last_purged),
@@ -365,9 +373,13 @@ impl NodeContext {
             );
             let damage = storage::state::noted_damage(&state_dir)?;
             let state = storage::state::open(&state_dir, memory.state);
-            Ok::<_, Fault>((wal, state, damage))
+            Ok::<_, Fault>((wal, state, damage, was_corrupt))
         });
-        let (wal, state, damage) = opened.await?;
+        let (wal, state, damage, was_corrupt) = opened.await?;
+        // The state may share the corrupt file.
+        if was_corrupt {
+            self.scrubs.request();
+        }
         let state = match state {
             Ok(state) => state,
             Err(error) => return Err(self.refill_if_damaged(&wal, error.into()).await),

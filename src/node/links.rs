@@ -92,7 +92,7 @@ impl Links {
         healthy
     }
 
-    /// Whether a member answers at its client address, has a state, and reports no problem.
+    /// Whether a member answers at its client address, has a state, keeps up, and reports no problem.
     async fn is_healthy(&self, cluster: ClusterId, node: NodeId, address: &str) -> bool {
         let Some(mut client) = self.channel(address).map(ClusterClient::new) else {
             return false;
@@ -105,7 +105,7 @@ impl Links {
             .map(tonic::Response::into_inner);
         status.is_some_and(|it| {
             let is_that_member = it.cluster_id == cluster.to_string() && it.node_id == node.0;
-            is_that_member && it.applied_index > 0 && it.problem.is_empty()
+            is_that_member && it.applied_index > 0 && it.problem.is_empty() && !it.is_stalled
         })
     }
 

@@ -166,11 +166,16 @@ async fn fresh_successor(group: &Group) -> Result<NodeId, ProposeError> {
     .await
 }
 
-/// Refuses to give `node` a vote or the leadership unless it answers, and a majority does.
+/// Refuses to give `node` a vote or the leadership unless it answers and keeps up, and a majority answers.
 fn check_successor(status: &GroupStatus, silent: &[NodeId], node: NodeId) -> Result<(), String> {
     if silent.contains(&node) {
         return Err(format!(
             "{node} is not answering: start it, or see `dos-cluster status` for what it waits for"
+        ));
+    }
+    if status.member(node).is_some_and(|it| it.is_stalled) {
+        return Err(format!(
+            "{node} is too far behind: see `dos-cluster status`, and try again once it has caught up"
         ));
     }
     check_majority(status, silent, None)
@@ -243,6 +248,12 @@ pub(super) fn best_voter(status: &GroupStatus, is_fit: impl Fn(NodeId) -> bool) 
         .iter()
         .filter(|member| member.voter && is_fit(member.member.node) && answers(member));
     candidates
-        .max_by_key(|member| (member.matched_index, Reverse(member.acknowledged_ms)))
+        .max_by_key(|member| {
+            (
+                !member.is_stalled,
+                member.matched_index,
+                Reverse(member.acknowledged_ms),
+            )
+        })
         .map(|member| member.member.node)
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 use openraft::{RaftSnapshotBuilder, alias::SnapshotOf};
 
 use super::{
-    snapshot::{SnapshotDir, SnapshotHandle, SnapshotLock, checksum, remove_dir_all},
+    snapshot::{SnapshotDir, SnapshotHandle, SnapshotLock, checksum},
     transfers::Image,
     types::{AppliedMark, SnapshotMeta, TypeConfig},
 };
@@ -24,6 +24,9 @@ pub type Current = Arc<RwLock<Option<Image>>>;
 
 /// How long a builder that found no room for a snapshot waits.
 const ROOM_AGAIN: Duration = Duration::from_secs(1);
+/// How long a damaged image waits for the repair of the state that it shares the damage with.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(30);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 fn other(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
@@ -40,6 +43,24 @@ fn is_damaged(store: &Arc<dyn StateStore>, journal: JournalId, at: Offset) -> bo
         store.found_damaged(journal);
     }
     is_damaged
+}
+
+/// Reads an image until it meets damage. Returns that, and the journal if the state has the same damage.
+fn find_damage(
+    store: &Arc<dyn StateStore>,
+    image: &SnapshotHandle,
+) -> Option<(io::Error, Option<JournalId>)> {
+    match store.verify(image.dir()) {
+        Err(error @ StorageError::JournalDamaged { journal, at, .. })
+            if is_damaged(store, journal, at) =>
+        {
+            Some((error.into(), Some(journal)))
+        }
+        verified => {
+            let checked = check_files(&**store, image).and(verified.map_err(io::Error::from));
+            checked.err().map(|error| (error, None))
+        }
+    }
 }
 
 /// Reads all files of an image as a transfer does, including the parts that no chunk is in. Reports
@@ -85,26 +106,39 @@ impl SnapshotBuilder {
     /// # Errors
     /// When no other one can be built.
     pub(super) async fn replace_if_damaged(&self, image: SnapshotHandle) -> io::Result<()> {
-        let lock = self.snapshots.lock().await;
-        let builder = self.clone();
-        let replaced = task::blocking(move || {
-            let checked = check_files(&*builder.store, &image);
-            let Err(why) = checked.and_then(|()| Ok(builder.store.verify(image.dir())?)) else {
-                let dir = image.dir().display();
-                tracing::warn!(%dir, "a member has refused a snapshot as damaged that is whole here");
-                image.refused_in_error();
-                return Ok(None);
-            };
-            tracing::warn!(%why, "a snapshot is damaged and is removed; another is built from the state");
-            // IMPORTANT: it stays the newest until the other one is there, for Raft stops on a leader that has none. Its files go
-            // now, and not when the last handle is dropped: the other image may have the same name.
-            remove_dir_all(image.dir());
-            io::Result::Ok(Some(lock))
-        });
-        let Some(lock) = replaced.await? else {
+        // Members go on refusing an image while it is being replaced.
+        if image.is_discarded() {
+            return Ok(());
+        }
+        let (store, doubted) = (self.store.clone(), image.clone());
+        let Some((why, journal)) = task::blocking(move || find_damage(&store, &doubted)).await
+        else {
+            // Members of release 0.5.0 and older also refuse a file that they have resumed wrongly.
+            tracing::info!(dir = %image.dir().display(), "a snapshot that a member has refused is whole here");
+            image.refused_in_error();
             return Ok(());
         };
-        let (_, image) = self.build_new(lock).await?;
+        tracing::warn!(%why, "a snapshot is damaged and is removed; another is built from the state");
+
+        // Before the repair, the next image would have the same corrupt bytes.
+        let until = time::deadline(REPAIRED_WITHIN);
+        let awaits_repair = || journal.is_some_and(|it| self.store.damaged().contains(&it));
+        while awaits_repair() && time::Instant::now() < until {
+            time::sleep(LOOK_AGAIN).await;
+        }
+
+        // IMPORTANT: it stays the newest until the other one is there, for Raft stops on a leader that has none. Its files go
+        // now, and not when the last handle is dropped: the other image may have the same name.
+        let lock = self.snapshots.lock().await;
+        let discarded = task::blocking(move || {
+            image.discard();
+            lock
+        });
+        let (_, image) = self.build_new(discarded.await).await?;
+        if journal.is_some() {
+            return Ok(());
+        }
+
         let store = self.store.clone();
         task::blocking(move || match store.verify(image.dir()) {
             Ok(_) => {}

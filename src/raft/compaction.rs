@@ -47,6 +47,10 @@ const PERIOD: Duration = Duration::from_millis(200);
 /// How often a member looks at what the others need of the log.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(1);
 
+/// How often a snapshot is asked for until it is built, and for how long.
+const TRIGGER_EVERY: Duration = Duration::from_secs(1);
+const BUILT_WITHIN: Duration = Duration::from_mins(5);
+
 /// A snapshot is built after a quarter of its size in log, but not after less than this.
 const STRETCH_BYTES_MIN: u64 = 32 << 20;
 
@@ -167,14 +171,20 @@ impl Compaction {
     /// newer to build.
     async fn build(&self) -> Result<bool, Stopped> {
         let before = self.snapshot_index();
-        let triggered = self.raft.trigger().snapshot().await;
-        triggered.map_err(|_| Stopped)?;
-        let wait = self.raft.wait(None);
+        let (wait, until) = (self.raft.wait(None), time::deadline(BUILT_WITHIN));
         let newer = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.snapshot.is_some_and(|id| id.index > before)
         };
-        let built = wait.metrics(newer, "a newer snapshot");
-        Ok(time::timeout(Duration::from_mins(5), built).await.is_ok())
+        // openraft drops a trigger during a build, and a build may find nothing new.
+        while Instant::now() < until {
+            let triggered = self.raft.trigger().snapshot().await;
+            triggered.map_err(|_| Stopped)?;
+            let built = wait.metrics(newer, "a newer snapshot");
+            if time::timeout(TRIGGER_EVERY, built).await.is_ok() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Purges what no member needs, or what is too much to keep for one.
@@ -208,6 +218,7 @@ impl Compaction {
             image: purge.image_bytes,
             stretch: log_bytes,
             available: self.disks.spare_bytes(),
+            entries_max: self.wal.indexed_entries_max(),
         };
         let bytes_after = |index| self.wal.bytes_after(Some(index));
         let unneeded =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Group;
+use super::{Group, lag::Lag};
 use crate::{domain::NodeId, env::time};
 
 impl Group {
@@ -61,6 +61,17 @@ impl Group {
              copies of their data directories, or lost synced data, so each side may lack what the other has acknowledged; {next}"
         );
         Some((outside, text))
+    }
+
+    /// How far this node is behind what the cluster has committed.
+    pub(crate) fn lag(&self) -> Lag {
+        self.pings.lag()
+    }
+
+    /// Whether one write to the state has taken so long that nobody should wait for it.
+    pub(crate) fn state_hangs(&self) -> bool {
+        let writing_for = self.view().writing_for();
+        !writing_for.is_zero() && writing_for >= self.pings.lag_limit()
     }
 
     /// Whether a member has answered this node within that time.

@@ -28,6 +28,7 @@ mod greetings;
 mod group;
 mod history;
 mod image;
+mod lag;
 mod leader_contact;
 mod log_store;
 mod network;

@@ -16,6 +16,7 @@ use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Channel};
 use super::{
     clocks::Clocks,
     history::History,
+    lag::{self, Lag, LagMeter},
     peers::PeerBook,
     state_machine::StateView,
     status::millis,
@@ -40,6 +41,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A sync or a round trip that takes longer is reported as a cause of slowness.
 const SLOW: Duration = Duration::from_millis(100);
 const LEADER_STAYS_MS: &str = "dos-leader-stays-ms";
+const STALLED: &str = "dos-stalled";
 
 /// What is known of another member.
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,6 +53,8 @@ pub(super) struct Pinged {
     last_round_trip: Option<Duration>,
     /// How long a sync of its log takes.
     pub(super) sync: Duration,
+    /// Whether it says that it [is stalled](Lag::is_stalled).
+    pub(super) is_stalled: bool,
     /// Whether it says that it leads.
     pub(super) leads: bool,
     /// Until when it wants the leader to stay; `None` if it is of a release that cannot tell.
@@ -93,6 +97,7 @@ struct Shared {
     is_matched: watch::Sender<bool>,
     others: Mutex<BTreeMap<NodeId, Pinged>>,
     clocks: Mutex<Clocks>,
+    lag: Mutex<LagMeter>,
     leader_stays_until: Mutex<Instant>,
     /// That of the last replication to each member.
     traffic: Mutex<BTreeMap<NodeId, Traffic>>,
@@ -114,6 +119,7 @@ impl Pings {
             others: Mutex::default(),
             leader_stays_until: Mutex::new(Instant::now()),
             traffic: Mutex::default(),
+            lag: Mutex::default(),
             clocks: Mutex::new(Clocks::new(time::unix_millis())),
             peers,
             view,
@@ -138,6 +144,30 @@ impl Pings {
     /// Until when this node wants the leader to stay.
     pub(super) fn leader_stays_until(&self) -> MutexGuard<'_, Instant> {
         self.0.leader_stays_until.lock()
+    }
+
+    /// How far this node is behind what is committed.
+    pub(super) fn lag(&self) -> Lag {
+        let synced = self.0.wal.last_durable().map_or(0, |id| id.index);
+        let (reached, limit) = (synced.min(self.0.view.stored_index()), self.lag_limit());
+        self.0.lag.lock().measure(reached, limit)
+    }
+
+    /// The lag from which this node is stalled. It is longer where no other disk is fast either.
+    pub(super) fn lag_limit(&self) -> Duration {
+        let fastest = {
+            let others = self.0.others.lock();
+            let answering = others.values().filter(|it| it.has_answered(ANSWER_WITHIN));
+            answering.map(|it| it.sync).min()
+        };
+        lag::limit(fastest.unwrap_or_else(|| self.0.wal.sync_time()))
+    }
+
+    /// Notes what this node has committed; for a leader.
+    pub(super) fn note_own_commit(&self) {
+        let committed = self.0.wal.committed().map_or(0, |id| id.index);
+        let end = end_of(&self.0.wal, &self.0.view);
+        self.0.lag.lock().lead(committed, end);
     }
 
     fn me(&self) -> NodeId {
@@ -216,6 +246,9 @@ impl Pings {
         let stay = self.leader_stays_until().duration_since(Instant::now());
         let mut metadata = MetadataMap::new();
         metadata.insert(LEADER_STAYS_MS, millis(stay).into());
+        if self.lag().is_stalled {
+            metadata.insert(STALLED, 1.into());
+        }
         metadata
     }
 
@@ -236,6 +269,7 @@ impl Pings {
             let earlier = known.fork_found.filter(|_| known.applied == theirs.last());
             known.fork_found = earlier.or(found);
             known.leads = ping.leads;
+            known.is_stalled = metadata.contains_key(STALLED);
             known.last = last;
             // A member that was restarted has forgotten its wish, which still holds.
             let told = metadata
@@ -260,10 +294,17 @@ impl Pings {
         let compared = own.last().min(theirs.last()).map_or(0, |id| id.index);
         let inherited = self.0.first_end.min(end_of(&self.0.wal, &self.0.view));
         let states_differ = own.last() == theirs.last() && own_hash != ping.state_hash;
-        if vote >= own_vote && compared >= inherited && !states_differ {
+        if vote < own_vote {
+            return false;
+        }
+
+        let committed = theirs.last().map_or(0, |id| id.index);
+        let end = last.map_or(0, |id| id.index).max(committed);
+        self.0.lag.lock().hear(committed, end);
+        if compared >= inherited && !states_differ {
             self.set_matched();
         }
-        vote >= own_vote
+        true
     }
 
     /// Where this node's log lacks an entry that a member with `vote` has applied, or has from this leader. A leader has all that was

@@ -6,7 +6,9 @@
 //! | follows from the log, or is down | a quarter of an image's size: past that, sending an image takes less |
 //! | gets an image, or has got one and catches up | an image's size and the most log of two stretches between snapshots. If its link takes more than is written, no more than that is written while an image is sent |
 //!
-//! Never more than the disk has free, except for a small margin. A member that needs more gets an image.
+//! Never more than the disk has free, except for a small margin. The log's index is in memory, and a
+//! start reads all of the log, so its entries and bytes also have bounds that no size of the state
+//! raises. A member that needs more gets an image.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,11 @@ use crate::domain::NodeId;
 /// This much may be kept on a full disk too. The member's disk is probably as full, and has no room
 /// for an image.
 const MARGIN_BYTES: u64 = 16 << 20;
+
+/// Most log that is kept for a member. A start reads it in seconds.
+const KEPT_BYTES_MAX: u64 = 2 << 30;
+/// The leader keeps so many times more for a member that gets an image, which may take hours.
+const CATCHING_UP_FACTOR: u64 = 4;
 
 /// Places in the log, in this order.
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +44,8 @@ pub(super) struct Sizes {
     pub(super) stretch: u64,
     /// Free space on the disk.
     pub(super) available: u64,
+    /// How many entries may be kept for a member; not in bytes.
+    pub(super) entries_max: u64,
 }
 
 /// What is kept for the members that were sent an image, in bytes, until they follow from the log. It does not grow with the state,
@@ -70,11 +79,15 @@ impl Retention {
             }
             let has = image.max(*matched).unwrap_or(0);
             let limit = self.catching_up.get(member).copied();
+            let factor = limit.map_or(1, |_| CATCHING_UP_FACTOR);
             let limit = limit
                 .unwrap_or(sizes.image / 4)
+                .min(factor * KEPT_BYTES_MAX)
                 .min(sizes.available.max(MARGIN_BYTES));
             if (marks.purged..marks.allowed).contains(&has) {
-                if bytes_after(has) > limit {
+                if bytes_after(has) > limit
+                    || marks.newest.saturating_sub(has) > factor * sizes.entries_max
+                {
                     self.catching_up.remove(member); // the next image has a limit of its own
                     continue;
                 }
@@ -97,6 +110,7 @@ mod tests {
         image: 400 << 20,
         stretch: 50 << 20,
         available: 10_000 << 20,
+        entries_max: 1 << 20,
     };
 
     /// A log of one MiB an entry, up to index 1000.
@@ -150,6 +164,29 @@ mod tests {
         assert_eq!(purge(Some(700)), 700);
         assert_eq!(purge(Some(995)), 990, "it follows");
         assert_eq!(purge(Some(700)), 990, "from now on as all followers do");
+    }
+
+    #[test]
+    fn a_large_state_does_not_raise_the_bounds_of_the_log() {
+        let large = Sizes {
+            image: 1 << 50,
+            available: 1 << 50,
+            ..SIZES
+        };
+        let marks = Marks {
+            purged: 0,
+            allowed: 5_000_000,
+            newest: 5_000_000,
+        };
+        let is_kept = |entries: u64, bytes: u64| {
+            let has = marks.newest - entries;
+            let matched = [(NodeId(2), Some(has))].into();
+            let none = Transfers::default();
+            Retention::default().purge_through(marks, &matched, &none, large, |_| bytes) == has
+        };
+        assert!(is_kept(large.entries_max, KEPT_BYTES_MAX));
+        assert!(!is_kept(large.entries_max + 1, 1));
+        assert!(!is_kept(1, KEPT_BYTES_MAX + 1));
     }
 
     #[test]

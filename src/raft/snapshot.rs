@@ -44,6 +44,8 @@ pub struct SnapshotHandle {
 struct Inner {
     dir: PathBuf,
     replaced: AtomicBool,
+    /// Its files were removed as damaged. Another image may have its name by now.
+    is_discarded: AtomicBool,
     /// The directory of the log that gets its segments back when it is removed.
     log: OnceLock<PathBuf>,
     verified: bool,
@@ -72,6 +74,7 @@ impl SnapshotHandle {
         let inner = Inner {
             dir,
             replaced: AtomicBool::new(false),
+            is_discarded: AtomicBool::new(false),
             log: OnceLock::new(),
             verified,
             refusals: AtomicU64::new(0),
@@ -103,6 +106,16 @@ impl SnapshotHandle {
     pub(super) fn recycle_into(&self, log: &Path) {
         self.inner.log.get_or_init(|| log.to_owned());
         self.replaced();
+    }
+
+    /// Removes the files of a damaged image now.
+    pub(super) fn discard(&self) {
+        self.inner.is_discarded.store(true, Ordering::Release);
+        remove_dir_all(self.dir());
+    }
+
+    pub(super) fn is_discarded(&self) -> bool {
+        self.inner.is_discarded.load(Ordering::Acquire)
     }
 
     /// Name, size and checksum of each file. Reads them once, which takes long: call it off the async threads.

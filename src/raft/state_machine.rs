@@ -128,6 +128,11 @@ impl StateView {
         self.writer.written().saturating_sub(1)
     }
 
+    /// How long the write to the store has taken that is under way.
+    pub(super) fn writing_for(&self) -> std::time::Duration {
+        self.writer.writing_for()
+    }
+
     /// The store of the journals' bytes, which may be [behind](Self::stored) the records.
     #[must_use]
     pub fn store(&self) -> &Arc<dyn StateStore> {

@@ -41,6 +41,8 @@ pub struct MemberProgress {
     pub acknowledged_ms: Option<u64>,
     /// How long a sync of another member's log takes, in milliseconds; 0 if that is not known.
     pub sync_ms: u64,
+    /// Whether another member says that it has lacked committed entries for too long.
+    pub is_stalled: bool,
 }
 
 /// A snapshot of openraft's metrics.
@@ -126,6 +128,7 @@ pub(super) fn status_of(metrics: &RaftMetrics<TypeConfig>, pings: &Pings) -> Gro
             last_answer_ms: answers.min(),
             acknowledged_ms,
             sync_ms: millis(pinged.sync),
+            is_stalled: pinged.is_stalled,
         }
     };
     GroupStatus {

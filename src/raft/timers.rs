@@ -132,6 +132,7 @@ impl Timers {
             let renews = seen.leads && !is_cut_off && !self.has_handed_over(&seen);
             if renews {
                 self.pings.set_matched();
+                self.pings.note_own_commit();
                 self.contact.record();
                 self.raft.trigger().heartbeat().await?;
             }
@@ -189,7 +190,11 @@ impl Timers {
                 .contact
                 .heard_at()
                 .map(|at| at + self.silence_max(NodeId(seen.vote.leader_id.node_id)));
-            let due = heard.unwrap_or(not_before).max(not_before) + jitter;
+            let mut due = heard.unwrap_or(not_before).max(not_before) + jitter;
+            // A stalled node lets the others go first. It must still stand, for its log may be the longest.
+            if self.pings.lag().is_stalled {
+                due += timeout;
+            }
             let is_alone = seen.members.voter_ids().eq([self.peers.identity().node.0]);
             let mut next = Instant::now() + self.heartbeat;
             if !is_busy && (is_alone || Instant::now() >= due) {

@@ -307,6 +307,111 @@ async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
     finish(cluster).await;
 }
 
+/// A cluster that keeps the journal's entries in its logs for an absent member, although a snapshot
+/// has them. Also returns the follower that runs.
+async fn with_a_kept_log() -> (TestCluster, usize) {
+    let mut cluster =
+        TestCluster::start_with(ClusterOptions::new(3).with(&["--scrub-rate", "1GiB"])).await;
+    cluster.allow("is damaged");
+    cluster.allow("a snapshot was refused");
+    // At most a quarter of the state's size is kept.
+    append(&cluster, "job/other/log", &vec![1; 12 << 20]).await;
+    cluster.converged().await;
+    let absent = cluster.follower().await;
+    cluster.nodes[absent].terminate().await;
+    append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
+    cluster.converged().await;
+
+    let keeper = 3 - absent - cluster.leader().await;
+    let node = &mut cluster.nodes[keeper];
+    node.terminate().await;
+    node.variables
+        .push(("DOS_CLUSTER_SCRUB_EVERY".into(), Some("2s".into())));
+    node.start();
+    cluster.ready().await;
+    let written = cluster.status(keeper).await.unwrap().applied_index;
+    eventually("a snapshot has the journal", SETTLE_WITHIN, async || {
+        let status = cluster.status(keeper).await?;
+        check(status.snapshot_index >= written, || format!("{status:?}"))
+    })
+    .await;
+    (cluster, keeper)
+}
+
+/// Corrupts the journal's bytes in a node's log, and returns the segment.
+fn corrupt_log(node: &TestNode) -> PathBuf {
+    let (segment, at) = find(node, "log", "log");
+    let file = File::options().write(true).open(&segment).unwrap();
+    file.write_all_at(b"rot", at).unwrap();
+    segment
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_purges_a_corrupt_log_that_is_kept_for_an_absent_member() {
+    let (mut cluster, keeper) = with_a_kept_log().await;
+    is_removed(corrupt_log(&cluster.nodes[keeper])).await;
+    cluster.nodes[keeper].logs(&REPAIRED, SETTLE_WITHIN).await;
+    cluster.start_all();
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_purges_a_corrupt_log_whose_entries_the_state_has() {
+    let (mut cluster, keeper) = with_a_kept_log().await;
+    let node = &mut cluster.nodes[keeper];
+    node.terminate().await;
+    node.variables.pop();
+    corrupt_log(node);
+    node.start();
+    node.logs(&REPAIRED, SETTLE_WITHIN).await;
+    append(&cluster, "job/other/log", b"with two of three members").await;
+    cluster.start_all();
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flipped_bit_at_the_leader_does_not_repeat_the_snapshot() {
+    const OTHER_BYTES: usize = 32 << 20;
+    let mut cluster = TestCluster::start_with(ClusterOptions::that_purges_soon(3)).await;
+    cluster.allow("is damaged");
+    cluster.allow("a snapshot was refused");
+    append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
+    let leader = cluster.leader().await;
+    let written = cluster.status(leader).await.unwrap().last_log_index;
+    append(&cluster, "job/other/log", &pattern(1, 0, OTHER_BYTES)).await;
+    let mut bytes = (BYTES + OTHER_BYTES) as u64;
+    eventually("the log is purged", SETTLE_WITHIN, async || {
+        let status = cluster.status(leader).await?;
+        if status.purged_index <= written {
+            append(&cluster, "job/other/log", &pattern(1, 0, 2 << 20)).await;
+            bytes += 2 << 20;
+        }
+        check(status.purged_index > written, || format!("{status:?}"))
+    })
+    .await;
+    let (file, at) = find(&cluster.nodes[leader], "state", "blob");
+    let file = File::options().write(true).open(file).unwrap();
+    file.write_all_at(b"rot", at).unwrap();
+
+    let (new, link) = cluster.add_node_behind_link(1 << 30).await;
+    let join = ["--timeout", "90s", "join", cluster.nodes[new].address()];
+    let _ = cluster.cli(&join).await.done();
+    assert!(
+        link.passed() < 7 * bytes / 4,
+        "{} of {bytes}",
+        link.passed()
+    );
+    // Another member may have led meanwhile, and then nobody has met the corruption.
+    let _ = cli(
+        cluster.nodes[leader].address(),
+        &["journal", "read", JOURNAL],
+    )
+    .await
+    .done();
+    cluster.nodes[leader].logs(&REPAIRED, SETTLE_WITHIN).await;
+    finish(cluster).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_corrupt_table_lets_a_healthy_member_refill_the_third() {
     let (mut cluster, emptied) = with_old_data().await;

@@ -58,6 +58,7 @@ mod security;
 mod shell;
 mod slow;
 mod slow_dns;
+mod stalls;
 mod surroundings;
 mod tidy;
 mod timed;

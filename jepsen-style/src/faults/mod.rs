@@ -3,6 +3,7 @@
 //! A fault is not believed: each is proved by what can be seen from outside, and a run whose faults were not seen is worth nothing.
 
 mod bad_sector;
+mod corrupt_kept_log;
 mod damaged_state;
 mod disk_fails;
 mod disk_full;
@@ -23,8 +24,10 @@ mod power_loss;
 mod progress;
 mod removal;
 mod restart;
+mod rolling_restart;
 mod slow_link;
 mod slow_syncs;
+mod state_hangs;
 mod tagged;
 mod wiped_disk;
 mod wrong_clock;
@@ -143,6 +146,19 @@ pub const KINDS: &[Kind] = &[
     kind("disk-full", On::One, Hosts, disk_full::make),
     kind("disk-fails", On::One, Everything, disk_fails::make),
     kind("disk-hangs", On::Leader, Hosts, disk_hangs::make),
+    kind("state-hangs", On::Leader, Everything, state_hangs::make),
+    kind(
+        "rolling-restart",
+        On::All,
+        Everything,
+        rolling_restart::make,
+    ),
+    kind(
+        "corrupt-kept-log",
+        On::One,
+        Everything,
+        corrupt_kept_log::make,
+    ),
     kind("power-loss-one", On::One, Hosts, power_loss::make),
     kind("power-loss-leader", On::Leader, Hosts, power_loss::make),
     kind("power-loss-all", On::All, Hosts, power_loss::make),

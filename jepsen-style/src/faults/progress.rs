@@ -9,10 +9,14 @@ use dos_cluster::{
 };
 
 use super::Site;
-use crate::{cluster::Cluster, hosts::node::await_some};
+use crate::{
+    cluster::Cluster,
+    hosts::{Host, node::await_some},
+};
 
 /// Time for an election and a few commits behind the workloads' backlog, on a loaded machine.
 const WITHIN: Duration = Duration::from_secs(120);
+const ASK_EVERY: Duration = Duration::from_millis(20);
 
 /// A client that waits for a slow cluster.
 pub(super) fn patient_client(cluster: &Cluster) -> Result<Client> {
@@ -33,6 +37,30 @@ pub(super) fn await_all_nodes(cluster: &Cluster) -> Result<()> {
         let Some(all) = all else { return Ok(None) };
         goal = goal.or(all.iter().copied().max());
         Ok((all.into_iter().min() >= goal).then_some(()))
+    })
+}
+
+pub(super) fn await_leader(cluster: &Cluster) -> Result<dos_jepsen::Name> {
+    await_some("there is a leader", WITHIN, || {
+        Ok(cluster.wait(cluster.leader()))
+    })
+}
+
+/// How far a running node has applied the log. A busy one may not answer the first time.
+pub(super) fn applied_at(cluster: &Cluster, node: &str) -> Result<u64> {
+    await_some(&format!("{node} answers"), WITHIN, || {
+        Ok(cluster
+            .wait(cluster.status(node))
+            .ok()
+            .map(|it| it.applied_index))
+    })
+}
+
+/// Waits until a node says that it is ready.
+pub(super) fn await_ready(host: &Host) -> Result<()> {
+    await_some(&format!("{} is ready", host.name), WITHIN, || {
+        std::thread::sleep(ASK_EVERY);
+        Ok(host.is_ready().then_some(()))
     })
 }
 

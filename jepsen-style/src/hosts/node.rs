@@ -2,12 +2,14 @@
 
 use std::{
     fs::OpenOptions,
+    io::{Read, Write},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Host;
@@ -188,6 +190,34 @@ impl Host {
     /// The address for clients.
     pub fn address(&self) -> String {
         format!("{}:{CLIENT_PORT}", self.ip)
+    }
+
+    /// Whether the node's `/readyz` gives 200.
+    pub fn is_ready(&self) -> bool {
+        let ask = || -> std::io::Result<bool> {
+            let within = Duration::from_secs(2);
+            let mut http = TcpStream::connect_timeout(&(self.ip, CLIENT_PORT + 2).into(), within)?;
+            http.set_read_timeout(Some(within))?;
+            http.write_all(
+                format!("GET /readyz HTTP/1.1\r\nHost: {}\r\n\r\n", self.ip).as_bytes(),
+            )?;
+            let mut status = [0; 12];
+            http.read_exact(&mut status)?;
+            Ok(status.ends_with(b" 200"))
+        };
+        ask().unwrap_or(false)
+    }
+
+    /// Stops the process in order, as an operator does.
+    pub fn terminate(&mut self) -> Result<()> {
+        self.node.signal(Signal::TERM)?;
+        let ended = await_some("the node stops", STOPS_WITHIN, || self.node.ended())?;
+        ensure!(
+            ended.success(),
+            "{} was asked to stop, and ended with {ended}",
+            self.name
+        );
+        Ok(())
     }
 
     /// Starts the process. It has the same addresses each time, unless the host got another one.

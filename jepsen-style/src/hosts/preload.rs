@@ -51,6 +51,20 @@ impl Preload {
         Ok(fs::write(self.0.join("sync_ms"), millis.to_string())?)
     }
 
+    /// Has the syncs below the node's `state/` hang, or go on.
+    pub fn hang_state(&self, hangs: bool) -> Result<()> {
+        fs::write(self.0.join("hung_syncs"), "")?;
+        Ok(fs::write(
+            self.0.join("state_hangs"),
+            u8::from(hangs).to_string(),
+        )?)
+    }
+
+    /// How many syncs have met [`Self::hang_state`].
+    pub fn hung_syncs(&self) -> Result<u64> {
+        Ok(fs::metadata(self.0.join("hung_syncs"))?.len())
+    }
+
     pub fn shift_clock(&self, seconds: i64) -> Result<()> {
         Ok(fs::write(self.0.join("clock_s"), seconds.to_string())?)
     }

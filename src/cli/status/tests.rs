@@ -329,3 +329,46 @@ fn a_cluster_whose_members_have_all_moved_is_told_of_the_way_back() {
         "{failure:?}"
     );
 }
+
+#[test]
+fn a_refill_that_blocks_the_election_is_explained_with_both_ways_out() {
+    let (address, emptied) = node(1, pb::NodeState::Starting);
+    let emptied = pb::StatusResponse {
+        has_lost_entries: true,
+        applied_index: 0,
+        last_log_index: 0,
+        ..emptied.unwrap()
+    };
+    let report = Report::of(&[
+        (address, Ok(emptied)),
+        node(2, pb::NodeState::Starting),
+        silent(3),
+    ]);
+    let said = format!("{:?}", crate::health::findings(&report)[0]);
+    for words in [
+        "n1 (n1:7420) votes only",
+        "start n3",
+        "stop n2",
+        "recover --dry-run",
+    ] {
+        assert!(said.contains(words), "{said}");
+    }
+}
+
+#[test]
+fn a_cluster_whose_leader_is_stalled_does_not_serve() {
+    let (address, leader) = leader_without(&[]);
+    let leader = pb::StatusResponse {
+        is_stalled: true,
+        lag_ms: Some(20_000),
+        ..leader.unwrap()
+    };
+    let report = Report::of(&[(address, Ok(leader)), follower_of(1, 2), follower_of(1, 3)]);
+    assert!(!report.healthy);
+    assert!(
+        report
+            .problem
+            .unwrap()
+            .contains("a disk of the leader hangs")
+    );
+}

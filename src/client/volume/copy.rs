@@ -258,6 +258,7 @@ impl VolumeCopy {
         self.catch_up(None).await?;
         self.repair(on_progress).await?;
         self.send_if_ahead(runner).await?;
+        self.check_if_new(on_progress).await?;
         let mut taken = takeover::take_over(&client, &options, Some(runner), None).await?;
         let (mut known, mut checksums) = (None, None);
         match (
@@ -300,6 +301,21 @@ impl VolumeCopy {
             epoch: taken.epoch,
             tree: tree.unwrap_or_default(),
         })
+    }
+
+    /// Checks a copy that has only just begun to follow, and repairs what is found. A repair after
+    /// a rewind, for example, looks only at the files that the rewind changes.
+    async fn check_if_new(&mut self, on_progress: OnProgress<'_>) -> Result<(), ClientError> {
+        if let LocalVolume::Follows(replica) = &mut self.examine().await?.volume
+            && !replica.was_checked
+        {
+            replica.check(false).await;
+            if let Some(damage) = replica.damage.take() {
+                self.give_up(damage)?;
+                self.repair(on_progress).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Sends what the cluster lacks. If that went back, tells the other hosts which of their copies it has now.

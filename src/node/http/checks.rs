@@ -1,6 +1,9 @@
 //! The checks behind `/readyz`: each must pass for a node to be ready.
 
-use crate::{node::context::NodeContext, raft::Role};
+use crate::{
+    node::context::NodeContext,
+    raft::{Group, Role},
+};
 
 /// A leader that has not heard from a majority for this long has lost it.
 const QUORUM_MS: u64 = 5_000;
@@ -70,6 +73,7 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
     checks.push(check("has the leader's history", unmatched));
     let behind = active.router.group().awaited_snapshot();
     checks.push(check("has what the log continues", behind));
+    checks.push(check("has caught up", lag(group)));
     let damaged = active.router.damaged_journals();
     checks.push(Check {
         note: (!damaged.is_empty()).then(|| {
@@ -96,6 +100,19 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
         checks.push(check("a majority answers", problem));
     }
     checks
+}
+
+/// What this node lacks, if the cluster could not do without another member now.
+fn lag(group: &Group) -> Option<String> {
+    let lag = group.lag();
+    let goal = lag.goal?;
+    Some(format!(
+        "it is at least {} s behind: entry {goal} is committed, its log is synced up to entry {}, and its state is \
+         written up to entry {}; if these do not grow, check its disks and its network",
+        lag.time.as_secs(),
+        group.wal().last_durable().map_or(0, |id| id.index),
+        group.view().stored_index(),
+    ))
 }
 
 /// One line per check, in the format of Kubernetes' own servers.

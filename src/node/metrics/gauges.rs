@@ -91,6 +91,11 @@ fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
         "The log index up to which the log is purged",
         status.purged_index,
     );
+    scrape.gauge(
+        "lag_seconds",
+        "Age of the oldest committed entry that this node has not synced and stored",
+        status.lag_ms.unwrap_or(0) as f64 / 1000.0,
+    );
     let voters = status.members.iter().filter(|it| it.voter).count() as u64;
     scrape.optional(
         "raft_voters",

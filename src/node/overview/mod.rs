@@ -161,6 +161,10 @@ fn describe(context: &NodeContext, active: &ActiveNode, response: &mut pb::Statu
     response.purged_index = status.purged_index;
     response.quorum_acknowledged_ms = status.quorum_acknowledged_ms;
     response.log_bytes = group.wal().stats().bytes_on_disk;
+    let lag = group.lag();
+    response.lag_ms = lag.time.as_millis().try_into().ok();
+    response.is_stalled = lag.is_stalled;
+    response.has_lost_entries = status.lost.is_some();
     describe_disk(context, active, response);
     describe_problem(active, &status, response);
     let state = group.view().read();

@@ -48,7 +48,7 @@ pub(super) async fn reach(
         Some(Floor::LogIndex(index)) => index,
         Some(Floor::Linearizable(_)) | None => read_index(active, deadline).await?,
     };
-    let after = deadline.saturating_duration_since(Instant::now());
+    let after = unless_hanging(active, deadline).saturating_duration_since(Instant::now());
     if !group.wait_applied(index, after).await {
         return Err(NodeError::Behind {
             index,
@@ -60,6 +60,14 @@ pub(super) async fn reach(
         applied_index: group.view().applied_index(),
         stale,
     })
+}
+
+/// A node whose state hangs does not wait, so that the caller has time to ask another member.
+fn unless_hanging(active: &ActiveNode, deadline: Instant) -> Instant {
+    match active.router.group().state_hangs() {
+        true => Instant::now(),
+        false => deadline,
+    }
 }
 
 /// Waits until what this node found on its disk is known to be the leader's history.
@@ -86,7 +94,7 @@ async fn matched(active: &ActiveNode, deadline: Instant) -> Result<(), NodeError
 pub(super) async fn stored(active: &ActiveNode, deadline: Instant) -> Result<(), NodeError> {
     let view = active.router.group().view();
     let began = Instant::now();
-    match time::timeout_at(deadline, view.stored()).await {
+    match time::timeout_at(unless_hanging(active, deadline), view.stored()).await {
         Ok(stored) => Ok(stored?),
         Err(_) => Err(NodeError::Behind {
             index: view.applied_index(),

@@ -12,7 +12,7 @@ use tonic::{Status, transport::Channel};
 
 use super::{
     journal_check::{self, Checked, PART_BYTES},
-    reclaim,
+    log_check, reclaim,
 };
 use crate::{
     codec::wire::{journal_from_pb, metadata},
@@ -41,6 +41,9 @@ const MESSAGE_WITHIN: Duration = Duration::from_mins(1);
 const FETCHED_BYTES: [usize; 3] = [PART_BYTES, 64 << 10, 1 << 10];
 /// An attempt ends after so many parts that could not be refilled.
 const FAILURES_MAX: usize = 16;
+/// So much is read on both sides of a corrupt chunk. That is more than a file holds. The rest of a
+/// large journal is left to the scrub.
+const NEARBY_BYTES: u64 = 128 << 20;
 
 /// Refills damaged journals as long as `active` runs.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
@@ -64,7 +67,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                     Ok(()) => renews = true,
                     Err(why) => {
                         tracing::warn!(%journal, %why, "cannot refill a damaged journal for now; other members serve it");
-                        // An attempt reads the whole journal.
+                        // An attempt may read the whole journal.
                         retry_at.insert(journal, time::deadline(RETRY_AFTER + 4 * began.elapsed()));
                     }
                 }
@@ -74,20 +77,60 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             if renews {
                 known_reads = store.corruption().reads;
                 reclaim::renew_log_and_snapshot(&active).await;
+                if let Err(error) = log_check::run(&context, &active, |_, took| took).await {
+                    tracing::info!(%error, "the log is not checked before the next scrub");
+                }
             }
         }
     });
 }
 
-/// Reads a whole journal, and refills what is damaged of it.
+/// Reads a journal around the offsets at which it has failed, and refills what is damaged.
 async fn repair(active: &ActiveNode, journal: JournalId) -> Result<(), String> {
     let view = active.router.group().view();
-    let (mut from, mut refilled, mut last) = (Offset::ZERO, 0, None);
+    let failed = || view.store().damaged_range(journal);
+    let (mut checked, mut refilled) = (None::<OffsetRange>, 0);
+    // Readers may meet corruption elsewhere meanwhile.
+    while checked.is_none_or(|it| failed().from < it.from || failed().to > it.to) {
+        let from = Offset(failed().from.0.saturating_sub(NEARBY_BYTES));
+        let (to, parts) = refill_from(active, journal, from).await?;
+        (checked, refilled) = (Some(OffsetRange { from, to }), refilled + parts);
+
+        let discarded = journal_check::discard_unneeded(view, journal).await;
+        discarded.map_err(|error| write_failed(active, &error))?;
+        // A crash must not bring back corruption that was reported as repaired.
+        let store = view.store().clone();
+        let flushed = task::blocking(move || store.flush()).await;
+        flushed.map_err(|error| write_failed(active, &error))?;
+    }
+
+    view.store().repaired(journal);
+    tracing::info!(%journal, refilled_parts = refilled, "a journal that was damaged is whole again");
+    Ok(())
+}
+
+/// Reads on until well after the last failure. Returns how far, and how many parts were refilled.
+async fn refill_from(
+    active: &ActiveNode,
+    journal: JournalId,
+    mut from: Offset,
+) -> Result<(Offset, usize), String> {
+    let view = active.router.group().view();
+    let end = || {
+        Offset(
+            view.store()
+                .damaged_range(journal)
+                .to
+                .0
+                .saturating_add(NEARBY_BYTES),
+        )
+    };
+    let (mut refilled, mut last) = (0, None);
     let mut failures = Vec::new();
-    while failures.len() < FAILURES_MAX {
+    while failures.len() < FAILURES_MAX && from < end() {
         let checked = journal_check::next_part(view, journal, from).await;
         match checked.map_err(|error| error.to_string())? {
-            Checked::End => break,
+            Checked::End => from = Offset(u64::MAX),
             Checked::Intact(range) => from = range.to,
             Checked::Corrupt { at, needed } => {
                 let done = match last.replace((at, needed.from)) == last {
@@ -107,20 +150,10 @@ async fn repair(active: &ActiveNode, journal: JournalId) -> Result<(), String> {
             }
         }
     }
-    if let Some(why) = failures.into_iter().next() {
-        return Err(why);
-    }
-
-    let discarded = journal_check::discard_unneeded(view, journal).await;
-    discarded.map_err(|error| write_failed(active, &error))?;
-    // A crash must not bring back corruption that was reported as repaired.
-    let store = view.store().clone();
-    let flushed = task::blocking(move || store.flush()).await;
-    flushed.map_err(|error| write_failed(active, &error))?;
-
-    view.store().repaired(journal);
-    tracing::info!(%journal, refilled_parts = refilled, "a journal that was damaged is whole again");
-    Ok(())
+    failures
+        .into_iter()
+        .next()
+        .map_or(Ok((from, refilled)), Err)
 }
 
 /// Repairs the chunk or the hole that begins `at` an offset.

@@ -3,9 +3,9 @@
 pub(super) mod all_workers;
 pub(super) mod cluster_version;
 pub(super) mod disk_space;
-mod disk_stall;
 mod journal_check;
 mod journal_repair;
+mod log_check;
 mod membership_log;
 pub(super) mod placement;
 mod quorum_loss;
@@ -13,6 +13,7 @@ mod reclaim;
 mod refilled;
 mod retention;
 pub(super) mod scrub;
+mod stalls;
 mod state_check;
 pub(super) mod state_repair;
 mod writer_expiry;
@@ -27,7 +28,7 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     super::history::start(context, active);
     membership_log::start(active.router.group());
     writer_expiry::start(context.clone(), active.clone());
-    disk_stall::start(context.clone(), active.clone());
+    stalls::start(context.clone(), active.clone());
     placement::start(context.clone(), active.clone());
     disk_space::start(context.clone(), active.clone());
     cluster_version::start(context.clone(), active.clone());

@@ -1,7 +1,7 @@
 //! Looks for corruption that no reader has met yet. Other tasks repair what is found.
 //!
 //! After each start, the lengths of the files are compared with the metadata. Every `scrub_every`,
-//! all stored bytes are read from the disk and compared with their checksums. The progress is kept
+//! all stored bytes and the log are read from the disk and compared with their checksums. The progress is kept
 //! in a file, so a scrub goes on after a restart.
 
 use std::{
@@ -15,11 +15,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    journal_check::{self, Checked},
-    reclaim,
+    journal_check::{self, Checked, PART_BYTES},
+    log_check, reclaim,
 };
 use crate::{
-    domain::{JournalId, Offset},
+    domain::{JournalId, Offset, OffsetRange},
     env::{
         sync::Mutex,
         task,
@@ -188,27 +188,35 @@ impl Scrubber {
                 let began = Instant::now();
                 let range = match journal_check::next_part(self.view(), journal, from).await? {
                     Checked::Intact(range) => range,
-                    // The repair reads the rest of the journal.
-                    Checked::Corrupt { .. } => {
+                    // The repair reads what is skipped here.
+                    Checked::Corrupt { needed, .. } => {
                         self.view().store().found_damaged(journal);
-                        break;
+                        let from = from.max(needed.from);
+                        let to = from.advance(PART_BYTES).unwrap_or(tail);
+                        OffsetRange { from, to }
                     }
                     Checked::End => break,
                 };
                 (from, bytes) = (range.to, bytes + range.bytes());
                 self.progress.position = Some((journal.0, from.0));
 
-                let micros = range.bytes() * 1_000_000 / self.context.config.scrub_rate;
-                let pause = Duration::from_micros(micros).max(REST_FACTOR * began.elapsed());
-                if !self.rest(pause).await {
+                if !self.rest(self.pause(range.bytes(), began.elapsed())).await {
                     return Ok(());
                 }
             }
             journal_check::discard_unneeded(self.view(), journal).await?;
         }
 
-        // These are short, or links to the files that were read. New ones are as good as a check.
+        // A new snapshot is as good as a check. The old log may stay for a member that is away.
         reclaim::renew_log_and_snapshot(&self.active).await;
+        let checked = log_check::run(&self.context, &self.active, |bytes, took| {
+            self.pause(bytes, took)
+        })
+        .await;
+        if !self.context.is_still_active(&self.active) {
+            return Ok(());
+        }
+        checked?;
 
         self.progress.position = None;
         self.progress.finished_unix_ms = Some(self.context.now());
@@ -216,6 +224,12 @@ impl Scrubber {
         *self.context.scrubs.finished_unix_ms.lock() = self.progress.finished_unix_ms;
         tracing::info!(bytes, "finished a scrub");
         Ok(())
+    }
+
+    /// How long to rest after a read.
+    fn pause(&self, bytes: u64, took: Duration) -> Duration {
+        let micros = bytes * 1_000_000 / self.context.config.scrub_rate;
+        Duration::from_micros(micros).max(REST_FACTOR * took)
     }
 
     /// Saves the progress now and then, and waits. Returns false if the node has stopped.

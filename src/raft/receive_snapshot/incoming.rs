@@ -27,6 +27,8 @@ pub(super) struct Incoming {
     dir: PathBuf,
     /// Files that are complete and match their checksum. They need not be durable yet.
     checked: BTreeSet<String>,
+    /// Files that began with bytes from an earlier attempt, which may have been of another image.
+    resumed: BTreeSet<String>,
     /// Whether the whole image was found to be one of a state.
     pub(super) is_verified: bool,
 }
@@ -40,6 +42,7 @@ impl Incoming {
             image,
             dir,
             checked: BTreeSet::new(),
+            resumed: BTreeSet::new(),
             is_verified: false,
         })
     }
@@ -122,6 +125,16 @@ impl Incoming {
         Ok(wanted)
     }
 
+    /// The same at the beginning of an attempt.
+    pub(super) fn resume(&mut self, files: &[pb::SnapshotFile]) -> io::Result<Vec<pb::WantedFile>> {
+        let wanted = self.wanted(files)?;
+        self.resumed = files.iter().map(|it| it.name.clone()).collect();
+        for file in wanted.iter().filter(|it| it.from == 0) {
+            self.resumed.remove(&file.name);
+        }
+        Ok(wanted)
+    }
+
     /// Appends a part to its file.
     pub(super) fn write(&self, chunk: &pb::SnapshotChunk) -> io::Result<()> {
         let file = fs::open_or_create(&self.dir.join(&chunk.file))?;
@@ -163,10 +176,16 @@ impl Incoming {
             }
         }
         if !changed.is_empty() {
-            let changed = changed.join(", ");
-            return Err(Status::data_loss(format!(
-                "not as offered, and to be sent again: {changed}"
-            )));
+            let why = format!(
+                "not as offered, and to be sent again: {}",
+                changed.join(", ")
+            );
+            // `DataLoss` makes the sender read its whole image. Only a file that it has just sent
+            // from the beginning is a reason for that.
+            return Err(match changed.iter().all(|it| self.resumed.contains(*it)) {
+                true => Status::unavailable(why),
+                false => Status::data_loss(why),
+            });
         }
         fs::sync_dir(&self.dir).map_err(io_failed)
     }

@@ -191,7 +191,7 @@ impl SnapshotReceiver {
             _ => Incoming::open(&self.snapshots, image)?,
         };
         incoming.reuse(&manifest.files, &self.snapshots)?;
-        let wanted = incoming.wanted(&manifest.files);
+        let wanted = incoming.resume(&manifest.files);
         *current = Some(incoming);
         wanted
     }
@@ -384,7 +384,7 @@ impl SnapshotReceiver {
             Err(Unfit::Damaged(why)) => {
                 // IMPORTANT: only files that are still as they were sent say anything about the sender.
                 incoming.check_files_again(&manifest.files)?;
-                remove_dir_all(incoming.dir());
+                // The files stay. The sender's next image has most of them, too.
                 *current = None;
                 let from = sender(manifest);
                 tracing::error!(

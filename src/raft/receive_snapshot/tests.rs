@@ -127,6 +127,20 @@ fn incoming(snapshots: &SnapshotDir, id: u64) -> Incoming {
 }
 
 #[test]
+fn a_resumed_file_that_was_another_one_casts_no_doubt_on_the_sender() {
+    let dir = TempDir::new().unwrap();
+    let (snapshots, _) = SnapshotDir::open(dir.path()).unwrap();
+    let mut incoming = incoming(&snapshots, 1);
+    let (path, files) = (incoming.dir().join("one"), [file("one", b"half and half")]);
+    put(&path, b"HALF");
+    for code in [Code::Unavailable, Code::DataLoss] {
+        incoming.resume(&files).unwrap();
+        put(&path, b"HALF and half");
+        assert_eq!(incoming.check_files(&files).unwrap_err().code(), code);
+    }
+}
+
+#[test]
 fn files_with_a_wrong_checksum_go_and_short_ones_stay() {
     let dir = TempDir::new().unwrap();
     let (snapshots, _) = SnapshotDir::open(dir.path()).unwrap();
@@ -381,10 +395,10 @@ async fn a_leaders_damaged_image_is_refused_and_not_taken_again() {
     *bad.last_mut().unwrap() ^= 1;
     let status = send(&receiver, 1, &meta, (&name, &bad)).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
-    assert!(
-        fs::list_dir(&dir.path().join("snapshots"))
-            .unwrap()
-            .is_empty()
+    assert_eq!(
+        receiver.snapshots.incoming().unwrap().len(),
+        1,
+        "its files stay"
     );
     let again = receiver.wanted(manifest(1, Vec::new())).await;
     assert_eq!(again.unwrap_err().code(), Code::FailedPrecondition);

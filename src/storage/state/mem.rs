@@ -90,7 +90,7 @@ impl StateStore for MemStore {
                 match open_entry(&self.image, key, raw) {
                     Ok(found) => kept.extend(shortened(at, &found)),
                     Err(error @ StorageError::JournalDamaged { .. }) => {
-                        self.quarantine.add(journal, &error);
+                        self.quarantine.add(journal, Offset::ZERO, &error);
                         damaged.push(key.clone());
                     }
                     Err(error) => return Err(error),

@@ -107,6 +107,11 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     /// [`repaired`](Self::repaired).
     fn damaged(&self) -> Vec<JournalId>;
 
+    /// The first and the last offset at which a damaged journal has failed, as far as that is known.
+    fn damaged_range(&self, _journal: JournalId) -> OffsetRange {
+        quarantine::ANYWHERE
+    }
+
     /// Replaces the damaged chunk that begins at `at`, or fills the hole there, by `data`: as much of it as there is room up to the
     /// next readable chunk or the journal's tail. `at` is the offset that a [`read`](Self::read) has reported.
     ///
@@ -114,7 +119,7 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     /// `Io`, `StateDamaged`, and `JournalDamaged` when the next chunk cannot be found.
     fn repair(&self, journal: JournalId, at: Offset, data: &[u8]) -> Result<(), StorageError>;
 
-    /// Takes note that all bytes of a journal were read again, or that it is gone.
+    /// Takes note that the [damaged range](Self::damaged_range) of a journal was read again, or that it is gone.
     fn repaired(&self, journal: JournalId);
 
     /// The corruption that was found since the store was opened.

@@ -1,9 +1,22 @@
 //! The corruption that a store has met. None of it is served, and the node repairs it from the
 //! other members.
 
-use std::{collections::BTreeSet, fmt::Display, path::Path};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fmt::Display,
+    path::Path,
+};
 
-use crate::{domain::JournalId, env::sync::Mutex};
+use crate::{
+    domain::{JournalId, Offset, OffsetRange},
+    env::sync::Mutex,
+};
+
+/// Stands for a journal of which it is not known where it is corrupt.
+pub(super) const ANYWHERE: OffsetRange = OffsetRange {
+    from: Offset::ZERO,
+    to: Offset(u64::MAX),
+};
 
 /// A summary of the corruption that a store has met since it was opened.
 #[derive(Debug, Clone, Default)]
@@ -18,22 +31,44 @@ pub struct Corruption {
 /// Logs and counts corruption, and lists the affected journals until they are repaired.
 #[derive(Debug, Default)]
 pub(super) struct Quarantine {
-    journals: Mutex<BTreeSet<JournalId>>,
+    /// Each with the first and the last offset at which it has failed.
+    journals: Mutex<BTreeMap<JournalId, OffsetRange>>,
     summary: Mutex<Corruption>,
 }
 
 impl Quarantine {
-    pub(super) fn add(&self, journal: JournalId, error: &dyn Display) {
+    pub(super) fn add(&self, journal: JournalId, at: Offset, error: &dyn Display) {
+        self.add_range(journal, OffsetRange { from: at, to: at }, error);
+        self.widen(journal, at);
+    }
+
+    fn add_range(&self, journal: JournalId, range: OffsetRange, error: &dyn Display) {
         self.summary.lock().reads += 1;
-        if self.journals.lock().insert(journal) {
+        if let Entry::Vacant(new) = self.journals.lock().entry(journal) {
+            new.insert(range);
             tracing::error!(%journal, %error, "this node's copy of a journal is damaged");
         }
     }
 
+    /// Notes another offset that the repair must look at, if the journal is listed.
+    pub(super) fn widen(&self, journal: JournalId, at: Offset) {
+        if let Some(range) = self.journals.lock().get_mut(&journal) {
+            (range.from, range.to) = (range.from.min(at), range.to.max(at));
+        }
+    }
+
+    pub(super) fn range(&self, journal: JournalId) -> OffsetRange {
+        self.journals
+            .lock()
+            .get(&journal)
+            .copied()
+            .unwrap_or(ANYWHERE)
+    }
+
     /// Adds a journal whose reader has missed bytes, unless the store has noticed that itself.
     pub(super) fn add_incomplete(&self, journal: JournalId) {
-        if !self.journals.lock().contains(&journal) {
-            self.add(journal, &"some of its bytes cannot be read");
+        if !self.journals.lock().contains_key(&journal) {
+            self.add_range(journal, ANYWHERE, &"some of its bytes cannot be read");
         }
     }
 
@@ -52,7 +87,7 @@ impl Quarantine {
     }
 
     pub(super) fn list(&self) -> Vec<JournalId> {
-        self.journals.lock().iter().copied().collect()
+        self.journals.lock().keys().copied().collect()
     }
 
     pub(super) fn summary(&self) -> Corruption {

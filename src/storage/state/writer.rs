@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use super::{StateBatch, StateStore};
-use crate::env::{task, time};
+use crate::env::{sync::Mutex, task, time};
 use crate::storage::{StorageError, WriteGate, wal::Wal};
 
 /// How long the first batch waits for others, if nobody wants to read it. Many small batches would rewrite the same records again
@@ -38,6 +38,8 @@ struct Progress {
     written: watch::Sender<u64>,
     /// The index up to which somebody waits to read.
     wanted: watch::Sender<u64>,
+    /// When the write began that is under way.
+    writing_since: Mutex<Option<time::Instant>>,
 }
 
 impl Progress {
@@ -75,6 +77,7 @@ impl StateWriter {
         let progress = Arc::new(Progress {
             written: watch::Sender::new(end),
             wanted: watch::Sender::new(end),
+            writing_since: Mutex::default(),
         });
         let (queue, queued) = mpsc::unbounded_channel();
         // Only a weak reference, so that the store is closed as soon as nobody else needs it.
@@ -126,6 +129,12 @@ impl StateWriter {
         *self.progress.written.borrow()
     }
 
+    /// How long the write has taken that is under way; zero without one.
+    pub(crate) fn writing_for(&self) -> Duration {
+        let since = *self.progress.writing_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     /// Takes note that the whole store was replaced by one that ends before `end`. Nothing may be queued.
     pub fn replaced(&self, end: u64) {
         self.progress.written.send_replace(end);
@@ -159,7 +168,10 @@ async fn run(
             continue;
         }
         batch.find_in(&wal);
-        match task::blocking(move || store.write(batch)).await {
+        *progress.writing_since.lock() = Some(time::Instant::now());
+        let written = task::blocking(move || store.write(batch)).await;
+        *progress.writing_since.lock() = None;
+        match written {
             Ok(()) => {
                 progress.written.send_replace(end);
             }

@@ -18,7 +18,10 @@ pub(super) struct Location {
     pub(super) bytes: u32,
 }
 
-/// The effect of all records so far. Takes 40 bytes for each entry that is not purged.
+/// The memory that the index takes for each entry that is not purged.
+pub(super) const BYTES_PER_ENTRY: usize = size_of::<(Location, u64)>();
+
+/// The effect of all records so far.
 #[derive(Debug, Default)]
 pub(super) struct DiskIndex {
     pub(super) vote: Option<Vote>,
@@ -27,7 +30,10 @@ pub(super) struct DiskIndex {
     pub(super) last: Option<LogId>,
     /// Index of the first location.
     first: u64,
-    locations: VecDeque<Location>,
+    /// Each with the value that `appended_bytes` had before it.
+    locations: VecDeque<(Location, u64)>,
+    /// Length of the records of all entries so far, purged ones included.
+    appended_bytes: u64,
     /// Entries up to this one are in segments that no longer exist; a later purge record must cover them.
     absent_through: Option<LogId>,
 }
@@ -47,6 +53,7 @@ impl DiskIndex {
             last: state.last,
             first: 0,
             locations: VecDeque::new(),
+            appended_bytes: 0,
             absent_through: held,
         }
     }
@@ -70,7 +77,12 @@ impl DiskIndex {
         if self.locations.is_empty() {
             self.first = log_id.index;
         }
-        self.locations.push_back(location);
+        // Doubling would take twice the memory that the entries need.
+        if self.locations.len() == self.locations.capacity() {
+            self.locations.reserve_exact(self.locations.len() / 4 + 64);
+        }
+        self.locations.push_back((location, self.appended_bytes));
+        self.appended_bytes += u64::from(location.bytes);
         self.last = Some(log_id);
         true
     }
@@ -83,8 +95,10 @@ impl DiskIndex {
             self.absent_through = None;
             return;
         };
-        while !self.locations.is_empty() && self.end() > last.index + 1 {
-            self.locations.pop_back();
+        while self.end() > last.index + 1
+            && let Some((_, before)) = self.locations.pop_back()
+        {
+            self.appended_bytes = before;
         }
         if let Some(through) = &mut self.absent_through
             && through.index > last.index
@@ -109,6 +123,9 @@ impl DiskIndex {
             self.locations.pop_front();
             self.first += 1;
         }
+        if self.locations.len() < self.locations.capacity() / 8 {
+            self.locations.shrink_to(2 * self.locations.len());
+        }
         self.absent_through = self
             .absent_through
             .filter(|through| through.index > purged.index);
@@ -122,22 +139,29 @@ impl DiskIndex {
     /// Where the entry with this index is.
     pub(super) fn location(&self, index: u64) -> Option<Location> {
         let position = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        self.locations.get(position).copied()
+        self.locations.get(position).map(|(location, _)| *location)
     }
 
     /// Length of the records of the entries behind `index`, or of all.
     pub(super) fn bytes_after(&self, index: Option<u64>) -> u64 {
         let behind = index.map_or(0, |index| (index + 1).saturating_sub(self.first));
-        let records = self.locations.iter();
-        records
-            .skip(usize::try_from(behind).unwrap_or(usize::MAX))
-            .map(|location| u64::from(location.bytes))
-            .sum()
+        let next = self
+            .locations
+            .get(usize::try_from(behind).unwrap_or(usize::MAX));
+        next.map_or(0, |(_, before)| self.appended_bytes - before)
+    }
+
+    /// The last entry that is held in this segment or an earlier one.
+    pub(super) fn last_through(&self, sequence: u64) -> Option<u64> {
+        let count = self
+            .locations
+            .partition_point(|(it, _)| it.sequence <= sequence);
+        Some(self.first + count.checked_sub(1)? as u64)
     }
 
     /// The first entry that is held.
     pub(super) fn first_log_id(&self) -> Option<LogId> {
-        let Location { term, node_id, .. } = *self.locations.front()?;
+        let Location { term, node_id, .. } = self.locations.front()?.0;
         Some(LogId {
             term,
             node_id,
@@ -147,7 +171,9 @@ impl DiskIndex {
 
     /// The oldest segment that holds an entry which is needed.
     pub(super) fn oldest_sequence(&self) -> Option<u64> {
-        self.locations.front().map(|location| location.sequence)
+        self.locations
+            .front()
+            .map(|(location, _)| location.sequence)
     }
 
     /// The last of the entries that the log should hold but no segment has.

@@ -35,7 +35,7 @@ const CACHED_ENTRIES_MAX: usize = 1024;
 pub(super) struct SharedLog {
     pub(super) gate: WriteGate,
     pub(super) queue_len: usize,
-    cache_bytes_max: usize,
+    pub(super) cache_bytes_max: usize,
     memory: Mutex<Memory>,
     queued_bytes: AtomicUsize,
     /// Notified when a queued request is settled.

@@ -23,7 +23,7 @@
 //! | `writer` | the writer: batches, segments, recycling |
 //! | `block_buffer` | what a batch gathers, in whole blocks |
 //! | `reader` | entries from disk, verified |
-//! | `upkeep` | getting rid of corrupt segments and of spare ones |
+//! | `upkeep` | finding corrupt segments, and getting rid of them and of spare ones |
 //! | `recovery` | from files to a log, or to a reason why not |
 //! | `salvage` | what can still be read of a damaged log, for a new cluster |
 
@@ -506,10 +506,15 @@ impl Wal {
         self.shared.lock().log_id(index)
     }
 
-    /// Bytes on disk of the durable entries after `index`, or with `None` of all entries held. Looks at each of them.
+    /// Bytes on disk of the durable entries after `index`, or with `None` of all entries held.
     #[must_use]
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.shared.lock().disk.bytes_after(index)
+    }
+
+    /// How many entries the log can hold before its index takes more memory than its cache may.
+    pub(crate) fn indexed_entries_max(&self) -> u64 {
+        (self.shared.cache_bytes_max / index::BYTES_PER_ENTRY) as u64
     }
 
     /// Reads entries of `range`, in order: as many as fit `bytes_max` payload bytes, but at least one (unless the range is

@@ -22,7 +22,8 @@ use super::active::{Active, chain};
 use super::index::{DiskIndex, Location};
 use super::marker::{Marker, MarkerFile};
 use super::record::{
-    ALIGNMENT, Frame, Generation, LogState, NoRecord, Record, SEGMENT_BYTES_MAX, decode,
+    ALIGNMENT, Frame, Generation, LogState, NoRecord, RECORD_BYTES_MAX, Record, SEGMENT_BYTES_MAX,
+    decode,
 };
 use super::segment::{FIRST_RECORD, Listing, Segment, decode_header, list, segment_path};
 use crate::env::fs;
@@ -262,6 +263,65 @@ impl Chain {
 pub(super) fn last_before(dir: &Path, sequence: u64) -> Result<Option<LogId>, StorageError> {
     let beginning = beginning(&segment_path(dir, sequence), sequence)?;
     Ok(beginning.state.and_then(|state| state.last))
+}
+
+/// Reads a segment that has a successor from the disk, and fails where a start would. Returns its
+/// length. The successor's beginning must be durable.
+pub(super) fn check_sealed(segment: &Segment, successor: &Segment) -> Result<u64, StorageError> {
+    let (path, generation) = (&segment.path, segment.generation);
+    for path in [path, &successor.path] {
+        fs::drop_cached(path).map_err(StorageError::io("open", path))?;
+    }
+    let next = beginning(&successor.path, successor.generation.sequence)?;
+    let unreadable =
+        |path| StorageError::damaged(path, 0, "its header or its first record is unreadable");
+    let end = next
+        .state
+        .ok_or_else(|| unreadable(&successor.path))?
+        .previous_end;
+    if beginning(path, generation.sequence)?.generation != Some(generation) {
+        return Err(unreadable(path));
+    }
+
+    // Unlike a start, this has only a part of the file in memory.
+    let file = fs::open(path).map_err(StorageError::io("open", path))?;
+    let length = file
+        .metadata()
+        .map_err(StorageError::io("look at", path))?
+        .len();
+    let (mut offset, mut read, mut window) =
+        (u64::from(FIRST_RECORD), u64::from(FIRST_RECORD), Vec::new());
+    while read < length {
+        let kept = window.len();
+        let part = usize::try_from(length - read)
+            .map_or(RECORD_BYTES_MAX, |left| left.min(RECORD_BYTES_MAX));
+        window.resize(kept + part, 0);
+        fs::read_exact_at(&file, &mut window[kept..], read)
+            .map_err(StorageError::io("read", path))?;
+        read += part as u64;
+
+        let mut used = 0;
+        while offset < u64::from(end)
+            && let Ok(frame) = decode(window.get(used..).unwrap_or_default(), generation)
+        {
+            used += frame.bytes as usize;
+            offset += u64::from(frame.bytes);
+        }
+        match offset < u64::from(end) {
+            true => drop(window.drain(..used)),
+            false => window.clear(),
+        }
+        if window.len() >= RECORD_BYTES_MAX {
+            break;
+        }
+    }
+
+    if offset != u64::from(end) {
+        let what =
+            format!("no valid record is at byte {offset}, but its records end at byte {end}");
+        return Err(StorageError::damaged(path, offset, what));
+    }
+    Ok(length)
 }
 
 /// What a segment begins with, as far as it is whole.

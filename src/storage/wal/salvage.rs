@@ -106,7 +106,11 @@ fn own_what_is_written(dir: &Path) -> Result<(), StorageError> {
 }
 
 /// Removes a damaged segment if the state has all that it holds. False if it does not.
-fn drop_applied(dir: &Path, damaged: &Path, applied: Option<u64>) -> Result<bool, StorageError> {
+pub(super) fn drop_applied(
+    dir: &Path,
+    damaged: &Path,
+    applied: Option<u64>,
+) -> Result<bool, StorageError> {
     let segments = list(dir)?.segments.into_iter();
     let mut from_damaged = segments.skip_while(|sequence| segment_path(dir, *sequence) != damaged);
     if from_damaged.next().is_none() {

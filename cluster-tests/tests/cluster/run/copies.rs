@@ -196,6 +196,22 @@ async fn a_standby_finds_and_repairs_damage_while_the_holder_writes() {
 }
 
 #[tokio::test]
+async fn a_copy_that_has_lost_a_file_is_checked_after_a_rewind_too() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- sh -c 'echo one > /srv/shop/f'; $BIN worker bookmark shop/db good")
+        .await;
+    a.sh("$RUN -- sh -c 'echo mistake > /srv/shop/g'").await;
+    a.sh(&format!(
+        "rm {STORE}/data/2; $BIN worker rewind shop/db --at good --yes"
+    ))
+    .await;
+    assert_eq!(a.sh("$RUN -- cat /srv/shop/f").await, "one\n");
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_damaged_copy_is_restored_when_it_is_promoted() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;

@@ -58,6 +58,8 @@ pub(crate) struct Replica {
     history: Option<(u64, u64, Option<pb::FencingToken>)>,
     /// Once this is set, the copy does not follow any more.
     pub(crate) damage: Option<String>,
+    /// Whether it has had a [check](Self::check).
+    pub(in crate::client) was_checked: bool,
     verification: Option<Verification>,
     /// Kept only with many files.
     pub(super) tree: Option<Tree>,
@@ -88,6 +90,7 @@ impl Replica {
             seen,
             history: None,
             damage: None,
+            was_checked: false,
             verification: None,
             tree: None,
             checksums: None,
@@ -239,6 +242,7 @@ impl Replica {
                 .then(|| "it may have lost pages that were not synced".to_owned())
         };
         self.damage = self.damage.take().or(found).or_else(lost);
+        self.was_checked = true;
     }
 
     async fn check_tables(&mut self) -> Result<(), String> {

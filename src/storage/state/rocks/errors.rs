@@ -18,7 +18,18 @@ pub(super) fn is_failed_read(text: &str) -> bool {
         .iter()
         .any(|it| text.contains(it));
     let is_gone = text.contains("open a file for random read") && text.contains("No such file");
-    is_gone || lacks_the_source_of_a_link(text) || is_read && names_a_disk_error(text)
+    let is_lookup = [
+        "open a file for random read",
+        "opening a file for sequentially read",
+        "stat a file",
+        "while link file to",
+    ]
+    .iter()
+    .any(|it| text.contains(it));
+    is_gone
+        || lacks_the_source_of_a_link(text)
+        || is_read && names_a_disk_error(text)
+        || is_lookup && names_one_of(&fs::CORRUPT_METADATA, text)
 }
 
 /// Whether a snapshot has failed because a file of the database is gone. The text is the same if
@@ -36,8 +47,12 @@ fn lacks_the_source_of_a_link(text: &str) -> bool {
 
 /// Whether the text of an error has the system's message for a bad sector or the like.
 pub(crate) fn names_a_disk_error(text: &str) -> bool {
-    CORRUPT_READS.into_iter().any(|code| {
-        let message = io::Error::from(code).to_string();
+    names_one_of(&CORRUPT_READS, text)
+}
+
+fn names_one_of(codes: &[rustix::io::Errno], text: &str) -> bool {
+    codes.iter().any(|code| {
+        let message = io::Error::from(*code).to_string();
         message
             .split(" (os error")
             .next()

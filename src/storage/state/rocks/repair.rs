@@ -28,8 +28,10 @@ impl RocksStore {
     /// Reports a failed read, whoever has made it. The node repairs all that is reported here.
     pub(super) fn report(&self, error: &StorageError) {
         let of_tables = match error {
-            StorageError::JournalDamaged { journal, why, .. } => {
-                self.quarantine.add(*journal, error);
+            StorageError::JournalDamaged {
+                journal, at, why, ..
+            } => {
+                self.quarantine.add(*journal, *at, error);
                 Some(why).filter(|why| names_a_table(why))
             }
             StorageError::StateDamaged { what, .. } => Some(what),
@@ -155,6 +157,9 @@ impl RocksStore {
             next = part.next;
             for error in &part.corrupt {
                 self.report(error);
+                // The repair reads the rest of that journal.
+                self.quarantine
+                    .widen(position_of(error).0, Offset(u64::MAX));
                 next = next.map(|next| next.max((position_of(error).0, Offset(u64::MAX))));
             }
         }

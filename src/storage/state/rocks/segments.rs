@@ -358,6 +358,9 @@ impl Segments {
                 {
                     return Err(gone(&self.dir, segment));
                 }
+                Err(error) if fs::has_corrupt_metadata(&error) => {
+                    return Err(unusable(&self.dir, segment, &error));
+                }
                 linked => linked.map_err(StorageError::io("link", &name))?,
             }
         }
@@ -405,6 +408,9 @@ impl Segments {
         let path = self.path(segment);
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            Err(error) if fs::has_corrupt_metadata(&error) => {
+                Err(unusable(&self.dir, segment, &error))
+            }
             found => Ok(found.map_err(StorageError::io("look at", &path))?.len()),
         }
     }
@@ -454,6 +460,14 @@ pub(crate) fn give_back_segments(image: &Path, log: &Path) {
         {
             return;
         }
+    }
+}
+
+/// No snapshot can have a file whose metadata is corrupt, so only a new state helps.
+fn unusable(dir: &Path, segment: u64, error: &io::Error) -> StorageError {
+    StorageError::StateDamaged {
+        path: dir.to_owned(),
+        what: format!("{}: {error}", file_name(segment)),
     }
 }
 

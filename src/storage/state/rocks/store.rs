@@ -12,7 +12,7 @@ use super::super::read::{CheckedChunk, RangeReader};
 use super::super::{Chunk, Corruption, StateBatch, StateStore};
 use super::database::{self, Database, damage_of};
 use super::engine::{self, WriteBatch};
-use super::errors::rocks;
+use super::errors::{names_a_table, rocks};
 use super::layout::{database_path, forget_damage, left_overs, read_pointer, write_pointer};
 use super::usage::{Counts, Usage};
 use super::walk::{Position, after};
@@ -386,7 +386,12 @@ impl StateStore for RocksStore {
         range: OffsetRange,
         bytes_max: usize,
     ) -> Result<Vec<Chunk>, StorageError> {
-        self.read_range(journal, range, bytes_max)
+        let read = self.read_range(journal, range, bytes_max);
+        // Missing bytes are not reported, but a repair that is due anyway must cover them.
+        if let Err(StorageError::JournalDamaged { at, .. }) = &read {
+            self.quarantine.widen(journal, *at);
+        }
+        read
     }
 
     fn found_damaged(&self, journal: JournalId) {
@@ -397,6 +402,10 @@ impl StateStore for RocksStore {
         self.quarantine.list()
     }
 
+    fn damaged_range(&self, journal: JournalId) -> OffsetRange {
+        self.quarantine.range(journal)
+    }
+
     fn repair(&self, journal: JournalId, at: Offset, data: &[u8]) -> Result<(), StorageError> {
         let _writer = self.writer();
         // IMPORTANT: the journal may have been cut and written anew since `data` was fetched.
@@ -404,10 +413,15 @@ impl StateStore for RocksStore {
             from: at,
             to: Offset(at.0.saturating_add(1)),
         };
-        if damage_of(self.read_range(journal, first_byte, 1).map(drop))?.is_none() {
-            return Ok(());
+        match damage_of(self.read_range(journal, first_byte, 1).map(drop))? {
+            None => Ok(()),
+            // IMPORTANT: an unreadable table hides where the chunks begin. If it could be read
+            // again later, a new chunk might overlap an old one.
+            Some(damage) if matches!(&damage, StorageError::JournalDamaged { why, .. } if names_a_table(why)) => {
+                Err(damage)
+            }
+            Some(_) => self.reporting(self.current().repair(journal, at, data)),
         }
-        self.reporting(self.current().repair(journal, at, data))
     }
 
     fn corruption(&self) -> Corruption {

@@ -390,3 +390,71 @@ fn what_comes_before_any_damage_can_be_kept_and_the_damaged_log_stays_as_it_was(
     );
     assert_eq!(all(&open(dir.path()).0), entries);
 }
+
+/// A log of several segments, with entries 0 to 39 and a vote.
+fn with_sealed_segments(dir: &Path) -> Wal {
+    let (wal, _) = open(dir);
+    wait(wal.save_vote(vote(1))).unwrap();
+    for index in 0..40 {
+        append(&wal, vec![entry(1, index, 500)]);
+    }
+    wal
+}
+
+fn flip_at(path: &Path, at: usize) {
+    let mut bytes = std::fs::read(path).unwrap();
+    bytes[at] ^= 1;
+    put(path, &bytes);
+}
+
+#[test]
+fn a_check_finds_corruption_in_each_record_of_a_sealed_segment() {
+    let dir = scratch();
+    let wal = with_sealed_segments(dir.path());
+    let sealed = wait(wal.sealed_segments()).unwrap();
+    for sequence in sealed.clone() {
+        assert!(wait(wal.check_segment(sequence)).unwrap() > 0);
+    }
+    assert_eq!(wal.unreadable_through(), 0);
+
+    let path = segment::segment_path(dir.path(), sealed.start);
+    for (at, _) in records(&path) {
+        flip_at(&path, at + 1);
+        assert_eq!(
+            wait(wal.check_segment(sealed.start)).unwrap(),
+            0,
+            "byte {at}"
+        );
+        flip_at(&path, at + 1);
+    }
+    wal.purge(id(1, wal.unreadable_through())).unwrap();
+    settled(&wal, |_| !path.exists());
+}
+
+#[test]
+fn a_start_gives_up_a_corrupt_segment_only_if_the_state_has_its_entries() {
+    let dir = scratch();
+    close(with_sealed_segments(dir.path()));
+    let path = segment::segment_path(dir.path(), 2);
+    flip_at(&path, 5000);
+    let last = recovery::last_before(dir.path(), 3).unwrap().unwrap();
+    let repair = |applied| Wal::open_and_repair(dir.path(), small(), &WriteGate::new(), || applied);
+
+    for applied in [None, Some(last.index - 1)] {
+        assert!(matches!(repair(applied), Err(StorageError::Damaged { .. })));
+        assert!(path.exists());
+    }
+    let (wal, _, was_corrupt) = repair(Some(last.index)).unwrap();
+    assert!(was_corrupt);
+    assert_eq!(
+        (wal.last_purged(), wal.last_log_id(), wal.vote()),
+        (Some(last), Some(id(1, 39)), Some(vote(1)))
+    );
+    close(wal);
+
+    flip_at(&newest(dir.path()), 4200);
+    assert!(
+        repair(Some(39)).is_err(),
+        "the newest segment has the end of the log"
+    );
+}

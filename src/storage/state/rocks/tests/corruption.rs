@@ -122,6 +122,24 @@ fn a_failed_read_of_a_table_is_forgotten_when_the_disk_works_again() {
 }
 
 #[test]
+fn corrupt_metadata_of_a_file_counts_as_corruption() {
+    for step in [
+        "While open a file for random read",
+        "While opening a file for sequentially reading",
+        "while stat a file for size",
+        "while link file to image/000012.sst",
+    ] {
+        let failed =
+            |why| errors::is_failed_read(&format!("IO error: {step}: db-1/000012.sst: {why}"));
+        assert!(
+            failed("Bad message") && failed("Structure needs cleaning"),
+            "{step}"
+        );
+        assert!(!failed("Too many open files"), "{step}");
+    }
+}
+
+#[test]
 fn a_chunk_that_is_cut_while_it_cannot_be_read_is_there_when_the_disk_works_again() {
     let mut it = Fixture::new(128 << 20);
     it.append_to_both(3, 4000);
@@ -183,4 +201,18 @@ fn a_table_that_keeps_an_image_from_opening_asks_for_a_refill() {
 
     it.store.snapshot_applied(&image).unwrap_err();
     assert!(it.store.corruption().of_tables.is_some());
+}
+
+#[test]
+fn the_store_tells_where_a_journal_has_failed() {
+    let it = Fixture::with_blob_files(3);
+    let journal = it.journals[0];
+    flip(&it.blob_files()[1].path, 4500);
+    read(&it.driver, journal, 0, 90_000).unwrap_err();
+    let range = it.store.damaged_range(journal);
+    assert_eq!((range.from, range.to), (Offset(33_000), Offset(33_000)));
+
+    it.store.repaired(journal);
+    it.store.found_damaged(journal);
+    assert_eq!(it.store.damaged_range(journal).bytes(), u64::MAX);
 }
