@@ -31,7 +31,7 @@ use glob::{MatchOptions, Pattern};
 use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, XattrFlags};
 
 use super::{
-    live::{LiveVolume, Volume, Wait, Waited},
+    live::{Access, LiveVolume, Volume, Wait, Waited},
     rhythm::Rhythm,
     usage::Usage,
     volume::{Stat, Undo, now},
@@ -105,6 +105,13 @@ fn wait(request: &Request, locked: INodeNo, end: Offset) -> Wait {
         caller: request.pid(),
         locked: number(locked),
         undo: None,
+    }
+}
+
+fn access(request: &Request, inode: INodeNo) -> Access {
+    Access {
+        inode: number(inode),
+        thread: request.pid(),
     }
 }
 
@@ -529,6 +536,7 @@ impl Filesystem for Requests {
         reply: ReplyWrite,
     ) {
         let is_mapped = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let by = access(request, inode);
         let writing = self
             .live
             .intake
@@ -545,6 +553,7 @@ impl Filesystem for Requests {
                 volume,
                 (is_direct(opened) && extends).then_some(number(inode)),
             )?;
+            let from = volume.journal().end();
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
             if bytes < data.len() && is_mapped {
@@ -561,15 +570,21 @@ impl Filesystem for Requests {
                 inode: number(inode),
                 length,
             });
-            let synced = (handle.0 & SYNCED != 0).then(|| volume.journal().send());
-            Ok((u32::try_from(bytes).unwrap_or(0), synced, undo, hidden))
+            let is_synced = handle.0 & SYNCED != 0;
+            // Nobody waits for the kernel's writeback of mapped pages, except a sync.
+            let delay = (!is_synced && !is_mapped)
+                .then(|| self.live.note_write(by, from, volume.journal()))
+                .flatten();
+            let synced = is_synced.then(|| volume.journal().send());
+            Ok((bytes, synced, delay, undo, hidden))
         });
         drop(writing);
-        answer!(reply, written, ((bytes, synced, undo, hidden), room) => {
+        answer!(reply, written, ((bytes, synced, delay, undo, hidden), room) => {
+            let sync = synced.map(|_| self.live.note_sync(by));
             let wait = Wait { undo, ..wait(request, inode, synced.unwrap_or(room)) };
-            self.live.when_durable(wait, move |waited| {
-                drop(hidden);
-                answer!(reply, kept(waited), () => reply.written(bytes));
+            self.live.when_delayed_and_durable(delay, wait, move |waited| {
+                drop((hidden, sync));
+                answer!(reply, kept(waited), () => reply.written(u32::try_from(bytes).unwrap_or(0)));
             });
         });
     }
@@ -599,11 +614,15 @@ impl Filesystem for Requests {
             return reply.ok();
         }
         answer!(reply, sent, end => {
+            let sync = self.live.note_sync(access(request, inode));
             let Some(end) = end else { return reply.ok() };
-            self.live.when_durable(wait(request, inode, end), |waited| match waited {
-                Waited::Durable => reply.ok(),
-                Waited::Killed => reply.error(Errno::EIO),
-                Waited::GivenUp(errno) => reply.error(io::Error::from(errno).into()),
+            self.live.when_durable(wait(request, inode, end), |waited| {
+                drop(sync);
+                match waited {
+                    Waited::Durable => reply.ok(),
+                    Waited::Killed => reply.error(Errno::EIO),
+                    Waited::GivenUp(errno) => reply.error(io::Error::from(errno).into()),
+                }
             });
         });
     }

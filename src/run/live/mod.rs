@@ -1,5 +1,6 @@
 //! A volume in use: sends its changes to the cluster, and delays the answers that must wait for them.
 
+mod bulk;
 mod full;
 mod wait;
 
@@ -28,6 +29,8 @@ use crate::{
     domain::Offset,
     env::sync::Mutex,
 };
+pub(super) use bulk::Access;
+use bulk::BulkWriters;
 use full::Allowance;
 pub(super) use wait::{Wait, Waited};
 
@@ -75,6 +78,7 @@ pub(super) struct LiveVolume {
     waits: Histogram,
     causes: Causes,
     allowance: Mutex<Allowance>,
+    bulk_writers: Mutex<BulkWriters>,
     /// Why a change could not be taken back. The kernel's cache is wrong then, so no request is served any more.
     disagreement: OnceLock<Errno>,
 }
@@ -117,6 +121,7 @@ impl LiveVolume {
             runtime: Handle::current(),
             causes: Causes::default(),
             allowance: Mutex::default(),
+            bulk_writers: Mutex::default(),
             disagreement: OnceLock::new(),
             waits,
             sync_timeout,
