@@ -23,6 +23,7 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 
+from cloud_disks import cloud_disk
 from distant_hosts import NEAR, SUBNET, distant
 from large_database import MIB_PER_SCALE, large
 from places import (
@@ -53,14 +54,15 @@ def start_haproxy(site: Site) -> None:
 
 
 def start_postgres(site: Site, nth: int, settings: str) -> None:
-    line = f"{POSTGRES}/postgres -D {site.files}/s{nth} -h 0.0.0.0 -p {PORT + nth} -k '' {settings}"
+    line = f"{POSTGRES}/postgres -D {site.disks[nth]}/files/s{nth} -h 0.0.0.0 -p {PORT + nth} -k '' {settings}"
     limited = site.limited if nth == 0 else ""
     site.start(f"{limited} {site.hosts[nth].enter} {AS_POSTGRES} {line}", signal.SIGINT)
 
 
 def start_standbys(site: Site, tools: str) -> None:
     for nth in (1, 2):
-        copy = f"{POSTGRES}/pg_basebackup -h {site.hosts[0].address} -D {site.files}/s{nth} -R -c fast"
+        shell(f"install -d -o postgres {site.disks[nth]}/files")
+        copy = f"{POSTGRES}/pg_basebackup -h {site.hosts[0].address} -D {site.disks[nth]}/files/s{nth} -R -c fast"
         shell(f"{site.hosts[0].enter} {AS_POSTGRES} {copy}")
         start_postgres(site, nth, f"-c cluster_name=s{nth}")
     quorum = "alter system set synchronous_standby_names = 'ANY 1 (s1, s2)'"
@@ -69,15 +71,13 @@ def start_standbys(site: Site, tools: str) -> None:
     await_success(f"[ $({states} | grep -c quorum) = 2 ]")
 
 
-def postgres(site: Site, scale: int = 10) -> Figures:
-    """Clients come through a published port, or else through HAProxy."""
+def pgbench(tools: str, clients: int, seconds: int, port: int = PUBLIC_PORT) -> float:
+    said = shell(f"{tools}/pgbench -n -p {port} -c {clients} -T {seconds} -M prepared")
+    return float(re.findall(r"tps = (\S+)", said)[0])
 
-    def pgbench(clients: int, seconds: int) -> float:
-        said = shell(
-            f"{tools}/pgbench -n -p {PUBLIC_PORT} -c {clients} -T {seconds} -M prepared"
-        )
-        return float(re.findall(r"tps = (\S+)", said)[0])
 
+def start_database(site: Site, scale: int, more_settings: str = "") -> str:
+    """Starts PostgreSQL with pgbench's tables. Returns the words before a tool's name."""
     files, tools = (
         site.mount(f"{PUBLISH},gate=off"),
         f"{site.hosts[0].enter} {POSTGRES}",
@@ -88,7 +88,7 @@ def postgres(site: Site, scale: int = 10) -> Figures:
     shell(f"{AS_POSTGRES} {POSTGRES}/initdb -D {files}/s0 -A trust --no-sync")
     shell(f"echo host replication all {SUBNET}.0/24 trust >>{files}/s0/pg_hba.conf")
     # The recipe's setting is not special to `run`, so every place gets it.
-    settings = "-c wal_compression=lz4"
+    settings = f"-c wal_compression=lz4 {more_settings}"
     if site.limited:
         settings += (
             f" -c shared_buffers={MEMORY_MIB // 4}MB -c maintenance_work_mem=16MB"
@@ -103,8 +103,14 @@ def postgres(site: Site, scale: int = 10) -> Figures:
         start_standbys(site, tools)
     # Through the gate, this also waits until the loaded tables are durable.
     shell(f"{tools}/psql -p {PUBLIC_PORT} -c checkpoint")
-    yield "8 clients, tps", pgbench(8, 15)
-    yield "1 client, tps", pgbench(1, 3)
+    return tools
+
+
+def postgres(site: Site, scale: int = 10) -> Figures:
+    """Clients come through a published port, or else through HAProxy."""
+    tools, files = start_database(site, scale), site.files
+    yield "8 clients, tps", pgbench(tools, 8, 15)
+    yield "1 client, tps", pgbench(tools, 1, 3)
     if site.place == "run" and site.hosts is NEAR and not site.limited:
         # The ballast lengthens the history by 320 MiB, but hardly the files.
         write = (
@@ -112,7 +118,36 @@ def postgres(site: Site, scale: int = 10) -> Figures:
         )
         ballast = f"for _ in $(seq 20); do sleep 0.5 & {write} status=none; wait; done"
         with subprocess.Popen(["sh", "-ec", ballast]):
-            yield "8 clients beside folds, tps", pgbench(8, 10)
+            yield "8 clients beside folds, tps", pgbench(tools, 8, 10)
+
+
+def cloud_postgres(site: Site) -> Figures:
+    """Clients connect directly. Autovacuum is off, because it would come in only some rounds."""
+    tools = start_database(site, 8, "-c autovacuum=off")
+    yield "8 clients, tps", pgbench(tools, 8, 10, PORT)
+
+    rows = site.top / "rows"
+    rows.write_text("".join(f"{os.urandom(160).hex()}\n" for _ in range(100_000)))
+    copy = f"{tools}/psql -q -c \"copy loaded from '{rows}'\""
+    shell(f"{tools}/psql -c 'create table loaded(token text)' -c checkpoint")
+    began = time.monotonic()
+    shell(f"{copy} && {copy} && {tools}/psql -c checkpoint")
+    yield "loading, KB/s", 2 * rows.stat().st_size / 1e3 / (time.monotonic() - began)
+
+    def beside(work: str) -> float:
+        again = site.top / "again"
+        again.touch()
+        with subprocess.Popen(f"while [ -e {again} ]; do {work}; done", shell=True):
+            try:
+                return pgbench(tools, 8, 10, PORT)
+            finally:
+                again.unlink()
+
+    yield "8 clients beside COPY, tps", beside(copy)
+    if site.place == "run":
+        shell(f"{tools}/psql -c checkpoint")
+        write = f"dd if={rows} of={site.files}/ballast bs=1M status=none"
+        yield "8 clients beside dd, tps", beside(f"{write} oflag=append conv=notrunc")
 
 
 def uncached_postgres(site: Site) -> Figures:
@@ -245,6 +280,8 @@ def stream(site: Site) -> Figures:
 WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "postgres": (postgres, "run at-gate standbys gluster"),
     "uncached": (uncached_postgres, "run standbys"),
+    "cloud-1ms": (cloud_postgres, "run standbys"),
+    "cloud-4ms": (cloud_postgres, "run standbys"),
     "far-postgres": (postgres, "run standbys"),
     "far-fsync": (fsync, "run"),
     "server": (server, "run at-gate dqlite"),
@@ -253,6 +290,8 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "stream": (stream, "plain run gluster"),
     "large": (large, "run"),
 }
+# In these workloads, each host has a simulated cloud disk with this latency in seconds.
+DISK_LATENCIES = {"cloud-1ms": 0.001, "cloud-4ms": 0.004}
 # `large` needs 70 GB of disk, so it runs only when it is named.
 USUAL = [it for it in WORKLOADS if it != "large"]
 
@@ -261,10 +300,15 @@ def measure(workload: str, place: str, program: str) -> Figures:
     with ExitStack() as stack:
         top = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         top.chmod(0o755)
-        (top / "files").mkdir()
+        disks = [top] * 3
+        if latency := DISK_LATENCIES.get(workload):
+            paths = (top / f"disk{nth}" for nth in range(3))
+            disks = [stack.enter_context(cloud_disk(it, latency)) for it in paths]
+        (disks[0] / "files").mkdir()
         is_far = workload.startswith("far")
         hosts = stack.enter_context(distant(ROUND_TRIP)) if is_far else NEAR
-        yield from WORKLOADS[workload][0](Site(stack, top, place, program, hosts))
+        site = Site(stack, top, place, program, hosts, disks)
+        yield from WORKLOADS[workload][0](site)
 
 
 def main() -> None:

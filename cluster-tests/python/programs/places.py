@@ -68,13 +68,15 @@ class Site:
     place: str
     program: str
     hosts: list[Host]
+    disks: list[Path]
+    """A directory for each host."""
     servers: list[int] = field(default_factory=list)
     limited: str = ""
     """The words before a command that shares the program's memory limit."""
 
     @property
     def files(self) -> Path:
-        return self.top / "files"
+        return self.disks[0] / "files"
 
     @property
     def endpoints(self) -> list[str]:
@@ -100,7 +102,7 @@ class Site:
             flags = f"--listen {self.endpoints[nth]} --peer-listen {host.address}:{7401 + 10 * nth}"
             flags += f" --http-listen 127.0.0.1:{7402 + 10 * nth} --legacy-listen off"
             flags += f" --archive {archive} --archive-key-file {archive}.key"
-            serve = f"{host.enter} {self.program} serve --data-dir {self.top}/n{nth} {flags}"
+            serve = f"{host.enter} {self.program} serve --data-dir {self.disks[nth]}/n{nth} {flags}"
             self.servers.append(self.start(serve, signal.SIGKILL))
         await_success(f"{self.dos} init --nodes {','.join(self.endpoints)}")
         await_success(f"{self.dos} status")
@@ -113,7 +115,7 @@ class Site:
 
     def start_standby(self) -> None:
         dos = self.dos_after(self.hosts[1].enter)
-        flags = f"--dir {self.top}/standby --host-name standby {STANDBY}"
+        flags = f"--dir {self.disks[1]}/standby --host-name standby {STANDBY}"
         self.start(f"{dos} run --job j --worker w {flags} -- sleep 1h")
         await_success(
             f"{self.dos} worker show j/w -o json | jq -e '.standbys[0].caught_up'"
