@@ -529,8 +529,16 @@ pub(crate) fn punches_without_writing(directory: &Path) -> bool {
             .map_while(|it| it.parse::<u32>().ok());
         numbers.ge([6, 15])
     });
-    const EXT4: rustix::fs::FsWord = 0xef53;
     !cfg!(sim) && *IS_NEW_KERNEL && rustix::fs::statfs(directory).is_ok_and(|it| it.f_type == EXT4)
+}
+
+const EXT4: rustix::fs::FsWord = 0xef53;
+
+/// Whether this directory's file system is known to write over a file's blocks, and not to copy them.
+#[cfg(feature = "server")]
+pub(crate) fn overwrites_in_place(directory: &Path) -> bool {
+    const XFS: rustix::fs::FsWord = 0x5846_5342;
+    !cfg!(sim) && rustix::fs::statfs(directory).is_ok_and(|it| [EXT4, XFS].contains(&it.f_type))
 }
 
 /// Writes all of `bytes` at `offset`, without moving a cursor. Durable after `sync_data`.

@@ -8,7 +8,6 @@
 //!
 //! Snapshots and log also keep what was removed from the state since. So while there is little room on a disk, snapshots are built every
 //! few seconds, and the log is purged up to the newest. The node [asks](super::Group::reclaim) for the same when that frees much.
-//! The log's spare segments are removed while there is little room, or few writes.
 
 use std::{
     collections::BTreeMap,
@@ -30,6 +29,7 @@ use super::{
     receive_snapshot::SnapshotReceiver,
     retention::{Marks, Retention, Sizes},
     snapshot::SnapshotDir,
+    spares,
     transfers::Transfers,
     types::TypeConfig,
 };
@@ -56,10 +56,6 @@ const STRETCH_BYTES_MIN: u64 = 32 << 20;
 
 /// How often a snapshot is built while there is little room.
 const SHORT_PERIOD: Duration = Duration::from_secs(5);
-
-/// Spare segments are kept while the log grows by so much within so long.
-const BUSY_BYTES: u64 = 16 << 20;
-const BUSY_WITHIN: Duration = Duration::from_secs(30);
 
 /// Where compaction starts from, and how often it runs.
 #[derive(Debug, Clone, Copy)]
@@ -91,12 +87,13 @@ pub(super) struct Compaction {
 struct Stopped;
 
 impl Compaction {
-    /// Compacts the log until Raft stops or `stop` is notified.
+    /// Compacts the log, and looks after its spare segments, until Raft stops or `stop` is notified.
     pub(super) fn start(self, start: Start, stop: Arc<Notify>) {
         task::spawn(async move {
             tokio::select! {
                 () = stop.notified() => {}
                 _ = self.run(start) => {}
+                () = spares::keep(&self.wal, &self.disks) => {}
             }
         });
     }
@@ -106,7 +103,6 @@ impl Compaction {
         let mut found = self.wal.bytes_after(start.snapshot);
         let mut synced_at_snapshot = self.wal.stats().synced_bytes;
         let mut built_at = Instant::now();
-        let (mut synced_when_busy, mut busy_at) = (synced_at_snapshot, built_at);
         let mut purge = Purge {
             marks: Marks {
                 purged: 0,
@@ -155,15 +151,6 @@ impl Compaction {
                 purge.marks.allowed = purge.marks.newest;
             }
             self.purge(&mut purge, start.log_bytes).await?;
-
-            if synced - synced_when_busy >= BUSY_BYTES {
-                (synced_when_busy, busy_at) = (synced, Instant::now());
-            }
-            if (is_short || busy_at.elapsed() >= BUSY_WITHIN)
-                && let Err(error) = self.wal.remove_a_spare()
-            {
-                tracing::debug!(%error, "the log's spare segments stay for now");
-            }
         }
     }
 

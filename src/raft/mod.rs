@@ -46,6 +46,7 @@ mod service;
 #[cfg(sim)]
 mod simulated_runtime;
 mod snapshot;
+mod spares;
 mod state_check;
 mod state_machine;
 mod status;

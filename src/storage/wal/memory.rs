@@ -6,7 +6,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, MutexGuard,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -44,6 +44,11 @@ pub(super) struct SharedLog {
     pub(super) syncs: AtomicU64,
     pub(super) spares: AtomicUsize,
     pub(super) spare_bytes: AtomicU64,
+    pub(super) segment_bytes: usize,
+    /// See [`super::Wal::small_bytes`].
+    pub(super) small_bytes: AtomicU64,
+    /// Whether a spare has been seen that is worth ending a segment early for.
+    pub(super) has_long_spare: AtomicBool,
     /// See [`super::Wal::renewed_through`].
     pub(super) renewed_through: AtomicU64,
     /// See [`super::Wal::unreadable_through`].
@@ -84,6 +89,9 @@ impl SharedLog {
             unreadable_through: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
             spare_bytes: AtomicU64::new(0),
+            segment_bytes: options.segment_bytes,
+            small_bytes: AtomicU64::new(0),
+            has_long_spare: AtomicBool::new(false),
         }
     }
 

@@ -24,6 +24,7 @@
 //! | `block_buffer` | what a batch gathers, in whole blocks |
 //! | `reader` | entries from disk, verified |
 //! | `upkeep` | finding corrupt segments, and getting rid of them and of spare ones |
+//! | `zero_fill` | preparing a spare segment |
 //! | `recovery` | from files to a log, or to a reason why not |
 //! | `salvage` | what can still be read of a damaged log, for a new cluster |
 
@@ -42,6 +43,7 @@ mod segment;
 mod tests;
 mod upkeep;
 mod writer;
+mod zero_fill;
 
 use std::fmt;
 use std::future::Future;
@@ -62,6 +64,7 @@ pub(crate) use self::salvage::shadow_log;
 pub use self::salvage::{cut_at_damage, link_log};
 use self::segment::Segment;
 pub use self::segment::give_back;
+pub(crate) use self::zero_fill::{STEP_BYTES, ZeroFill};
 use self::{request::Request, writer::Writer};
 use super::{StorageError, WriteGate};
 use crate::codec::CheckedBytes;

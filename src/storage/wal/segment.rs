@@ -5,6 +5,7 @@
 //!   0000000000000004.log   segments, oldest first; the last one is written to
 //!   0000000000000005.log
 //!   spare-0000000000000003 purged segments, waiting to be the next one: overwriting is cheaper than growing a file
+//!   zeros-9f0c5e1d22b7a410 a spare that is being prepared (see the module `zero_fill`)
 //!   MARKER                 how far the log was synced (see the module `marker`)
 //! ```
 //!
@@ -32,8 +33,8 @@ const SPARE_PREFIX: &str = "spare-";
 
 /// Purged segments that are kept for reuse; more are removed.
 pub(super) const SPARES_MAX: usize = 4;
-/// The state store gives segments back only while the disk has so many times their size free.
-const ROOM_FOR_SPARES: u64 = 64;
+/// Segments are given back or prepared only while the disk has so many times their size free.
+pub(super) const ROOM_FOR_SPARES: u64 = 64;
 
 /// One segment that holds records.
 #[derive(Debug)]

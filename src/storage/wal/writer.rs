@@ -302,7 +302,11 @@ impl Writer {
     fn put(&mut self, record: &Record<'_>) -> Result<(u64, u32, u32), StorageError> {
         let bytes = encoded_bytes(record);
         let end = self.active.written as usize + self.buffer.len() + bytes;
-        if end > self.options.segment_bytes && self.active.has_records {
+        // A commit is quicker in a spare than in a file that must grow.
+        let prefers_spare = self.small_bytes > 0
+            && end as u64 > self.active.segment.file_bytes.load(Ordering::Relaxed)
+            && self.shared.has_long_spare.load(Ordering::Relaxed);
+        if (end > self.options.segment_bytes || prefers_spare) && self.active.has_records {
             self.roll()?;
         }
         let buffered = u32::try_from(self.buffer.len()).expect("a batch is bounded");
@@ -341,6 +345,8 @@ impl Writer {
         let end = *written as usize + bytes;
         let grows = segment.file_bytes.load(Ordering::Relaxed) < end as u64;
         self.small_bytes = if bytes <= SMALL_WRITE_BYTES {
+            let all = &self.shared.small_bytes;
+            all.fetch_add(bytes as u64, Ordering::Relaxed);
             self.small_bytes.saturating_add(bytes)
         } else {
             0
@@ -423,6 +429,7 @@ impl Writer {
     }
 
     fn take_spare(&mut self) -> Result<Option<(PathBuf, u64)>, StorageError> {
+        self.shared.has_long_spare.store(false, Ordering::Relaxed);
         let spare = match self.spares.pop() {
             None => given_back(&self.dir)?,
             own => own,

@@ -75,6 +75,73 @@ async fn a_lease_renewal_takes_one_sync() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_writer_is_answered_slowly_while_a_commit_waits() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start(1).await;
+    let host = Host::new(&cluster, 1);
+    let holder = host.hold("--lease 30s", "", "").await;
+
+    // Without a window, the paused server would let all 64 MiB queue ahead of the next commit. With
+    // it, at most 4 MiB are answered in each second.
+    let server = cluster.nodes[0].pid();
+    let mib = host.sh(&format!(r#"cd /srv/shop; kill -STOP {server}; trap 'kill -CONT {server}' EXIT
+        python3 -c 'import os, threading, time
+log, bulk, data = os.open("log", os.O_CREAT | os.O_WRONLY), open("bulk", "wb", 0), os.urandom(1 << 20)
+os.write(log, b"order")
+commit = threading.Thread(target=os.fdatasync, args=[log], daemon=True)
+commit.start()
+while "request_wait" not in open(f"/proc/self/task/{{commit.native_id}}/wchan").read(): time.sleep(0.01)
+until = time.monotonic() + 2
+while time.monotonic() < until and bulk.tell() < 64 << 20: bulk.write(data)
+print(bulk.tell() >> 20)
+os.kill({server}, 18)
+commit.join()'"#)).await;
+    assert!(
+        (1..=10).contains(&mib.trim().parse::<u32>().unwrap()),
+        "{mib} MiB"
+    );
+    drop(holder);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commits_get_a_prepared_segment_and_bulk_writes_do_not() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start(1).await;
+    let log = cluster.nodes[0].data_dir.join("log");
+    if ![0xef53, 0x5846_5342].contains(&rustix::fs::statfs(&log).unwrap().f_type) {
+        return eprintln!("not tried: {} is neither on ext4 nor on XFS", log.display());
+    }
+    let has = |prefix: &str| {
+        let mut names = std::fs::read_dir(&log).unwrap();
+        names.any(|it| {
+            it.unwrap()
+                .file_name()
+                .to_string_lossy()
+                .starts_with(prefix)
+        })
+    };
+    let host = Host::new(&cluster, 1);
+    let holder = host.hold("--lease 30s", "", "").await;
+
+    host.sh(&format!("{}; sync /srv/shop/table", noise("table", 16, 1)))
+        .await;
+    assert!(!has("zeros-"));
+    host.sh("dd if=/dev/urandom of=/srv/shop/log bs=32k count=64 iflag=fullblock oflag=dsync")
+        .await;
+    eventually("a spare is begun", WITHIN, async || {
+        check(has("zeros-") || has("spare-"), String::new)
+    })
+    .await;
+    drop(holder);
+    cluster.finish().await;
+}
+
 /// The bytes that a server has read from files, with or without the page cache.
 fn read_bytes(node: &TestNode) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();

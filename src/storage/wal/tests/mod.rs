@@ -5,6 +5,7 @@ use std::{
 
 mod damage;
 mod model;
+mod prepared;
 
 use super::{
     memory::Plan,
