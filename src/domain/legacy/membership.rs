@@ -77,10 +77,10 @@ impl State {
             colleagues.partition(|it| self.is_shut_down(&it.family));
         let has_left = |it: &&Colleague<'_>| {
             let last = self.last_completed(it);
-            // An open journal means that it is starting again.
-            let is_open = self.journals[&it.family.ops].writer_open;
             let is_passed = running.iter().all(|it| has_two_after(it.worker, last));
-            !is_open && !running.is_empty() && is_passed
+            // IMPORTANT: with an open journal it is starting again, or still sending. The current
+            // log entry may then complete a checkpoint, which a retired worker must not get.
+            !self.is_open(&it.family) && !running.is_empty() && is_passed
         };
         let departed = stopped.iter().filter(has_left).map(|it| it.worker.id);
         for id in Vec::from_iter(departed) {
@@ -126,6 +126,13 @@ impl State {
         let run = self.run_of(family);
         let ended = self.scan(&family.ops).map_or(0, |it| it.ended_runs);
         ended > run && self.entries(family.ops).iter().all(|it| it.run < ended)
+    }
+
+    /// Whether any journal of a family has a writer.
+    fn is_open(&self, family: &CompleteFamily) -> bool {
+        let logs = family.logs.iter().map(|(_, log)| log);
+        logs.chain([&family.ops])
+            .any(|it| self.journals[it].writer_open)
     }
 
     /// The last checkpoint that a worker has called complete, even if its event log lags behind.

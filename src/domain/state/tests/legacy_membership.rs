@@ -130,3 +130,19 @@ fn two_runs_that_are_sent_again_are_told_apart_although_the_event_log_lags() {
     assert_eq!(bench.checkpoints("j/a"), [3]);
     assert_eq!(bench.covered("j/a", checkpoint(3))[&events.journal].0, end);
 }
+
+#[test]
+fn a_worker_that_has_left_is_not_retired_while_its_event_log_is_still_arriving() {
+    let (mut bench, [a, b, c]) = job(true);
+    bench.feed(&c.1, &ids(4, 4, 0));
+    bench.feed(&c.1, &shut_down());
+    bench.accept(&Command::CloseWriters([(c.1.journal, c.1.token)].into()));
+    bench.complete(&[&a, &b], 4..=6);
+    assert!(!bench.is_retired("j/c"));
+
+    bench.feed(&c.0, &log(&[id(4)]));
+    bench.accept(&Command::CloseWriters([(c.0.journal, c.0.token)].into()));
+    bench.complete(&[&a, &b], 7..=7);
+    assert!(bench.is_retired("j/c"));
+    assert_eq!(bench.checkpoints("j/c").last(), Some(&4));
+}
