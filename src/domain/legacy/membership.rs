@@ -25,11 +25,20 @@ impl State {
     pub(in crate::domain) fn begin_joined_run(&mut self, journal: JournalId) -> Option<JournalId> {
         let family = self.waiting_family(journal)?;
         // While entries of the old run wait, the ids in the event log may still be that run's.
-        let first = *self.entries(family.ops).first()?;
+        let entries = self.entries(family.ops);
+        let first = *entries.first()?;
         if !self.records_rollbacks() || first.run <= self.run_of(&family) || first.id.number == 0 {
             return None;
         }
         let (_, log) = *family.logs.first()?;
+        // If earlier entries were dropped, this one may name a checkpoint that the old run has left
+        // unfinished. The event log must then have the next one too.
+        if self.scan(&family.ops)?.is_full() {
+            let next = entries.iter().find(|it| it.id.number > first.id.number)?;
+            if !self.scan(&log)?.has_seen(next.id.number) {
+                return None;
+            }
+        }
         let scan = self.journals.get_mut(&log)?.scan.as_mut()?;
         scan.begin_run_at(first.id.number, first.run).then_some(log)
     }

@@ -91,6 +91,16 @@ impl JournalScan {
         self.run_from = end;
     }
 
+    /// Whether so many findings wait that earlier ones may have been dropped.
+    pub(in crate::domain) fn is_full(&self) -> bool {
+        self.waiting.len() >= WAITING_MAX
+    }
+
+    /// Whether an id of the event log is waiting, or was ignored because it was used before.
+    pub(in crate::domain) fn has_seen(&self, id: u64) -> bool {
+        self.reused.contains(&id) || self.written(id).is_some()
+    }
+
     /// Lets `run` begin in an event log, if its first entry, with `id`, has arrived.
     ///
     /// If the old run had that id too, the entry was ignored, and so may have been some after it.

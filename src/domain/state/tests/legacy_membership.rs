@@ -146,3 +146,24 @@ fn a_worker_that_has_left_is_not_retired_while_its_event_log_is_still_arriving()
     assert!(bench.is_retired("j/c"));
     assert_eq!(bench.checkpoints("j/c").last(), Some(&4));
 }
+
+#[test]
+fn an_unfinished_checkpoint_of_the_old_run_is_not_taken_for_a_join() {
+    let mut bench = Bench::default();
+    bench.raise_to_newest();
+    let old = bench.open_both("a");
+    bench.complete(&[&old], 0..=3);
+    bench.feed(&old.0, &log(&[id(4)]));
+    bench.stop_cleanly(&old);
+
+    // Only the last 64 entries wait, so the first of them comes to name checkpoint 4.
+    let new = bench.open_both("a");
+    for number in 0..=67 {
+        bench.feed(&new.1, &ids(number, number, 0));
+    }
+    assert_eq!(bench.line(), Some(checkpoint(3)));
+    for number in 0..=67 {
+        bench.feed(&new.0, &log(&[id(number)]));
+    }
+    assert_eq!(bench.line(), Some(checkpoint(67)));
+}
