@@ -113,8 +113,10 @@ impl State {
             let logs = found.logs;
             let family = CompleteFamily { owner, ops, logs };
             let run = self.run_of(&family);
-            let lacks =
-                |entry: &CheckpointIdsEntry| entry.run > run || !self.is_known(&family, *entry);
+            let lacks = |entry: &CheckpointIdsEntry| {
+                entry.run > run
+                    || !self.is_known(&family, *entry) && !self.was_ignored(&family, *entry)
+            };
             let lacking = self.entries(ops).into_iter().find(lacks);
             let lacking = (ops, lacking.map(|entry| entry.at));
             let logs = family.logs.iter().map(|(_, log)| (*log, None));

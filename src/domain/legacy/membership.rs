@@ -5,7 +5,10 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::{journals::CompleteFamily, names::application};
+use super::{
+    journals::{CheckpointIdsEntry, CompleteFamily},
+    names::application,
+};
 use crate::domain::{CheckpointId, JournalId, State, StoreChange, TakeoverInfo, Worker, WorkerId};
 
 /// What a fenced instance is told, and `worker list` shows.
@@ -41,6 +44,21 @@ impl State {
         }
         let scan = self.journals.get_mut(&log)?.scan.as_mut()?;
         scan.begin_run_at(first.id.number, first.run).then_some(log)
+    }
+
+    /// Whether the event log has an entry's id from before the new run was noticed. No checkpoint
+    /// comes of that entry, but the worker can start from it.
+    pub(super) fn was_ignored(&self, family: &CompleteFamily, entry: CheckpointIdsEntry) -> bool {
+        let log = family.logs.first().and_then(|(_, log)| self.scan(log));
+        let (Some(log), Some(ops)) = (log, self.scan(&family.ops)) else {
+            return false;
+        };
+        let mut known = self.workers[&family.owner].checkpoints.values();
+        self.records_rollbacks()
+            && entry.run > 0
+            && entry.run == log.ended_runs
+            && Some(entry.id.number) <= log.passed
+            && known.all(|it| it.covered(family.ops) <= ops.run_from)
     }
 
     /// Drops the checkpoints of the workers that are shut down, because the owner of `log` has

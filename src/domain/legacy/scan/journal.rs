@@ -108,7 +108,7 @@ impl JournalScan {
     pub(in crate::domain) fn begin_run_at(&mut self, id: u64, run: u64) -> bool {
         if self.reused.contains(&id) {
             self.waiting.clear();
-            self.passed = Some(id);
+            self.passed = self.reused.last().copied();
             self.run_from = self.scan.boundary();
         } else if let Some(end) = self.written(id) {
             self.waiting.retain(|find| find.end() >= end);

@@ -167,3 +167,22 @@ fn an_unfinished_checkpoint_of_the_old_run_is_not_taken_for_a_join() {
     }
     assert_eq!(bench.line(), Some(checkpoint(67)));
 }
+
+#[test]
+fn a_worker_that_has_joined_again_is_not_cut_before_its_first_checkpoint_is_found() {
+    let mut bench = Bench::default();
+    bench.raise_to_newest();
+    let old = bench.open_both("a");
+    bench.complete(&[&old], 2..=7);
+    bench.stop_cleanly(&old);
+
+    let (events, ops) = bench.open_both("a");
+    bench.feed(&events, &log(&[id(2), id(3), id(4)]));
+    let mut end = 0;
+    for number in 2..=4 {
+        end = bench.feed(&ops, &ids(number, number, 0));
+    }
+    bench.feed(&ops, &ids(5, 5, 0));
+    bench.take_over("j/a", RestorePoint::Latest);
+    assert_eq!(bench.tail("j/a/app-a.journal"), end, "the log lacks only 5");
+}
