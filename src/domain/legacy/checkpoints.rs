@@ -10,7 +10,7 @@ use super::{
     journals::{CheckpointIdsEntry, CompleteFamily, name_of},
     scan::JournalScan,
 };
-use crate::domain::{Checkpoint, JournalId, Offset, State, StoreChange};
+use crate::domain::{Checkpoint, CheckpointId, JournalId, Offset, State, StoreChange};
 
 impl State {
     /// Creates the checkpoints that new bytes of a scanned journal have completed. Returns the journals whose findings were used.
@@ -183,8 +183,11 @@ impl State {
             return Vec::new(); // until the new run has begun, the worker can be restored to the one before
         }
         let is_old = |known: &&Checkpoint| known.found && known.covered(journal) > Offset::ZERO;
-        let dropped = self.workers[&owner].checkpoints.values().filter(is_old);
-        let dropped: Vec<_> = dropped.map(|checkpoint| checkpoint.id).collect();
+        // A join does not end the job's run, so its savepoints stay.
+        let (worker, joined_at) = (&self.workers[&owner], self.joined_at(journal));
+        let is_saved = |id: CheckpointId| Some(id) <= joined_at && self.is_pinned(worker, id);
+        let old = worker.checkpoints.values().filter(is_old).map(|it| it.id);
+        let dropped: Vec<_> = old.filter(|id| !is_saved(*id)).collect();
         self.drop_checkpoints(owner, dropped, changes);
         let later: Vec<_> = family.logs.into_iter().map(|(_, log)| log).collect();
         let later = later.into_iter().skip_while(|log| *log != journal).skip(1);

@@ -46,6 +46,15 @@ impl State {
         scan.begin_run_at(first.id.number, first.run).then_some(log)
     }
 
+    /// The checkpoint at which a worker has joined its job, if that has just begun a run in `log`.
+    pub(super) fn joined_at(&self, log: JournalId) -> Option<CheckpointId> {
+        let family = self.waiting_family(log)?;
+        let first = *self.entries(family.ops).first()?;
+        let is_join = first.id.number > 0 && self.scan(&log)?.written(0).is_none();
+        let is_current = first.run == self.run_of(&family);
+        (self.records_rollbacks() && is_join && is_current).then_some(first.id)
+    }
+
     /// Whether the event log has an entry's id from before the new run was noticed. No checkpoint
     /// comes of that entry, but the worker can start from it.
     pub(super) fn was_ignored(&self, family: &CompleteFamily, entry: CheckpointIdsEntry) -> bool {

@@ -283,3 +283,27 @@ async fn a_restore_after_a_move_names_the_redirect_whose_rules_lead_to_the_new_a
     }
     job.cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_savepoint_outlasts_a_worker_that_leaves_and_joins_again() {
+    let job = Job::new().await;
+    job.begin(3).await;
+    job.run(&job.workers, 1..=3, "saved").await;
+    let _ = job.cli("job bookmark wallaroo before").await.done();
+    job.workers[2].shut_down();
+    job.send(&job.workers[2]).await;
+    job.run(&job.workers[..2], 4..=6, "later").await;
+    job.workers[2].begin(6, "10.0.0.3", 3131);
+    job.run(&job.workers, 7..=8, "later").await;
+    assert_eq!(job.line().await, "0:8");
+
+    let _ = job
+        .cli("job rewind wallaroo --at before --yes")
+        .await
+        .done();
+    let _ = job.restore("c", "--worker worker3").await.done();
+    assert_eq!(job.restored("c", "worker3", 3), "saved 3");
+    let restored = StandIn::new("worker3", &job.dir("c"));
+    assert_eq!(restored.state_at(7), None);
+    job.cluster.finish().await;
+}
