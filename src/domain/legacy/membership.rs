@@ -6,6 +6,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use super::{
+    INITIALIZER,
     journals::{CheckpointIdsEntry, CompleteFamily},
     names::application,
 };
@@ -70,8 +71,8 @@ impl State {
             && known.all(|it| it.covered(family.ops) <= ops.run_from)
     }
 
-    /// Drops the checkpoints of the workers that are shut down, because the owner of `log` has
-    /// begun the job anew. The new run uses their ids again, and a line must not mix two runs.
+    /// Drops the checkpoints of the workers that are still in the old run, because the owner of
+    /// `log` has begun the job anew. Their ids are used again, and a line must not mix two runs.
     pub(in crate::domain) fn forget_run_of_others(
         &mut self,
         log: JournalId,
@@ -83,8 +84,16 @@ impl State {
         if !self.records_rollbacks() || family.ops == Some(log) {
             return;
         }
+        // Only the initializer proves that a shutdown is missing. Any other worker may have left
+        // the job, and be started again by mistake.
+        let is_initializer = self.workers[&owner].name.worker.as_str() == INITIALIZER;
+        let run = self.scan(&log).map_or(0, |it| it.ended_runs);
+        let has_stopped = |family: &CompleteFamily| {
+            let is_cut_off = self.run_of(family) < run && !self.is_open(family);
+            self.is_shut_down(family) || is_initializer && is_cut_off
+        };
         let mut stopped = self.colleagues(owner);
-        stopped.retain(|it| it.worker.id != owner && self.is_shut_down(&it.family));
+        stopped.retain(|it| it.worker.id != owner && has_stopped(&it.family));
         let found = |it: &Colleague<'_>| {
             let found = it.worker.checkpoints.values().filter(|it| it.found);
             (it.worker.id, Vec::from_iter(found.map(|it| it.id)))

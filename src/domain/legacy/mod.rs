@@ -16,7 +16,7 @@ mod names;
 mod passed_parts;
 pub mod scan;
 
-pub(crate) use names::application;
+pub(crate) use names::{INITIALIZER, application};
 pub use names::{
     LegacyFamily, LegacyName, LegacyPart, behind_start, families, kind_by_name, ops_name,
 };

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 
 use crate::domain::{JournalKind, WorkerName};
 
+/// The name that Wallaroo gives to the worker that coordinates a job's checkpoints.
+pub(crate) const INITIALIZER: &str = "initializer";
+
 const OPS_SUFFIX: &str = ".journal";
 const EVENT_LOG_SUFFIX: &str = ".evlog.journal";
 /// Number of hexadecimal digits in the name of a rotated event log.

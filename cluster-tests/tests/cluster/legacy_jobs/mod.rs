@@ -307,3 +307,28 @@ async fn a_savepoint_outlasts_a_worker_that_leaves_and_joins_again() {
     assert_eq!(restored.state_at(7), None);
     job.cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_whose_gateway_was_down_since_the_last_run_is_not_silently_restored() {
+    for (ahead, behind) in [(0, 1), (1, 0)] {
+        let job = Job::new().await;
+        job.begin(2).await;
+        job.run(&job.workers[..2], 1..=5, "old").await;
+        let worker = &job.workers[ahead];
+        worker.shut_down();
+        worker.begin(0, "10.0.0.1", 3111);
+        worker.save_workers(&NAMES[..2]);
+        job.run(std::slice::from_ref(worker), 1..=3, "new").await;
+
+        let flags = if NAMES[ahead] == "initializer" {
+            assert!(job.line().await.is_null());
+            "--worker worker2"
+        } else {
+            "--all"
+        };
+        let restored = job.restore("a", flags).await.done();
+        let said = format!("only an earlier run of wallaroo/{}", NAMES[behind]);
+        assert!(restored.stderr.contains(&said), "{restored:?}");
+        job.cluster.finish().await;
+    }
+}

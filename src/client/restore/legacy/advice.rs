@@ -1,13 +1,10 @@
 //! Advises an operator whose worker could not start from the restored files.
 
-use super::{
-    family::{Family, remove_command},
-    peers::INITIALIZER,
-};
+use super::family::{Family, remove_command};
 use crate::{
     client::{Client, ClientError, Floor},
     codec::wire,
-    domain::{CheckpointId, TakenOver, WorkerRef},
+    domain::{CheckpointId, TakenOver, WorkerRef, legacy::INITIALIZER},
 };
 
 /// The next steps that are possible for a worker.

@@ -12,12 +12,12 @@ use crate::{
         },
     },
     codec::wire,
-    domain::{CheckpointId, JobName, WorkerRef, legacy::application},
+    domain::{
+        CheckpointId, JobName, WorkerRef,
+        legacy::{INITIALIZER, application},
+    },
     pb,
 };
-
-/// The name that Wallaroo gives to the worker that coordinates a job's checkpoints.
-pub(super) const INITIALIZER: &str = "initializer";
 
 /// Another worker of the same job and application.
 #[derive(Debug)]
@@ -100,6 +100,33 @@ pub(super) fn unread(peers: &[Peer]) -> Option<String> {
     let (name, error) = unread.find_map(|it| Some((&it.name, it.recorded.as_ref().err()?)))?;
     Some(format!(
         "the journals of {name} could not be read, so it is not known whether that worker has moved or has begun a later checkpoint: {error}"
+    ))
+}
+
+/// Warns if the journals of a worker end in an earlier run than those of another one. `newest` is
+/// the newest checkpoint that the restore of `worker` holds.
+pub(super) fn earlier_run(
+    (worker, own): (&WorkerRef, &Recorded),
+    newest: Option<CheckpointId>,
+    peers: &[Peer],
+) -> Option<String> {
+    let readable = peers
+        .iter()
+        .filter_map(|it| Some((&it.name, it.recorded.as_ref().ok()?)));
+    let all = Vec::from_iter(readable.chain([(worker, own)]));
+    let (initializer, first) = *all.iter().find(|it| it.0.worker.as_str() == INITIALIZER)?;
+
+    // The initializer takes part in every run. When it begins one, the servers drop the
+    // checkpoints of the workers that stay behind.
+    let behind = if all.iter().any(|it| it.1.new_runs > first.new_runs) {
+        initializer
+    } else if newest.is_none() && own.ids?.complete > first.ids?.current {
+        worker
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the cluster seems to have only an earlier run of {behind}, as when its gateway was down since then. If the job has begun anew since, do not start {behind} from restored files: it would load the old run's state"
     ))
 }
 

@@ -6,7 +6,7 @@ use super::{
     check::REQUIRED,
     family::Family,
     install::LOCAL_KEYS,
-    peers::{self, INITIALIZER, Peer},
+    peers::{self, Peer},
     recorded::{LogEnd, Recorded, newest_within},
 };
 use crate::{
@@ -14,7 +14,11 @@ use crate::{
         Client, ClientError,
         restore::{listed::PlannedJournal, options::RestoreOptions},
     },
-    domain::{Offset, RestorePoint, WorkerRef, legacy::scan::CheckpointIds},
+    codec::wire,
+    domain::{
+        Offset, RestorePoint, WorkerRef,
+        legacy::{INITIALIZER, scan::CheckpointIds},
+    },
 };
 
 /// What the other workers of the job do while one is restored.
@@ -50,7 +54,8 @@ impl Legacy {
 
         // The servers have checked both journals up to a checkpoint that they have found. If that
         // is not the one to start from, only a whole replay can tell, and say what is wrong.
-        let found = newest.and_then(|it| it.id).map(|it| it.number);
+        let newest = newest.and_then(|it| wire::checkpoint_id_from_pb(it.id).ok());
+        let found = newest.map(|it| it.number);
         let has_files = REQUIRED
             .iter()
             .all(|it| *it == LOCAL_KEYS || recorded.has_file(it));
@@ -70,8 +75,9 @@ impl Legacy {
         }
         if others != Others::Checked {
             let moves = peers::moves(client, options, &recorded, &peers).await?;
-            self.warnings
-                .extend(peers::unread(&peers).into_iter().chain(moves));
+            let earlier_run = peers::earlier_run((worker, &recorded), newest, &peers);
+            let warnings = [earlier_run, peers::unread(&peers), moves];
+            self.warnings.extend(warnings.into_iter().flatten());
         }
         Ok(())
     }

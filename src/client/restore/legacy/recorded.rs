@@ -23,6 +23,10 @@ pub(super) struct Recorded {
     files: BTreeSet<Vec<u8>>,
     /// The last entry of `.checkpoint_ids`; `None` after a clean shutdown.
     pub(super) ids: Option<CheckpointIds>,
+    /// Whether `.checkpoint_ids` was removed, and not written since.
+    is_shut_down: bool,
+    /// How often the job has begun anew with this worker after a clean shutdown.
+    pub(super) new_runs: u64,
     /// The content of `.workers`, which is kept after a clean shutdown.
     workers: Vec<u8>,
     /// The content of `.tcp-control`.
@@ -84,8 +88,17 @@ impl Recorded {
                 self.first_control = self.first_control.take().or_else(|| self.control());
             }
             _ if suffix != CHECKPOINT_IDS.as_bytes() => {}
-            (_, Op::WriteV { data, .. }) => self.ids = ids_in(data).or(self.ids),
-            (_, Op::Remove { .. }) => self.ids = None,
+            (_, Op::WriteV { data, .. }) => {
+                self.ids = ids_in(data).or(self.ids);
+                let is_first = std::mem::take(&mut self.is_shut_down);
+                if is_first && self.ids.is_some_and(|it| it.complete == 0) {
+                    self.new_runs += 1;
+                }
+            }
+            (_, Op::Remove { .. }) => {
+                self.ids = None;
+                self.is_shut_down = true;
+            }
             (_, Op::SetLength { .. }) => {}
         }
     }
