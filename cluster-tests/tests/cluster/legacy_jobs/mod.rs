@@ -332,3 +332,26 @@ async fn a_worker_whose_gateway_was_down_since_the_last_run_is_not_silently_rest
         job.cluster.finish().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_has_left_does_not_take_a_removed_job_back() {
+    let job = Job::new().await;
+    job.begin(3).await;
+    job.run(&job.workers, 1..=3, "count").await;
+    job.workers[0].save_workers(&NAMES[..2]);
+    job.run(&job.workers[..2], 4..=9, "count").await;
+    let _ = job.cli("job rm wallaroo --yes").await.done();
+
+    let said = [
+        "`dos-cluster worker rm wallaroo/worker3 --now`",
+        "`--at 0:9`",
+    ];
+    let _ = job.restore("all", "--all").await.exits_with(4, &said);
+    let _ = job
+        .cli("worker rm wallaroo/worker3 --now --yes")
+        .await
+        .done();
+    let _ = job.restore("all", "--all --at 0:9").await.done();
+    assert_eq!(job.restored("all", "worker2", 9), "count 9");
+    job.cluster.finish().await;
+}

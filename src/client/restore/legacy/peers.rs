@@ -30,9 +30,18 @@ pub(super) struct Peer {
     pub(super) recorded: Result<Recorded, ClientError>,
 }
 
-/// The workers of a list that are not retired, each with its newest checkpoint.
+fn is_removed(workers: &[pb::WorkerStat]) -> bool {
+    workers.iter().all(|it| it.retired_at_unix_ms.is_some())
+}
+
+/// The workers of a list that are not retired, each with its newest checkpoint. Those of a removed
+/// job count too, because they come back together.
 fn present(workers: &[pb::WorkerStat]) -> Vec<(WorkerRef, Option<CheckpointId>)> {
-    let present = workers.iter().filter(|it| it.retired_at_unix_ms.is_none());
+    let last = workers.iter().filter_map(|it| it.retired_at_unix_ms).max();
+    let removed_at = last.filter(|_| is_removed(workers));
+    let present = workers
+        .iter()
+        .filter(|it| it.retired_at_unix_ms == removed_at);
     let named = |it: &pb::WorkerStat| {
         let newest = wire::checkpoint_id_from_pb(it.newest_checkpoint).ok();
         Some((wire::worker_from_pb(it.worker.clone()).ok()?, newest))
@@ -63,16 +72,7 @@ pub(super) async fn find(
     own: &Family,
 ) -> Result<Vec<Peer>, ClientError> {
     let workers = client.list_workers(Some(&worker.job), Floor::Linearizable);
-    let mut workers = workers.await?.workers;
-    // The workers of a removed job come back together.
-    if present(&workers).is_empty() {
-        let last = workers.iter().map(|it| it.retired_at_unix_ms).max();
-        workers.retain(|it| Some(it.retired_at_unix_ms) == last);
-        for stat in &mut workers {
-            stat.retired_at_unix_ms = None;
-        }
-    }
-
+    let workers = workers.await?.workers;
     let mut peers = Vec::new();
     for (name, newest) in present(&workers).into_iter().filter(|it| it.0 != *worker) {
         let listed = journals_of(client, &name).await?;
@@ -190,13 +190,13 @@ pub(in crate::client::restore) async fn refuse_held_line(
     job: &JobName,
     workers: &[pb::WorkerStat],
 ) -> Result<(), ClientError> {
-    let workers = present(workers);
+    let (is_removed, workers) = (is_removed(workers), present(workers));
     let mut names = workers.iter().map(|it| &it.0);
     let Some(first) = names.find(|it| it.worker.as_str() == INITIALIZER) else {
         return Ok(());
     };
-    let line = client.line(job, Floor::Linearizable).await?.line;
-    let line = wire::checkpoint_id_from_pb(line).ok();
+    let told = client.line(job, Floor::Linearizable).await?;
+    let line = wire::checkpoint_id_from_pb(told.line.or(told.removed_line)).ok();
     for own in Family::all(&journals_of(client, first).await?) {
         let recorded = Recorded::read(client, (first, &own), None).await?;
         let members = workers.iter().filter(|it| recorded.names(&it.0));
@@ -206,14 +206,24 @@ pub(in crate::client::restore) async fn refuse_held_line(
         };
         for (name, newest) in workers.iter().filter(|it| !recorded.names(&it.0)) {
             let listed = journals_of(client, name).await?;
-            if *newest < Some(reached) && same_application((first, &own), name, &listed).is_some() {
+            // One that is left from an earlier run may have a higher id.
+            if *newest != Some(reached) && same_application((first, &own), name, &listed).is_some()
+            {
+                // The line of a removed job does not move any more.
+                let cure = if is_removed {
+                    format!(
+                        "`dos-cluster worker rm {name} --now` and restore with `--at {reached}`"
+                    )
+                } else {
+                    format!("`dos-cluster worker rm {name}` and restore again")
+                };
                 let or = line.map_or_else(String::new, |it| {
                     format!("; or go back all the same, with `--at {it}`")
                 });
                 return Err(ClientError::Refused {
                     what: format!("restore job {job} at its recovery line"),
                     why: format!(
-                        "{name} holds the line back, although the initializer no longer lists it as a worker, and the others would lose their checkpoints up to {reached}: run `dos-cluster worker rm {name}` and restore again{or}"
+                        "{name} holds the line back, although the initializer no longer lists it as a worker, and the others would lose their checkpoints up to {reached}: run {cure}{or}"
                     ),
                 });
             }
