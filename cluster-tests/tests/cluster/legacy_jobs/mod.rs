@@ -355,3 +355,22 @@ async fn a_worker_that_has_left_does_not_take_a_removed_job_back() {
     assert_eq!(job.restored("all", "worker2", 9), "count 9");
     job.cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_of_the_job_warns_of_a_worker_whose_new_run_has_missed_the_cluster() {
+    let job = Job::new().await;
+    job.begin(2).await;
+    job.run(&job.workers[..2], 1..=2, "old").await;
+    for worker in &job.workers[..2] {
+        worker.shut_down();
+        job.send(worker).await;
+    }
+    job.workers[0].begin(0, "10.0.0.1", 3111);
+    job.workers[0].save_workers(&NAMES[..2]);
+    job.run(&job.workers[..1], 1..=3, "new").await;
+
+    let restored = job.restore("all", "--all").await.done();
+    let said = "wallaroo/worker2 is a worker of the job at the restored checkpoint";
+    assert!(restored.stderr.contains(said), "{restored:?}");
+    job.cluster.finish().await;
+}

@@ -103,6 +103,28 @@ pub(super) fn unread(peers: &[Peer]) -> Option<String> {
     ))
 }
 
+/// Warns of a retired worker that the job needs at `checkpoint`. The servers take a worker for gone
+/// if it has shut down, and none of its next run has reached them.
+pub(super) async fn left_out(
+    client: &Client,
+    (worker, own): (&WorkerRef, &Recorded),
+    checkpoint: Option<CheckpointId>,
+) -> Result<Option<String>, ClientError> {
+    let workers = client.list_workers(Some(&worker.job), Floor::Linearizable);
+    let workers = workers.await?.workers;
+    let members = present(&workers);
+    Ok(workers.into_iter().find_map(|stat| {
+        let newest = wire::checkpoint_id_from_pb(stat.newest_checkpoint).ok();
+        let name = wire::worker_from_pb(stat.worker).ok()?;
+        let is_retired = members.iter().all(|it| it.0 != name);
+        (is_retired && newest < checkpoint && own.names(&name)).then(|| {
+            format!(
+                "{name} is a worker of the job at the restored checkpoint, but the cluster lacks its state there, so it is left out, and the job cannot recover from these files alone"
+            )
+        })
+    }))
+}
+
 /// Warns if the journals of a worker end in an earlier run than those of another one. `newest` is
 /// the newest checkpoint that the restore of `worker` holds.
 pub(super) fn earlier_run(

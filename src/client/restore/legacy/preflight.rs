@@ -73,6 +73,10 @@ impl Legacy {
         if let Some(ids) = recorded.ids.filter(|_| may_lag) {
             refuse_reuse(client, (worker, ids, &log_end), &peers).await?;
         }
+        if others == Others::RollBack {
+            let left_out = peers::left_out(client, (worker, &recorded), newest).await?;
+            self.warnings.extend(left_out);
+        }
         if others != Others::Checked {
             let moves = peers::moves(client, options, &recorded, &peers).await?;
             let earlier_run = peers::earlier_run((worker, &recorded), newest, &peers);
