@@ -75,7 +75,14 @@ impl Rollback {
             dry_run: self.dry_run,
             ..options_for(self.at)?
         };
-        let done = roll_back(&context.client()?, &self.job, options).await?;
+        let client = context.client()?;
+        if options.checkpoint.is_none() && options.savepoint.is_none() {
+            let checked = client.refuse_held_line(&self.job).await;
+            if let Err(error) = checked {
+                return Err(explain(&client, error).await);
+            }
+        }
+        let done = roll_back(&client, &self.job, options).await?;
         show(context, &self.job, done)
     }
 }

@@ -344,7 +344,7 @@ fn a_refill_that_blocks_the_election_is_explained_with_both_ways_out() {
         node(2, pb::NodeState::Starting),
         silent(3),
     ]);
-    let said = format!("{:?}", crate::health::findings(&report)[0]);
+    let said = format!("{:?}", health::findings(&report)[0]);
     for words in [
         "n1 (n1:7420) votes only",
         "start n3",

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{
-    legacy::{self, Others},
+    legacy::Others,
     listed::PlannedJournal,
     native::Native,
     options::{OnProgress, Restore, RestoreOptions},
@@ -259,8 +259,8 @@ impl Client {
             return Ok((Vec::new(), None));
         }
 
-        if options.point == RestorePoint::Line && !options.native && self.only_worker().is_none() {
-            Box::pin(legacy::refuse_held_line(self, job, &listed)).await?;
+        if options.point == RestorePoint::Line && !options.native {
+            self.refuse_held_line(job).await?;
         }
 
         let (version, details) = (self.version_for(job).await?, self.job_details(job).await?);
@@ -302,7 +302,7 @@ impl Client {
 
     /// The worker of a certificate for a single worker. Such a certificate can restore a job of one
     /// worker, but not roll it back.
-    fn only_worker(&self) -> Option<WorkerName> {
+    pub(in crate::client) fn only_worker(&self) -> Option<WorkerName> {
         match self.dialer().credentials.as_ref()?.in_use().subject.role {
             Role::Writer(_, only) => only,
             _ => None,

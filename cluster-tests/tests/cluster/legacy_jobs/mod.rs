@@ -139,6 +139,7 @@ async fn a_worker_that_has_left_does_not_take_the_job_back() {
         if !is_shutdown_sent {
             let said = ["`dos-cluster worker rm wallaroo/worker3`", "`--at 0:3`"];
             let _ = job.restore("all", "--all").await.exits_with(4, &said);
+            let _ = job.cli("job rollback wallaroo").await.exits_with(4, &said);
             let _ = job.cli("worker rm wallaroo/worker3 --yes").await.done();
         }
         assert_eq!(job.line().await, "0:9");

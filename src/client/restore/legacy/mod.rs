@@ -35,7 +35,6 @@ use advice::Advice;
 use family::Family;
 use install::SharedDir;
 pub(super) use lone_cut::refuse_lone_cut;
-pub(super) use peers::refuse_held_line;
 pub(super) use preflight::Others;
 
 /// A legacy worker that is to be restored.

@@ -202,12 +202,25 @@ fn describe_move(worker: &WorkerRef, first: &str, now: &str) -> Option<String> {
     (host != first_host && !is_any).then(|| format!("{worker} has moved from {first} to {now}"))
 }
 
-/// Refuses to go back to a recovery line that is held by a worker which the job no longer has.
-/// The servers retire such a worker, but not if its clean shutdown has not reached them.
-///
-/// # Errors
-/// `Refused`, with the command that releases the line; or as any call.
-pub(in crate::client::restore) async fn refuse_held_line(
+impl Client {
+    /// Refuses to go back to a recovery line that is held by a worker which the job no longer has.
+    /// The servers retire such a worker, but not if its clean shutdown has not reached them.
+    ///
+    /// # Errors
+    /// `Refused`, with the command that releases the line; or as any call.
+    pub(crate) async fn refuse_held_line(&self, job: &JobName) -> Result<(), ClientError> {
+        // A certificate for one worker cannot read the others.
+        if self.only_worker().is_some() {
+            return Ok(());
+        }
+        let listed = self.list_workers(Some(job), Floor::Linearizable).await?;
+        let mut workers = listed.workers;
+        workers.retain(|it| it.lease.is_none());
+        Box::pin(check_line(self, job, &workers)).await
+    }
+}
+
+async fn check_line(
     client: &Client,
     job: &JobName,
     workers: &[pb::WorkerStat],
@@ -234,16 +247,16 @@ pub(in crate::client::restore) async fn refuse_held_line(
                 // The line of a removed job does not move any more.
                 let cure = if is_removed {
                     format!(
-                        "`dos-cluster worker rm {name} --now` and restore with `--at {reached}`"
+                        "`dos-cluster worker rm {name} --now` and repeat the command with `--at {reached}`"
                     )
                 } else {
-                    format!("`dos-cluster worker rm {name}` and restore again")
+                    format!("`dos-cluster worker rm {name}` and repeat the command")
                 };
                 let or = line.map_or_else(String::new, |it| {
                     format!("; or go back all the same, with `--at {it}`")
                 });
                 return Err(ClientError::Refused {
-                    what: format!("restore job {job} at its recovery line"),
+                    what: format!("take job {job} back to its recovery line"),
                     why: format!(
                         "{name} holds the line back, although the initializer no longer lists it as a worker, and the others would lose their checkpoints up to {reached}: run {cure}{or}"
                     ),

@@ -417,7 +417,7 @@ fn a_check_finds_corruption_in_each_record_of_a_sealed_segment() {
     }
     assert_eq!(wal.unreadable_through(), 0);
 
-    let path = segment::segment_path(dir.path(), sealed.start);
+    let path = segment_path(dir.path(), sealed.start);
     for (at, _) in records(&path) {
         flip_at(&path, at + 1);
         assert_eq!(
@@ -435,7 +435,7 @@ fn a_check_finds_corruption_in_each_record_of_a_sealed_segment() {
 fn a_start_gives_up_a_corrupt_segment_only_if_the_state_has_its_entries() {
     let dir = scratch();
     close(with_sealed_segments(dir.path()));
-    let path = segment::segment_path(dir.path(), 2);
+    let path = segment_path(dir.path(), 2);
     flip_at(&path, 5000);
     let last = recovery::last_before(dir.path(), 3).unwrap().unwrap();
     let repair = |applied| Wal::open_and_repair(dir.path(), small(), &WriteGate::new(), || applied);
