@@ -1,7 +1,10 @@
 //! Reads this node's copy of one stored journal, part by part. Scrubs and repairs both do that.
 
 use crate::{
-    domain::{JournalId, Offset, OffsetRange, history::StoredRange},
+    domain::{
+        JournalId, Offset, OffsetRange,
+        history::{RangeSet, StoredRange},
+    },
     env::{
         task,
         time::{self, Duration},
@@ -25,22 +28,40 @@ pub(super) enum Checked {
     End,
 }
 
-/// Reads the next bytes that the journal or its history needs.
+/// What a journal and its history needed at one moment. To work that out takes long with much
+/// history, and applying waits meanwhile. So it is done again only at the end, or if a read fails.
+#[derive(Default)]
+pub(super) struct Needed {
+    bytes: RangeSet,
+    cuts: u64,
+    installs: u64,
+}
+
+impl Needed {
+    fn now(view: &StateView, journal: JournalId) -> Self {
+        let installs = view.installs();
+        let state = view.read();
+        let named = state.named_journal(journal);
+        named.map_or_else(Self::default, |named| Self {
+            bytes: state.needs(named).bytes,
+            cuts: named.cuts,
+            installs,
+        })
+    }
+}
+
+/// Reads the next bytes that the journal or its history needs. `known` is kept from one part of a
+/// journal to the next.
 pub(super) async fn next_part(
     view: &StateView,
     journal: JournalId,
     from: Offset,
+    known: &mut Needed,
 ) -> Result<Checked, StorageError> {
-    let next_needed = |at| {
-        let state = view.read();
-        let named = state.named_journal(journal)?;
-        Some((state.needs(named).bytes.next(journal, at)?, named.cuts))
-    };
-    loop {
-        let installs = view.installs();
-        let Some((range, cuts)) = next_needed(from) else {
-            return Ok(Checked::End);
-        };
+    if known.bytes.next(journal, from).is_none() {
+        *known = Needed::now(view, journal);
+    }
+    while let Some(range) = known.bytes.next(journal, from) {
         view.stored().await?;
 
         let store = view.store().clone();
@@ -58,17 +79,18 @@ pub(super) async fn next_part(
                 Err(error) => return Err(error),
             };
 
-        // Otherwise the bytes were cut, released or replaced during the read.
-        if view.installs() == installs
-            && installs.is_multiple_of(2)
-            && let Some((needed, cuts_now)) = next_needed(at)
-            && cuts_now == cuts
+        // Otherwise the bytes were cut, released or replaced meanwhile.
+        let before = std::mem::replace(known, Needed::now(view, journal));
+        if (known.installs, known.cuts) == (before.installs, before.cuts)
+            && known.installs.is_multiple_of(2)
+            && let Some(needed) = known.bytes.next(journal, at)
             && needed.from <= range.from.max(at)
         {
             return Ok(Checked::Corrupt { at, needed });
         }
         time::sleep(CHANGED_PAUSE).await;
     }
+    Ok(Checked::End)
 }
 
 /// Removes corrupt chunks that nothing needs. They would still spoil each snapshot and backup.

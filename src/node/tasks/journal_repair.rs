@@ -11,7 +11,7 @@ use std::{
 use tonic::{Status, transport::Channel};
 
 use super::{
-    journal_check::{self, Checked, PART_BYTES},
+    journal_check::{self, Checked, Needed, PART_BYTES},
     log_check, reclaim,
 };
 use crate::{
@@ -126,9 +126,9 @@ async fn refill_from(
         )
     };
     let (mut refilled, mut last) = (0, None);
-    let mut failures = Vec::new();
+    let (mut failures, mut known) = (Vec::new(), Needed::default());
     while failures.len() < FAILURES_MAX && from < end() {
-        let checked = journal_check::next_part(view, journal, from).await;
+        let checked = journal_check::next_part(view, journal, from, &mut known).await;
         match checked.map_err(|error| error.to_string())? {
             Checked::End => from = Offset(u64::MAX),
             Checked::Intact(range) => from = range.to,

@@ -15,7 +15,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    journal_check::{self, Checked, PART_BYTES},
+    journal_check::{self, Checked, Needed, PART_BYTES},
     log_check, reclaim,
 };
 use crate::{
@@ -184,9 +184,11 @@ impl Scrubber {
         let mut bytes = 0;
         for (journal, tail) in tails.into_iter().filter(|(it, _)| it.0 >= first) {
             let mut from = Offset(if journal.0 == first { first_from } else { 0 });
+            let mut known = Needed::default();
             while from < tail {
                 let began = Instant::now();
-                let range = match journal_check::next_part(self.view(), journal, from).await? {
+                let checked = journal_check::next_part(self.view(), journal, from, &mut known);
+                let range = match checked.await? {
                     Checked::Intact(range) => range,
                     // The repair reads what is skipped here.
                     Checked::Corrupt { needed, .. } => {
