@@ -13,10 +13,10 @@ const MARKS_MAX: usize = 256;
 /// A node with fast disks is stalled from this lag on.
 const LIMIT_MIN: Duration = Duration::from_secs(10);
 const LIMIT_MAX: Duration = Duration::from_secs(60);
-/// A write to the state may wait for about so many syncs.
+/// An entry may wait for about so many syncs, or writes to the state.
 const SYNCS_MAX: u32 = 16;
 
-/// The lag from which a node is stalled, in a cluster whose disks take `sync` for a sync.
+/// The lag from which a node is stalled, in a cluster whose disks take `sync` for one of those.
 pub(super) fn limit(sync: Duration) -> Duration {
     (LIMIT_MIN + SYNCS_MAX * sync.min(LIMIT_MAX)).min(LIMIT_MAX)
 }

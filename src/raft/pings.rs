@@ -42,6 +42,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const SLOW: Duration = Duration::from_millis(100);
 const LEADER_STAYS_MS: &str = "dos-leader-stays-ms";
 const STALLED: &str = "dos-stalled";
+const STATE_WRITE_MS: &str = "dos-state-write-ms";
 
 /// What is known of another member.
 #[derive(Debug, Clone, Copy, Default)]
@@ -53,6 +54,8 @@ pub(super) struct Pinged {
     last_round_trip: Option<Duration>,
     /// How long a sync of its log takes.
     pub(super) sync: Duration,
+    /// How long a write to its state takes; zero if it is of a release that cannot tell.
+    state_write: Duration,
     /// Whether it says that it [is stalled](Lag::is_stalled).
     pub(super) is_stalled: bool,
     /// Whether it says that it leads.
@@ -108,6 +111,11 @@ fn end_of(wal: &Wal, view: &StateView) -> u64 {
     last.max(view.applied_index())
 }
 
+fn duration_in(metadata: &MetadataMap, key: &'static str) -> Option<Duration> {
+    let ms = metadata.get(key)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_millis(ms))
+}
+
 impl Pings {
     pub(super) fn new(peers: PeerBook, view: StateView, wal: Wal) -> Self {
         let first_end = end_of(&wal, &view);
@@ -158,9 +166,10 @@ impl Pings {
         let fastest = {
             let others = self.0.others.lock();
             let answering = others.values().filter(|it| it.has_answered(ANSWER_WITHIN));
-            answering.map(|it| it.sync).min()
+            answering.map(|it| it.sync.max(it.state_write)).min()
         };
-        lag::limit(fastest.unwrap_or_else(|| self.0.wal.sync_time()))
+        let own = || self.0.wal.sync_time().max(self.0.view.write_time());
+        lag::limit(fastest.unwrap_or_else(own))
     }
 
     /// Notes what this node has committed; for a leader.
@@ -246,6 +255,7 @@ impl Pings {
         let stay = self.leader_stays_until().duration_since(Instant::now());
         let mut metadata = MetadataMap::new();
         metadata.insert(LEADER_STAYS_MS, millis(stay).into());
+        metadata.insert(STATE_WRITE_MS, millis(self.0.view.write_time()).into());
         if self.lag().is_stalled {
             metadata.insert(STALLED, 1.into());
         }
@@ -270,12 +280,10 @@ impl Pings {
             known.fork_found = earlier.or(found);
             known.leads = ping.leads;
             known.is_stalled = metadata.contains_key(STALLED);
+            known.state_write = duration_in(metadata, STATE_WRITE_MS).unwrap_or_default();
             known.last = last;
             // A member that was restarted has forgotten its wish, which still holds.
-            let told = metadata
-                .get(LEADER_STAYS_MS)
-                .and_then(|it| it.to_str().ok()?.parse().ok())
-                .map(|it| time::deadline(Duration::from_millis(it)));
+            let told = duration_in(metadata, LEADER_STAYS_MS).map(time::deadline);
             known.leader_stays_until = told.and(told.max(known.leader_stays_until));
             known.fork_told = ping.fork_index;
             known.applied = theirs.last();

@@ -133,6 +133,11 @@ impl StateView {
         self.writer.writing_for()
     }
 
+    /// How long the slowest of the recent writes to the store has taken.
+    pub(super) fn write_time(&self) -> std::time::Duration {
+        self.writer.write_time()
+    }
+
     /// The store of the journals' bytes, which may be [behind](Self::stored) the records.
     #[must_use]
     pub fn store(&self) -> &Arc<dyn StateStore> {

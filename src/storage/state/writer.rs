@@ -21,6 +21,9 @@ const QUEUED_BYTES_MAX: usize = 16 << 20;
 const WRITTEN_BYTES_MAX: usize = 4 << 20;
 /// Least bytes that a batch counts as.
 const BATCH_BYTES_MIN: usize = 4 << 10;
+/// A slow write is forgotten over so many times its duration, and within about a minute.
+const FADE_FACTOR: u32 = 16;
+const REMEMBERED_MAX: Duration = Duration::from_secs(4);
 
 /// Writes batches to a store in call order. Cheap to clone; all clones are one writer, which ends with the last of them.
 #[derive(Debug, Clone)]
@@ -38,8 +41,38 @@ struct Progress {
     written: watch::Sender<u64>,
     /// The index up to which somebody waits to read.
     wanted: watch::Sender<u64>,
+    times: Mutex<WriteTimes>,
+}
+
+/// How long writes take. Most only reach memory, so the last one says little about the disk.
+#[derive(Debug, Default)]
+struct WriteTimes {
     /// When the write began that is under way.
-    writing_since: Mutex<Option<time::Instant>>,
+    since: Option<time::Instant>,
+    /// What [`Self::recent`] was at the end of the last write, and when that was.
+    slowest: Option<(Duration, time::Instant)>,
+}
+
+impl WriteTimes {
+    fn begin(&mut self) {
+        self.since = Some(time::Instant::now());
+    }
+
+    fn end(&mut self) {
+        self.slowest = Some((self.recent().min(REMEMBERED_MAX), time::Instant::now()));
+        self.since = None;
+    }
+
+    fn running(&self) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    fn recent(&self) -> Duration {
+        let faded = self
+            .slowest
+            .map(|(took, at)| took.saturating_sub(at.elapsed() / FADE_FACTOR));
+        faded.unwrap_or_default().max(self.running())
+    }
 }
 
 impl Progress {
@@ -77,7 +110,7 @@ impl StateWriter {
         let progress = Arc::new(Progress {
             written: watch::Sender::new(end),
             wanted: watch::Sender::new(end),
-            writing_since: Mutex::default(),
+            times: Mutex::default(),
         });
         let (queue, queued) = mpsc::unbounded_channel();
         // Only a weak reference, so that the store is closed as soon as nobody else needs it.
@@ -131,8 +164,12 @@ impl StateWriter {
 
     /// How long the write has taken that is under way; zero without one.
     pub(crate) fn writing_for(&self) -> Duration {
-        let since = *self.progress.writing_since.lock();
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        self.progress.times.lock().running()
+    }
+
+    /// How long the slowest of the recent writes has taken, including one that is under way.
+    pub(crate) fn write_time(&self) -> Duration {
+        self.progress.times.lock().recent()
     }
 
     /// Takes note that the whole store was replaced by one that ends before `end`. Nothing may be queued.
@@ -168,9 +205,9 @@ async fn run(
             continue;
         }
         batch.find_in(&wal);
-        *progress.writing_since.lock() = Some(time::Instant::now());
+        progress.times.lock().begin();
         let written = task::blocking(move || store.write(batch)).await;
-        *progress.writing_since.lock() = None;
+        progress.times.lock().end();
         match written {
             Ok(()) => {
                 progress.written.send_replace(end);
@@ -212,6 +249,26 @@ mod tests {
         writer.reach(100).await.unwrap();
         let applied = store.applied().unwrap().unwrap();
         assert_eq!(applied, Bytes::copy_from_slice(&100_u64.to_le_bytes()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_write_counts_for_a_while_although_fast_ones_follow() {
+        let (mut times, second) = (WriteTimes::default(), Duration::from_secs(1));
+        times.begin();
+        time::sleep(2 * second).await;
+        assert_eq!(times.recent(), 2 * second);
+        times.end();
+
+        time::sleep(FADE_FACTOR * second).await;
+        times.begin();
+        times.end();
+        assert_eq!((times.recent(), times.running()), (second, Duration::ZERO));
+
+        times.begin();
+        time::sleep(3600 * second).await;
+        times.end();
+        time::sleep(FADE_FACTOR * REMEMBERED_MAX).await;
+        assert_eq!(times.recent(), Duration::ZERO);
     }
 
     #[tokio::test]
