@@ -33,6 +33,7 @@ pub struct Link {
 #[derive(Debug)]
 struct State {
     bytes_per_second: AtomicU64,
+    piece_bytes_max: AtomicU64,
     passed: AtomicU64,
     round_trip: Mutex<Duration>,
     pace: Mutex<Pace>,
@@ -47,6 +48,7 @@ impl Link {
         let listener = TcpListener::bind(&address).await.unwrap();
         let state = Arc::new(State {
             bytes_per_second: AtomicU64::new(bytes_per_second),
+            piece_bytes_max: AtomicU64::new(u64::MAX),
             passed: AtomicU64::new(0),
             round_trip: Mutex::default(),
             pace: Mutex::new(Pace::from(Instant::now())),
@@ -74,6 +76,11 @@ impl Link {
     pub fn limit(&self, bytes_per_second: u64) {
         let limit = &self.state.bytes_per_second;
         limit.store(bytes_per_second, Ordering::Relaxed);
+    }
+
+    /// From now on a connection hangs at the first longer piece, as on a path with a wrong MTU.
+    pub fn lose_pieces_over(&self, bytes: u64) {
+        self.state.piece_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// From now on each answer, and each new connection, takes this much longer.
@@ -122,6 +129,9 @@ async fn carry(near: TcpStream, to: String, state: Arc<State>) {
     let there = async {
         let mut piece = vec![0; PIECE];
         while let Ok(bytes @ 1..) = near_reads.read(&mut piece).await {
+            if bytes as u64 > state.piece_bytes_max.load(Ordering::Relaxed) {
+                return std::future::pending().await;
+            }
             state.wait_for_room(bytes as u64).await;
             if far_writes.write_all(&piece[..bytes]).await.is_err() {
                 return;

@@ -68,10 +68,15 @@ impl Group {
         self.pings.lag()
     }
 
+    /// For how long a node may make no progress; that is longer if all disks are slow.
+    pub(crate) fn lag_limit(&self) -> Duration {
+        self.pings.lag_limit()
+    }
+
     /// Whether one write to the state has taken so long that nobody should wait for it.
     pub(crate) fn state_hangs(&self) -> bool {
         let writing_for = self.view().writing_for();
-        !writing_for.is_zero() && writing_for >= self.pings.lag_limit()
+        !writing_for.is_zero() && writing_for >= self.lag_limit()
     }
 
     /// Whether a member has answered this node within that time.

@@ -1,8 +1,8 @@
 //! A server that makes no progress says so, and does not lead.
 
 use dos_cluster_tests::{
-    ClusterOptions, Load, LoadOptions, TestCluster, cli, cluster::SETTLE_WITHIN, eventually,
-    http::samples, pattern, phase, wait::check,
+    ClusterOptions, Load, LoadOptions, TestCluster, cli, cli_with_stdin, cluster::SETTLE_WITHIN,
+    eventually, http::samples, pattern, phase, wait::check,
 };
 
 use crate::{append, stop_and_verify};
@@ -78,5 +78,37 @@ async fn a_restarted_member_is_ready_only_once_it_has_what_it_missed() {
     cluster.ready().await;
     let has = cluster.status(away).await.unwrap().applied_index;
     assert!(has >= missed, "ready with {has} of {missed} entries");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_entries_reach_nobody_gives_way() {
+    let (mut cluster, links) = TestCluster::preloaded(3).await;
+    cluster.allow("handing leadership over");
+    cluster.init().await;
+    append(&cluster, "job/w/log", b"small").await;
+    cluster.converged().await;
+    let stuck = cluster.leader().await;
+    for other in (0..3).filter(|it| *it != stuck) {
+        links[other].lose_pieces_over(4 << 10);
+    }
+
+    let words = ["--timeout", "90s", "journal", "append", "job/w/log"];
+    let (endpoints, large) = (cluster.endpoints(), pattern(1, 0, 8 << 10));
+    let gives_way = async {
+        let said = ["entries do not reach them"];
+        cluster.nodes[stuck].logs(&said, SETTLE_WITHIN).await;
+        eventually("another member leads", SETTLE_WITHIN, async || {
+            check(cluster.leader().await != stuck, String::new)
+        })
+        .await;
+        // These links lose what the new leader sends, too.
+        for link in &links {
+            link.lose_pieces_over(u64::MAX);
+        }
+    };
+    let (appended, ()) = tokio::join!(cli_with_stdin(&endpoints, &words, &large), gives_way);
+    let _ = appended.done();
+    cluster.converged().await;
     cluster.finish().await;
 }
