@@ -14,35 +14,31 @@ pub(super) fn is_corruption(error: &engine::Error) -> bool {
 /// Whether the text of an error is that of a read which the disk has failed. A write can return it
 /// too, after a compaction has met the failure.
 pub(super) fn is_failed_read(text: &str) -> bool {
-    let is_read = ["While pread", "While read"]
-        .iter()
-        .any(|it| text.contains(it));
-    let is_gone = text.contains("open a file for random read") && text.contains("No such file");
-    let is_lookup = [
+    // To open a file, or to look at it, reads its inode.
+    let is_read = [
+        "While pread",
+        "While read",
         "open a file for random read",
         "opening a file for sequentially read",
         "stat a file",
-        "while link file to",
     ]
     .iter()
     .any(|it| text.contains(it));
+    let is_gone = text.contains("open a file for random read") && text.contains("No such file");
+    let is_link = text.contains("while link file to");
     is_gone
-        || lacks_the_source_of_a_link(text)
         || is_read && names_a_disk_error(text)
-        || is_lookup && names_one_of(&fs::CORRUPT_METADATA, text)
+        || is_link && (names_one_of(&fs::CORRUPT_METADATA, text) || lacks_its_source(text))
 }
 
-/// Whether a snapshot has failed because a file of the database is gone. The text is the same if
-/// the snapshot's directory is gone, which is no corruption.
-fn lacks_the_source_of_a_link(text: &str) -> bool {
+/// Whether a link has failed because a file of the database is gone or unreadable. The text is the
+/// same if the snapshot's directory is gone or cannot be written, which is no corruption.
+fn lacks_its_source(text: &str) -> bool {
     let source = text.rsplit(": ").nth(1).map(Path::new);
-    text.contains("while link file to")
-        && source.is_some_and(|it| {
-            matches!(
-                (fs::exists(fs::parent_dir(it)), fs::exists(it)),
-                (Ok(true), Ok(false))
-            )
-        })
+    source.is_some_and(|it| {
+        matches!(fs::exists(fs::parent_dir(it)), Ok(true))
+            && fs::exists(it).map_or_else(|error| fs::is_bad_sector(&error), |exists| !exists)
+    })
 }
 
 /// Whether the text of an error has the system's message for a bad sector or the like.

@@ -408,9 +408,7 @@ impl Segments {
         let path = self.path(segment);
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(error) if fs::has_corrupt_metadata(&error) => {
-                Err(unusable(&self.dir, segment, &error))
-            }
+            Err(error) if fs::is_bad_sector(&error) => Err(unusable(&self.dir, segment, &error)),
             found => Ok(found.map_err(StorageError::io("look at", &path))?.len()),
         }
     }

@@ -19,7 +19,7 @@ use super::walk::{Position, after};
 use super::waste;
 use crate::domain::{JournalId, Offset, OffsetRange, State};
 use crate::env::fs;
-use crate::storage::{StorageError, crashsafe};
+use crate::storage::{StorageError, crashsafe, is_corrupt_read};
 
 /// A chunk of this size that cannot stay in the log goes into a segment without being staged.
 const OWN_CHUNK_BYTES_MIN: usize = 4 << 10;
@@ -455,7 +455,11 @@ impl StateStore for RocksStore {
         // Closing RocksDB's LOCK file would release the lock.
         for name in names.iter().filter(|name| *name != "LOCK") {
             let path = dir.join(name);
-            fs::unless_missing(fs::drop_cached(&path)).map_err(StorageError::io("open", &path))?;
+            match fs::drop_cached(&path) {
+                // The scrub's reads or its snapshot meet that file too, and start the repair.
+                Err(error) if is_corrupt_read(&error) => {}
+                dropped => dropped.map_err(StorageError::io("open", &path))?,
+            }
         }
 
         self.reporting(database.load()).map(drop)

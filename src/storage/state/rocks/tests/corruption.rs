@@ -136,6 +136,8 @@ fn corrupt_metadata_of_a_file_counts_as_corruption() {
             "{step}"
         );
         assert!(!failed("Too many open files"), "{step}");
+        // A link also writes, so there it depends on whether its source can be looked at.
+        assert_eq!(failed("Input/output error"), !step.contains("link"));
     }
 }
 
