@@ -29,6 +29,11 @@ impl DeployEntry {
         self.progress() >= Progress::Served && !self.is_undone
     }
 
+    /// Whether it is a deploy that has neither succeeded nor served for long.
+    pub(crate) fn is_on_trial(&self) -> bool {
+        !self.is_finished && self.progress() < Progress::Proven && self.rollback.is_none()
+    }
+
     /// Whether it is a rollback that has not changed the files yet.
     pub(crate) fn awaits_rewind(&self) -> bool {
         self.rollback.is_some() && self.progress() == Progress::Planned
@@ -70,10 +75,7 @@ impl DeployRecord {
     /// not known to be good, but no earlier one may follow it.
     pub(crate) fn last_good(&self) -> Option<&DeployEntry> {
         let is_failing = |it: &DeployEntry| {
-            it.number == self.running
-                && self.turn() == Turn::Failing
-                && it.progress() < Progress::Proven
-                && it.rollback.is_none()
+            it.number == self.running && self.turn() == Turn::Failing && it.is_on_trial()
         };
         let mut standing = self.entries.iter().filter(|it| !it.is_undone);
         standing.rfind(|it| it.is_finished || it.is_good() && !is_failing(it))
@@ -236,8 +238,10 @@ impl DeployRecord {
         self.set_turn(Turn::Failing);
     }
 
+    /// A good version stays good if a later deploy of it fails, as on a host that cannot run it.
     fn fail(&mut self, digest: u64) {
-        if let Some(entry) = self.entries.iter_mut().rfind(|it| it.digest() == digest) {
+        let last = self.entries.iter_mut().rfind(|it| it.digest() == digest);
+        if let Some(entry) = last.filter(|it| it.is_on_trial()) {
             entry.is_undone = true;
         }
     }

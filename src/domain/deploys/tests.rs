@@ -297,6 +297,25 @@ fn a_rollback_after_a_failed_or_refused_deploy_keeps_the_good_version_and_its_or
 }
 
 #[test]
+fn a_good_version_keeps_its_orders_if_it_fails_on_a_host_that_has_missed_it() {
+    let mut site = Site::new();
+    let good = site.release();
+
+    // That host lacks the good unit, so the deploy has none to put back.
+    let again = site.stamp(good);
+    site.apply(&Step::Attempt(true));
+    site.apply(&Step::Begin(DeployStart {
+        deploy: Some(again),
+        bookmark: "deploy-again".into(),
+    }));
+    site.record.note_failure();
+    site.apply(&Step::Fail(again));
+
+    assert_eq!(site.roll_back(None, Cut::Never), Ok(vec![]));
+    assert_eq!(site.serving, Some(good));
+}
+
+#[test]
 fn a_rollback_that_is_repeated_for_a_lost_host_only_updates_that_host() {
     for to in [None, Some(1)] {
         let mut site = Site::new();

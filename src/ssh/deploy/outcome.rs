@@ -127,6 +127,7 @@ the cluster cannot tell which version runs: {}",
         let record = &before.history.record;
         let resumed = record
             .entry(record.running)
+            .filter(|it| it.is_on_trial())
             .filter(|it| is_given_up && it.digest() == deploy.digest && !it.bookmark.is_empty());
         self.or_rewind(failure, self.bookmark_name(before), deploy, resumed)
             .await
