@@ -262,13 +262,18 @@ impl DeployRecord {
         }
     }
 
-    /// Notes the end of a rewind, if a rollback has asked for it. `undo` has the replaced files.
+    /// Notes the end of a rewind. `undo` has the replaced files. Returns whether that is news.
     pub(crate) fn note_rewound(&mut self, rewind: u64, undo: &str) -> bool {
         let has_asked = |it: &DeployEntry| {
             it.awaits_rewind() && it.rollback.as_ref().is_some_and(|it| it.rewind == rewind)
         };
         let Some(place) = self.entries.iter().position(has_asked) else {
-            return false;
+            // The program has failed on other files, so it counts again if it serves on these.
+            let was_failing = self.turn() == Turn::Failing;
+            if was_failing {
+                self.set_turn(Turn::Starting);
+            }
+            return was_failing;
         };
         self.end_turn(undo);
 

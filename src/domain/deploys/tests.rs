@@ -340,6 +340,23 @@ fn a_rollback_after_a_repeated_migration_returns_to_the_files_before_the_first_a
 }
 
 #[test]
+fn a_version_that_serves_again_after_a_manual_rewind_keeps_its_orders() {
+    let mut site = Site::new();
+    let bad = site.new_version(Kind::Broken, true);
+    assert!(!site.deploy(bad, Cut::Never));
+    assert_eq!(site.serving, None);
+
+    // The rewind that the failed deploy prints.
+    site.files = site.bookmarks[&site.record.entries[1].bookmark].clone();
+    assert!(site.record.note_rewound(u64::MAX, "undo-manual"));
+    site.take_over(site.holder);
+    site.order();
+
+    site.release();
+    assert_eq!(site.roll_back(None, Cut::Never), Ok(vec![2]));
+}
+
+#[test]
 fn releases_by_stop_deploy_and_start_are_rolled_back() {
     let mut site = Site::new();
     for _ in 0..2 {
