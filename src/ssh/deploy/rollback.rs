@@ -4,6 +4,7 @@
 //! the files and all units are back, so neither version ever runs on the files of the other. The
 //! servers record the rewind when they finish it, so a repeated rollback never rewinds twice.
 
+use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
 use super::{
@@ -21,7 +22,7 @@ use crate::{
     },
     console::{Context, Exit, Failure, output::whoami},
     domain::{ControlProgram, WorkerRef, deploys::plan::RollbackPlan, limits::UNDOS_MAX},
-    env::{rng, time::Duration},
+    env::time::Duration,
     pb::{self, record_deploy::Step as Recorded},
     ssh::{
         Plan, Targets,
@@ -57,7 +58,7 @@ pub(crate) struct Rollback {
     unit: String,
     /// The unit's deploy, but later than any so far.
     deploy: pb::Deploy,
-    /// The id of its rewind.
+    /// The id of its rewind, once the files are checked.
     rewind: u64,
     /// Tells the user which writes are lost, if any are.
     pub(crate) cost: Option<String>,
@@ -67,6 +68,19 @@ pub(crate) struct Rollback {
 
 fn refusal(worker: &WorkerRef, why: impl std::fmt::Display) -> Failure {
     Failure::refused(format!("cannot roll worker {worker} back: {why}"))
+}
+
+/// IMPORTANT: commands that plan the same rewind give it the same id, so that the servers make it
+/// only once. A second one would have none of the discarded writes in its undo. The id changes
+/// when a rewind has ended, or was refused.
+fn rewind_id(worker: &WorkerRef, bookmark: &str, found: &pb::LocateResponse) -> u64 {
+    let rewound = found.history.as_ref().and_then(|it| it.rewound);
+    let ended = rewound.map_or(0, |it| it.id);
+    let refused = found.timeline.as_ref().map_or(0, |it| it.refused_rewind);
+    let text = format!("{worker} {bookmark} {ended} {refused}");
+    let hash = digest(&SHA256, text.as_bytes());
+    let first = hash.as_ref().first_chunk().copied();
+    first.map_or(0, u64::from_be_bytes)
 }
 
 impl Rollback {
@@ -124,7 +138,7 @@ impl Rollback {
             plan,
             unit,
             deploy,
-            rewind: rng::u64(),
+            rewind: 0,
             cost: None,
             source: site.source(),
         };
@@ -142,6 +156,7 @@ impl Rollback {
             return Ok(());
         };
         let found = self.client.ask_for(worker, 0).await?;
+        self.rewind = rewind_id(worker, name, &found);
         let timeline = found.timeline.unwrap_or_default();
         let bookmark = timeline.bookmarks.iter().find(|it| it.name == *name);
         let bookmark = bookmark.ok_or_else(|| {
@@ -157,17 +172,7 @@ impl Rollback {
             target.number
         ));
 
-        // IMPORTANT: the rewind of an interrupted rollback may end at any moment. A second one
-        // beside it would have none of the discarded writes in its undo.
-        let begun = self
-            .history
-            .record
-            .entries
-            .iter()
-            .find(|it| it.awaits_rewind());
-        let begun = begun.and_then(|it| it.rollback.as_ref());
-        let own = begun.filter(|it| it.bookmark == *name && it.rewind != timeline.refused_rewind);
-        self.rewind = own.map_or(self.rewind, |it| it.rewind);
+        // That of an interrupted rollback may still be under way.
         match found.history.and_then(|it| it.folding?.rewind) {
             Some(other) if other.id == self.rewind => return Ok(()),
             Some(other) => {
@@ -220,6 +225,11 @@ impl Rollback {
         context: &Context,
         wait: Option<Duration>,
     ) -> Result<RolledBack, Failure> {
+        for host in &self.hosts {
+            let steps = self.history.save_units(&self.service);
+            host.machine.apply(steps).await?;
+        }
+        // This comes after the hosts' steps, because another command may overtake a slow one.
         self.check_unchanged().await?;
         let hosts = std::mem::take(&mut self.hosts);
         let names = hosts.iter().map(|it| it.machine.name.clone()).collect();
@@ -265,9 +275,6 @@ impl Rollback {
 
     async fn put_back(&self, context: &Context, rollout: &mut Rollout<'_>) -> Result<(), Failure> {
         let (client, service) = (&self.client, &self.service);
-        for host in &rollout.hosts {
-            host.machine.apply(self.history.save_units(service)).await?;
-        }
         if let RollbackPlan::Rewind(target, bookmark) = &self.plan {
             let start = pb::RollbackStart {
                 to: target.number,
@@ -386,4 +393,26 @@ async fn check_hosts(hosts: &[Host], unit: &str) -> Result<(), Failure> {
         }
     }
     problems.refuse()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rewind_keeps_its_id_until_one_has_ended_or_was_refused() {
+        let worker: WorkerRef = "shop/web".parse().unwrap();
+        let mut found = pb::LocateResponse::default();
+        let first = rewind_id(&worker, "deploy-1", &found);
+        assert_eq!(rewind_id(&worker, "deploy-1", &found), first);
+        assert_ne!(rewind_id(&worker, "deploy-2", &found), first);
+
+        found.timeline.get_or_insert_default().refused_rewind = first;
+        let second = rewind_id(&worker, "deploy-1", &found);
+        assert_ne!(second, first);
+
+        let history = found.history.get_or_insert_default();
+        history.rewound.get_or_insert_default().id = second;
+        assert!(![first, second].contains(&rewind_id(&worker, "deploy-1", &found)));
+    }
 }

@@ -1,0 +1,85 @@
+"""Rollbacks that meet another rollback, a bookmark's removal, or a restored cluster."""
+
+import shlex
+import signal
+import subprocess
+
+from machines import boot
+from product import ask, expect, make_shop
+from shell import say, sh
+from stories.rollback_targets import COMMAND, DEPLOY, ROLLBACK, check, check_copy, order, release
+
+
+class Asking:
+    """A rollback on these hosts, which has made its checks and waits for the user's answer."""
+
+    def __init__(self, hosts: str = "root@n1,root@n2") -> None:
+        line = shlex.split(f"{COMMAND} --rollback".replace("root@n1,root@n2", hosts))
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(line, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
+        self.read_until("to go on")
+
+    def read_until(self, words: str) -> None:
+        assert any(words in it for it in self.process.stdout or []), words
+
+    def confirm(self) -> None:
+        print("shop/web", file=self.process.stdin, flush=True)
+
+    def signal_ssh(self, name: str) -> None:
+        sh(f"kill -{name} $(pgrep -P {self.process.pid})")
+
+    def end(self, code: int) -> str:
+        said = "".join(self.process.stdout or [])
+        print(said, flush=True)
+        assert self.process.wait() == code
+        return said
+
+
+def play() -> None:
+    boot("n1", "n2", "n3")
+    sh("dos-cluster init --ssh root@n3")
+    make_shop()
+    release(1)
+    sh(DEPLOY)
+    orders = order(3)
+
+    orders |= paused(orders)
+    orders |= overtaken(orders)
+
+
+def stopped_release(version: int) -> set[str]:
+    """Returns its orders. Commands on different hosts can run side by side only if neither needs the holder."""
+    release(version)
+    sh(DEPLOY)
+    orders = order(2)
+    ask("worker stop shop/web")
+    return orders
+
+
+def paused(orders: set[str]) -> set[str]:
+    say("a rollback finishes one that is paused, and both print the discarded orders")
+    discarded = stopped_release(2)
+    first = Asking("root@n1")
+    first.confirm()
+    first.read_until("stopping the program")
+    first.process.send_signal(signal.SIGSTOP)
+    check_copy(expect(ROLLBACK.replace("root@n1,", ""), 0), discarded)
+    added = order(2)
+    first.process.send_signal(signal.SIGCONT)
+    check_copy(first.end(0), discarded)
+    check(1, orders | added)
+    return added
+
+
+def overtaken(orders: set[str]) -> set[str]:
+    say("a rollback that a slow host delays discards nothing after another one")
+    stopped_release(3)
+    slow = Asking("root@n2")
+    slow.signal_ssh("STOP")
+    slow.confirm()
+    expect(ROLLBACK.replace(",root@n2", ""), 0)
+    added = order(2)
+    slow.signal_ssh("CONT")
+    assert "changed meanwhile" in slow.end(4)
+    check(1, orders | added)
+    return added
