@@ -80,13 +80,16 @@ pub(super) struct Deploy {
 impl Deploy {
     async fn roll_back(&self, context: &Context, worker: WorkerRef) -> Result<Exit, Failure> {
         let name = worker.to_string();
-        let Some(rollback) = Rollback::check(context, &self.targets, worker, self.to).await? else {
+        let checked = Rollback::check(context, &self.targets, worker, self.to).await?;
+        let Some(mut rollback) = checked else {
             return Ok(Exit::Done);
         };
         if let Some(cost) = &rollback.cost {
             context.output.warn(&format!("warning: {cost}"));
             if !self.yes {
                 confirm(context, "Go back to that version and its files", &[&name]).await?;
+                // The bookmark may have expired while the user was thinking.
+                rollback.check_files().await?;
             }
         }
 

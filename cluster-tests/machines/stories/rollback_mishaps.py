@@ -7,7 +7,7 @@ import subprocess
 from machines import boot
 from product import ask, expect, make_shop
 from shell import say, sh
-from stories.rollback_targets import COMMAND, DEPLOY, ROLLBACK, check, check_copy, order, release
+from stories.rollback_targets import COMMAND, DEPLOY, ROLLBACK, check, check_copy, history, order, release
 
 
 class Asking:
@@ -45,6 +45,7 @@ def play() -> None:
 
     orders |= paused(orders)
     orders |= overtaken(orders)
+    orders |= removed_bookmark(orders)
 
 
 def stopped_release(version: int) -> set[str]:
@@ -82,4 +83,18 @@ def overtaken(orders: set[str]) -> set[str]:
     slow.signal_ssh("CONT")
     assert "changed meanwhile" in slow.end(4)
     check(1, orders | added)
+    return added
+
+
+def removed_bookmark(orders: set[str]) -> set[str]:
+    say("the bookmark goes while the user is asked, and nothing stops")
+    release(4)
+    sh(DEPLOY)
+    added = order(2)
+    bookmark = history()[-1]["bookmark"]
+    asking = Asking()
+    ask(f"worker bookmark shop/web {bookmark} --rm")
+    asking.confirm()
+    assert "was removed" in asking.end(4)
+    check(4, orders | added)
     return added

@@ -150,7 +150,7 @@ impl Rollback {
     }
 
     /// Checks that the servers would rewind the files, and finds out what that costs.
-    async fn check_files(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn check_files(&mut self) -> Result<(), Failure> {
         let (RollbackPlan::Rewind(target, name), worker) = (&self.plan, &self.service.worker)
         else {
             return Ok(());
