@@ -4,9 +4,9 @@ import shlex
 import signal
 import subprocess
 
-from machines import boot
-from product import ask, expect, make_shop
-from shell import say, sh
+from machines import Machine, boot
+from product import VARIABLES, ask, expect, make_shop
+from shell import attempt, say, sh, wait_until
 from stories.rollback_targets import COMMAND, DEPLOY, ROLLBACK, check, check_copy, history, order, release
 
 
@@ -36,7 +36,7 @@ class Asking:
 
 
 def play() -> None:
-    boot("n1", "n2", "n3")
+    *_, server = boot("n1", "n2", "n3")
     sh("dos-cluster init --ssh root@n3")
     make_shop()
     release(1)
@@ -46,6 +46,7 @@ def play() -> None:
     orders |= paused(orders)
     orders |= overtaken(orders)
     orders |= removed_bookmark(orders)
+    restored(server, orders)
 
 
 def stopped_release(version: int) -> set[str]:
@@ -98,3 +99,19 @@ def removed_bookmark(orders: set[str]) -> set[str]:
     assert "was removed" in asking.end(4)
     check(4, orders | added)
     return added
+
+
+def restored(server: Machine, orders: set[str]) -> None:
+    say("a restored cluster has forgotten a rollback, which is then repeated")
+    release(5)
+    sh(f"{DEPLOY}; {VARIABLES}; dos-cluster backup create share/monday; {ROLLBACK}")
+    added = order(2)
+    server.sh("""systemctl stop dos-cluster; rm -r /var/lib/dos-cluster/*
+        dos-cluster backup restore /mnt/monday --data-dir /var/lib/dos-cluster --retire-old-cluster
+        systemctl start dos-cluster""")
+    wait_until("the lease has run out", lambda: "silent" in attempt(f"{VARIABLES}; dos-cluster worker list")[1])
+    expect(ROLLBACK, 4, "was restored", "--outdated")
+
+    ask("worker start --outdated shop/web")
+    check(4, orders | added)
+    expect(ROLLBACK, 4, "must be named")

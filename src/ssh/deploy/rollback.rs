@@ -24,6 +24,7 @@ use crate::{
     domain::{ControlProgram, WorkerRef, deploys::plan::RollbackPlan, limits::UNDOS_MAX},
     env::time::Duration,
     pb::{self, record_deploy::Step as Recorded},
+    quote::argument,
     ssh::{
         Plan, Targets,
         checks::{self, Problems},
@@ -155,6 +156,9 @@ impl Rollback {
         else {
             return Ok(());
         };
+        let stat = self.client.stat_worker(worker).await?;
+        check_not_behind(worker, stat.unwrap_or_default())?;
+
         let found = self.client.ask_for(worker, 0).await?;
         self.rewind = rewind_id(worker, name, &found);
         let timeline = found.timeline.unwrap_or_default();
@@ -340,6 +344,20 @@ impl Rollback {
         };
         Ok(self.client.control_program(control, "roll back").await?)
     }
+}
+
+/// A restored cluster lacks the last writes until a host has uploaded them, so an undo would lack
+/// them too. Its record may also have forgotten that this rollback was made already.
+fn check_not_behind(worker: &WorkerRef, stat: pb::WorkerStat) -> Result<(), Failure> {
+    let offer = stat.lease.and_then(|it| it.copies?.offer);
+    if !stat.went_back && offer.is_none() {
+        return Ok(());
+    }
+    let why = "the cluster was restored or recovered, and a host may have newer files than it";
+    let name = argument(&worker.to_string());
+    Err(refusal(worker, why).try_next(format!(
+        "dos-cluster worker start --outdated {name}, which lets the hosts upload their files"
+    )))
 }
 
 /// Keeps the hosts that must be changed. Refuses a rollback that would change nothing.
