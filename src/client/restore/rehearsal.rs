@@ -44,7 +44,8 @@ impl Client {
         &self,
         options: RestoreOptions,
     ) -> Result<Rehearsal, ClientError> {
-        let stage: Stage = |place, epoch| Ok(Staging::make(place, epoch)?.0);
+        // A legacy worker is staged inside its target, which need not exist.
+        let stage: Stage = |place, epoch| Ok(Staging::make(&place.in_nearest(), epoch)?.0);
         while_cut(|| Box::pin(self.rehearse_once(options.clone(), stage))).await
     }
 

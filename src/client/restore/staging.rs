@@ -56,6 +56,11 @@ impl Numbered {
         }
     }
 
+    /// The same names in the nearest directory that exists.
+    pub(super) fn in_nearest(&self) -> Self {
+        Self::new(&nearest(&self.parent), self.prefix.clone())
+    }
+
     pub(super) fn path(&self, number: u64) -> PathBuf {
         let mut name = self.prefix.clone();
         name.push(number.to_string());
@@ -191,10 +196,7 @@ impl Staging {
 
     /// Creates one for a trial, in the nearest existing directory.
     pub(super) fn trial(place: &Numbered) -> Result<Self, ClientError> {
-        let there = Numbered {
-            parent: nearest(&place.parent),
-            prefix: place.prefix.clone(),
-        };
+        let there = place.in_nearest();
         Self::create(&there, TRIAL).map_err(|error| match error {
             ClientError::Local { source, .. } if there.parent != place.parent => {
                 ClientError::Local {

@@ -6,8 +6,8 @@ mod stand_in;
 use std::{ops::RangeInclusive, path::PathBuf};
 
 use dos_cluster_tests::{
-    CliOutput, TestCluster, cluster::SETTLE_WITHIN, eventually, legacy::GatewayProcess, phase,
-    wait::check,
+    CliOutput, ClusterOptions, TestCluster, cluster::SETTLE_WITHIN, eventually,
+    legacy::GatewayProcess, phase, wait::check,
 };
 use stand_in::{Exited, LOG, StandIn};
 
@@ -24,7 +24,11 @@ struct Job {
 
 impl Job {
     async fn new() -> Self {
-        let cluster = TestCluster::start(1).await;
+        Self::with(ClusterOptions::new(1)).await
+    }
+
+    async fn with(options: ClusterOptions) -> Self {
+        let cluster = TestCluster::start_with(options).await;
         Self {
             gateway: GatewayProcess::start(&cluster.endpoints()).await,
             workers: NAMES.map(|name| StandIn::new(name, &cluster.dir().join("first"))),
@@ -373,5 +377,18 @@ async fn a_restore_of_the_job_warns_of_a_worker_whose_new_run_has_missed_the_clu
     let restored = job.restore("all", "--all").await.done();
     let said = "wallaroo/worker2 is a worker of the job at the restored checkpoint";
     assert!(restored.stderr.contains(said), "{restored:?}");
+    job.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_servers_restore_test_covers_the_workers() {
+    let job = Job::with(ClusterOptions::new(1).with(&["--rehearse-every", "1s"])).await;
+    job.begin(2).await;
+    job.run(&job.workers[..2], 1..=3, "count").await;
+    eventually("both workers are verified", SETTLE_WITHIN, async || {
+        let restores = job.cli("status -o json").await.json()["restores"].clone();
+        check(restores["verified_workers"] == 2, || restores.to_string())
+    })
+    .await;
     job.cluster.finish().await;
 }
