@@ -29,6 +29,8 @@ mod place;
 mod repair;
 #[path = "rocks/segments.rs"]
 mod segments;
+#[path = "rocks/spans.rs"]
+mod spans;
 #[path = "rocks/store.rs"]
 mod store;
 #[path = "rocks/usage.rs"]

@@ -10,7 +10,7 @@
 use std::sync::atomic::Ordering;
 
 use super::super::batch::{JOINED_BYTES_MAX, chunk_key};
-use super::super::read::CheckedChunk;
+use super::super::read::{CheckedChunk, chunk_of};
 use super::blob_files::BlobFile;
 use super::database::{Database, TABLE_BYTES};
 use super::engine::{self, WriteBatch};
@@ -184,7 +184,7 @@ impl Database {
 
         let mut usage = Usage::default();
         for (key, place) in keys.into_iter().zip(self.segments.append(&runs)?) {
-            usage.add(&place);
+            usage.add_chunk(chunk_of(&self.path, key.as_ref())?, &place);
             out.put_cf(self.places()?, key, place.encode());
         }
         self.write(out, usage)

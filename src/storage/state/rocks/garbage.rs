@@ -1,19 +1,19 @@
 //! Frees the disk space of cut and removed journals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use super::super::GROUP;
 use super::super::batch::chunk_key;
-use super::super::read::CheckedChunk;
+use super::super::read::{CheckedChunk, chunk_of};
 use super::cursor::ChunkCursor;
 use super::database::{Database, chunk_keys};
 use super::engine::WriteBatch;
 use super::errors::rocks;
 use super::place::Place;
+use super::spans::Span;
 use super::store::RocksStore;
 use super::usage::{Counts, Usage};
-use super::walk::{FIRST, LAST};
 use crate::codec::key::{Key, MetaItem};
 use crate::storage::StorageError;
 
@@ -38,19 +38,56 @@ impl RocksStore {
         let wasteful = database.segments.wasteful(is_quiet)?.segments;
         database.segments.stop_appending_to(&wasteful);
 
-        let mut next = (!wasteful.is_empty()).then_some(FIRST);
+        let segments = &database.segments;
+        segments.with_counts(|counts| counts.spans.retain(|it| counts.used.contains_key(&it)));
+        if wasteful.is_empty() {
+            return Ok(());
+        }
+
+        for span in segments.with_counts(|counts| counts.spans.covering(&wasteful)) {
+            if !self.empty_span(database, span, &wasteful)? {
+                return Ok(());
+            }
+        }
+
+        // If a chunk has stayed, the next step looks at all keys again.
+        segments.with_counts(|counts| {
+            let is_empty = |segment| counts.used.get(segment).is_none_or(|used| *used == 0);
+            counts.spans.are_complete = wasteful.iter().all(is_empty);
+        });
+        Ok(())
+    }
+
+    /// Moves those chunks of a span that are in `wasteful` segments. Returns false if the database
+    /// was replaced meanwhile.
+    fn empty_span(
+        &self,
+        database: &Database,
+        (from, to): Span,
+        wasteful: &BTreeSet<u64>,
+    ) -> Result<bool, StorageError> {
+        let mut next = Some(from);
         while let Some(from) = next {
-            let part =
-                database.walk_segments((from, LAST), |it| Ok(wasteful.contains(&it.segment)))?;
+            let mut seen = Vec::new();
+            let part = database.walk_segments((from, to), |chunk, place| {
+                seen.push((place.segment, chunk));
+                Ok(wasteful.contains(&place.segment))
+            })?;
             part.corrupt.iter().for_each(|it| self.report(it));
+
             // Writes may come in between the parts.
             let Some(_writer) = self.writer_of(database) else {
-                break;
+                return Ok(false);
             };
+            database.segments.with_counts(|counts| {
+                for (segment, chunk) in seen {
+                    counts.spans.note(segment, chunk);
+                }
+            });
             database.move_out(part.chunks)?;
             next = part.next;
         }
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -111,7 +148,7 @@ impl Database {
         let mut usage = Usage::default();
         for ((key, old, _), new) in moved.iter().zip(self.segments.append(&data)?) {
             usage.take(old);
-            usage.add(&new);
+            usage.add_chunk(chunk_of(&self.path, key.as_ref())?, &new);
             out.put_cf(self.places()?, key, new.encode());
         }
         self.write(out, usage)

@@ -22,6 +22,7 @@
 //! | `usage.rs` | how much of each segment is used |
 //! | `waste.rs` | which of them are worth emptying |
 //! | `garbage.rs` | emptying those segments |
+//! | `spans.rs` | between which keys their chunks are |
 //! | `drain.rs` | moving chunks out of RocksDB into segments |
 //! | `blob_files.rs` | the blob files that releases before 0.5.0 have left |
 //! | `walk.rs` | reading all chunks in bounded parts, past corrupt ones |
@@ -42,6 +43,7 @@ mod layout;
 mod place;
 mod repair;
 mod segments;
+mod spans;
 mod store;
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]

@@ -112,7 +112,7 @@ impl RocksStore {
         let _reading = database.segments.reading();
         let mut lengths = BTreeMap::new();
         // Only a chunk beyond the end of its file is read, which then fails.
-        let part = database.walk_segments((from, LAST), |place| {
+        let part = database.walk_segments((from, LAST), |_, place| {
             let length = match lengths.get(&place.segment) {
                 Some(known) => *known,
                 None => database.segments.size(place.segment)?,
@@ -177,7 +177,7 @@ impl RocksStore {
         let (from, to) = ((journal, range.from), (journal, range.to));
         let (mut corrupt, mut in_segments, mut staged) = (Vec::new(), Some(from), Some(from));
         while let Some(from) = in_segments {
-            let part = database.walk_segments((from, to), |_| Ok(true))?;
+            let part = database.walk_segments((from, to), |_, _| Ok(true))?;
             corrupt.extend(part.corrupt);
             in_segments = part.next;
         }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 
 use super::super::batch::{chunk_key, seal_chunks};
 use super::super::quarantine::Quarantine;
-use super::super::read::{CheckedChunk, RangeReader};
+use super::super::read::{CheckedChunk, RangeReader, chunk_of};
 use super::super::{Chunk, Corruption, StateBatch, StateStore};
 use super::database::{self, Database, damage_of};
 use super::engine::{self, WriteBatch};
-use super::errors::{names_a_table, rocks};
+use super::errors::{is_failed_read, names_a_table, rocks};
 use super::layout::{database_path, forget_damage, left_overs, read_pointer, write_pointer};
 use super::usage::{Counts, Usage};
 use super::walk::{Position, after};
@@ -353,7 +353,7 @@ fn put_chunks(
         database.stage(out, key, seal_chunks(run))?;
     }
     for (key, place) in placed {
-        usage.add(&place);
+        usage.add_chunk(chunk_of(&database.path, key.as_ref())?, &place);
         out.put_cf(database.places()?, key, place.encode());
     }
     Ok(())
@@ -417,7 +417,7 @@ impl StateStore for RocksStore {
             None => Ok(()),
             // IMPORTANT: an unreadable table hides where the chunks begin. If it could be read
             // again later, a new chunk might overlap an old one.
-            Some(damage) if matches!(&damage, StorageError::JournalDamaged { why, .. } if names_a_table(why)) => {
+            Some(damage) if matches!(&damage, StorageError::JournalDamaged { why, .. } if names_a_table(why) && is_failed_read(why)) => {
                 Err(damage)
             }
             Some(_) => self.reporting(self.current().repair(journal, at, data)),

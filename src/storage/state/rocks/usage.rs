@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::place::Place;
+use super::{place::Place, spans::Spans, walk::Position};
 
 /// How many bytes of each segment some batches begin or cease to use.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     added: BTreeMap<u64, u64>,
     taken: BTreeMap<u64, u64>,
+    /// The new chunks, each with its segment.
+    chunks: Vec<(u64, Position)>,
     /// More bytes may have been freed than are counted here.
     pub(super) is_partial: bool,
     /// Whether the batches remove or replace chunks.
@@ -18,6 +20,12 @@ pub(super) struct Usage {
 impl Usage {
     pub(super) fn add(&mut self, place: &Place) {
         *self.added.entry(place.segment).or_default() += u64::from(place.bytes);
+    }
+
+    /// Adds a chunk that its segment did not have under that key.
+    pub(super) fn add_chunk(&mut self, chunk: Position, place: &Place) {
+        self.add(place);
+        self.chunks.push((place.segment, chunk));
     }
 
     pub(super) fn take(&mut self, place: &Place) {
@@ -53,6 +61,7 @@ impl Usage {
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) used: BTreeMap<u64, u64>,
+    pub(super) spans: Spans,
     /// Some sums may be too high, so everything must be counted again.
     pub(super) are_too_high: bool,
     /// Changes written since the recount began.
@@ -78,6 +87,9 @@ impl Counts {
             self.unused.remove(segment);
         }
         self.used.extend(after);
+        for (segment, chunk) in &usage.chunks {
+            self.spans.note(*segment, *chunk);
+        }
         self.are_too_high |= usage.is_partial;
         if let Some(since) = &mut self.since {
             since.extend(usage);

@@ -46,7 +46,7 @@ impl Database {
     pub(super) fn walk_segments(
         &self,
         range: (Position, Position),
-        mut is_wanted: impl FnMut(&Place) -> Result<bool, StorageError>,
+        mut is_wanted: impl FnMut(Position, &Place) -> Result<bool, StorageError>,
     ) -> Result<Part<(CheckedChunk, Place)>, StorageError> {
         let mut entries = self.first_of(self.places()?, range);
         let (mut part, mut bytes, mut keys) = (Part::empty(), 0, 0);
@@ -58,7 +58,7 @@ impl Database {
             }
 
             let place = self.place(raw)?;
-            if is_wanted(&place)? {
+            if is_wanted((journal, at), &place)? {
                 bytes += u64::from(place.bytes);
                 let opened = self.open_chunks(vec![(journal, at, Stored::InLog(place))]);
                 let kept = opened.map(|it| part.chunks.extend(it.into_iter().zip([place])));

@@ -110,7 +110,7 @@ fn tiny_chunks_are_joined_and_can_still_be_cut() {
     let all = it
         .store
         .current()
-        .walk_segments((walk::FIRST, walk::LAST), |_| Ok(true));
+        .walk_segments((walk::FIRST, walk::LAST), |_, _| Ok(true));
     assert_eq!(all.unwrap().chunks.len(), 2);
 
     it.driver.cut(it.journals[0], 1234);
