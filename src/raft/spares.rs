@@ -110,7 +110,7 @@ impl Preparer {
             let before = std::mem::replace(&mut self.small_bytes, wal.small_bytes());
             let allowed = self.allowed_bytes + ZEROS_PER_BYTE * (self.small_bytes - before);
             self.allowed_bytes = allowed.min(ALLOWED_BYTES_MAX);
-            let Some(rest) = self.allowed_bytes.checked_sub(STEP_BYTES as u64) else {
+            let Some(rest) = self.allowed_bytes.checked_sub(STEP_BYTES.into()) else {
                 return;
             };
 

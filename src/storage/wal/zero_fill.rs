@@ -24,7 +24,7 @@ const PREFIX: &str = "zeros-";
 /// A prepared segment is shorter than others, so that it is ready soon after commits have begun.
 const PREPARED_BYTES_MAX: usize = 16 << 20;
 /// The size of one write of zeros. A commit may have to wait for one of them.
-pub(crate) const STEP_BYTES: usize = 256 << 10;
+pub(crate) const STEP_BYTES: u32 = 256 << 10;
 
 /// Prepares one spare after the other. All methods block.
 #[derive(Debug)]
@@ -73,8 +73,9 @@ impl ZeroFill {
             Some(zeros) => zeros,
             None => Unfinished::create(dir)?,
         };
-        self.buffer.write(&zeros.file, zeros.bytes, STEP_BYTES)?;
-        zeros.bytes += STEP_BYTES as u32;
+        self.buffer
+            .write(&zeros.file, zeros.bytes, STEP_BYTES as usize)?;
+        zeros.bytes += STEP_BYTES;
         if (zeros.bytes as usize) < bytes {
             self.unfinished = Some(zeros);
             return Ok(true);
@@ -119,7 +120,7 @@ fn has_spare(dir: &Path, bytes: u64) -> io::Result<bool> {
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for name in fs::list_dir(dir)? {
         if name.to_string_lossy().starts_with(PREFIX) {
-            fs::unless_missing(fs::remove_file(&dir.join(name)))?;
+            fs::unless_missing(fs::remove_file(dir.join(name)))?;
         }
     }
     Ok(())

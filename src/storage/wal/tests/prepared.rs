@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SEGMENT_BYTES: usize = 4 * STEP_BYTES;
+const SEGMENT_BYTES: usize = 4 * STEP_BYTES as usize;
 
 /// A log with one small entry, on a file system where zeros gain something.
 fn with_filler() -> Option<(tempfile::TempDir, Wal, ZeroFill)> {
@@ -22,7 +22,7 @@ fn with_filler() -> Option<(tempfile::TempDir, Wal, ZeroFill)> {
 
 fn lengths(dir: &Path) -> Vec<u64> {
     let segments = list(dir).unwrap().segments.into_iter();
-    let length = |sequence| fs::metadata(&segment_path(dir, sequence)).unwrap().len();
+    let length = |sequence| fs::metadata(segment_path(dir, sequence)).unwrap().len();
     segments.map(length).collect()
 }
 
@@ -67,7 +67,7 @@ fn a_power_cut_at_any_step_of_a_preparation_loses_nothing() {
             for name in fs::list_dir(dir.path()).unwrap() {
                 let whole = std::fs::read(dir.path().join(&name)).unwrap();
                 let left = content.filter(|_| is_prepared(name.to_str().unwrap()));
-                std::fs::write(cut.path().join(name), left.unwrap_or(&whole)).unwrap();
+                crashsafe::replace(&cut.path().join(name), left.unwrap_or(&whole)).unwrap();
             }
 
             let (wal, _) = open(cut.path());
