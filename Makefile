@@ -309,7 +309,7 @@ job-model job-model-soak: build python
 machines-test: build
 	cluster-tests/machines/test.sh $(PROGRAM) first_weeks
 
-MACHINES_STORIES = obstacles upgrades deploys rollbacks rollback_targets rollback_upgraded applications archive disaster mishaps recipe_compose recipe_https recipe_address
+MACHINES_STORIES = obstacles upgrades deploys rollbacks rollback_targets rollback_mishaps rollback_upgraded applications archive disaster mishaps recipe_compose recipe_https recipe_address
 machines-release: export DOS_TEST_RELEASED = $(RELEASED)-$(LAST_RELEASE)/dos-cluster
 machines-release: export DOS_TEST_PACKAGE = $(CARGO_TARGET_DIR)/debug/debian
 machines-release: build $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(CARGO_DEB) $(DOS_TEST_SERVERS)

@@ -113,6 +113,9 @@ impl Deploy {
             );
             fields(&lines)
         })?;
+        if done.discarded.is_some() {
+            context.output.talk("note: the discarded writes expire with the job's --keep-for, by default after a day");
+        }
         Ok(Exit::Done)
     }
 

@@ -10,7 +10,8 @@
 
 #[cfg(feature = "cli")]
 pub(crate) mod plan;
-#[cfg(all(test, feature = "cli"))]
+#[cfg(test)]
+#[cfg(feature = "cli")]
 mod tests;
 
 use super::limits::{DEPLOYS_MAX, VERSIONS_KEPT};
@@ -145,9 +146,10 @@ impl DeployRecord {
     fn begin(&mut self, start: &DeployStart, unix_ms: u64) {
         if self.runs(start.deploy.unwrap_or_default().digest) {
             self.pending = Some(start.clone());
-            self.running_mut()
-                .into_iter()
-                .for_each(|it| it.is_undone = false);
+            if let Some(running) = self.running_mut() {
+                running.is_undone = false;
+                running.is_repeated |= running.is_finished;
+            }
         } else if self.entries.iter().all(|it| it.deploy != start.deploy) {
             self.push(start.deploy, unix_ms)
                 .bookmark

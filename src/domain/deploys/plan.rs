@@ -29,6 +29,8 @@ pub(crate) enum NoRollback {
         "the last change of its version was not made by a recorded deploy, so the target must be named"
     )]
     NeedsName,
+    #[error("its last deploy has not changed the version, so the target must be named")]
+    SameVersion,
     #[error("its history has no entry {0}")]
     Unknown(u64),
     #[error("entry {0} has failed, or has never served")]
@@ -102,10 +104,14 @@ impl DeployRecord {
         let target = target.ok_or(NoRollback::NoEarlier)?;
 
         let later = || self.good().take_while(|it| it.number > target.number);
-        match later().count() > 1 || later().any(|it| it.is_unplanned) {
-            true => Err(NoRollback::NeedsName),
-            false => Ok(target),
+        if later().count() > 1 || later().any(|it| it.is_unplanned) {
+            return Err(NoRollback::NeedsName);
         }
+        // That version may have served for weeks before the call that is to be undone.
+        if later().any(|it| it.is_repeated) {
+            return Err(NoRollback::SameVersion);
+        }
+        Ok(target)
     }
 
     /// The digests of the versions that hosts must keep, beside the `current` one.

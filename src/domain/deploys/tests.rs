@@ -401,6 +401,20 @@ fn a_version_that_no_deploy_has_started_is_rolled_back_only_by_name() {
     assert_eq!(site.roll_back(None, Cut::Never), Err(NoRollback::NeedsName));
 }
 
+#[test]
+fn a_version_that_was_deployed_twice_is_rolled_back_only_by_name() {
+    let mut site = Site::new();
+    let new = site.new_version(Kind::Good, false);
+    assert!(site.deploy(new, Cut::Never));
+    site.order();
+    assert!(site.deploy(new, Cut::Never));
+    assert_eq!(
+        site.roll_back(None, Cut::Never),
+        Err(NoRollback::SameVersion)
+    );
+    assert!(!site.roll_back(Some(1), Cut::Never).unwrap().is_empty());
+}
+
 #[derive(Debug, Clone)]
 enum Action {
     /// The flags: whether it migrates, and whether `|| deploy --rollback --yes` follows.

@@ -250,6 +250,7 @@ pub(crate) async fn history(
         rollback_to: it.rollback.as_ref().map(|it| it.to),
         state: match it.progress() {
             _ if it.is_undone => "failed",
+            _ if it.rollback.is_some() && !it.is_finished => "unfinished",
             _ if it.number == record.running => "current",
             Progress::Planned => "not started",
             _ => "replaced",
@@ -307,7 +308,7 @@ mod tests {
         to: Option<u64>,
     ) -> Result<(u64, Option<String>), NoRollback> {
         let previous = Previous {
-            unit: "ExecStart=dos-cluster run --deploy=10-a -- true\n".into(),
+            unit: "ExecStart=dos-cluster run \"--deploy=10-a\" -- true\n".into(),
             bookmark: bookmark_of(20),
             replaced_by: 0xB,
         };

@@ -255,9 +255,9 @@ impl Rollback {
             })?;
         if let Err(mut failure) = rollout.await_old().await {
             failure.message += &rollout.last_output().await;
-            return Err(
-                unfinished(failure).before("the previous version and its files are back, but")
-            );
+            return Err(unfinished(failure)
+                .before("the previous version and its files are back, but")
+                .try_next("--history, and then --rollback --to the entry that this rollback has replaced, which brings its writes back"));
         }
         if !matches!(self.plan, RollbackPlan::UpdateHosts(_)) {
             client
@@ -407,7 +407,7 @@ async fn check_hosts(hosts: &[Host], unit: &str) -> Result<(), Failure> {
     let mut problems = Problems::default();
     for host in hosts {
         if host.unit.is_none() || !host.can_run(unit).await? {
-            problems.add(&host.machine.name, "it lacks the earlier version; leave it out of --ssh, and deploy that version to it afterwards");
+            problems.add(&host.machine.name, "it lacks the earlier version; leave it out of --ssh, and deploy that version to it afterwards. If it runs the program, first use `dos-cluster worker stop`");
         }
     }
     problems.refuse()
