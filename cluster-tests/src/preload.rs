@@ -59,6 +59,13 @@ impl TestNode {
         std::fs::write(self.faults_dir().join("state_hangs"), setting).unwrap();
     }
 
+    /// Has its reads of one file hang; with `None`, they go on.
+    pub fn hang_reads(&self, file: Option<&std::path::Path>) {
+        let found = file.map(|it| it.metadata().unwrap());
+        let inode = found.map_or(0, |it| std::os::unix::fs::MetadataExt::ino(&it));
+        std::fs::write(self.faults_dir().join("held_inode"), inode.to_string()).unwrap();
+    }
+
     /// From now on its reads of one byte of a file fail, under any of the file's names. Keep the
     /// result, so that no new file gets the same inode.
     #[must_use]

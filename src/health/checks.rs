@@ -32,6 +32,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
     ("program_failing", Warning, "A program under run keeps failing", program_failing),
     ("files_unused", Warning, "A program under run uses none of its files", files_unused),
+    ("rollback_unfinished", Warning, "A rollback has not finished", rollback_unfinished),
     ("hosts_differ", Warning, "The hosts of a program differ", hosts_differ),
     ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
@@ -480,6 +481,16 @@ fn files_unused(report: &Report, found: &mut Finding) {
     found.advise("move its data into its --dir, and bind named volumes there; if it has no data, give `run` or `deploy` the flag --stateless");
     for stat in &report.unused_files {
         found.fact(format!("{}: the program on {} uses none of its files, and what it keeps elsewhere is lost with that host", concerned(stat).1, stat.why));
+    }
+}
+
+fn rollback_unfinished(report: &Report, found: &mut Finding) {
+    found.advise("unless it is still running, repeat the `dos-cluster deploy --rollback`");
+    for stat in &report.unfinished_rollbacks {
+        let (all, entry) = (concerned(stat).1, &stat.why);
+        found.fact(format!(
+            "{all}: its rollback to entry {entry} has stopped the program"
+        ));
     }
 }
 

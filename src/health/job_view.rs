@@ -69,6 +69,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
             0
         },
         no_new_data: without_other_jobs(&all.no_new_data, job),
+        problem_is_corrupt_table: all.problem_is_corrupt_table,
         problem_is_corrupt_journals: all.problem_is_corrupt_journals,
         problem: match all.problem_is_corrupt_journals {
             true => "its copy of some journals is corrupt; other members serve them".to_owned(),
@@ -88,6 +89,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         lost_standbys: problems(all.lost_standbys),
         unused_files: problems(all.unused_files),
         differing_hosts: problems(all.differing_hosts),
+        unfinished_rollbacks: problems(all.unfinished_rollbacks),
         failing_programs: problems(all.failing_programs),
         recent_appends: Vec::new(),
         rehearsals: all.rehearsals.map(|all| rehearsals_of(all, job)),

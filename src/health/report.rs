@@ -73,6 +73,8 @@ pub(crate) struct Report {
     pub(crate) unused_files: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) differing_hosts: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) unfinished_rollbacks: Vec<pb::WorkerProblemStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -221,14 +223,13 @@ impl Report {
             lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
             unused_files: best.map_or_else(Vec::new, |it| it.unused_files.clone()),
             differing_hosts: best.map_or_else(Vec::new, |it| it.differing_hosts.clone()),
+            unfinished_rollbacks: best.map_or_else(Vec::new, |it| it.unfinished_rollbacks.clone()),
             failing_programs: best.map_or_else(Vec::new, |it| it.failing_programs.clone()),
             history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),
             histories_dropped: best.map_or_else(Vec::new, |it| it.histories_dropped.clone()),
             now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),
         };
-        let following = witness
-            .as_ref()
-            .map_or(0, |witness| witness.following(asked));
+        let following = witness.as_ref().map_or(0, |it| it.following(asked));
         report.judge(witness.as_ref(), following);
         report.explain(best, asked);
         report
@@ -303,6 +304,24 @@ impl Report {
         }
     }
 
+    /// The problem, if commits must wait for a stalled voter.
+    fn without_working_majority(&mut self, missing: &str) -> Option<String> {
+        let voters = || self.nodes.iter().filter(|node| node.voter);
+        let stalled = Vec::from_iter(voters().filter(|it| it.is_stalled).map(NodeRow::name));
+        let working = voters()
+            .count()
+            .saturating_sub(self.missing.len() + stalled.len());
+        if stalled.is_empty() || working * 2 > voters().count() {
+            return None;
+        }
+
+        let stalled = stalled.join(", ");
+        self.syncs_nothing = true;
+        Some(format!(
+            "no majority of the voters keeps up; behind: {stalled}{missing}"
+        ))
+    }
+
     /// `following`: how many voters are seen to follow the leader, itself among them.
     fn judge_cluster(&mut self, witness: Option<&Witness<'_>>, following: usize) {
         let all = self.nodes.iter().filter(|node| node.voter).count();
@@ -345,6 +364,7 @@ impl Report {
                     let ms = leader.lag_ms.filter(|_| leader.is_stalled)?;
                     Some(format!("a disk of the leader hangs: it has not stored what was committed {ms} ms ago"))
                 })
+                .or_else(|| self.without_working_majority(&who))
             }
             Some(Witness::Leaderless(_)) => {
                 let lacks = if answering * 2 <= all {

@@ -451,7 +451,7 @@ impl NodeContext {
             .iter()
             .map(|it| (NodeId(it.node_id), it.client_address.clone()))
             .collect();
-        let healthy = self.links.healthy_others(me, addresses).await.len();
+        let healthy = self.links.survey(me, addresses).await.healthy.len();
         healthy > 0 && 2 * healthy >= members.len()
     }
 

@@ -29,6 +29,15 @@ pub(super) struct Links {
     channels: Channels,
 }
 
+/// The other members that have a state, and keep up.
+#[derive(Debug, Default)]
+pub(super) struct Others {
+    /// Those that report no problem.
+    pub(super) healthy: Vec<NodeId>,
+    /// Those that wait for a refill, because a table of their state is corrupt.
+    pub(super) corrupt: Vec<NodeId>,
+}
+
 impl Links {
     pub(super) fn new(dialer: Dialer) -> Self {
         Self {
@@ -77,36 +86,32 @@ impl Links {
         }
     }
 
-    /// Those of these members, other than `me`, that are healthy. Each comes with its client address.
-    pub(super) async fn healthy_others(
-        &self,
-        me: PeerIdentity,
-        members: Vec<(NodeId, String)>,
-    ) -> Vec<NodeId> {
-        let mut healthy = Vec::new();
-        for (node, address) in members {
-            if node != me.node && self.is_healthy(me.cluster, node, &address).await {
-                healthy.push(node);
+    /// Asks these members, other than `me`, how they are. Each comes with its client address.
+    pub(super) async fn survey(&self, me: PeerIdentity, members: Vec<(NodeId, String)>) -> Others {
+        let mut others = Others::default();
+        for (node, address) in members.into_iter().filter(|(node, _)| *node != me.node) {
+            match self.status_if_working(me.cluster, node, &address).await {
+                Some(it) if it.problem.is_empty() => others.healthy.push(node),
+                Some(it) if it.problem_is_corrupt_table => others.corrupt.push(node),
+                _ => {}
             }
         }
-        healthy
+        others
     }
 
-    /// Whether a member answers at its client address, has a state, keeps up, and reports no problem.
-    async fn is_healthy(&self, cluster: ClusterId, node: NodeId, address: &str) -> bool {
-        let Some(mut client) = self.channel(address).map(ClusterClient::new) else {
-            return false;
-        };
+    /// A member's status, if it answers at its client address, has a state, and keeps up.
+    async fn status_if_working(
+        &self,
+        cluster: ClusterId,
+        node: NodeId,
+        address: &str,
+    ) -> Option<pb::StatusResponse> {
+        let mut client = ClusterClient::new(self.channel(address)?);
         let answer =
             time::timeout(ANSWER_WITHIN, client.status(pb::StatusRequest::default())).await;
-        let status = answer
-            .ok()
-            .and_then(Result::ok)
-            .map(tonic::Response::into_inner);
-        status.is_some_and(|it| {
-            let is_that_member = it.cluster_id == cluster.to_string() && it.node_id == node.0;
-            is_that_member && it.applied_index > 0 && it.problem.is_empty() && !it.is_stalled
-        })
+        let status = answer.ok()?.ok()?.into_inner();
+        let is_that_member = status.cluster_id == cluster.to_string() && status.node_id == node.0;
+        (is_that_member && status.applied_index > 0 && !status.is_stalled).then_some(status)
     }
 
     /// A client of the bootstrap service at a peer address.

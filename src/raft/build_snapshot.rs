@@ -49,6 +49,7 @@ fn is_damaged(store: &Arc<dyn StateStore>, journal: JournalId, at: Offset) -> bo
 fn find_damage(
     store: &Arc<dyn StateStore>,
     image: &SnapshotHandle,
+    promised: Option<&SnapshotMeta>,
 ) -> Option<(io::Error, Option<JournalId>)> {
     match store.verify(image.dir()) {
         Err(error @ StorageError::JournalDamaged { journal, at, .. })
@@ -57,10 +58,25 @@ fn find_damage(
             Some((error.into(), Some(journal)))
         }
         verified => {
-            let checked = check_files(&**store, image).and(verified.map_err(io::Error::from));
+            // RocksDB takes a shortened manifest for an interrupted write, and opens an earlier state.
+            let is_whole = verified.map_err(io::Error::from).and_then(|mark| {
+                let applied = AppliedMark::decode(mark).map_err(other)?;
+                promised.map_or(Ok(()), |it| check_end(&applied, it))
+            });
+            let checked = check_files(&**store, image).and(is_whole);
             checked.err().map(|error| (error, None))
         }
     }
+}
+
+fn check_end(applied: &AppliedMark, promised: &SnapshotMeta) -> io::Result<()> {
+    if applied.log_id == promised.last_log_id {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the snapshot to install ends at {:?}, but {:?} was promised",
+        applied.log_id, promised.last_log_id
+    )))
 }
 
 /// Reads all files of an image as a transfer does, including the parts that no chunk is in. Reports
@@ -111,8 +127,12 @@ impl SnapshotBuilder {
             return Ok(());
         }
         let (store, doubted) = (self.store.clone(), image.clone());
-        let Some((why, journal)) = task::blocking(move || find_damage(&store, &doubted)).await
-        else {
+        let current = self.current.read().clone();
+        let promised = current
+            .filter(|(_, it)| it.dir() == image.dir())
+            .map(|it| it.0);
+        let found = task::blocking(move || find_damage(&store, &doubted, promised.as_ref()));
+        let Some((why, journal)) = found.await else {
             // Members of release 0.5.0 and older also refuse a file that they have resumed wrongly.
             tracing::info!(dir = %image.dir().display(), "a snapshot that a member has refused is whole here");
             image.refused_in_error();
@@ -234,12 +254,7 @@ impl SnapshotBuilder {
             self.store.verify(image.dir())?
         };
         let applied = AppliedMark::decode(mark).map_err(other)?;
-        if applied.log_id != promised.last_log_id {
-            return Err(io::Error::other(format!(
-                "the snapshot to install ends at {:?}, but {:?} was promised",
-                applied.log_id, promised.last_log_id
-            )));
-        }
+        check_end(&applied, promised)?;
         let state = self.store.install(image.dir())?;
         // When the store falls back to the current snapshot, installing consumes that snapshot's files.
         self.current

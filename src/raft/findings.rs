@@ -79,6 +79,12 @@ impl Group {
         !writing_for.is_zero() && writing_for >= self.lag_limit()
     }
 
+    /// For how long a read of the log or of a snapshot has waited, if that is beyond the limit.
+    pub(crate) fn hanging_read(&self) -> Option<Duration> {
+        let longest = crate::storage::running_reads::longest();
+        (!longest.is_zero() && longest >= self.lag_limit()).then_some(longest)
+    }
+
     /// Whether a member has answered this node within that time.
     pub(crate) fn has_answered(&self, node: NodeId, within: Duration) -> bool {
         self.pings.of(node).has_answered(within)

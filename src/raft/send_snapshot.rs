@@ -17,6 +17,7 @@ use crate::{
     env::{fs, task},
     pb,
     pb::raft_client::RaftClient,
+    storage::running_reads,
 };
 
 /// Bytes per message.
@@ -76,7 +77,7 @@ pub(super) async fn send_snapshot(
                 let path = handle.dir().join(&of.name);
                 let read = task::blocking(move || {
                     let mut data = vec![0; part];
-                    fs::read_exact_at(&fs::open(&path)?, &mut data, at)?;
+                    running_reads::watch(|| fs::read_exact_at(&fs::open(&path)?, &mut data, at))?;
                     io::Result::Ok(Bytes::from(data))
                 });
                 let data = match read.await {

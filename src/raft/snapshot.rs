@@ -26,7 +26,7 @@ use super::types::SnapshotMeta;
 use crate::{
     env::{fs, rng, sync::Mutex},
     pb,
-    storage::state::give_back_segments,
+    storage::{running_reads, state::give_back_segments},
 };
 
 const BUILDING: &str = "building";
@@ -208,7 +208,7 @@ pub fn checksum(path: &Path) -> io::Result<(u64, u32)> {
     while at < bytes {
         let part = usize::try_from(bytes - at).map_or(READ_BYTES, |left| left.min(READ_BYTES));
         let part = &mut buffer[..part];
-        fs::read_exact_at(&file, part, at)?;
+        running_reads::watch(|| fs::read_exact_at(&file, part, at))?;
         crc = crc32c::crc32c_append(crc, part);
         at += part.len() as u64;
     }

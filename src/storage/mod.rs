@@ -12,6 +12,7 @@ pub mod crashsafe;
 pub mod error;
 pub mod gate;
 pub mod identity;
+pub(crate) mod running_reads;
 pub mod state;
 pub mod wal;
 

@@ -73,7 +73,9 @@ def interrupted_rollback() -> None:
     with subprocess.Popen(shlex.split(ROLLBACK), stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr and any("rewound the files" in it for it in process.stderr)
         process.kill()
+    assert "rollback_unfinished" in str(ask("status")["findings"])
     sh(ROLLBACK)
+    assert "rollback_unfinished" not in str(ask("status")["findings"])
     assert sh("dos-cluster exec shop/web -- sh -c 'test ! -e new && cat {app}/version'") == "1\n"
 
 

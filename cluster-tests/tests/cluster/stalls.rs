@@ -112,3 +112,42 @@ async fn a_leader_whose_entries_reach_nobody_gives_way() {
     cluster.converged().await;
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_reads_hang_lets_another_bring_a_member_up_to_date() {
+    let (mut cluster, _links) = TestCluster::preloaded(3).await;
+    cluster.allow("handing leadership over");
+    cluster.init().await;
+    let (hung, away) = (cluster.leader().await, cluster.follower().await);
+    let name = format!("n{}", cluster.status(hung).await.unwrap().node_id);
+    cluster.nodes[away].terminate().await;
+    append(&cluster, "job/w/log", &pattern(1, 0, 100_000)).await;
+
+    // After a restart, the entries that the member lacks are only on the disk.
+    cluster.nodes[hung].terminate().await;
+    cluster.nodes[hung].start();
+    eventually("it leads again", SETTLE_WITHIN, async || {
+        let moved = cluster.cli(&["leader", "transfer", &name]).await;
+        check(cluster.leader().await == hung, || format!("{moved:?}"))
+    })
+    .await;
+    let segment = cluster.nodes[hung]
+        .data_dir
+        .join("log/0000000000000001.log");
+    cluster.nodes[hung].hang_reads(Some(&segment));
+    cluster.nodes[away].start();
+
+    let node = &cluster.nodes[hung];
+    let words = ["a read of the log or of a snapshot hangs"];
+    node.logs(&words, 3 * SETTLE_WITHIN).await;
+    let (code, text) = node.get("/readyz").await.unwrap();
+    assert!(code == 503 && text.contains("a read has waited"), "{text}");
+    eventually("the member is ready", SETTLE_WITHIN, async || {
+        let (code, text) = cluster.nodes[away].get("/readyz").await?;
+        check(code == 200, || text)
+    })
+    .await;
+    node.hang_reads(None);
+    cluster.ready().await;
+    cluster.finish().await;
+}

@@ -356,6 +356,20 @@ fn a_refill_that_blocks_the_election_is_explained_with_both_ways_out() {
 }
 
 #[test]
+fn a_cluster_does_not_serve_while_one_follower_is_down_and_the_other_is_stalled() {
+    let (address, follower) = follower_of(1, 2);
+    let follower = pb::StatusResponse {
+        is_stalled: true,
+        ..follower.unwrap()
+    };
+    let stalled = || (address.clone(), Ok(follower.clone()));
+    assert!(Report::of(&[leader_without(&[]), stalled(), follower_of(1, 3)]).healthy);
+
+    let report = Report::of(&[leader_without(&[3]), stalled(), silent(3)]);
+    assert!(report.problem.unwrap().contains("behind: n2; missing: n3"));
+}
+
+#[test]
 fn a_cluster_whose_leader_is_stalled_does_not_serve() {
     let (address, leader) = leader_without(&[]);
     let leader = pb::StatusResponse {

@@ -129,6 +129,14 @@ impl Lease {
         record.filter(|it| !it.entries.is_empty())
     }
 
+    /// The target of a rollback that has not finished, while the worker is stopped.
+    #[cfg(feature = "server")]
+    pub(crate) fn unfinished_rollback(&self) -> Option<u64> {
+        let last = self.deploys.as_ref()?.record.as_ref()?.entries.last()?;
+        let is_unfinished = !last.is_finished && self.is_stopped();
+        Some(last.rollback.as_ref()?.to).filter(|_| is_unfinished)
+    }
+
     /// The holder's deploy, if it has noted one.
     fn held_deploy(&self) -> Option<pb::Deploy> {
         let deploy = self.deploys.as_ref()?.of(self.holder.as_ref()?.id);

@@ -104,6 +104,13 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
 
 /// What this node lacks, if the cluster could not do without another member now.
 fn lag(group: &Group) -> Option<String> {
+    if let Some(waited) = group.hanging_read() {
+        let seconds = waited.as_secs();
+        return Some(format!(
+            "a read has waited for {seconds} s; check its disks"
+        ));
+    }
+
     let lag = group.lag();
     let goal = lag.goal?;
     Some(format!(

@@ -52,6 +52,8 @@ pub(in crate::node) struct WorkerSummary<'a> {
     failing: Option<String>,
     /// Which host has another deploy than the current one.
     differing: Option<String>,
+    /// The target of a rollback that has left it stopped.
+    rolling_back: Option<u64>,
     /// The holder, if its program uses none of the files.
     unused: Option<String>,
 }
@@ -102,6 +104,7 @@ impl<'a> WorkerSummary<'a> {
                 )
             }),
             differing: lease.and_then(|it| it.differing_host(now)),
+            rolling_back: lease.and_then(Lease::unfinished_rollback),
             unused: holder
                 .filter(|_| lease.is_some_and(|it| it.has_unused_files(worker.epoch)))
                 .map(|it| it.host.clone()),
@@ -150,6 +153,7 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) lost_standby: Option<pb::WorkerProblemStat>,
     pub(in crate::node) failing: Option<pb::WorkerProblemStat>,
     pub(super) differing: Option<pb::WorkerProblemStat>,
+    pub(super) rolling_back: Option<pb::WorkerProblemStat>,
     pub(super) unused: Option<pb::WorkerProblemStat>,
     pub(super) short: Option<pb::WorkerProblemStat>,
     /// The largest workers with bookmarks, and their bytes.
@@ -172,6 +176,7 @@ impl JobSummary {
             lost_standby: None,
             failing: None,
             differing: None,
+            rolling_back: None,
             unused: None,
             short: None,
             bookmarks: Vec::new(),
@@ -221,6 +226,10 @@ impl JobSummary {
             ),
             (&mut self.failing, summary.failing.clone()),
             (&mut self.differing, summary.differing.clone()),
+            (
+                &mut self.rolling_back,
+                summary.rolling_back.map(|it| it.to_string()),
+            ),
             (&mut self.unused, summary.unused.clone()),
             (
                 &mut self.lost_standby,

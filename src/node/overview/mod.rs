@@ -84,6 +84,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     status.large_savepoints = jobs::large_savepoints(jobs);
     status.unused_files = named(|job| job.unused.clone());
     status.differing_hosts = named(|job| job.differing.clone());
+    status.unfinished_rollbacks = named(|job| job.rolling_back.clone());
     status.failing_programs = named(|job| job.failing.clone());
     context.metrics.appends().describe(&mut status);
     status
@@ -210,9 +211,10 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
     {
         response.problem = format!(
             "its state database is corrupt ({why}): it gets a new state from the other \
-             members once a majority is healthy without it, or at its next start; \
+             members once the cluster can do without it, or at its next start; \
              without other members, restore a backup"
         );
+        response.problem_is_corrupt_table = true;
     }
     let damaged = active.router.damaged_journals();
     if response.problem.is_empty() && !damaged.is_empty() {
@@ -226,6 +228,7 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
     }
     if let Some(why) = group.peers().replacement() {
         response.problem_is_corrupt_journals = false;
+        response.problem_is_corrupt_table = false;
         // Raft may still name a leader, which takes nothing.
         (response.leader_id, response.leader_address) = (0, String::new());
         response.set_state(pb::NodeState::Starting);

@@ -149,6 +149,12 @@ fn successor(group: &Group, status: &GroupStatus, is_stalled: bool) -> Option<No
         return Some(to);
     }
 
+    if let Some(waited) = group.hanging_read() {
+        let to = members::best_voter(status, |it| other(it).is_some())?;
+        tracing::warn!(?waited, %to, "a read of the log or of a snapshot hangs, so this node can bring no member up to date; handing leadership over");
+        return Some(to);
+    }
+
     let to = members::best_voter(status, |it| is_stalled && other(it).is_some())?;
     tracing::warn!(lag = ?group.lag().time, %to, "this node does not store what is committed, probably because the disk under its state hangs; handing leadership over");
     Some(to)

@@ -7,6 +7,7 @@ use crate::{
     env::task,
     node::{
         context::{ActiveNode, NodeContext, Phase},
+        links::Others,
         members,
     },
     raft::Role,
@@ -30,7 +31,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             let Some(why) = group.view().store().corruption().of_tables else {
                 continue;
             };
-            let healthy = healthy_voters(&active).await;
+            let others = other_voters(&active).await;
             if !context.is_still_active(&active) {
                 continue;
             }
@@ -38,12 +39,12 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             // Other members refuse this one's snapshots, so it cannot help them to become healthy.
             let status = group.status();
             if status.role == Role::Leader {
-                if let Some(to) = members::best_voter(&status, |it| healthy.contains(&it)) {
+                if let Some(to) = members::best_voter(&status, |it| others.healthy.contains(&it)) {
                     let _ = group.transfer_leader(to).await; // fails only when Raft has stopped
                 }
                 continue;
             }
-            if !can_be_spared(&active, &healthy) {
+            if !can_be_spared(&active, &others) {
                 continue;
             }
 
@@ -69,22 +70,44 @@ pub(in crate::node) async fn after_failure(context: &NodeContext) {
 
     // IMPORTANT: the node must acknowledge nothing after it has noted what it gives up.
     context.gate.close(&why);
-    if can_be_spared(&active, &healthy_voters(&active).await) {
+    if can_be_spared(&active, &other_voters(&active).await) {
         context.refill(&active, &why, OldData::SetAside).await;
     }
 }
 
-/// Whether the other voters that are healthy, and have this node's history, are a majority.
-fn can_be_spared(active: &ActiveNode, healthy: &[NodeId]) -> bool {
+/// Whether this node has the others' history, and they are a majority without it.
+fn can_be_spared(active: &ActiveNode, others: &Others) -> bool {
     let group = active.router.group();
-    let is_majority = 2 * healthy.len() > group.status().voters().count();
+    let is_majority = 2 * staying(active.identity.node, others) > group.status().voters().count();
     is_majority && group.is_matched() && group.fork().is_none()
 }
 
-/// The other voters that report no problem.
-async fn healthy_voters(active: &ActiveNode) -> Vec<NodeId> {
+/// How many other voters go on committing during a refill of `me`. Members with corrupt tables
+/// would otherwise wait for each other, so they take turns by their ids, while one is healthy.
+fn staying(me: NodeId, others: &Others) -> usize {
+    let is_first = !others.healthy.is_empty() && others.corrupt.iter().all(|it| me < *it);
+    others.healthy.len() + if is_first { others.corrupt.len() } else { 0 }
+}
+
+async fn other_voters(active: &ActiveNode) -> Others {
     let (group, links) = (active.router.group(), active.router.links());
     let with_address = |node| (node, group.peers().client_address(node).unwrap_or_default());
     let voters = group.status().voters().map(with_address).collect();
-    links.healthy_others(active.identity, voters).await
+    links.survey(active.identity, voters).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_two_members_with_corrupt_tables_only_one_is_spared_and_only_beside_a_healthy_one() {
+        let others = |healthy: &[u64], corrupt: &[u64]| Others {
+            healthy: healthy.iter().copied().map(NodeId).collect(),
+            corrupt: corrupt.iter().copied().map(NodeId).collect(),
+        };
+        assert_eq!(staying(NodeId(2), &others(&[1], &[3])), 2);
+        assert_eq!(staying(NodeId(3), &others(&[1], &[2])), 1);
+        assert_eq!(staying(NodeId(1), &others(&[], &[2, 3])), 0);
+    }
 }

@@ -66,7 +66,7 @@ use self::segment::Segment;
 pub use self::segment::give_back;
 pub(crate) use self::zero_fill::{STEP_BYTES, ZeroFill};
 use self::{request::Request, writer::Writer};
-use super::{StorageError, WriteGate};
+use super::{StorageError, WriteGate, running_reads};
 use crate::codec::CheckedBytes;
 use crate::env::limits;
 use crate::env::task::{self, BatchLimits, QueueError, WorkerQueue, spawn_worker};
@@ -536,7 +536,8 @@ impl Wal {
             memory::Plan::Cached(entries) => Ok(entries),
             memory::Plan::OnDisk(spans) => {
                 let last = spans.last().map_or(0, reader::Span::last_index);
-                let read = task::blocking(move || reader::read(&spans)).await;
+                let read =
+                    task::blocking(move || running_reads::watch(|| reader::read(&spans))).await;
                 if let Err(error) = &read {
                     self.report_failed_read(last, error)?;
                 }

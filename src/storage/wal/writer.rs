@@ -561,8 +561,11 @@ impl Writer {
             }
             changed = true;
             // IMPORTANT: a segment with a second file name holds bytes of journals for the state store, so it must not be reused.
-            let is_kept = fs::has_other_names(&segment.path)
-                .map_err(StorageError::io("look at", &segment.path))?;
+            let is_kept = match fs::has_other_names(&segment.path) {
+                // Somebody has deleted it. Nothing needs its entries any more.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                found => found.map_err(StorageError::io("look at", &segment.path))?,
+            };
             let is_sound = segment.generation.sequence > self.renewed_sequence;
             if self.spares.len() < SPARES_MAX && !is_kept && is_sound {
                 let spare = spare_path(&self.dir, segment.generation.sequence);

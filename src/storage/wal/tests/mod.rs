@@ -106,6 +106,23 @@ fn all(wal: &Wal) -> Vec<LogEntry> {
     found
 }
 
+#[test]
+fn a_segment_that_was_deleted_can_still_be_purged() {
+    let dir = scratch();
+    let (wal, _) = open(dir.path());
+    for index in 0..3 {
+        append(&wal, vec![entry(1, index, 3000)]);
+    }
+    std::fs::remove_file(segment_path(dir.path(), 1)).unwrap();
+    wal.purge(id(1, 1)).unwrap();
+    append(&wal, vec![entry(1, 3, 10)]);
+    close(wal);
+    assert_eq!(
+        all(&open(dir.path()).0),
+        [entry(1, 2, 3000), entry(1, 3, 10)]
+    );
+}
+
 /// The files of a directory, to make it again as it was.
 #[derive(Clone, PartialEq)]
 struct Image(Vec<(PathBuf, Vec<u8>)>);
