@@ -326,7 +326,7 @@ kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/in
 	cluster-tests/kubernetes/test.sh $(PYTHON)/bin $(PROGRAM) $(CARGO_TARGET_DIR)/debug/dos-csi $(KUBERNETES_STORIES)
 
 # Real programs under `run`, on a plain disk, on GlusterFS and dqlite, and with PostgreSQL's own replication, near and at a distance.
-# As root; 40 minutes.
+# As root; an hour.
 compare: release ## measure real databases against other kinds of replication
 	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server haproxy=haproxy jq=jq \
 		dqlite-benchmark=go-dqlite zstd=zstd
