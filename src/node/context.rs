@@ -349,33 +349,19 @@ impl NodeContext {
         if let Some(stores) = self.stores.lock().clone() {
             return Ok(stores);
         }
-        let vote = self.in_data_dir(DataDir::empty_for_refill).await?;
-        let (log_dir, state_dir) = (self.data_dir.wal_dir(), self.data_dir.state_dir());
-        let (gate, metrics) = (self.gate.clone(), self.metrics.clone());
-        let (segment_bytes, memory) = (self.config.segment_bytes, self.memory);
+        let (wal, was_corrupt) = match self.open_log().await {
+            Ok(opened) => opened,
+            Err(error) => {
+                Box::pin(self.replace_corrupt_log(error)).await?;
+                (self.open_log().await?.0, true)
+            }
+        };
+        let (state_dir, memory) = (self.data_dir.state_dir(), self.memory);
         let opened = task::blocking(move || {
-            let options = WalOptions {
-                segment_bytes: usize::try_from(segment_bytes).unwrap_or(usize::MAX),
-                cache_bytes_max: memory.log,
-                on_sync: Some(Arc::new(move |took, bytes| metrics.log_sync(took, bytes))),
-                ..WalOptions::default()
-            };
-            let (wal, recovered, was_corrupt) =
-                Wal::open_and_repair(&log_dir, options, &gate, || stored_index(&state_dir))?;
-            let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-            tracing::info!(
-                purged_index = index(recovered.last_purged),
-                last_index = index(recovered.last_log_id),
-                vote_term = recovered.vote.map_or(0, |vote| vote.term),
-                segments = recovered.report.segments,
-                records = recovered.report.records,
-                "opened the log"
-            );
             let damage = storage::state::noted_damage(&state_dir)?;
-            let state = storage::state::open(&state_dir, memory.state);
-            Ok::<_, Fault>((wal, state, damage, was_corrupt))
+            Ok::<_, Fault>((storage::state::open(&state_dir, memory.state), damage))
         });
-        let (wal, state, damage, was_corrupt) = opened.await?;
+        let (state, damage) = opened.await?;
         // The state may share the corrupt file.
         if was_corrupt {
             self.scrubs.request();
@@ -393,15 +379,46 @@ impl NodeContext {
             }
         }
         let stores = Stores { wal, state };
-        if let Some(vote) = vote {
-            stores.wal.save_vote(vote).await?;
+        if self.in_data_dir(DataDir::is_to_be_refilled).await? {
             self.in_data_dir(DataDir::refill_begun).await?;
             tracing::info!(
-                "this node begins with an empty log and state, and gets both from the other members"
+                "this node begins with an empty log, and gets its data from the other members"
             );
         }
         *self.stores.lock() = Some(stores.clone());
         Ok(stores)
+    }
+
+    /// Opens the log, or a new one if a refill is ordered. Also returns whether corrupt segments
+    /// were purged.
+    async fn open_log(&self) -> Result<(Wal, bool), StorageError> {
+        let vote = self.in_data_dir(DataDir::empty_for_refill).await?;
+        let (gate, metrics) = (self.gate.clone(), self.metrics.clone());
+        let options = WalOptions {
+            segment_bytes: usize::try_from(self.config.segment_bytes).unwrap_or(usize::MAX),
+            cache_bytes_max: self.memory.log,
+            on_sync: Some(Arc::new(move |took, bytes| metrics.log_sync(took, bytes))),
+            ..WalOptions::default()
+        };
+        let opened = self.in_data_dir(move |dir| {
+            let applied = || stored_index(&dir.state_dir());
+            Wal::open_and_repair(&dir.wal_dir(), options, &gate, applied)
+        });
+        let (wal, recovered, was_corrupt) = opened.await?;
+
+        let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+        tracing::info!(
+            purged_index = index(recovered.last_purged),
+            last_index = index(recovered.last_log_id),
+            vote_term = recovered.vote.map_or(0, |vote| vote.term),
+            segments = recovered.report.segments,
+            records = recovered.report.records,
+            "opened the log"
+        );
+        if let Some(vote) = vote {
+            wal.save_vote(vote).await?;
+        }
+        Ok((wal, was_corrupt))
     }
 
     /// Has the next start get log and state anew from the other members, if `fault` is a damaged state and there are others. What
@@ -443,7 +460,7 @@ impl NodeContext {
     }
 
     /// Whether at least half of the members are healthy, without this one, which is not running.
-    async fn are_others_healthy(&self, me: PeerIdentity) -> bool {
+    pub(super) async fn are_others_healthy(&self, me: PeerIdentity) -> bool {
         let members = self
             .in_data_dir(|dir| raft::remembered_members(&dir.promises_path()))
             .await;

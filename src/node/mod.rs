@@ -11,6 +11,7 @@ mod backup_images;
 mod bootstrap;
 pub mod config;
 mod context;
+mod corrupt_log;
 mod disk;
 mod history;
 mod http;

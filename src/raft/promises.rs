@@ -203,6 +203,38 @@ struct Memory {
     awaited: BTreeMap<NodeId, Instant>,
 }
 
+impl Memory {
+    /// Notes a vote and a log as lost.
+    fn give_up(&mut self, vote: Option<wal::Vote>, last: Option<wal::LogId>) {
+        let vote = vote.map(|vote| vote_from_wal(vote).leader_id);
+        self.lost.raise(Promise {
+            vote,
+            log: vote.zip(last.map(log_id_from_wal)),
+        });
+        self.is_log_given_up = true;
+        self.is_saved = false;
+    }
+
+    /// Whether any other member has been heard of.
+    fn knows_others(&self, me: NodeId) -> bool {
+        !self.others.is_empty() || self.members.iter().any(|it| it.node_id != me.0)
+    }
+
+    /// The content of the file.
+    fn encode(&self, me: NodeId) -> Vec<u8> {
+        let is_kept = |node: u64| node == me.0 || !self.is_sole_voter;
+        let others = self.others.iter().filter(|(node, _)| is_kept(**node));
+        let members = self.members.iter().filter(|it| is_kept(it.node_id));
+        let stored = pb::StoredPromises {
+            promises: others.map(|(node, promise)| promise.to_pb(*node)).collect(),
+            replaced_by: self.replaced_by.map(leader_to_pb),
+            lost: Some(self.lost.to_pb(me.0)),
+            members: members.cloned().collect(),
+        };
+        value::seal(&stored.encode_to_vec()).to_vec()
+    }
+}
+
 impl Promises {
     /// Reads the file; begins anew if it is missing or damaged, for the others remember too.
     pub(super) fn open(path: PathBuf, me: NodeId, wal: Wal) -> Self {
@@ -309,17 +341,7 @@ impl Promises {
     /// When that is not durable: then the disk must not be emptied.
     pub(super) async fn lose_all(&self) -> Result<Option<wal::Vote>, StorageError> {
         let vote = self.wal.vote();
-        {
-            let mut memory = self.memory.lock();
-            let last = self.wal.last_log_id().map(log_id_from_wal);
-            let vote = vote.map(|vote| vote_from_wal(vote).leader_id);
-            memory.lost.raise(Promise {
-                vote,
-                log: vote.zip(last),
-            });
-            memory.is_log_given_up = true;
-            memory.is_saved = false;
-        }
+        self.memory.lock().give_up(vote, self.wal.last_log_id());
         self.write().await?;
         Ok(vote)
     }
@@ -385,8 +407,7 @@ impl Promises {
 
     /// Whether any other member has been heard of.
     pub(super) fn knows_others(&self) -> bool {
-        let memory = self.memory.lock();
-        !memory.others.is_empty() || memory.members.iter().any(|it| it.node_id != self.me.0)
+        self.memory.lock().knows_others(self.me)
     }
 
     /// The members when this node last knew them: one whose state was emptied finds them by that, wherever it is itself.
@@ -421,20 +442,10 @@ impl Promises {
             if std::mem::replace(&mut memory.is_saved, true) {
                 return Ok(());
             }
-            let is_kept = |node: u64| node == self.me.0 || !memory.is_sole_voter;
-            let others = memory.others.iter().filter(|(node, _)| is_kept(**node));
-            let members = memory.members.iter().filter(|it| is_kept(it.node_id));
-            pb::StoredPromises {
-                promises: others.map(|(node, promise)| promise.to_pb(*node)).collect(),
-                replaced_by: memory.replaced_by.map(leader_to_pb),
-                lost: Some(memory.lost.to_pb(self.me.0)),
-                members: members.cloned().collect(),
-            }
+            memory.encode(self.me)
         };
         let path = self.path.clone();
-        let saved = task::blocking(move || {
-            crashsafe::replace(&path, &value::seal(&stored.encode_to_vec()))
-        });
+        let saved = task::blocking(move || crashsafe::replace(&path, &stored));
         saved
             .await
             .inspect_err(|_| self.memory.lock().is_saved = false)
@@ -454,6 +465,18 @@ impl Promises {
 /// The members that a stopped node last knew; none if the file cannot be read.
 pub(crate) fn remembered_members(path: &Path) -> Vec<pb::Member> {
     read(path).map(|it| it.members).unwrap_or_default()
+}
+
+/// Whether a stopped node knows of another member; false if the file cannot be read.
+pub(crate) fn remembers_others(path: &Path, me: NodeId) -> bool {
+    read(path).is_ok_and(|it| it.knows_others(me))
+}
+
+/// Durably notes the log of a stopped node as lost, so that the node votes as if it still had it.
+pub(crate) fn give_up_log(path: &Path, me: NodeId, end: wal::LogEnd) -> Result<(), StorageError> {
+    let mut memory = read(path)?;
+    memory.give_up(end.vote, end.last);
+    crashsafe::replace(path, &memory.encode(me))
 }
 
 fn read(path: &Path) -> Result<Memory, StorageError> {

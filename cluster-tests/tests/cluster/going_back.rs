@@ -248,7 +248,7 @@ async fn a_node_that_throws_its_state_away_gets_it_from_the_others_and_votes_as_
     };
     cluster.nodes[victim].start();
     cluster.nodes[victim]
-        .logs(&["begins with an empty log and state"], SETTLE_WITHIN)
+        .logs(&["begins with an empty log"], SETTLE_WITHIN)
         .await;
     assert!(!data_dir.join("REFILL").exists());
     has_version(2).expect("older programs would vote without what it lacks");
@@ -305,7 +305,7 @@ async fn a_member_whose_state_differs_from_that_of_the_others_gets_theirs() {
 
     phase("the others notice though nothing is written, and the node begins anew with their state");
     cluster.nodes[victim].start();
-    for words in [DIFFERS, "begins with an empty log and state"] {
+    for words in [DIFFERS, "begins with an empty log"] {
         cluster.nodes[victim].logs(&[words], SETTLE_WITHIN).await;
     }
     cluster.ready().await;

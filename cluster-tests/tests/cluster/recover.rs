@@ -207,6 +207,17 @@ async fn two_of_three_machines_are_lost_and_the_third_ones_data_become_a_new_clu
     cluster.finish().await;
 }
 
+/// Waits until `MARKER` covers so many bytes of a node's only segment.
+async fn is_marked(node: &dos_cluster_tests::TestNode, bytes: u32) {
+    eventually("the log is marked", SETTLE_WITHIN, async || {
+        let marker = std::fs::read(node.data_dir.join("log/MARKER")).unwrap();
+        let offset = |slot: &[u8]| u32::from_le_bytes(slot[32..36].try_into().unwrap());
+        let marked = marker.chunks(512).map(offset).max();
+        wait::check(marked >= Some(bytes), || format!("{marked:?}"))
+    })
+    .await;
+}
+
 /// As after a power cut, with disks that had not written what they said was synced.
 #[tokio::test(flavor = "multi_thread")]
 async fn where_no_log_is_whole_a_new_cluster_begins_with_what_can_be_read() {
@@ -217,19 +228,30 @@ async fn where_no_log_is_whole_a_new_cluster_begins_with_what_can_be_read() {
         crate::append(&cluster, "job/w/log", part).await;
     }
     cluster.converged().await;
-    cluster.kill9_all();
-    let mut newest = Vec::new();
     for node in &cluster.nodes {
+        is_marked(node, 2 << 20).await;
+    }
+    cluster.kill9_all();
+    for words in ["the log is corrupt", "to be refilled"] {
+        cluster.allow(words);
+    }
+    let mut newest = Vec::new();
+    for node in &mut cluster.nodes {
         let segment = newest_segment(node);
         let (_, end) = end_of_records(&segment);
         // Later records vouch for what was there.
         let at = 4096 + (end - 4096) / 4 * 3;
         let file = std::fs::OpenOptions::new().write(true).open(&segment);
         file.unwrap().write_all_at(&[0; 4096], at).unwrap();
-        let refused = node.fails_to_start().await;
-        let _ = refused.exits_with(1, &["is damaged at byte", "dos-cluster recover"]);
-
         let before = std::fs::read(&segment).unwrap();
+
+        // The node sets its log aside, and waits for a leader that cannot come.
+        node.start();
+        node.logs(&["has acknowledged the log"], SETTLE_WITHIN)
+            .await;
+        node.kill9();
+        let aside = node.data_dir.join("damaged/log");
+        let segment = aside.join(segment.file_name().unwrap());
         let plan = recover(&node.data_dir, &["--dry-run", "-o", "json"], "").await;
         let plan = plan.done().json();
         assert!(

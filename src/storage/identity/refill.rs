@@ -9,6 +9,8 @@ use super::{
 use crate::{env::fs, storage::wal::Vote};
 
 const REFILL_FILE: &str = "REFILL";
+/// The last word of an order that keeps the state. Releases up to 0.5.0 refill the state too.
+const ONLY_LOG: &str = "only-log";
 
 /// What becomes of the log and the state when a node is to get both anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,11 +58,19 @@ impl DataDir {
 
     /// Orders that the next start begins with an empty log, which has only this vote, and an empty state. Durable on return.
     pub fn order_refill(&self, vote: Option<Vote>, old: OldData) -> Result<(), StorageError> {
+        match old {
+            OldData::Removed => self.write_order(vote, ""),
+            OldData::SetAside => self.write_order(vote, SET_ASIDE),
+        }
+    }
+
+    /// As [`Self::order_refill`], but only the log is set aside.
+    pub(crate) fn order_new_log(&self, vote: Option<Vote>) -> Result<(), StorageError> {
+        self.write_order(vote, &format!("{SET_ASIDE} {ONLY_LOG}"))
+    }
+
+    fn write_order(&self, vote: Option<Vote>, old: &str) -> Result<(), StorageError> {
         let vote = vote.map_or((0, 0), |vote| (vote.term, vote.node_id));
-        let old = match old {
-            OldData::Removed => "",
-            OldData::SetAside => SET_ASIDE,
-        };
         // First, so that no older program ever finds the order.
         if let Some(identity) = self.identity() {
             let path = self.path.join(IDENTITY_FILE);
@@ -78,22 +88,28 @@ impl DataDir {
         let Some((old, vote)) = self.ordered_refill()? else {
             return Ok(None);
         };
+        let order = crashsafe::read(&self.refill_path())?.unwrap_or_default();
+        let emptied = match order.trim_ascii_end().ends_with(ONLY_LOG.as_bytes()) {
+            true => vec![self.wal_dir()],
+            false => parts::of(&self.path).to_vec(),
+        };
+
         match old {
-            OldData::SetAside => self.set_aside()?,
+            OldData::SetAside => self.set_aside(&emptied)?,
             OldData::Removed => self.remove_set_aside()?,
         }
-        for dir in parts::of(&self.path) {
-            parts::clear(&dir)?;
+        for dir in &emptied {
+            parts::clear(dir)?;
         }
         Ok(Some(vote))
     }
 
-    fn set_aside(&self) -> Result<(), StorageError> {
+    fn set_aside(&self, dirs: &[PathBuf]) -> Result<(), StorageError> {
         let aside = self.set_aside_dir();
         fs::create_private_dir_all_synced(&aside)
             .map_err(StorageError::io("create directory", &aside))?;
-        for dir in parts::of(&self.path) {
-            parts::set_aside(&dir)?;
+        for dir in dirs {
+            parts::set_aside(dir)?;
         }
         fs::sync_dir(&aside).map_err(StorageError::io("sync directory", &aside))?;
         fs::sync_dir(&self.path).map_err(StorageError::io("sync directory", &self.path))

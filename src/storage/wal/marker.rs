@@ -6,8 +6,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::LogId;
-use super::record::{Payload, put_optional};
+use super::record::{Payload, put_optional, put_optional_vote};
+use super::{LogId, Vote};
 use crate::env::fs;
 use crate::storage::{StorageError, crashsafe};
 
@@ -30,6 +30,8 @@ pub(super) struct Marker {
     pub(super) chain: u32,
     /// The last log entry before this place.
     pub(super) last: Option<LogId>,
+    /// The vote at this place. Releases up to 0.5.0 ignore it, and write `None`.
+    pub(super) vote: Option<Vote>,
 }
 
 /// The open file.
@@ -123,6 +125,7 @@ fn encode(counter: u64, marker: Marker) -> Vec<u8> {
     slot.extend_from_slice(&marker.offset.to_le_bytes());
     slot.extend_from_slice(&marker.chain.to_le_bytes());
     put_optional(marker.last, &mut slot);
+    put_optional_vote(marker.vote, &mut slot);
     slot.resize(SLOT_BYTES, 0);
     let crc = crc32c::crc32c(&slot).to_le_bytes();
     slot[12..SLOT_HEAD_BYTES].copy_from_slice(&crc);
@@ -153,6 +156,7 @@ fn decode(slot: &[u8]) -> Option<(u32, u64, Marker)> {
         offset: u32::from_le_bytes(payload.take()?),
         chain: u32::from_le_bytes(payload.take()?),
         last: payload.optional()?,
+        vote: payload.optional_vote()?,
     };
     Some((version, counter, marker))
 }
@@ -172,6 +176,7 @@ mod tests {
                 node_id: 2,
                 index: u64::from(offset),
             }),
+            vote: None,
         }
     }
 
@@ -210,6 +215,7 @@ mod tests {
                 offset,
                 chain,
                 last: last.map(|(term, node_id, index)| LogId { term, node_id, index }),
+                vote: last.map(|(node_id, term, _)| Vote { term, node_id, committed: true }),
             };
             let mut slot = encode(counter, marker);
             slot.truncate(SLOT_BYTES);

@@ -26,11 +26,13 @@
 //! | `upkeep` | finding corrupt segments, and getting rid of them and of spare ones |
 //! | `zero_fill` | preparing a spare segment |
 //! | `recovery` | from files to a log, or to a reason why not |
+//! | `log_end` | the vote and the last entry of a corrupt log |
 //! | `salvage` | what can still be read of a damaged log, for a new cluster |
 
 mod active;
 mod block_buffer;
 mod index;
+mod log_end;
 mod marker;
 mod memory;
 mod reader;
@@ -58,12 +60,14 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use self::index::MaxByIndex;
+pub(crate) use self::log_end::LogEnd;
 use self::memory::SharedLog;
 pub use self::recovery::{Cut, RecoveryReport};
 pub(crate) use self::salvage::shadow_log;
 pub use self::salvage::{cut_at_damage, link_log};
 use self::segment::Segment;
 pub use self::segment::give_back;
+pub(crate) use self::upkeep::corruption;
 pub(crate) use self::zero_fill::{STEP_BYTES, ZeroFill};
 use self::{request::Request, writer::Writer};
 use super::{StorageError, WriteGate, running_reads};

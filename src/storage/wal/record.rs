@@ -178,13 +178,7 @@ pub(super) fn encode(
 fn put_payload(record: &Record<'_>, out: &mut Vec<u8>) -> u8 {
     match record {
         Record::State(state) => {
-            match state.vote {
-                None => out.push(0),
-                Some(vote) => {
-                    out.push(1);
-                    put_vote(vote, out);
-                }
-            }
+            put_optional_vote(state.vote, out);
             put_optional(state.committed, out);
             put_optional(state.last_purged, out);
             put_optional(state.last, out);
@@ -233,6 +227,13 @@ pub(super) fn put_optional(log_id: Option<LogId>, out: &mut Vec<u8>) {
             out.push(1);
             put_log_id(log_id, out);
         }
+    }
+}
+
+pub(super) fn put_optional_vote(vote: Option<Vote>, out: &mut Vec<u8>) {
+    out.push(u8::from(vote.is_some()));
+    if let Some(vote) = vote {
+        put_vote(vote, out);
     }
 }
 
@@ -301,11 +302,7 @@ impl<'a> Payload<'a> {
     fn record(&mut self, kind: u8) -> Option<Record<'a>> {
         let record = match kind {
             kind::STATE => Record::State(LogState {
-                vote: match self.byte()? {
-                    0 => None,
-                    1 => Some(self.vote()?),
-                    _ => return None,
-                },
+                vote: self.optional_vote()?,
                 committed: self.optional()?,
                 last_purged: self.optional()?,
                 last: self.optional()?,
@@ -351,6 +348,14 @@ impl<'a> Payload<'a> {
         match self.byte()? {
             0 => Some(None),
             1 => Some(Some(self.log_id()?)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn optional_vote(&mut self) -> Option<Option<Vote>> {
+        match self.byte()? {
+            0 => Some(None),
+            1 => self.vote().map(Some),
             _ => None,
         }
     }

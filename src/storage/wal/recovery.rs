@@ -167,7 +167,7 @@ fn measure(spares: &[PathBuf]) -> Result<Vec<(PathBuf, u64)>, StorageError> {
 }
 
 /// Reads a whole segment into memory: at most 128 MiB, one at a time.
-fn read_segment(path: &Path) -> Result<Vec<u8>, StorageError> {
+pub(super) fn read_segment(path: &Path) -> Result<Vec<u8>, StorageError> {
     let bytes = fs::metadata(path)
         .map_err(StorageError::io("look at", path))?
         .len();

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The file and the cause, if an error is corruption.
-fn corruption(error: &StorageError) -> Option<(&Path, String)> {
+pub(crate) fn corruption(error: &StorageError) -> Option<(&Path, String)> {
     match error {
         StorageError::Damaged { path, what, .. } => Some((path, what.clone())),
         StorageError::Io { path, source, .. } if is_corrupt_read(source) => {

@@ -487,6 +487,7 @@ impl Writer {
             offset: self.active.synced,
             chain: self.active.chain,
             last: self.head.last,
+            vote: self.head.vote,
         };
         if marker != self.marked {
             let _waiting = self.shared.wait_for_disk();

@@ -12,7 +12,7 @@ use dos_cluster_tests::{
     phase, wait::check,
 };
 
-use crate::{allow_a_node_to_stop, stop_and_verify, verify_at};
+use crate::{allow_a_node_to_stop, stop_and_verify};
 
 /// The node with this data directory does not start, and says all of `words`.
 async fn refuses(node: &TestNode, words: &[&str]) {
@@ -237,59 +237,104 @@ async fn a_data_directory_that_is_in_use_newer_copied_or_without_its_log_is_refu
     cluster.finish().await;
 }
 
+/// Flips a bit in the last record of a stopped node's log.
+fn corrupt_the_last_record(node: &TestNode) {
+    let segment = newest_segment(node);
+    let (_, end) = end_of_records(&segment);
+    let byte = std::fs::read(&segment).unwrap()[usize::try_from(end - 9).unwrap()];
+    let file = std::fs::OpenOptions::new().write(true).open(&segment);
+    file.unwrap().write_all_at(&[byte ^ 4], end - 9).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_synced_log_was_damaged_refuses_to_vote_and_the_others_go_on() {
+async fn a_node_replaces_a_corrupt_log_and_keeps_its_state() {
     let mut cluster = TestCluster::start(3).await;
+    for words in ["the log is corrupt", "to be refilled", "is damaged"] {
+        cluster.allow(words);
+    }
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
-    load.advance(1 << 20).await;
     let victim = cluster.follower().await;
-    // The majority may have been the other two.
-    verify_at(&cluster, victim, load.journal(), load.seed(), 1 << 20).await;
+    let absent = 3 - victim - cluster.leader().await;
+    let aside = cluster.nodes[victim].data_dir.join("damaged");
 
-    phase("a byte in the middle of the log flips while the node is stopped");
-    cluster.nodes[victim].terminate().await;
-    let segment = newest_segment(&cluster.nodes[victim]);
-    let (last, end) = end_of_records(&segment);
-    assert!(last > 8192, "the log holds something: {last}..{end}");
-    let file = std::fs::OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(&segment)
-        .unwrap();
-    let mut byte = [0];
-    let at = 4096 + (last - 4096) / 2;
-    file.read_exact_at(&mut byte, at).unwrap();
-    file.write_all_at(&[byte[0] ^ 4], at).unwrap();
-    let words = [
-        segment.to_str().unwrap(),
-        "is damaged at byte",
-        "must not vote",
-        "member remove",
-    ];
-    refuses(&cluster.nodes[victim], &words).await;
-
-    phase("the same for the very last record that was synced");
-    file.write_all_at(&byte, at).unwrap();
-    file.read_exact_at(&mut byte, end - 9).unwrap();
-    file.write_all_at(&[byte[0] ^ 4], end - 9).unwrap();
-    refuses(&cluster.nodes[victim], &words).await;
-
-    phase("and for a log whose end was cut off");
-    file.write_all_at(&byte, end - 9).unwrap();
-    let whole = std::fs::read(&segment).unwrap();
-    file.set_len(last).unwrap();
-    refuses(&cluster.nodes[victim], &words).await;
-
-    phase("the other two go on meanwhile");
+    phase("a bit flips in the newest segment, while another member is away");
+    cluster.nodes[absent].terminate().await;
     load.advance(1 << 20).await;
+    cluster.nodes[victim].terminate().await;
+    corrupt_the_last_record(&cluster.nodes[victim]);
+    cluster.nodes[victim].start();
+    load.advance(1 << 20).await;
+    let node = &cluster.nodes[victim];
+    node.logs(&["this node has everything again"], SETTLE_WITHIN)
+        .await;
+    assert!(!aside.exists() && !node.log().contains("installed a snapshot"));
 
-    phase("with the right bytes back, so does the node");
-    file.write_all_at(&whole, 0).unwrap();
+    phase("without the end of its newest segment, the node waits for a majority of the others");
+    cluster.nodes[victim].kill9();
+    let segment = newest_segment(&cluster.nodes[victim]);
+    let file = std::fs::OpenOptions::new().write(true).open(&segment);
+    file.unwrap().set_len(4200).unwrap();
+    let words = [segment.to_str().unwrap(), "start the other members"];
+    refuses(&cluster.nodes[victim], &words).await;
+    assert!(!aside.exists());
+
+    cluster.nodes[absent].start();
+    load.advance(1 << 20).await;
+    cluster.ready().await;
     cluster.nodes[victim].start();
     cluster.ready().await;
     stop_and_verify(&cluster, load).await;
     cluster.converged().await;
     cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_replaced_its_log_elects_no_member_that_lacks_its_entries() {
+    let mut cluster = TestCluster::start(3).await;
+    for words in ["the log is corrupt", "to be refilled"] {
+        cluster.allow(words);
+    }
+    let (leader, victim) = (cluster.leader().await, cluster.follower().await);
+    let behind = 3 - victim - leader;
+    cluster.nodes[behind].terminate().await;
+    crate::append(
+        &cluster,
+        "job/w/log",
+        &dos_cluster_tests::pattern(1, 0, 999),
+    )
+    .await;
+    let written = cluster.status(leader).await.unwrap().last_log_index;
+    cluster.nodes[leader].kill9();
+    cluster.nodes[victim].kill9();
+
+    phase("the only other member with the entry is away, and the first record is corrupt");
+    let segment = newest_segment(&cluster.nodes[victim]);
+    let file = std::fs::OpenOptions::new().write(true).open(&segment);
+    file.unwrap().write_all_at(b"rot", 4100).unwrap();
+    for place in [victim, behind] {
+        cluster.nodes[place].start();
+    }
+    let promised = format!("has acknowledged the log up to entry {written}");
+    cluster.nodes[victim]
+        .logs(&[&promised], SETTLE_WITHIN)
+        .await;
+    let read = ["--timeout", "4s", "journal", "read", "job/w/log"];
+    let _ = cluster.cli(&read).await.exits_with(3, &["leader"]);
+
+    cluster.nodes[leader].start();
+    cluster.ready().await;
+    crate::verify_and_finish(cluster, &crate::journal("job/w/log"), 1, 999).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_other_members_keeps_its_corrupt_log() {
+    let mut cluster = TestCluster::start(1).await;
+    cluster.nodes[0].terminate().await;
+    corrupt_the_last_record(&cluster.nodes[0]);
+
+    let words = ["is damaged at byte", "dos-cluster recover"];
+    refuses(&cluster.nodes[0], &words).await;
+    assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
 }
 
 /// The tables of a stopped node's state.

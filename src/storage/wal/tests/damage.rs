@@ -458,3 +458,78 @@ fn a_start_gives_up_a_corrupt_segment_only_if_the_state_has_its_entries() {
         "the newest segment has the end of the log"
     );
 }
+
+/// A closed log whose newest segment has a vote and a truncation. Also returns its end.
+fn with_a_late_vote(dir: &Path) -> LogEnd {
+    let wal = with_sealed_segments(dir);
+    wal.renew().unwrap();
+    append(&wal, vec![entry(1, 40, 50), entry(1, 41, 50)]);
+    wait(wal.save_vote(vote(2))).unwrap();
+    wal.truncate_after(Some(id(1, 39))).unwrap();
+    append(&wal, vec![entry(2, 40, 50)]);
+    close(wal);
+    LogEnd {
+        vote: Some(vote(2)),
+        last: Some(id(2, 40)),
+        is_certain: true,
+    }
+}
+
+#[test]
+fn the_end_of_a_log_is_certain_whichever_marked_record_is_corrupt() {
+    let dir = scratch();
+    let end = with_a_late_vote(dir.path());
+
+    let path = newest(dir.path());
+    for (at, _) in records(&path) {
+        flip_at(&path, at + 1);
+        assert_damaged(try_open(dir.path()), "a flipped bit");
+        assert_eq!(LogEnd::find(dir.path()).unwrap(), end, "byte {at}");
+        flip_at(&path, at + 1);
+    }
+}
+
+#[test]
+fn the_end_of_a_log_is_uncertain_if_a_file_is_short_or_gone() {
+    let dir = scratch();
+    let end = LogEnd {
+        is_certain: false,
+        ..with_a_late_vote(dir.path())
+    };
+    let (whole, path) = (Image::of(dir.path()), newest(dir.path()));
+
+    for gone in [&path, &dir.path().join(marker::FILE_NAME)] {
+        fs::remove_file(gone).unwrap();
+        assert_eq!(LogEnd::find(dir.path()).unwrap(), end);
+        whole.restore(dir.path());
+    }
+    for length in [0, 4200] {
+        put(&path, &fs::read(&path).unwrap()[..length]);
+        assert_eq!(LogEnd::find(dir.path()).unwrap(), end);
+        whole.restore(dir.path());
+    }
+}
+
+#[test]
+fn the_end_of_a_log_is_uncertain_if_a_record_after_the_mark_is_corrupt() {
+    let dir = scratch();
+    close(with_sealed_segments(dir.path()));
+    let marker_path = dir.path().join(marker::FILE_NAME);
+    let (wal, _) = open(dir.path());
+    wal.renew().unwrap();
+    append(&wal, vec![entry(1, 40, 50)]);
+    close(wal);
+    let early_marker = fs::read(&marker_path).unwrap();
+    let (wal, _) = open(dir.path());
+    wait(wal.save_vote(vote(2))).unwrap();
+    append(&wal, vec![entry(2, 41, 50)]);
+    close(wal);
+    put(&marker_path, &early_marker);
+    assert!(LogEnd::find(dir.path()).unwrap().is_certain);
+
+    let path = newest(dir.path());
+    flip_at(&path, records(&path)[2].0 + 1);
+    let end = LogEnd::find(dir.path()).unwrap();
+    assert_eq!((end.vote, end.last), (Some(vote(1)), Some(id(2, 41))));
+    assert!(!end.is_certain);
+}
