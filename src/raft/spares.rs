@@ -87,7 +87,7 @@ struct Preparer {
     fill: Option<ZeroFill>,
     small_bytes: u64,
     allowed_bytes: u64,
-    has_warned: bool,
+    has_failed: bool,
 }
 
 impl Preparer {
@@ -95,12 +95,12 @@ impl Preparer {
         let (small_bytes, wal) = (wal.small_bytes(), wal.clone());
         let started = task::blocking(move || ZeroFill::start(wal)).await;
         let started =
-            started.inspect_err(|error| tracing::warn!(%error, "cannot prepare log segments"));
+            started.inspect_err(|error| tracing::info!(%error, "cannot prepare log segments"));
         Self {
             fill: started.ok().flatten(),
             small_bytes,
             allowed_bytes: 0,
-            has_warned: false,
+            has_failed: false,
         }
     }
 
@@ -134,7 +134,8 @@ impl Preparer {
         }
     }
 
-    /// Does blocking work. A failure only makes commits slower, so it is logged once.
+    /// Does blocking work. A failure only makes commits slower, so it is logged once. It is no
+    /// warning, because the log and the disk's watcher report a failing or full disk themselves.
     async fn with<T: Send + 'static>(
         &mut self,
         work: fn(&mut ZeroFill) -> io::Result<T>,
@@ -143,9 +144,9 @@ impl Preparer {
         let (done, fill) = task::blocking(move || (work(&mut fill), fill)).await;
         self.fill = Some(fill);
         if let Err(error) = &done
-            && !std::mem::replace(&mut self.has_warned, true)
+            && !std::mem::replace(&mut self.has_failed, true)
         {
-            tracing::warn!(%error, "cannot prepare a log segment, so commits may be slower");
+            tracing::info!(%error, "cannot prepare a log segment, so commits may be slower");
         }
         done.ok()
     }
