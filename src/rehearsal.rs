@@ -52,6 +52,7 @@ pub(crate) fn start(
     results: Rehearsals,
 ) -> Result<(), ClientError> {
     let client = Client::with_dialer(ClientOptions::new([rehearse.endpoint.clone()]), dialer)?;
+    let client = client.reading_in(Some(wire::metadata::Background::Copy));
     match crashsafe::read(&rehearse.failures) {
         Ok(found) => results.recall(&String::from_utf8_lossy(&found.unwrap_or_default())),
         Err(error) => tracing::warn!(%error, "the failures of earlier rehearsals are not known"),

@@ -141,6 +141,8 @@ pub struct Client {
     inner: Arc<ClientInner>,
     /// The beginning of folded journals that its reads name; `None`: the newest.
     beginning: Option<Offset>,
+    /// Set if no program waits for its reads.
+    background: Option<crate::codec::wire::metadata::Background>,
 }
 
 struct ClientInner {
@@ -229,6 +231,7 @@ impl Client {
         Ok(Self {
             inner: Arc::new(inner),
             beginning: None,
+            background: None,
         })
     }
 

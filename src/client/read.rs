@@ -71,6 +71,16 @@ pub(super) struct NodeRead {
     place: Place,
 }
 
+impl Client {
+    /// The same client, whose long reads yield to commits unless `background` is `None`.
+    pub(crate) fn reading_in(&self, background: Option<wire::metadata::Background>) -> Self {
+        Self {
+            background,
+            ..self.clone()
+        }
+    }
+}
+
 impl NodeRead {
     /// Asks `address` for the range. The node answers once it has applied the floor, or says in time why it has not.
     pub(super) async fn open(
@@ -91,6 +101,9 @@ impl NodeRead {
             floor: Some(range.floor.into()),
         };
         let mut request = client.request(request);
+        if let Some(background) = client.background {
+            background.put(request.metadata_mut());
+        }
         // The node should know how long its first answer may take. But that also ends a call whose answer waits on a slow line.
         if !place.is_shared() {
             request.set_timeout(wait.limit);

@@ -78,6 +78,13 @@ impl Lease {
 
 #[cfg(feature = "server")]
 impl Lease {
+    /// Whether a host has lately renewed it. This compares two clocks, so it must not decide who
+    /// may run the program.
+    pub(crate) fn is_renewed(&self, now_unix_ms: u64) -> bool {
+        let is_recent = |it: &Runner| now_unix_ms.saturating_sub(it.seen_unix_ms) < it.lease_ms;
+        self.holder.as_ref().is_some_and(is_recent)
+    }
+
     /// Whether the program of this epoch serves without having used a file.
     pub(crate) fn has_unused_files(&self, epoch: Epoch) -> bool {
         self.usage

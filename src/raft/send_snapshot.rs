@@ -17,7 +17,7 @@ use crate::{
     env::{fs, task},
     pb,
     pb::raft_client::RaftClient,
-    storage::running_reads,
+    storage::{running_reads, wal::Wal},
 };
 
 /// Bytes per message.
@@ -44,6 +44,7 @@ pub(super) async fn send_snapshot(
     header: pb::PeerHeader,
     vote: Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotHandle>,
+    wal: Wal,
 ) -> Result<Vote, SendError> {
     let handle = snapshot.snapshot;
     let listed = handle.clone();
@@ -75,7 +76,7 @@ pub(super) async fn send_snapshot(
             while at < of.bytes {
                 let part = usize::try_from(of.bytes - at).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
                 let path = handle.dir().join(&of.name);
-                let read = task::blocking(move || {
+                let read = wal.read_in_background(move || {
                     let mut data = vec![0; part];
                     running_reads::watch(|| fs::read_exact_at(&fs::open(&path)?, &mut data, at))?;
                     io::Result::Ok(Bytes::from(data))

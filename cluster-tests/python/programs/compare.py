@@ -25,6 +25,7 @@ from pathlib import Path
 
 from cloud_disks import cloud_disk
 from distant_hosts import NEAR, SUBNET, distant
+from downloads import downloads
 from large_database import MIB_PER_SCALE, large
 from places import (
     AS_POSTGRES,
@@ -282,6 +283,7 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "uncached": (uncached_postgres, "run standbys"),
     "cloud-1ms": (cloud_postgres, "run standbys"),
     "cloud-4ms": (cloud_postgres, "run standbys"),
+    "cloud-reads": (downloads, "run"),
     "far-postgres": (postgres, "run standbys"),
     "far-fsync": (fsync, "run"),
     "server": (server, "run at-gate dqlite"),
@@ -291,7 +293,7 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "large": (large, "run"),
 }
 # In these workloads, each host has a simulated cloud disk with this latency in seconds.
-DISK_LATENCIES = {"cloud-1ms": 0.001, "cloud-4ms": 0.004}
+DISK_LATENCIES = {"cloud-1ms": 0.001, "cloud-4ms": 0.004, "cloud-reads": 0.001}
 # `large` needs 70 GB of disk, so it runs only when it is named.
 USUAL = [it for it in WORKLOADS if it != "large"]
 

@@ -13,6 +13,7 @@ use crate::{
         history::{Located, When},
         volume::format,
     },
+    codec::wire::metadata::Background,
     domain::Offset,
 };
 
@@ -43,15 +44,17 @@ impl Client {
                 .await?
                 .asked;
         }
+
+        let client = self.reading_in(Some(Background::Copy));
         while_cut(|| {
             Box::pin(async {
                 let goal = Goal::Copy(only);
                 let (found, located) = match &earlier {
-                    Some(earlier) => self.find_earlier(&options, earlier, goal).await?,
-                    None => (Found::find(self, &options, goal).await?, None),
+                    Some(earlier) => client.find_earlier(&options, earlier, goal).await?,
+                    None => (Found::find(&client, &options, goal).await?, None),
                 };
                 Ok((
-                    self.copy_found(options.clone(), found, on_progress).await?,
+                    client.copy_found(options.clone(), found, on_progress).await?,
                     located,
                 ))
             })

@@ -80,6 +80,12 @@ impl VolumeCopy {
         }
     }
 
+    /// Sets whether downloads yield to commits while another host runs the program.
+    pub(crate) fn download_as_standby(&mut self, is_standby: bool) {
+        let standby = crate::codec::wire::metadata::Background::Standby;
+        self.client = self.client.reading_in(is_standby.then_some(standby));
+    }
+
     /// Compares the copy with the cluster, unless that was done. Refuses one that must not be replaced.
     pub(crate) async fn examine(&mut self) -> Result<&mut Examined, ClientError> {
         let cluster = self.client.cluster_id();

@@ -12,8 +12,42 @@ pub(crate) const MAKES_ROOM: &str = "dos-makes-room";
 pub(crate) const FOLLOWS_LEADER: &str = "dos-follows-leader";
 /// The client ends a backup because its image is corrupt, so the member scrubs its data.
 pub(crate) const FOUND_CORRUPTION: &str = "dos-found-corruption";
+/// No program waits for this read, so it yields to commits. The value is a [`Background`].
+const BACKGROUND: &str = "dos-background";
 /// In an answer: a warning for people, in UTF-8.
 pub(crate) const WARNING: &str = "dos-warning-bin";
+
+/// The purpose of a read that no program waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Background {
+    /// A copy or a restore test.
+    Copy,
+    /// A standby's download. It stops yielding when no host runs the program.
+    Standby,
+}
+
+impl Background {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Copy => "copy",
+            Self::Standby => "standby",
+        }
+    }
+
+    pub(crate) fn put(self, call: &mut MetadataMap) {
+        let name = tonic::metadata::AsciiMetadataValue::from_static(self.name());
+        call.insert(BACKGROUND, name);
+    }
+
+    /// `None` also for a purpose that only a later release knows.
+    #[cfg(feature = "server")]
+    pub(crate) fn of(call: &MetadataMap) -> Option<Self> {
+        let name = call.get(BACKGROUND)?;
+        [Self::Copy, Self::Standby]
+            .into_iter()
+            .find(|it| name == it.name())
+    }
+}
 
 pub(crate) fn put(call: &mut MetadataMap, key: &'static str, offset: Option<Offset>) {
     if let Some(offset) = offset {

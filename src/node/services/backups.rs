@@ -107,11 +107,12 @@ impl pb::backups_server::Backups for Backups {
                 return Ok(Response::new(Box::pin(parts)));
             }
         }
+        let wal = self.context.active()?.router.group().wal().clone();
         let parts = async_stream::try_stream! {
             let mut at = 0;
             loop {
                 let (from, failed) = (path.clone(), failed.clone());
-                let data = task::blocking(move || read_part(&from, at).map_err(|it| failed(&from, it))).await?;
+                let data = wal.read_in_background(move || read_part(&from, at).map_err(|it| failed(&from, it))).await?;
                 if data.is_empty() {
                     return;
                 }

@@ -6,7 +6,7 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::convert::view_stat;
 use crate::{
-    codec::{ops::padding, wire::metadata},
+    codec::{ops::padding, wire::metadata::{self, Background}},
     domain::{Journal, JournalRef, Offset, OffsetRange, State, history::View},
     env::task,
     node::{context::ActiveNode, status::NodeError},
@@ -24,12 +24,14 @@ const JOINED_BYTES_MAX: usize = 64 * 1024;
 pub(super) struct Wanted {
     pub(super) named: Option<Offset>,
     floor_index: Option<u64>,
+    background: Option<Background>,
 }
 
 impl Wanted {
     pub(super) fn of(call: &MetadataMap, floor: Option<pb::ReadFloor>) -> Result<Self, NodeError> {
         Ok(Self {
             named: metadata::get(call, metadata::BEGINNING)?,
+            background: Background::of(call),
             floor_index: match floor.and_then(|floor| floor.floor) {
                 Some(Floor::LogIndex(index)) => Some(index),
                 _ => None,
@@ -40,6 +42,13 @@ impl Wanted {
     /// A standby names the end of its copy, and the log index of which it has heard.
     pub(super) fn is_of_standby(self) -> bool {
         self.named.is_some() && self.floor_index.is_some()
+    }
+
+    /// Whether a read yields to commits. A short one never does, so that standbys do not lag.
+    pub(super) fn yields(self, state: &State, journal: &Journal, range: OffsetRange, now_unix_ms: u64) -> bool {
+        let is_running = || state.lease(journal.owner).is_some_and(|it| it.is_renewed(now_unix_ms));
+        range.to.since(range.from) >= READ_BYTES as u64
+            && self.background.is_some_and(|it| it == Background::Copy || is_running())
     }
 
     /// The log index of the worker's last takeover, if the call is part of the restore that follows it. A restore of an earlier release
@@ -110,7 +119,7 @@ pub(super) async fn send_range(
     active: &ActiveNode,
     (journal, stat): (&JournalRef, &pb::JournalStat),
     (seen, installs): (&Journal, u64),
-    (range, mut is_cached): (OffsetRange, bool),
+    (range, mut is_cached, yields): (OffsetRange, bool, bool),
     output: &mpsc::Sender<Result<pb::ReadResponse, Status>>,
 ) -> Result<(), NodeError> {
     let view = active.router.group().view();
@@ -137,7 +146,11 @@ pub(super) async fn send_range(
             }]),
             Some(part) => {
                 let store = view.store().clone();
-                task::blocking(move || store.read(part.holder, part.offsets(), READ_BYTES)).await
+                let read = move || store.read(part.holder, part.offsets(), READ_BYTES);
+                match yields {
+                    true => active.router.group().wal().read_in_background(read).await,
+                    false => task::blocking(read).await,
+                }
             }
             None => Ok(vec![pad(seen.padding(), rest)]),
         };

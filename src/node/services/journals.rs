@@ -123,13 +123,15 @@ impl pb::journals_server::Journals for Journals {
         let wanted = Wanted::of(&call, request.floor)?;
         let served = reads::reach(&active, request.floor, until).await?;
         let installs = active.router.group().view().installs();
-        let (view, stat, range, applied_index) = {
+        let now = self.context.now();
+        let (view, stat, range, applied_index, yields) = {
             let state = active.router.group().view().read();
             let (view, range) = wanted.range(&state, &journal, (request.from, request.to))?;
             let stat = view_stat(&state, &view);
             // Taken under the lock: a reader expects this base of any member with this index.
             let applied_index = active.router.group().view().applied_index();
-            (view.journal, stat, range, applied_index)
+            let yields = wanted.yields(&state, &view.journal, range, now);
+            (view.journal, stat, range, applied_index, yields)
         };
         let reading = self.context.readers.enter(&view);
         // Restores read the disk, so that a restore test finds corruption.
@@ -157,7 +159,7 @@ impl pb::journals_server::Journals for Journals {
                 &active,
                 (&journal, &stat),
                 (&view, installs),
-                (range, is_cached),
+                (range, is_cached, yields),
                 &output,
             )
             .await;

@@ -151,7 +151,10 @@ async fn acquire(
     };
     // Files that replace the cluster's must do so now or never: not after another holder has worked for weeks.
     if standby.run.standby && (is_of_former || !LocalVolume::begins_anew(&directory.volume())?) {
-        return standby.stand_by(candidate, copy).await;
+        copy.download_as_standby(true);
+        let held = standby.stand_by(candidate, copy).await;
+        copy.download_as_standby(false);
+        return held;
     }
     // The holder goes on while the files are fetched, and if they do not fit.
     if standby.run.take_over

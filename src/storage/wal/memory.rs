@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::{
     ENTRY_BYTES_MAX, LogEntry, LogId, Recovered, Vote, WalOptions, WalStats,
+    background_reads::BackgroundReads,
     index::{DiskIndex, MaxByIndex},
     reader::{Span, push_location},
     segment::Segment,
@@ -53,6 +54,7 @@ pub(super) struct SharedLog {
     pub(super) renewed_through: AtomicU64,
     /// See [`super::Wal::unreadable_through`].
     pub(super) unreadable_through: AtomicU64,
+    pub(super) background_reads: BackgroundReads,
 }
 
 impl SharedLog {
@@ -92,6 +94,7 @@ impl SharedLog {
             segment_bytes: options.segment_bytes,
             small_bytes: AtomicU64::new(0),
             has_long_spare: AtomicBool::new(false),
+            background_reads: BackgroundReads::default(),
         }
     }
 

@@ -25,11 +25,13 @@
 //! | `reader` | entries from disk, verified |
 //! | `upkeep` | finding corrupt segments, and getting rid of them and of spare ones |
 //! | `zero_fill` | preparing a spare segment |
+//! | `background_reads` | downloads that yield to commits |
 //! | `recovery` | from files to a log, or to a reason why not |
 //! | `log_end` | the vote and the last entry of a corrupt log |
 //! | `salvage` | what can still be read of a damaged log, for a new cluster |
 
 mod active;
+mod background_reads;
 mod block_buffer;
 mod index;
 mod log_end;
@@ -379,6 +381,9 @@ impl Wal {
             return Err(error);
         }
         memory.append(entries);
+        if !is_routine {
+            self.shared.background_reads.note_append(bytes);
+        }
         Ok(())
     }
 

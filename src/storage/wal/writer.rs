@@ -29,7 +29,7 @@ const SYNCS_PER_MARKER: u32 = 8;
 /// A write of at most this many bytes that makes a file longer adds zeros, the more the longer writes have been small: a sync that makes a file
 /// longer takes the file system several times as long as one that overwrites, and small appends would make it longer each time.
 /// Large ones pay for it anyhow. A database's commit of a few pages counts as small.
-const SMALL_WRITE_BYTES: usize = 48 << 10;
+pub(super) const SMALL_WRITE_BYTES: usize = 48 << 10;
 /// A commit waits for these zeros. With 1 MiB it took eight times as long as the others, often enough to set the p99.
 const AHEAD_BYTES_MAX: usize = 128 << 10;
 
