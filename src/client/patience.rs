@@ -29,8 +29,8 @@ const QUORUM_SILENCE: Duration = Duration::from_secs(2);
 /// A sync that takes longer is slow.
 const SYNC_MAX: Duration = Duration::from_millis(200);
 
-const SLOW_DISKS: &str = "it leads and a majority follows it, but their disks are slow: what it was given is not synced yet \
-                          (`dos_log_sync_seconds` of each server shows which)";
+const SLOW_DISKS: &str = "it leads and a majority follows it, but too few members have synced the entry: either their \
+                          disks are slow (see `dos_log_sync_seconds`), or one is still catching up (see `dos-cluster status`)";
 
 /// The last answers of all nodes, and when they came.
 pub(super) type Look = Option<(Instant, Arc<Vec<StatusAnswer>>)>;

@@ -7,12 +7,12 @@
 
 use std::{
     io,
-    pin::pin,
+    pin::{Pin, pin},
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, stream::FusedStream};
+use futures::{FutureExt, Stream, StreamExt, stream::{FusedStream, Peekable}};
 use openraft::{
     EntryPayload,
     raft::{AppendEntriesRequest, AppendResult},
@@ -46,6 +46,8 @@ const SPARE_WITHIN: Duration = Duration::from_millis(2);
 /// While commits go on, they are sent after so many of these times, or at this size. A read at that follower may wait as long.
 const SPARE_WAITS_MAX: usize = 6;
 const SPARE_BYTES_MAX: usize = 64 << 10;
+/// See [`finishing_reads`].
+const READ_ON_AFTER: Duration = Duration::from_millis(100);
 
 /// Sends requests while the stream is read, and gives their answers, in order. Ends when all are answered: a follower that vanishes
 /// after its last answer would not close the connection.
@@ -135,9 +137,9 @@ async fn send<S>(
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    let (mut requests, mut told) = (requests.fuse(), None);
+    let (mut requests, mut told) = (requests.fuse().peekable(), None);
     // The permit comes before the next request is taken: while none is free, openraft gathers entries.
-    while let Ok(permit) = window.free.acquire().await {
+    while let Ok(permit) = finishing_reads(&mut requests, window.free.acquire()).await {
         let Some(mut request) = next_request(&mut requests).await else {
             break;
         };
@@ -151,9 +153,29 @@ where
         postpone_commit(&mut request, &mut told);
         window.sent(permit);
         let (message, payloads) = append_to_pb(request);
-        outgoing.send(&message, payloads).await?;
+        finishing_reads(&mut requests, outgoing.send(&message, payloads)).await?;
     }
     Ok(())
+}
+
+/// Waits for the follower. If that takes long, the next request is read meanwhile.
+///
+/// IMPORTANT: an earlier poll may have begun that read. openraft holds a lock until the read ends,
+/// and after a change of leader its core waits for that lock.
+async fn finishing_reads<S: Stream + Unpin, T>(
+    requests: &mut Peekable<S>,
+    wait: impl Future<Output = T>,
+) -> T {
+    let read = async {
+        time::sleep(READ_ON_AFTER).await;
+        Pin::new(requests).peek().await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        done = wait => done,
+        never = read => never,
+    }
 }
 
 /// Adds later requests to a small one, for as long as the others commit without its follower.
@@ -258,6 +280,23 @@ mod tests {
     use tokio_stream::wrappers::UnboundedReceiverStream;
 
     type Request = AppendEntriesRequest<TypeConfig>;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_that_hangs_does_not_keep_the_logs_reader_locked() {
+        let lock = tokio::sync::Mutex::new(());
+        let read = async {
+            let _locked = lock.lock().await;
+            time::sleep(Duration::from_millis(1)).await;
+            7
+        };
+        let mut requests = Box::pin(futures::stream::once(read)).peekable();
+        assert_eq!(requests.next().now_or_never(), None);
+        assert!(lock.try_lock().is_err());
+
+        let unlocked = finishing_reads(&mut requests, lock.lock());
+        assert!(time::timeout(2 * READ_ON_AFTER, unlocked).await.is_ok());
+        assert_eq!(requests.next().await, Some(7));
+    }
 
     fn log_id(index: u64) -> LogId {
         LogId {

@@ -15,6 +15,12 @@ use crate::storage::StorageError;
 /// Keys that one part examines at most.
 const PART_KEYS: usize = 10_000;
 
+#[cfg(test)]
+thread_local! {
+    /// How many keys of chunks in segments this thread has examined.
+    pub(super) static EXAMINED_KEYS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// A position among the chunks of all journals, in the order of their keys.
 pub(super) type Position = (JournalId, Offset);
 
@@ -68,6 +74,8 @@ impl Database {
             entries.next();
         }
         entries.status().map_err(rocks("read", &self.path))?;
+        #[cfg(test)]
+        EXAMINED_KEYS.set(EXAMINED_KEYS.get() + keys);
         Ok(part)
     }
 

@@ -396,6 +396,47 @@ fn segments_go_with_what_removed_journals_had_and_what_is_left_in_them_is_moved(
     }
 }
 
+/// How many keys three snapshots examine, each of which frees a removed journal's space. Another
+/// journal has so many chunks.
+fn keys_examined_to_free_space(other_chunks: usize) -> [usize; 3] {
+    let mut it = drain::Fixture::new(64 << 20);
+    it.driver.log.one_in = 1;
+    let [other, kept] = it.journals;
+    for _ in 0..other_chunks / 50 {
+        for _ in 0..50 {
+            it.driver.append(other, &[1; 5000]);
+        }
+        it.driver.write();
+    }
+
+    ["first", "second", "third"].map(|name| {
+        let removed = it.driver.open_journal(name);
+        for _ in 0..50 {
+            it.driver.append(kept, &[2; 5000]);
+            it.driver.append(removed, &vec![3; 40_000]);
+            it.driver.write();
+        }
+        it.driver.delete(removed);
+        it.driver.write();
+
+        walk::EXAMINED_KEYS.set(0);
+        it.store.snapshot(&it.dir.path().join(name)).unwrap();
+        walk::EXAMINED_KEYS.get()
+    })
+}
+
+#[test]
+fn freeing_space_examines_no_more_keys_in_a_state_of_ten_times_the_size() {
+    let (small, large) = (
+        keys_examined_to_free_space(200),
+        keys_examined_to_free_space(2000),
+    );
+    // After a start, the first snapshot may examine all keys.
+    assert!(small[2] > 0 && large[2] <= 2 * small[2], "{small:?} {large:?}");
+    assert!(large[2] < 200, "{large:?}");
+    eprintln!("{small:?} {large:?}");
+}
+
 /// As when the log is on another file system.
 #[test]
 fn large_chunks_that_cannot_stay_in_the_log_are_freed_like_those_that_can() {
