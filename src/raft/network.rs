@@ -449,7 +449,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let image = snapshot.snapshot.clone();
         self.transfers
             .begin(self.target, (snapshot.meta.clone(), image.clone()));
-        let sent = send_snapshot(client, self.peers.header(self.target), vote, snapshot, self.wal.clone());
+        let sent = send_snapshot(
+            client,
+            self.peers.header(self.target),
+            vote,
+            snapshot,
+            self.wal.clone(),
+        );
         let mut purged = self.transfers.watch_purged();
         let mut cancel = std::pin::pin!(cancel);
         let sent = tokio::select! {

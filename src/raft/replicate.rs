@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, StreamExt, stream::{FusedStream, Peekable}};
+use futures::{
+    FutureExt, Stream, StreamExt,
+    stream::{FusedStream, Peekable},
+};
 use openraft::{
     EntryPayload,
     raft::{AppendEntriesRequest, AppendResult},

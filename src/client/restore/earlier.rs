@@ -54,7 +54,9 @@ impl Client {
                     None => (Found::find(&client, &options, goal).await?, None),
                 };
                 Ok((
-                    client.copy_found(options.clone(), found, on_progress).await?,
+                    client
+                        .copy_found(options.clone(), found, on_progress)
+                        .await?,
                     located,
                 ))
             })

@@ -6,7 +6,10 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::convert::view_stat;
 use crate::{
-    codec::{ops::padding, wire::metadata::{self, Background}},
+    codec::{
+        ops::padding,
+        wire::metadata::{self, Background},
+    },
     domain::{Journal, JournalRef, Offset, OffsetRange, State, history::View},
     env::task,
     node::{context::ActiveNode, status::NodeError},
@@ -45,10 +48,22 @@ impl Wanted {
     }
 
     /// Whether a read yields to commits. A short one never does, so that standbys do not lag.
-    pub(super) fn yields(self, state: &State, journal: &Journal, range: OffsetRange, now_unix_ms: u64) -> bool {
-        let is_running = || state.lease(journal.owner).is_some_and(|it| it.is_renewed(now_unix_ms));
+    pub(super) fn yields(
+        self,
+        state: &State,
+        journal: &Journal,
+        range: OffsetRange,
+        now_unix_ms: u64,
+    ) -> bool {
+        let is_running = || {
+            state
+                .lease(journal.owner)
+                .is_some_and(|it| it.is_renewed(now_unix_ms))
+        };
         range.to.since(range.from) >= READ_BYTES as u64
-            && self.background.is_some_and(|it| it == Background::Copy || is_running())
+            && self
+                .background
+                .is_some_and(|it| it == Background::Copy || is_running())
     }
 
     /// The log index of the worker's last takeover, if the call is part of the restore that follows it. A restore of an earlier release

@@ -4,6 +4,9 @@
 //! thread keeps syncing, other threads' writes to other files therefore get a small window: such a
 //! write is answered once all but that many bytes of its file are durable. The journal's order
 //! does not change.
+//!
+//! Even a small window keeps a cloud disk at its limit of bandwidth. So while one sync follows the
+//! other, a delayed write also leaves the disks to the syncs for a multiple of its wait.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -30,6 +33,12 @@ const EXPECTED_FOR: Duration = Duration::from_secs(1);
 /// A sync that waits longer is not waiting for a backlog, but for the end of an outage.
 const OUTAGE: Duration = Duration::from_secs(5);
 
+/// A sync that begins so soon after the previous one continues a series.
+const SERIES_GAP_MAX: Duration = Duration::from_millis(10);
+/// During a series of so many syncs, a delayed write rests for so many times its wait.
+const SERIES_MIN: u32 = 4;
+const RESTS: u32 = 2;
+
 /// Writes to further files get no window.
 const FILES_MAX: usize = 64;
 /// A write counts as at least so many bytes, which bounds the number of writes in a window.
@@ -42,10 +51,12 @@ pub(in crate::run) struct Access {
     pub(in crate::run) thread: u32,
 }
 
-/// Delays the answer to a write until the journal is durable up to `end`, or for `at_most`.
+/// Delays the answer to a write until the journal is durable up to `end`, and then for `rests`
+/// times as long. Both together take `at_most`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::run) struct Delay {
     end: Offset,
+    rests: u32,
     at_most: Duration,
 }
 
@@ -57,6 +68,9 @@ pub(super) struct BulkWriters {
     /// The usual time of a sync that waits for no bulk writer.
     round_trip: Duration,
     has_delayed: bool,
+    /// How many syncs have followed each other closely, and when the last one ended.
+    series: u32,
+    ended_at: Option<Instant>,
     /// For each inode, the writes that are not durable yet.
     files: HashMap<usize, InFlight>,
 }
@@ -86,12 +100,18 @@ impl InFlight {
 impl BulkWriters {
     fn sync_begins(&mut self, by: Access) {
         self.sync = Some((by, Instant::now() + OUTAGE));
+        self.series = match self.ended_at {
+            Some(at) if at.elapsed() > SERIES_GAP_MAX => 0,
+            _ => self.series.saturating_add(1),
+        };
+        self.ended_at = None;
     }
 
     fn sync_ends(&mut self, took: Duration) {
         if let Some((_, until)) = &mut self.sync {
             *until = Instant::now() + EXPECTED_FOR;
         }
+        self.ended_at = Some(Instant::now());
 
         // A sync behind a full window takes longer the larger that is, so it must not enlarge it.
         if !std::mem::take(&mut self.has_delayed) || took < self.round_trip {
@@ -136,7 +156,15 @@ impl BulkWriters {
 
         self.has_delayed = true;
         let at_most = Duration::from_micros(bytes * 1_000_000 / RATE_MIN);
-        Some(Delay { end, at_most })
+        let goes_on = self
+            .ended_at
+            .is_none_or(|at| at.elapsed() <= SERIES_GAP_MAX);
+        let rests = RESTS * u32::from(goes_on && self.series >= SERIES_MIN);
+        Some(Delay {
+            end,
+            rests,
+            at_most,
+        })
     }
 }
 
@@ -186,13 +214,24 @@ impl LiveVolume {
         wait: Wait,
         answer: impl FnOnce(Waited) + Send + 'static,
     ) {
-        let Some(Delay { end, at_most }) = delay else {
+        let Some(Delay {
+            end,
+            rests,
+            at_most,
+        }) = delay
+        else {
             return self.when_durable(wait, answer);
         };
         let live = self.clone();
         self.runtime.spawn(async move {
-            // The delay promises nothing. The next `fsync` reports a failure of the mirror.
-            let _ = time::timeout(at_most, live.mirror.wait_durable(end)).await;
+            let yielding = async {
+                let began = Instant::now();
+                // The delay promises nothing. The next `fsync` reports a failure of the mirror.
+                if live.mirror.wait_durable(end).await.is_ok() && rests > 0 {
+                    time::sleep(began.elapsed() * rests).await;
+                }
+            };
+            let _ = time::timeout(at_most, yielding).await;
             live.when_durable(wait, answer);
         });
     }
@@ -257,13 +296,40 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_write_rests_only_during_a_series_of_syncs() {
+        let mut writers = BulkWriters::default();
+        let rests = |writers: &mut BulkWriters| {
+            let delay = writers.wrote(BULK, Offset(0), Offset(1 << 20), Offset(0));
+            delay.unwrap().rests
+        };
+
+        for (gap, expected) in [(2 * SERIES_GAP_MAX, 0), (SERIES_GAP_MAX / 2, RESTS)] {
+            for _ in 0..=SERIES_MIN {
+                time::sleep(gap).await;
+                writers.sync_begins(LOG);
+                writers.sync_ends(Duration::from_millis(1));
+            }
+            assert_eq!(rests(&mut writers), expected);
+        }
+        time::sleep(2 * SERIES_GAP_MAX).await;
+        assert_eq!(rests(&mut writers), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn delays_and_the_number_of_files_are_bounded() {
         let mut writers = BulkWriters::default();
         writers.sync_begins(LOG);
         let (start, end) = (Offset(0), Offset(1 << 20));
         let at_most = Duration::from_millis(250);
         let delay = writers.wrote(BULK, start, end, start);
-        assert_eq!(delay, Some(Delay { end, at_most }));
+        assert_eq!(
+            delay,
+            Some(Delay {
+                end,
+                rests: 0,
+                at_most
+            })
+        );
 
         for inode in 10..1000 {
             writers.wrote(Access { inode, ..BULK }, start, Offset(100), start);

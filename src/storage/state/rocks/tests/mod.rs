@@ -432,7 +432,10 @@ fn freeing_space_examines_no_more_keys_in_a_state_of_ten_times_the_size() {
         keys_examined_to_free_space(2000),
     );
     // After a start, the first snapshot may examine all keys.
-    assert!(small[2] > 0 && large[2] <= 2 * small[2], "{small:?} {large:?}");
+    assert!(
+        small[2] > 0 && large[2] <= 2 * small[2],
+        "{small:?} {large:?}"
+    );
     assert!(large[2] < 200, "{large:?}");
     eprintln!("{small:?} {large:?}");
 }
