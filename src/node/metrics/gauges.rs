@@ -116,6 +116,14 @@ fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
 }
 
 fn stores(context: &NodeContext, status: &pb::StatusResponse, scrape: &mut Scrape) {
+    let reads = context
+        .active()
+        .map(|it| it.router.group().wal().background_reads());
+    scrape.add(
+        "background_reads",
+        "Parts read for downloads that no program waits for, which yield to commits",
+        ConstCounter::new(reads.unwrap_or(0)),
+    );
     let (state_bytes, damaged, corrupt_reads) = context.active().map_or((0, 0, 0), |active| {
         let group = active.router.group();
         let store = group.view().store();

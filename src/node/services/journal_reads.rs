@@ -184,16 +184,7 @@ pub(super) async fn send_range(
         if !is_the_same || view.installs() != installs || !installs.is_multiple_of(2) {
             return Err(cut(journal));
         }
-        let chunks = chunks.map_err(|source| match source {
-            StorageError::JournalDamaged { journal: id, .. } => {
-                view.store().found_damaged(id);
-                NodeError::DamagedJournal {
-                    journal: journal.to_string(),
-                    source,
-                }
-            }
-            other => other.into(),
-        })?;
+        let chunks = chunks.map_err(|source| failed(active, journal, source))?;
         for chunk in join_small(chunks) {
             let crc32c = crc32c::crc32c(&chunk.data);
             let at = from;
@@ -212,6 +203,18 @@ pub(super) async fn send_range(
         }
     }
     Ok(())
+}
+
+/// Starts the repair if a read has failed because of corruption.
+fn failed(active: &ActiveNode, journal: &JournalRef, source: StorageError) -> NodeError {
+    let StorageError::JournalDamaged { journal: id, .. } = source else {
+        return source.into();
+    };
+    active.router.group().view().store().found_damaged(id);
+    NodeError::DamagedJournal {
+        journal: journal.to_string(),
+        source,
+    }
 }
 
 /// The first part of a range in the padding of a folded journal.

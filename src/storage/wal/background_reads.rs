@@ -4,7 +4,10 @@
 //! So while the log takes commits, downloads that no program waits for read one part at a time.
 //! After each part, the disk is left to the log for twice as long as the read took.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use super::{Wal, writer::SMALL_WRITE_BYTES};
 use crate::env::{
@@ -29,6 +32,7 @@ pub(super) struct BackgroundReads {
     commits: Mutex<[Option<Instant>; COMMITS]>,
     /// Locked during a read. Holds the end of the rest after the previous one.
     turn: tokio::sync::Mutex<Option<Instant>>,
+    count: AtomicU64,
 }
 
 impl BackgroundReads {
@@ -70,7 +74,14 @@ impl Wal {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let read = async { task::blocking(read).await };
-        self.shared.background_reads.in_turn(read).await
+        let reads = &self.shared.background_reads;
+        reads.count.fetch_add(1, Relaxed);
+        reads.in_turn(read).await
+    }
+
+    /// How many parts were read in the background since the log was opened.
+    pub(crate) fn background_reads(&self) -> u64 {
+        self.shared.background_reads.count.load(Relaxed)
     }
 }
 

@@ -142,6 +142,43 @@ async fn commits_get_a_prepared_segment_and_bulk_writes_do_not() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_downloads_that_no_program_waits_for_yield() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start(1).await;
+    let hosts = [1, 2, 3, 4].map(|it| Host::new(&cluster, it));
+    let mut counted = 0.0;
+    let mut yielded = async || {
+        let (_, text) = cluster.nodes[0].get("/metrics").await.unwrap();
+        let count = dos_cluster_tests::http::samples(&text)["dos_background_reads_total"];
+        count - std::mem::replace(&mut counted, count)
+    };
+    let fill = "$RUN -- sh -c 'head -c 4M /dev/urandom > /srv/shop/table'";
+    hosts[0].sh(fill).await;
+
+    phase("a standby while no host runs the program");
+    let holder = hosts[1].hold("--standby --lease 30s", "", "").await;
+    assert!(yielded().await < 1.0);
+
+    phase("a standby beside the program, and a copy");
+    let standby = hosts[2].stand_by("").await;
+    assert!(yielded().await >= 7.0);
+    hosts[0]
+        .sh("$BIN restore shop/db --copy --to /srv/copy")
+        .await;
+    assert!(yielded().await >= 7.0);
+
+    phase("a restore that takes the worker over");
+    drop((standby, holder));
+    hosts[3]
+        .sh("$BIN restore shop/db --force --to /srv/copy")
+        .await;
+    assert!(yielded().await < 1.0);
+    cluster.finish().await;
+}
+
 /// The bytes that a server has read from files, with or without the page cache.
 fn read_bytes(node: &TestNode) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
