@@ -345,8 +345,7 @@ impl Writer {
         let end = *written as usize + bytes;
         let grows = segment.file_bytes.load(Ordering::Relaxed) < end as u64;
         self.small_bytes = if bytes <= SMALL_WRITE_BYTES {
-            let all = &self.shared.small_bytes;
-            all.fetch_add(bytes as u64, Ordering::Relaxed);
+            self.shared.note_small_write(bytes);
             self.small_bytes.saturating_add(bytes)
         } else {
             0

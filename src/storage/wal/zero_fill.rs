@@ -16,6 +16,7 @@ use std::{
 use super::{
     Wal,
     block_buffer::BlockBuffer,
+    memory::SharedLog,
     segment::{ROOM_FOR_SPARES, list, spare_path},
 };
 use crate::env::{fs, rng};
@@ -23,6 +24,9 @@ use crate::env::{fs, rng};
 const PREFIX: &str = "zeros-";
 /// A prepared segment is shorter than others, so that it is ready soon after commits have begun.
 const PREPARED_BYTES_MAX: usize = 16 << 20;
+/// Shorter writes seldom make a segment longer, because the writer then adds zeros ahead of them.
+/// Preparing a spare would delay more of them than it spares.
+const WRITE_BYTES_MIN: usize = 2 << 10;
 /// The size of one write of zeros. A commit may have to wait for one of them.
 pub(crate) const STEP_BYTES: u32 = 256 << 10;
 
@@ -126,8 +130,17 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+impl SharedLog {
+    pub(super) fn note_small_write(&self, bytes: usize) {
+        if bytes >= WRITE_BYTES_MIN {
+            self.small_bytes.fetch_add(bytes as u64, Relaxed);
+        }
+    }
+}
+
 impl Wal {
-    /// The bytes of all small writes since the log was opened, which are mostly those of commits.
+    /// The bytes of small writes since the log was opened, which are mostly those of commits. The
+    /// shortest writes do not count.
     pub(crate) fn small_bytes(&self) -> u64 {
         self.shared.small_bytes.load(Relaxed)
     }
