@@ -15,6 +15,9 @@ pub(super) struct MemoryBudget {
     pub(super) log: usize,
     /// The state store's caches.
     pub(super) state: usize,
+    /// The list of what one call of `ReadFiles` reads next. Only volumes with very many files or
+    /// writes fill it.
+    pub(super) file_read: usize,
 }
 
 impl MemoryBudget {
@@ -30,6 +33,7 @@ impl MemoryBudget {
             appends: part(16, 8 * MIB, 64 * MIB),
             log: part(8, 8 * MIB, 64 * MIB),
             state: part(4, 8 * MIB, config.state_memory_bytes),
+            file_read: part(32, 8 * MIB, 32 * MIB),
         }
     }
 }

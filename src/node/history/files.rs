@@ -38,6 +38,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 const TAKEN_WITHIN: Duration = Duration::from_secs(120);
 /// Most memory for the indexes that one read of all files makes. Only volumes are indexed in advance.
 const INDEX_BYTES_MAX: u64 = 64 << 20;
+const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
 
 type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
 
@@ -48,6 +49,8 @@ pub(in crate::node) struct ReadPermits {
     long: Semaphore,
     data: Semaphore,
     all: Semaphore,
+    /// A scrub may take hours, so no other waits in line behind it.
+    scrubs: Semaphore,
     /// These calls have a turn, or wait for one.
     calls: Arc<Semaphore>,
 }
@@ -58,6 +61,7 @@ impl Default for ReadPermits {
             long: Semaphore::new(2),
             data: Semaphore::new(4),
             all: Semaphore::new(4),
+            scrubs: Semaphore::new(2),
             calls: Semaphore::new(64).into(),
         }
     }
@@ -100,6 +104,16 @@ fn data_bytes(part: &FilePart) -> u64 {
     }
 }
 
+/// How long a scrub rests after it has read these parts.
+fn scrub_rest(parts: &[FilePart]) -> Duration {
+    let read_bytes = |part: &FilePart| match &part.content {
+        Some(Content::Hash(hash)) => hash.length.into(),
+        _ => data_bytes(part),
+    };
+    let bytes: u64 = parts.iter().map(read_bytes).sum();
+    Duration::from_micros(bytes * 1_000_000 / SCRUB_BYTES_PER_SECOND)
+}
+
 /// Why a read ends early.
 enum End {
     /// The host has gone, or does not read.
@@ -120,11 +134,17 @@ impl FilesRead {
     pub(in crate::node) fn accept(
         context: Arc<NodeContext>,
         active: Arc<ActiveNode>,
-        request: ReadFilesRequest,
+        mut request: ReadFilesRequest,
         output: Output,
     ) -> Result<Self, NodeError> {
         let keeper = Keeper::new(context, active);
         let name = journal_from_pb(request.journal.clone())?;
+        if let Some(since) = request.ranges_since
+            && request.since.replace(since).is_some()
+        {
+            return Err(refusal(&name, "both `since` and `ranges_since` are given"));
+        }
+
         let (new, old) = views(&keeper.view().read(), &name, &request)?;
         let call = keeper.context.file_reads.calls.clone().try_acquire_owned();
         let views = old.iter().chain([&new]);
@@ -206,7 +226,12 @@ impl FilesRead {
             it if it.all => &permits.all,
             _ => &permits.data,
         };
-        let _turn = self.keep_alive(turns.acquire()).await?;
+        let _turn = match self.request.is_scrub {
+            true => permits.scrubs.try_acquire().ok(),
+            false => self.keep_alive(turns.acquire()).await?.ok(),
+        }
+        .ok_or(End::Refused(TOO_MANY_READERS))?;
+
         let (mut work, position) = self.begin().await?;
         loop {
             let parts;
@@ -217,6 +242,10 @@ impl FilesRead {
             let Some(parts) = parts? else {
                 return self.send(Vec::new(), Some(position)).await;
             };
+            if self.request.is_scrub {
+                time::sleep(scrub_rest(&parts)).await;
+            }
+
             let later_bytes = match &work {
                 Work::Parts(it) => it.left_bytes(),
                 Work::Records(_) => 0,
@@ -260,7 +289,8 @@ impl FilesRead {
         if old.iter().chain([&new]).any(|it| it.open_group().is_some()) {
             return Err(End::Refused("a host is replacing all of them"));
         }
-        let extract = Extract::new(&self.request, &new, old.as_deref(), Bounds::PATCH);
+        let bounds = Bounds::of_extract(self.keeper.context.memory.file_read);
+        let extract = Extract::new(&self.request, &new, old.as_deref(), bounds);
         Ok((Work::Parts(extract.into()), new.end()))
     }
 

@@ -2,6 +2,9 @@
 //!
 //! Stored bytes never change. So a range is equal at two positions if both have it from the same place in the store, and the indexes
 //! alone tell what may differ.
+//!
+//! Hashes need all data. If its ranges do not fit into memory, the indexes are swept once for each
+//! section of the journal. Going by paths instead would read a stored chunk again for each file in it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,6 +16,7 @@ use ring::digest::{SHA256, digest};
 
 use super::{
     Bounds, Source, Walk,
+    index::Indexed,
     sweep::{Found, STEP_COUNT, Sweep},
     window::{Fill, Plan},
 };
@@ -26,6 +30,8 @@ use crate::{
 pub(crate) const RANGES_MAX: usize = 30_000;
 /// A host fetches so much for one wrong byte.
 pub(crate) const HASHED_BYTES_MAX: usize = 64 << 10;
+/// An index has at least about so many bytes for each range that it adds to a plan.
+const INDEX_BYTES_PER_RANGE: u64 = 6;
 
 pub(crate) fn hash(data: &[u8]) -> BlockHash {
     BlockHash {
@@ -42,6 +48,7 @@ pub(crate) fn hash(data: &[u8]) -> BlockHash {
 /// The files at one position, read from front to back.
 #[derive(Debug)]
 struct Files {
+    pieces: Vec<Indexed>,
     sweep: Sweep,
     layout: Layout,
     peeked: Option<Found>,
@@ -49,11 +56,34 @@ struct Files {
 
 impl Files {
     fn new(walk: &Walk) -> Self {
+        let pieces = walk.pieces();
         Self {
-            sweep: Sweep::new(&walk.pieces(), |_| false),
+            sweep: Sweep::new(&pieces, |_| false),
+            pieces,
             layout: walk.layout.clone(),
             peeked: None,
         }
+    }
+
+    fn go_to_front(&mut self) {
+        self.sweep = Sweep::new(&self.pieces, |_| false);
+        self.peeked = None;
+    }
+
+    /// Divides the journal between pieces, into sections of about so many ranges.
+    fn sections(&self, ranges_max: usize) -> VecDeque<Range<u64>> {
+        let bytes_max = (ranges_max as u64).saturating_mul(INDEX_BYTES_PER_RANGE);
+        let mut sections = VecDeque::new();
+        let (mut from, mut bytes) = (0, 0);
+        for piece in &self.pieces {
+            if bytes > 0 && bytes + piece.index.bytes() > bytes_max {
+                sections.push_back(from..piece.range.from.0);
+                (from, bytes) = (piece.range.from.0, 0);
+            }
+            bytes += piece.index.bytes();
+        }
+        sections.push_back(from..u64::MAX);
+        sections
     }
 
     fn peek<S: Source>(&mut self, source: &mut S) -> Result<Option<&Found>, S::Error> {
@@ -134,9 +164,15 @@ pub(crate) struct Extract {
     new: Files,
     old: Option<Files>,
     wanted: BTreeMap<Bytes, Vec<Range<u64>>>,
+    /// Whether `old` narrows the wanted ranges down, instead of adding to them.
+    is_narrowed: bool,
     selects_all: bool,
     gives_hashes: bool,
     bounds: Bounds,
+    /// The part of the journal whose data this sweep takes. The first sweep also gives the lengths
+    /// and the holes.
+    section: Range<u64>,
+    later_sections: VecDeque<Range<u64>>,
     current: Option<Current>,
     plan: Plan,
     /// The data in the plan.
@@ -146,7 +182,7 @@ pub(crate) struct Extract {
 }
 
 impl Extract {
-    /// The walks end at the request's `position` and at its `since`. Both must be of one journal.
+    /// The walks end at the request's `position` and at its `since` or `ranges_since`. Both must be of one journal.
     pub(crate) fn new(
         request: &ReadFilesRequest,
         new: &Walk,
@@ -158,10 +194,19 @@ impl Extract {
             let ranges = wanted.entry(range.path.clone()).or_default();
             ranges.push(range.from..range.to);
         }
+
+        let new = Files::new(new);
+        let mut sections = match request.hashes && old.is_none() {
+            true => new.sections(bounds.ranges),
+            false => VecDeque::new(),
+        };
         Self {
-            new: Files::new(new),
+            new,
             old: old.map(Files::new),
             wanted,
+            is_narrowed: request.ranges_since.is_some(),
+            section: sections.pop_front().unwrap_or(0..u64::MAX),
+            later_sections: sections,
             selects_all: request.all || request.hashes,
             gives_hashes: request.hashes,
             bounds,
@@ -196,7 +241,12 @@ impl Extract {
             self.is_copying = false;
         }
         if self.is_swept {
-            return Ok(None);
+            let Some(section) = self.later_sections.pop_front() else {
+                return Ok(None);
+            };
+            self.section = section;
+            self.new.go_to_front();
+            self.is_swept = false;
         }
         for _ in 0..STEP_COUNT {
             match self.current.take().filter(|it| !it.rest.is_empty()) {
@@ -219,7 +269,8 @@ impl Extract {
         parts: &mut Vec<FilePart>,
     ) -> Result<(), S::Error> {
         let mut next = self.wanted.keys().next().cloned();
-        if next.is_none() && self.old.is_none() && !self.selects_all {
+        let selects_changes = self.old.is_some() && !self.is_narrowed;
+        if next.is_none() && !selects_changes && !self.selects_all {
             self.is_swept = true;
             return Ok(());
         }
@@ -245,11 +296,11 @@ impl Extract {
         let mut wanted = self.wanted.remove(&path).unwrap_or_default();
         wanted.extend(self.selects_all.then_some(0..u64::MAX));
         wanted.sort_by_key(|it| it.start);
-        if is_resized || !wanted.is_empty() {
+        if self.section.start == 0 && (is_resized && selects_changes || !wanted.is_empty()) {
             let content = length.map_or(Content::IsMissing(true), Content::Length);
             parts.push(part(&path, 0, content));
         }
-        self.current = (self.old.is_some() || !wanted.is_empty()).then(|| Current {
+        self.current = (selects_changes || !wanted.is_empty()).then(|| Current {
             path,
             rest: 0..length.unwrap_or(0),
             wanted: wanted.into(),
@@ -270,11 +321,15 @@ impl Extract {
         end = end.min(new_end).min(file.rest.end);
         if let Some(files) = &mut self.old {
             let (old, old_end) = files.source_at(at, source)?;
-            is_selected |= files.place(old) != self.new.place(new);
+            let differs = files.place(old) != self.new.place(new);
+            is_selected = match self.is_narrowed {
+                true => is_selected && differs,
+                false => is_selected || differs,
+            };
             end = end.min(old_end);
         }
         match new {
-            _ if !is_selected => {}
+            _ if !is_selected || !self.section.contains(&new.unwrap_or(0)) => {}
             Some(source) => {
                 // Pages of zeros are sent too, because the host may have other bytes there.
                 let fill = Fill::Data {

@@ -95,6 +95,14 @@ impl Bounds {
         ranges: 1 << 18,
         window_bytes: 4 << 20,
     };
+
+    /// Those of an [`Extract`] that may take so much memory for its ranges.
+    pub(crate) fn of_extract(memory_bytes: usize) -> Self {
+        Self {
+            ranges: memory_bytes / window::PART_MEMORY_BYTES,
+            ..Self::PATCH
+        }
+    }
 }
 
 /// What a step of a fold has made.

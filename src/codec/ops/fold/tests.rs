@@ -251,10 +251,60 @@ pub(crate) fn extracted(
             .unwrap();
         walk
     };
-    let old = request.since.map(walk_to);
+    let old = request.since.or(request.ranges_since).map(walk_to);
     let mut extract = Extract::new(request, &walk_to(end(whole).0), old.as_ref(), bounds);
     let steps = std::iter::from_fn(|| extract.step(&mut Whole(whole.clone())).unwrap());
     steps.flatten().collect()
+}
+
+/// A journal that counts the bytes that are read of it.
+struct Metered(Whole, u64);
+
+impl Source for Metered {
+    type Error = Unfoldable;
+
+    fn records(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Unfoldable> {
+        self.1 += range.bytes();
+        self.0.records(range)
+    }
+
+    fn indexes(&mut self, range: OffsetRange) -> Result<Vec<Bytes>, Unfoldable> {
+        self.0.indexes(range)
+    }
+}
+
+#[test]
+fn hashes_read_a_journal_once_however_few_of_its_ranges_fit_into_memory() {
+    for pages in [1000_u64, 4000] {
+        // The pages are written in a scattered order.
+        let whole = encoded(Vec::from_iter((0..pages).map(|nth| Op::WriteV {
+            path: "table".into(),
+            offset: nth * 37 % pages * 512,
+            data: vec![1; 512].into(),
+        })));
+        let layout = State::default().layout(&journal(None));
+        let mut walk = Walk::new(layout, 16 << 10, Vec::new());
+        walk.push(vec![whole.clone()]).unwrap();
+
+        let request = crate::pb::ReadFilesRequest {
+            hashes: true,
+            ..Default::default()
+        };
+        let bounds = Bounds {
+            ranges: 128,
+            ..Bounds::PATCH
+        };
+        let mut extract = Extract::new(&request, &walk, None, bounds);
+        let mut source = Metered(Whole(whole.clone()), 0);
+        let parts = std::iter::from_fn(|| extract.step(&mut source).unwrap()).flatten();
+        let hashed_bytes = parts.map(|part| match part.content {
+            Some(crate::pb::file_part::Content::Hash(hash)) => u64::from(hash.length),
+            _ => 0,
+        });
+
+        assert_eq!(hashed_bytes.sum::<u64>(), pages * 512);
+        assert!(source.1 <= whole.len() as u64, "{pages}: {}", source.1);
+    }
 }
 
 /// Counts a journal with one piece for each list of changes, unless its index is too long for that.

@@ -16,6 +16,10 @@ const PART_BYTES_MAX: u32 = 1 << 20;
 const HEAD_BYTES: usize = 64;
 /// Shorter gaps between two parts are read with them.
 const GAP_BYTES_MAX: u64 = 64 << 10;
+/// Most bytes that are asked for at once. This is more than a store returns, so its answer ends
+/// with a whole chunk, and the next read need not check that chunk again.
+const RUN_BYTES_MAX: u64 = 4 << 20;
+pub(super) const PART_MEMORY_BYTES: usize = size_of::<Part>();
 
 /// The source of zeros, which sorts after all others.
 const NO_SOURCE: u64 = u64::MAX;
@@ -233,7 +237,7 @@ fn fill<E>(parts: &[Part], read: Read<'_, E>) -> Result<Vec<BytesMut>, E> {
 fn run_end(first: &Part, later: &[Part]) -> u64 {
     let mut end = first.source_end();
     for next in later {
-        if next.source - end > GAP_BYTES_MAX || end - first.source > u64::from(PART_BYTES_MAX) {
+        if next.source - end > GAP_BYTES_MAX || end - first.source > RUN_BYTES_MAX {
             break;
         }
         end = next.source_end();

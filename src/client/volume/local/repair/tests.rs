@@ -123,6 +123,26 @@ proptest! {
     }
 
     #[test]
+    fn the_changes_within_ranges_update_those_files_and_no_others(
+        journal in any_ops(40),
+        since in any::<Index>(),
+        wanted in any_ops(2),
+        bounds in any_bounds(),
+    ) {
+        let before = &journal[..since.index(journal.len() + 1)];
+        let whole_file = |op: &Op| pb::FileRange { path: op.path().clone(), from: 0, to: u64::MAX };
+        let ranges: Vec<_> = wanted.iter().map(whole_file).collect();
+        let [narrowed, whole] = [Some(encoded(before.to_vec()).len() as u64), None].map(|ranges_since| {
+            let copy = copy_with(before);
+            let mut files = Files::new(copy.path(), Some(made_by(before)));
+            let request = pb::ReadFilesRequest { ranges: ranges.clone(), ranges_since, ..Default::default() };
+            apply(&mut files, &journal, &request, bounds);
+            contents_of(copy.path())
+        });
+        prop_assert_eq!(narrowed, whole);
+    }
+
+    #[test]
     fn taking_back_what_the_program_did_meanwhile_gives_the_earlier_files_and_their_list(
         before in any_ops(20),
         later in any_ops(8),
