@@ -190,6 +190,12 @@ impl Beginning {
         }
         match reader.finish() {
             Tail::Clean => Ok(found),
+            // A kill has interrupted `advance`. The journal still has the records that it was to replace.
+            Tail::Torn { .. }
+                if fs::exists(&directory.join(NEW_FOLDED_FILE)).map_err(failed)? =>
+            {
+                Ok(found)
+            }
             Tail::Torn { .. } => Err(damaged()),
         }
     }
@@ -229,6 +235,58 @@ impl Beginning {
             &directory.join(NEW_FOLDED_FILE),
             encoded,
         )
+    }
+
+    /// Moves the beginning of a directory's journal to `at`, durably. The records before that have
+    /// `resized` these files. They are appended to the list, unless that would exceed `bytes_max`.
+    #[cfg(feature = "cli")]
+    pub(in crate::client) fn advance(
+        directory: &Path,
+        journal: &JournalName,
+        at: Offset,
+        resized: Vec<Op>,
+        bytes_max: u64,
+    ) -> Result<(), ClientError> {
+        let (path, unfinished) = (directory.join(FOLDED_FILE), directory.join(NEW_FOLDED_FILE));
+        let failed = |error| ClientError::local("write", &path, error);
+        let added = Self::encode_resized(resized.iter().cloned()).map_err(failed)?;
+        let can_append = Self::read_offset(directory, journal)? > Offset::ZERO
+            && !fs::exists(&unfinished).map_err(failed)?
+            && fs::metadata(&path).map_err(failed)?.len() + added.len() as u64 <= bytes_max;
+        if !can_append {
+            let mut made = Self::read(directory, journal)?.made;
+            for op in resized {
+                made.note(&op);
+            }
+            return Self { at, made }.write(directory, journal);
+        }
+
+        // The first record is as long for any offset.
+        let first = MadeFiles::default().encode(journal, at)?;
+        let append = || {
+            // IMPORTANT: this file tells a reader that the list may end within a record.
+            fs::open_or_create(&unfinished)?;
+            let file = fs::open_or_create(&path)?;
+            fs::write_all_at(&file, &added, file.metadata()?.len())?;
+            file.sync_data()?;
+            fs::write_all_at(&file, &first, 0)?;
+            file.sync_data()?;
+            fs::remove_unsynced(&unfinished)
+        };
+        append().map_err(failed)
+    }
+
+    /// The records that bring a list up to date, when they are appended to it.
+    #[cfg(feature = "cli")]
+    pub(in crate::client) fn encode_resized(
+        resized: impl IntoIterator<Item = Op>,
+    ) -> io::Result<BytesMut> {
+        let mut added = BytesMut::new();
+        for op in resized {
+            ops::encode(&OpRecord { tag: 0, op }, &mut added)
+                .map_err(|it| io::Error::other(it.to_string()))?;
+        }
+        Ok(added)
     }
 
     /// Writes it into a new directory, which is synced later, with all that is in it.

@@ -58,8 +58,8 @@ pub(crate) struct VolumeCopy {
     is_rewritten: bool,
     /// Spares the first examination and repair their work. Nothing may have changed the copy since that turn.
     pub(crate) last_turn: Option<LastTurn>,
-    /// From [`LastTurn::take_checksums`]. Without them, a server would scan the journal for the
-    /// former primary just while the new one is being promoted.
+    /// From [`LastTurn::take_checksums`], or from before a rewind. Without them, a server would scan
+    /// the journal for this host just while another one is being promoted.
     pub(crate) last_checksums: Option<(Offset, Box<format::TableChecksums>)>,
 }
 
@@ -103,11 +103,12 @@ impl VolumeCopy {
                     self.last_turn.take(),
                 ))
                 .await?;
-                if let Some((end, checksums)) = self.last_checksums.take()
-                    && let LocalVolume::Follows(replica) = &mut found.volume
-                    && replica.end() == end
-                {
-                    replica.checksums = Some(checksums);
+                let last = self.last_checksums.take();
+                if let LocalVolume::Follows(replica) = &mut found.volume {
+                    let end = replica.end();
+                    replica.checksums = last.and_then(|(at, it)| (at == end).then_some(it));
+                } else if let Some(repairable) = &mut found.repairable {
+                    repairable.checksums = last;
                 }
                 self.former = found.former.or(self.former);
                 self.note_damage(found.damage.take());
@@ -206,7 +207,10 @@ impl VolumeCopy {
                     self.hold = None;
                     return Ok(Some(end));
                 }
-                (Ok(None) | Err(ClientError::JournalCut { .. }), None) => self.known = None,
+                (Ok(None) | Err(ClientError::JournalCut { .. }), None) => {
+                    self.last_checksums = Some(replica.end()).zip(replica.checksums.take());
+                    self.known = None;
+                }
                 (Err(error), None) => return Err(error),
             }
         }

@@ -235,6 +235,7 @@ impl LiveVolume {
                     .trim()
                     .inspect_err(|error| self.causes.log(error))
                     .ok();
+                journal.save_checksums();
             }
         }
     }

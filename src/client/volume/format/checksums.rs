@@ -2,7 +2,7 @@
 //!
 //! A slot's own checksum cannot show that its block reads as zeros, or has older content. So a host
 //! gets the checksums from the cluster once, keeps them in memory, and updates them from each
-//! record. They never come from the host's disk.
+//! record. They are never taken from the host's own tables.
 
 use std::{io, ops::Range};
 
@@ -78,6 +78,24 @@ impl Default for TableChecksums {
 }
 
 impl TableChecksums {
+    /// The heads of the three tables, and those of the sets.
+    pub(crate) fn to_lists(&self) -> [Vec<u8>; 4] {
+        let [format, inodes, names] = self.tables.each_ref().map(|it| it.bytes.clone());
+        [format, inodes, names, self.sets.as_flattened().to_vec()]
+    }
+
+    /// The inverse of [`Self::to_lists`].
+    pub(crate) fn from_lists([format, inodes, names, sets]: [Vec<u8>; 4]) -> Self {
+        let mut checksums = Self {
+            sets: sets.as_chunks().0.to_vec(),
+            ..Self::default()
+        };
+        for (heads, bytes) in checksums.tables.iter_mut().zip([format, inodes, names]) {
+            heads.bytes = bytes;
+        }
+        checksums
+    }
+
     pub(crate) fn note(&mut self, op: &Op) {
         match op {
             Op::WriteV { path, offset, data } => self.write(path, *offset, data),

@@ -1,31 +1,71 @@
-//! Fetches the [checksums of a volume's tables](TableChecksums) from the cluster.
+//! Gets the [checksums of a volume's tables](TableChecksums): the [saved](super::saved) ones with what
+//! has changed since, or else all from the cluster.
 
+use std::{path::Path, sync::Arc};
+
+use super::saved::Saved;
 use crate::{
     client::{
         Client, ClientError,
+        local_journal::Segments,
         read_files::{Answer, FilesReader},
         volume::format::{TABLE_FILES, TableChecksums, data_path},
     },
     codec::ops::fold::RANGES_MAX,
-    domain::{Offset, WorkerRef, limits::TOO_MANY_READERS},
-    env::time::{self, Duration},
+    domain::{JournalRef, Offset, WorkerRef, limits::TOO_MANY_READERS},
+    env::{
+        task,
+        time::{self, Duration},
+    },
     pb::{self, file_part::Content},
 };
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Those after the records up to `end`. `None` if the servers do not serve them, as those of 0.3.0.
-pub(super) async fn fetch(
+/// Those after the records up to `end`, where the `local` journal of the copy in `directory` ends.
+/// `None` if the servers do not serve them, as those of 0.3.0.
+pub(super) async fn get(
+    client: &Client,
+    (journal, seen): (&JournalRef, &pb::JournalStat),
+    (directory, local): (&Path, Arc<Segments>),
+    end: Offset,
+) -> Result<Option<TableChecksums>, ClientError> {
+    if end == Offset::ZERO {
+        return Ok(Some(TableChecksums::default()));
+    }
+
+    let directory = directory.to_owned();
+    let saved = task::blocking(move || {
+        let saved = Saved::read(&directory).filter(|it| it.position() <= end)?;
+        Some((saved.position() == end && saved.is_of_local(&local), saved))
+    });
+    let earlier = match saved.await {
+        Some((true, current)) => return Ok(current.into_checksums()),
+        Some((false, saved)) if saved.is_of_cluster(client, journal).await? => {
+            Some(saved.position()).zip(saved.into_checksums())
+        }
+        _ => None,
+    };
+
+    if earlier.is_some()
+        && let Some(updated) = fetch(client, &journal.owner, seen, end, earlier).await?
+    {
+        return Ok(Some(updated));
+    }
+    tracing::info!(worker = %journal.owner, "fetching the cluster's tables to check the local copy");
+    fetch(client, &journal.owner, seen, end, None).await
+}
+
+/// Fetches the slots that have changed since an `earlier` position, or else all.
+async fn fetch(
     client: &Client,
     worker: &WorkerRef,
     journal: &pb::JournalStat,
     end: Offset,
+    earlier: Option<(Offset, TableChecksums)>,
 ) -> Result<Option<TableChecksums>, ClientError> {
-    let mut checksums = TableChecksums::default();
-    if end == Offset::ZERO {
-        return Ok(Some(checksums));
-    }
-
+    let (since, checksums) = earlier.unzip();
+    let mut checksums = checksums.unwrap_or_default();
     let cluster = client.cluster_id();
     let range = |path: String, to| pb::FileRange {
         path: path.into(),
@@ -34,6 +74,7 @@ pub(super) async fn fetch(
     };
     let request = |ranges: &[_]| pb::ReadFilesRequest {
         ranges: ranges.into(),
+        ranges_since: since.map(|it| it.0),
         ..pb::ReadFilesRequest::at(journal, end)
     };
     let tables = TABLE_FILES.map(|it| range(it.into(), u64::MAX));
@@ -76,7 +117,7 @@ async fn read(
     }
 }
 
-/// Follows a part with data or a hole.
+/// Follows a part of a file.
 pub(super) fn note_part(checksums: &mut TableChecksums, part: &pb::FilePart) {
     let pb::FilePart {
         path,
@@ -88,6 +129,8 @@ pub(super) fn note_part(checksums: &mut TableChecksums, part: &pb::FilePart) {
         Some(Content::Zeros(bytes)) => {
             checksums.clear(path, &(*offset..offset.saturating_add(*bytes)))
         }
+        Some(Content::Length(length)) => checksums.clear(path, &(*length..u64::MAX)),
+        Some(Content::IsMissing(_)) => checksums.clear(path, &(0..u64::MAX)),
         _ => {}
     }
 }

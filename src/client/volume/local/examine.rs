@@ -318,6 +318,7 @@ impl Examination<'_> {
             journal_id: self.seen.id,
             is_sound,
             last_turn: self.last_turn.take().zip(made).map(Box::new),
+            checksums: None,
         })
     }
 

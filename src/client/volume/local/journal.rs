@@ -2,7 +2,6 @@
 //! is undone, changes are sent only when the caller asks, and the local journal is freed as soon as it is durable.
 
 use std::{
-    collections::VecDeque,
     io,
     path::Path,
     sync::{
@@ -14,34 +13,23 @@ use std::{
 use super::{
     Affiliation, checksums,
     repair::{Draft, UndoLog},
+    saved::{Saved, Schedule},
+    trim::{Marks, trim},
 };
 use crate::{
     client::{
         Client, ClientError, MirrorHandle,
-        identity::{FOLDED_FILE, Provenance},
-        journaled_dir::{
-            FoldOptions, JournaledDir, JournaledDirOptions, Mode,
-            open::{COMPARED_BYTES, open},
-        },
-        local_journal::{Beginning, Local, SEGMENT_BYTES},
+        identity::Provenance,
+        journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Mode, open::open},
+        local_journal::Beginning,
         mirror,
         volume::format::{TableChecksums, Tree, Xattrs, journal_name},
     },
     codec::ops::{Op, OpRecord},
     domain::{Offset, OffsetRange, WorkerRef},
-    env::{
-        fs,
-        sync::Mutex,
-        time::{Duration, Instant},
-    },
+    env::{fs, sync::Mutex, task},
 };
 
-/// The local journal is trimmed in steps of at least this, and of at least [`STEP_BYTES_PER_FILE`]: each step lists all files.
-const STEP_BYTES: u64 = 16 << 20;
-const STEP_BYTES_PER_FILE: u64 = 1024;
-/// Smaller steps free the journal before the kernel writes it. Each takes two syncs, so they are rare.
-const SMALL_STEP_BYTES: u64 = 2 << 20;
-const SMALL_STEP_EVERY: Duration = Duration::from_millis(400);
 /// The upper half of a record's tag is the epoch that wrote it.
 pub(crate) const EPOCH_SHIFT: u32 = 32;
 /// Unsent changes are sent at this size in any case.
@@ -52,75 +40,6 @@ const AFTER_REMOVAL_BYTES: u64 = 64 << 10;
 
 /// More sets of attributes would delay a failover. The others are checked at their first use.
 const SETS_AT_START_MAX: usize = 256;
-
-/// Offsets at which records begin, about one a MiB: where the local journal can be made to begin.
-#[derive(Debug, Default)]
-pub(super) struct Marks {
-    begin: Offset,
-    later: VecDeque<Offset>,
-    trimmed_at: Option<Instant>,
-}
-
-impl Marks {
-    pub(super) fn note(&mut self, record: Offset) {
-        if record.since(*self.later.back().unwrap_or(&self.begin)) >= COMPARED_BYTES {
-            self.later.push_back(record);
-        }
-    }
-}
-
-/// Frees the local journal up to shortly before `durable`, if that is worth it.
-pub(super) fn trim(
-    directory: &Path,
-    local: &Mutex<Local>,
-    marks: &Mutex<Marks>,
-    durable: Offset,
-) -> Result<(), ClientError> {
-    let is_short = fs::available_bytes(directory).is_ok_and(|free| free < 4 * SEGMENT_BYTES);
-    let punches = fs::punches_without_writing(directory);
-    let (at, beginning, journal) = {
-        let local = local.lock();
-        let marks = marks.lock();
-        let has_rested = marks
-            .trimmed_at
-            .is_none_or(|it| it.elapsed() >= SMALL_STEP_EVERY);
-        let step = if punches && has_rested {
-            SMALL_STEP_BYTES
-        } else {
-            STEP_BYTES
-        };
-        let step = step.max(local.made.count() * STEP_BYTES_PER_FILE);
-        let at = marks
-            .later
-            .iter()
-            .rfind(|at| at.0 + COMPARED_BYTES <= durable.0);
-        let Some(&at) = at.filter(|at| is_short || at.since(marks.begin) >= step) else {
-            return Ok(());
-        };
-        // Encoded under the lock, because a copy of the list would take more memory.
-        (
-            at,
-            local.made.encode(&journal_name(), at)?,
-            local.journal.file(),
-        )
-    };
-    Beginning::write_encoded(FOLDED_FILE, directory, &beginning)?;
-    {
-        let mut marks = marks.lock();
-        marks.begin = at;
-        marks.trimmed_at = Some(Instant::now());
-        marks.later.retain(|later| *later > at);
-    }
-    // A segment that is removed whole need never reach the disk.
-    let to = if is_short || punches {
-        at
-    } else {
-        Offset(at.0 - at.0 % SEGMENT_BYTES)
-    };
-    journal
-        .release(to)
-        .map_err(|e| ClientError::local("release a part of", journal.path(), e))
-}
 
 /// The journal of a volume, open for writing.
 #[derive(Debug)]
@@ -135,6 +54,7 @@ pub(crate) struct VolumeJournal {
     tracked: Mutex<Weak<Mutex<UndoLog>>>,
     /// `None` if the servers do not serve them.
     pub(super) checksums: Mutex<Option<Box<TableChecksums>>>,
+    saving: Mutex<Schedule>,
 }
 
 impl VolumeJournal {
@@ -179,6 +99,7 @@ impl VolumeJournal {
             freed: Mutex::default(),
             tracked: Mutex::default(),
             checksums: Mutex::default(),
+            saving: Mutex::default(),
         })
     }
 
@@ -195,7 +116,8 @@ impl VolumeJournal {
                 .await?
                 .stat
                 .unwrap_or_default();
-            known = checksums::fetch(client, &journal.owner, &stat, self.end())
+            let local = (self.directory(), self.dir.local().journal.file());
+            known = checksums::get(client, (journal, &stat), local, self.end())
                 .await?
                 .map(Box::new);
         }
@@ -438,9 +360,33 @@ impl VolumeJournal {
         )
     }
 
+    /// Saves the checksums of the tables for the next start, if that is due. Blocks.
+    pub(crate) fn save_checksums(&self) {
+        if self.saving.lock().is_due(self.end())
+            && let Some(save) = self.saver()
+        {
+            save();
+        }
+    }
+
+    /// Copies the checksums as they are now. Writing them blocks, so it is left to the caller.
+    fn saver(&self) -> Option<impl FnOnce() + use<>> {
+        let local = self.dir.local();
+        let checksums = self.checksums.lock();
+        let checksums = checksums.as_deref().filter(|_| local.broken.is_none())?;
+        let saved = Saved::new(local.journal.length(), checksums);
+        self.saving.lock().note(&saved);
+
+        let (directory, journal) = (self.directory().to_owned(), local.journal.file());
+        Some(move || saved.write(&directory, &journal))
+    }
+
     /// As [`JournaledDir::close`]. Only when all is durable: a closed volume that differs from the cluster is never replaced.
     pub(crate) async fn close(self) -> Result<(), ClientError> {
         *self.affiliation.directory.lock() = None;
+        if let Some(save) = self.saver() {
+            task::blocking(save).await;
+        }
         self.dir.close().await
     }
 }

@@ -7,6 +7,7 @@
 //! journal   writes it                              affiliation   notes its cluster meanwhile
 //! repair    fetches what a stale one lacks         ranges    sets of ranges of its files
 //! checksums what its tables must contain           unsent    checks its records before they are sent
+//! saved     keeps that for the next process        trim      frees its journal
 //! lengths   which lengths its files must have
 //! ```
 
@@ -20,6 +21,8 @@ mod nearby;
 mod ranges;
 mod repair;
 mod replica;
+mod saved;
+mod trim;
 mod trust;
 mod unsent;
 mod verdict;
@@ -156,7 +159,9 @@ impl LocalVolume {
 
     /// Makes a volume that is in use count as damaged.
     pub(crate) fn distrust(directory: &Path) -> Result<(), ClientError> {
-        trust::withdraw(directory)
+        trust::withdraw(directory)?;
+        // If they were the cause, the repaired copy would fail its check again.
+        remove(directory, saved::FILE)
     }
 }
 

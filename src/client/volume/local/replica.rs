@@ -6,11 +6,12 @@ use std::{
 };
 
 use super::{
-    PARKED_FILE, checksums,
-    journal::{Marks, trim},
-    lengths,
+    PARKED_FILE, checksums, lengths,
     nearby::NearbyServer,
-    remove, trust,
+    remove,
+    saved::{Saved, Schedule},
+    trim::{Marks, trim},
+    trust,
     verify::{self, Verification},
 };
 use crate::{
@@ -65,6 +66,7 @@ pub(crate) struct Replica {
     pub(super) tree: Option<Tree>,
     /// Set once they are fetched.
     pub(in crate::client) checksums: Option<Box<TableChecksums>>,
+    saving: Schedule,
     nearby: NearbyServer,
     check_at: Instant,
     verify_not_before: Instant,
@@ -94,6 +96,7 @@ impl Replica {
             verification: None,
             tree: None,
             checksums: None,
+            saving: Schedule::default(),
             nearby: NearbyServer::default(),
             check_at: Instant::now(),
             verify_not_before: Instant::now(),
@@ -247,11 +250,11 @@ impl Replica {
 
     async fn check_tables(&mut self) -> Result<(), String> {
         if self.checksums.is_none() {
-            let end = self.end();
-            match Box::pin(checksums::fetch(
+            let (end, local) = (self.end(), self.local().journal.file());
+            match Box::pin(checksums::get(
                 &self.client,
-                &self.journal.owner,
-                &self.seen,
+                (&self.journal, &self.seen),
+                (&self.directory, local),
                 end,
             ))
             .await
@@ -282,6 +285,17 @@ impl Replica {
             .map_err(|it| it.to_string())
     }
 
+    async fn save_checksums(&mut self) {
+        let (end, journal) = (self.end(), self.local().journal.file());
+        if let Some(checksums) = &self.checksums
+            && self.saving.is_due(end)
+        {
+            let (saved, directory) = (Saved::new(end, checksums), self.directory.clone());
+            self.saving.note(&saved);
+            task::blocking(move || saved.write(&directory, &journal)).await;
+        }
+    }
+
     /// What a promotion need not read from the disk.
     pub(in crate::client) fn into_known(mut self) -> Option<(Beginning, Tree)> {
         let tree = self.tree.take().filter(has_many_files)?;
@@ -305,6 +319,7 @@ impl Replica {
             self.check(true).await;
             self.check_at = Instant::now() + CHECK_EVERY.max(100 * began.elapsed());
         }
+        self.save_checksums().await;
         if let Some(ended) = self.verification.take_if(|it| it.is_finished()) {
             match ended.outcome().await {
                 Ok(None) => tracing::info!("the local copy is the same as the cluster's"),

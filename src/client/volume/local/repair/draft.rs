@@ -2,17 +2,20 @@
 
 use std::{io, os::fd::AsRawFd, path::Path};
 
-use bytes::BytesMut;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat};
 
 use crate::{
-    client::{identity::FOLDED_FILE, local_journal::MadeFiles, volume::format::journal_name},
-    codec::ops::{self, Op, OpRecord},
+    client::{
+        identity::FOLDED_FILE,
+        local_journal::{Beginning, MadeFiles},
+        volume::format::journal_name,
+    },
+    codec::ops::Op,
     domain::Offset,
     env::fs::{self, File},
 };
 
-/// The file of a [`Beginning`](crate::client::local_journal::Beginning), without a name.
+/// The file of a [`Beginning`], without a name.
 #[derive(Debug)]
 pub(in crate::client::volume::local) struct Draft(File);
 
@@ -31,11 +34,7 @@ impl Draft {
 
     /// Makes it the beginning `at` that offset of a directory that has none, durably. The files were `resized` since it was written.
     pub(super) fn install(self, directory: &Path, at: Offset, resized: Vec<Op>) -> io::Result<()> {
-        let mut added = BytesMut::new();
-        for op in resized {
-            ops::encode(&OpRecord { tag: 0, op }, &mut added)
-                .map_err(|it| io::Error::other(it.to_string()))?;
-        }
+        let added = Beginning::encode_resized(resized)?;
         fs::write_all_at(&self.0, &added, self.0.metadata()?.len())?;
         // The first record is as long for any offset.
         let first = MadeFiles::default().encode(&journal_name(), at);

@@ -123,7 +123,6 @@ impl Files {
 
     fn note(&mut self, mut op: Op) {
         self.made.note(&op);
-        self.checksums.iter_mut().for_each(|it| it.note(&op));
         if let Some((_, resized)) = &mut self.draft {
             // A copy, because the path in a part keeps all of its message.
             let (Op::SetLength { path, .. } | Op::WriteV { path, .. } | Op::Remove { path }) =

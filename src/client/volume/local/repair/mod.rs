@@ -22,7 +22,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Replica, ranges::Ranges, trust, verify};
+use super::{Replica, ranges::Ranges, saved, trust, verify};
 use crate::{
     client::{
         Client, ClientError, WorkerIdentity,
@@ -33,7 +33,7 @@ use crate::{
         read_files::{Answer, FilesReader},
         restore::{OnProgress, RestorePhase, RestoreProgress},
         small_file,
-        volume::format::{DATA_DIR, TABLE_FILES, journal_name},
+        volume::format::{DATA_DIR, TABLE_FILES, TableChecksums, journal_name},
     },
     codec::ops::fold::RANGES_MAX,
     domain::{ByteSize, Epoch, JournalRef, Offset},
@@ -63,6 +63,8 @@ pub(crate) struct Repairable {
     pub(super) is_sound: bool,
     /// Set with its files, if it is sound and has just been written by this process.
     pub(super) last_turn: Option<Box<(LastTurn, MadeFiles)>>,
+    /// The checksums of its tables at the end of its journal, if this process has them.
+    pub(in crate::client::volume) checksums: Option<(Offset, Box<TableChecksums>)>,
 }
 
 struct Repair<'a> {
@@ -177,7 +179,11 @@ impl Repair<'_> {
         let Some(fork) = Fork::find(self.client, &self.journal, &self.directory).await? else {
             return Ok(None);
         };
-        let files = Files::new(&self.directory, Some(fork.made));
+        let mut files = Files::new(&self.directory, Some(fork.made));
+        // Only the host's disk says what the copy has changed after the fork, so the checksums
+        // must be from before that.
+        let checksums = self.copy.checksums.take();
+        files.checksums = checksums.and_then(|(at, it)| (at == fork.position).then_some(it));
         self.fetch(files, Some(fork.position), fork.changed)
             .await
             .map(Some)
@@ -381,6 +387,7 @@ fn remove_notes(directory: &Path) -> io::Result<()> {
         LOCK_FILE,
         REPAIRING_FILE,
         verify::DONE_FILE,
+        saved::FILE,
     ];
     for name in fs::list_dir(directory)? {
         if !own.iter().chain(&TABLE_FILES).any(|it| name == *it) {
