@@ -24,6 +24,10 @@ pub(super) const JOINED_BYTES_MAX: usize = 64 * 1024;
 /// A chunk from this size on may stay where the log has it. Below it, copying costs less than a key of its own.
 const LEFT_BYTES_MIN: usize = 4 * 1024;
 
+/// A read checks whole chunks. A rewind or a resync of a volume reads many small ranges, so its
+/// appends are stored in chunks of at most this.
+const VOLUME_CHUNK_BYTES_MAX: usize = 32 * 1024;
+
 /// Most bytes of a key, and of a value's frame.
 const ENTRY_BYTES: usize = 64;
 
@@ -107,9 +111,8 @@ impl StateBatch {
         for change in changes {
             match change {
                 StoreChange::Chunk { journal, at, data } => {
-                    let logged = Logged::Unknown;
-                    let piece = Piece { at, data, logged };
-                    batch.journals.entry(journal).or_default().append(piece);
+                    let change = batch.journals.entry(journal).or_default();
+                    change.append_divided(at, data, chunk_bytes_max(state, journal));
                 }
                 StoreChange::Cut { journal, at } => {
                     batch.journals.entry(journal).or_default().cut(at);
@@ -274,7 +277,29 @@ impl StateBatch {
     }
 }
 
+/// The longest chunk that an append to a journal makes.
+fn chunk_bytes_max(state: &State, id: JournalId) -> usize {
+    let whole = state.journal_by_id(id).and_then(|it| it.base_of);
+    match state.journal_by_id(whole.unwrap_or(id)) {
+        Some(journal) if state.is_volume(journal) => VOLUME_CHUNK_BYTES_MAX,
+        _ => usize::MAX,
+    }
+}
+
 impl JournalChange {
+    /// Appends bytes as pieces of about equal size, so that no tiny one is left over.
+    fn append_divided(&mut self, mut at: Offset, mut data: Bytes, bytes_max: usize) {
+        for pieces_left in (1..=data.len().div_ceil(bytes_max)).rev() {
+            let piece = Piece {
+                at,
+                data: data.split_to(data.len() / pieces_left),
+                logged: Logged::Unknown,
+            };
+            at = piece.end();
+            self.append(piece);
+        }
+    }
+
     fn append(&mut self, piece: Piece) {
         if let Some(last) = self.chunks.last() {
             let (at, end) = (piece.at, last.end());
