@@ -180,7 +180,7 @@ async fn only_downloads_that_no_program_waits_for_yield() {
 }
 
 /// The bytes that a server has read from files, with or without the page cache.
-fn read_bytes(node: &TestNode) -> u64 {
+pub(super) fn read_bytes(node: &TestNode) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).unwrap();
     io.lines()
         .find_map(|it| it.strip_prefix("rchar: "))

@@ -32,6 +32,7 @@ mod repairs;
 mod restores;
 mod rewinds;
 mod rounds;
+mod routine_costs;
 mod savepoints;
 mod serves;
 pub(crate) mod site;
