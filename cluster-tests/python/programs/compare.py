@@ -40,6 +40,7 @@ from places import (
     memory_limit,
     shell,
 )
+from tenants import tenants
 
 ROUND_TRIP = 0.002
 WRITERS = 16
@@ -291,11 +292,12 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "untar": (untar, "plain run gluster"),
     "stream": (stream, "plain run gluster"),
     "large": (large, "run"),
+    "tenants": (tenants, "run"),
 }
 # In these workloads, each host has a simulated cloud disk with this latency in seconds.
 DISK_LATENCIES = {"cloud-1ms": 0.001, "cloud-4ms": 0.004, "cloud-reads": 0.001}
-# `large` needs 70 GB of disk, so it runs only when it is named.
-USUAL = [it for it in WORKLOADS if it != "large"]
+# These run only when they are named: `large` needs 70 GB of disk, and `tenants` compares nothing.
+USUAL = [it for it in WORKLOADS if it not in ("large", "tenants")]
 
 
 def measure(workload: str, place: str, program: str) -> Figures:
