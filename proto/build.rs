@@ -26,8 +26,10 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "FileRange",
     "FileUsage",
     "GroupEffect",
+    "HoldBackJob",
     "JobDetailsRequest",
     "JobDetailsResponse",
+    "JobSpaceStat",
     "JoinRollback",
     "LineSetback",
     "LargeSavepointStat",
@@ -45,9 +47,12 @@ const NON_EXHAUSTIVE: &[&str] = &[
     "RollbackTarget",
     "RunnerDeploy",
     "SavepointStat",
+    "SetMaxBytes",
+    "SetMaxBytesResponse",
     "StoredClusterRestore",
     "StoredDiscard",
     "StoredFencedWorker",
+    "StoredJobLimits",
     "StoredJobRecovery",
     "StoredJobRewind",
     "StoredList",
@@ -98,6 +103,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.Dating", "#[derive(Eq)]")
+        .type_attribute(".dos.v1.StoredJobLimits", "#[derive(Eq)]")
         .type_attribute(".dos.v1.BaseChoice", "#[derive(Eq)]")
         .enum_attribute(".dos.v1.TendPieces.step", "#[derive(Eq)]")
         .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")

@@ -203,6 +203,30 @@ tests:
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-history-grows-beyond-its-bound
   - interval: 1m
     input_series:
+      - { series: 'dos_job_limit_used_percent{job="dos-cluster", instance="n1", job_name="shop"}', values: 79x60 80x120 }
+    alert_rule_test:
+      - { alertname: DosJobNearLimit, eval_time: 61m, exp_alerts: [] }
+      - alertname: DosJobNearLimit
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "shop is near its size limit"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-job-runs-out-of-space
+  - interval: 1m
+    input_series:
+      - { series: 'dos_job_no_new_data{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosJobFull, eval_time: 61m, exp_alerts: [] }
+      - alertname: DosJobFull
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: critical, job_name: shop }
+            exp_annotations:
+              summary: "shop is out of space: its appends wait"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-job-runs-out-of-space
+  - interval: 1m
+    input_series:
       - { series: 'dos_job_histories_dropped{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
     alert_rule_test:
       - { alertname: DosHistoryDropped, eval_time: 61m, exp_alerts: [] }

@@ -80,6 +80,20 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#when-disks-fill-up
+      - alert: DosJobNearLimit
+        expr: min by (job, job_name) (dos_job_limit_used_percent) >= 80
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job_name }} is near its size limit"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-job-runs-out-of-space
+      - alert: DosJobFull
+        expr: min by (job, job_name) (dos_job_no_new_data) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job_name }} is out of space: its appends wait"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-job-runs-out-of-space
       - alert: DosDiskSlow
         expr: rate(dos_log_sync_seconds_sum[5m]) / rate(dos_log_sync_seconds_count[5m]) > 0.1
         for: 10m

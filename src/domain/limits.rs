@@ -59,6 +59,8 @@ const _: () = assert!(
 pub(crate) const POSITIONS_MAX: usize = 4096;
 /// Most times of one worker that can be restored: two years of changes in every second.
 pub(crate) const MARKS_MAX: usize = 1 << 16;
+/// Most jobs with a size limit of their own.
+pub(crate) const JOB_LIMITS_MAX: usize = 4096;
 /// Most revoked certificates.
 pub(crate) const REVOKED_MAX: usize = 100_000;
 

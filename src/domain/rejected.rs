@@ -36,6 +36,9 @@ pub mod what {
         "bookmarks of this worker (`worker bookmark --rm` removes one)";
     pub(crate) const UNDOS: &str =
         "bookmarks that undo rewinds of this worker (`worker bookmark --rm` removes one)";
+    /// The jobs with a size limit of their own. Not in `ALL` either.
+    pub(crate) const JOB_LIMITS: &str =
+        "jobs with a limit of their own (`job set --max-bytes default` removes one)";
     /// Something that a newer version names and this one does not know.
     pub const OTHER: &str = "items";
     /// All of them.

@@ -46,6 +46,8 @@ impl ClusterVersion {
     pub const ROLLBACKS: Self = Self(16);
     /// The servers [record](super::RecordDeploy) each deploy, and make its bookmark.
     pub const DEPLOY_RECORDS: Self = Self(17);
+    /// Jobs have [limits](super::SetMaxBytes), and can be [held back](super::HoldBackJob).
+    pub(crate) const JOB_LIMITS: Self = Self(17);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::DEPLOY_RECORDS;
 }

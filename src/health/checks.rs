@@ -3,7 +3,7 @@
 use super::{
     DiskRow, Finding, NodeRow, Report,
     Severity::{self, Critical, Note, Warning},
-    Step, archive,
+    Step, archive, job_space,
     report::Backups,
     rows::TlsRow,
     words::{counted, latency, span},
@@ -22,6 +22,8 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("cluster", Critical, "The cluster does not serve", cluster),
     ("member_down", Warning, "A member is down", member_down),
     ("member_cut_off", Warning, "A member is cut off", member_cut_off),
+    ("job_held_back", Warning, "A job is held back", job_space::held_back),
+    ("job_limit", Warning, "A job is running out of space", job_space::limit),
     ("disk_space", Warning, "A disk is short of space", disk_space),
     ("disk_slow", Warning, "A disk is slow", disk_slow),
     ("member_behind", Warning, "A member is behind", member_behind),

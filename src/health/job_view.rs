@@ -86,6 +86,11 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
             .into_iter()
             .filter(|it| it.job == job.as_str())
             .collect(),
+        tight_jobs: all
+            .tight_jobs
+            .into_iter()
+            .filter(|it| it.job == job.as_str())
+            .collect(),
         lost_standbys: problems(all.lost_standbys),
         unused_files: problems(all.unused_files),
         differing_hosts: problems(all.differing_hosts),
@@ -143,6 +148,10 @@ mod tests {
                 ..Default::default()
             }],
             silent_holders: vec![pb::OverdueStat {
+                job: job.to_owned(),
+                ..Default::default()
+            }],
+            tight_jobs: vec![pb::JobSpaceStat {
                 job: job.to_owned(),
                 ..Default::default()
             }],

@@ -4,6 +4,7 @@
 mod archive;
 mod checks;
 mod finding;
+mod job_space;
 mod job_view;
 pub(crate) mod program;
 pub(crate) mod report;

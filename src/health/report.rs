@@ -66,6 +66,8 @@ pub(crate) struct Report {
     #[serde(skip)]
     pub(crate) large_savepoints: Vec<pb::LargeSavepointStat>,
     #[serde(skip)]
+    pub(crate) tight_jobs: Vec<pb::JobSpaceStat>,
+    #[serde(skip)]
     pub(crate) lost_standbys: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) failing_programs: Vec<pb::WorkerProblemStat>,
@@ -220,6 +222,7 @@ impl Report {
             short_histories: best.map_or_else(Vec::new, |it| it.short_histories.clone()),
             bookmarks: best.map_or_else(Vec::new, |it| it.bookmarks.clone()),
             large_savepoints: best.map_or_else(Vec::new, |it| it.large_savepoints.clone()),
+            tight_jobs: best.map_or_else(Vec::new, |it| it.tight_jobs.clone()),
             lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
             unused_files: best.map_or_else(Vec::new, |it| it.unused_files.clone()),
             differing_hosts: best.map_or_else(Vec::new, |it| it.differing_hosts.clone()),

@@ -109,6 +109,7 @@ pub(super) struct ActiveNode {
     pub(super) router: Router,
     pub(super) queue: AppendQueue,
     pub(super) renewals: Renewals,
+    pub(super) budgets: super::job_space::Budgets,
 }
 
 /// The log and the state store of a node: opened once, whatever identity the node gets.
@@ -331,6 +332,7 @@ impl NodeContext {
         let active = Arc::new(ActiveNode {
             identity,
             renewals: Renewals::start(router.clone()),
+            budgets: super::job_space::Budgets::default(),
             router,
             queue,
         });

@@ -15,6 +15,7 @@ mod corrupt_log;
 mod disk;
 mod history;
 mod http;
+mod job_space;
 mod links;
 mod members;
 mod memory;

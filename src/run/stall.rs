@@ -76,6 +76,13 @@ impl<'a> Stall<'a> {
 
     /// A full cluster needs the operator, so that is told even if the wait began for another reason.
     fn tell(&mut self, full: Option<String>, phase: AppendPhase) {
+        // The status does not say that only this job is full, but the refusal of its appends does.
+        let full = full.or_else(|| match &phase {
+            AppendPhase::Reconnecting { reason, .. } if self.mirror.is_refused() => {
+                Some(reason.clone())
+            }
+            _ => None,
+        });
         let was_told = self.told_of_full.replace(full.is_some()).is_some();
         let waiting = "changes are waiting for the cluster";
         self.host.note(match (full, phase) {

@@ -3,10 +3,11 @@
 mod bookmark;
 mod rewind;
 pub(super) mod rollback;
+mod set;
 
 use std::{collections::HashSet, time::Duration};
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
@@ -15,7 +16,7 @@ use crate::{
     client::Floor,
     console::{
         Column, Context, Exit, Failure, Progress,
-        arguments::{self, FloorArguments, checkpoint_name},
+        arguments::{FloorArguments, checkpoint_name},
         counted, fields, or_dash,
         output::whoami,
     },
@@ -23,7 +24,7 @@ use crate::{
     pb,
 };
 
-/// Show, bookmark, roll back or remove jobs, and set retention
+/// Show, bookmark, roll back or remove jobs, and set retention and limits
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -53,43 +54,7 @@ enum Verb {
         #[command(flatten)]
         floor: FloorArguments,
     },
-    /// Set a job's retention: how much history it keeps, and for how long
-    #[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults", "archive"])))]
-    #[command(after_help = "\
-Examples:
-  dos-cluster job set wordcount --keep-checkpoints 10 --keep-for 24h
-  dos-cluster job set shop --keep-for 3d --keep-bytes 20GiB
-  dos-cluster job set --defaults --keep-for 7d
-  dos-cluster job set wordcount --use-defaults
-
-A worker of `run` can be restored to any time within --keep-for (point-in-time recovery), as far
-as --keep-bytes allows. For other workers, a checkpoint before the recovery line is deleted once
-it exceeds --keep-checkpoints or --keep-for. The recovery line and newer checkpoints are always
-kept. The bytes of a worker that `worker rm` has retired stay as long as --keep-for says.")]
-    Set {
-        /// The job
-        #[arg(required_unless_present = "defaults")]
-        job: Option<JobName>,
-        /// Set it for all jobs that have no setting of their own
-        #[arg(long, conflicts_with = "job")]
-        defaults: bool,
-        /// Drop the job's own setting: the defaults apply again
-        #[arg(long, conflicts_with_all = ["defaults", "keep_checkpoints", "keep_for", "keep_bytes"])]
-        use_defaults: bool,
-        /// Maximum number of checkpoints before the recovery line that each worker keeps
-        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(Retention::ALL.checkpoints)))]
-        keep_checkpoints: Option<u32>,
-        /// Retention window: how long history is kept, such as 24h or 7d; or `forever`
-        #[arg(long, value_name = "TIME", value_parser = keep_for)]
-        keep_for: Option<u64>,
-        /// Maximum size of the old history of each worker of `run`, such as 20GiB; or `auto`: 1
-        /// GiB, or twice the largest size of its files
-        #[arg(long, value_name = "SIZE", value_parser = keep_bytes)]
-        keep_bytes: Option<KeepBytes>,
-        /// Which of the job's workers are copied to the servers' --archive
-        #[arg(long, value_enum, conflicts_with = "defaults")]
-        archive: Option<Archived>,
-    },
+    Set(set::Set),
     Rollback(rollback::Rollback),
     Bookmark(bookmark::Bookmark),
     Rewind(rewind::Rewind),
@@ -108,36 +73,8 @@ Examples:
     },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Archived {
-    All,
-    RunOnly,
-}
-
 fn archived(run_only: bool) -> &'static str {
     if run_only { "run-only" } else { "all" }
-}
-
-/// Parses how long something is kept, to milliseconds.
-fn keep_for(text: &str) -> Result<u64, String> {
-    if text == "forever" {
-        return Ok(Retention::ALL.time_ms);
-    }
-    let parsed = humantime::parse_duration(text);
-    let kept = parsed.map_err(|error| format!("{error}; write it as 90m, 24h, 7d or forever"))?;
-    u64::try_from(kept.as_millis()).map_err(|_| "write `forever` instead".to_owned())
-}
-
-/// A bound of old history; `None`: it follows from the size of the files.
-#[derive(Debug, Clone, Copy)]
-struct KeepBytes(Option<u64>);
-
-fn keep_bytes(text: &str) -> Result<KeepBytes, String> {
-    match text {
-        "auto" => Ok(KeepBytes(None)),
-        "0" => Ok(KeepBytes(Some(0))),
-        _ => arguments::bytes(text).map(|bytes| KeepBytes(Some(bytes))),
-    }
 }
 
 /// How long something is kept, as the end of a sentence.
@@ -172,6 +109,8 @@ struct JobRow {
     /// Whether these are the cluster's defaults.
     keeps_defaults: bool,
     archive: &'static str,
+    /// `null`: no limit.
+    max_bytes: Option<u64>,
 }
 
 const COLUMNS: &[Column<JobRow>] = &[
@@ -199,6 +138,7 @@ impl JobRow {
             keep_bytes: stat.keep_bytes,
             keeps_defaults: !stat.own_retention,
             archive: archived(stat.archives_run_only),
+            max_bytes: stat.max_bytes,
         }
     }
 
@@ -208,15 +148,6 @@ impl JobRow {
             time_ms: self.keep_for_ms.unwrap_or(Retention::ALL.time_ms),
         }
     }
-}
-
-#[derive(Debug, Serialize)]
-struct Set {
-    /// `null`: the defaults.
-    job: Option<String>,
-    keep_checkpoints: u32,
-    keep_for_ms: Option<u64>,
-    keep_bytes: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -232,53 +163,7 @@ impl Job {
         match self.verb {
             Verb::List { floor } => list(context, floor).await,
             Verb::Show { job, floor } => show(context, &job, floor).await,
-            Verb::Set {
-                job,
-                defaults: _,
-                use_defaults,
-                keep_checkpoints,
-                keep_for,
-                keep_bytes,
-                archive,
-            } => {
-                let client = context.client()?;
-                if let Some((job, archive)) = job.as_ref().zip(archive) {
-                    let run_only = archive == Archived::RunOnly;
-                    client.archive_run_only(job, run_only).await?;
-                    // The job keeps following the default retention.
-                    if !use_defaults
-                        && keep_checkpoints.is_none()
-                        && keep_for.is_none()
-                        && keep_bytes.is_none()
-                    {
-                        let archive = archived(run_only);
-                        let set = serde_json::json!({ "job": job.as_str(), "archive": archive });
-                        context
-                            .output
-                            .show(&set, |_| format!("job {job} archives: {archive}"))?;
-                        return Ok(Exit::Done);
-                    }
-                }
-
-                // First, because a cluster that is not upgraded yet refuses it.
-                if let Some(KeepBytes(bytes)) = keep_bytes {
-                    client.set_keep_bytes(job.as_ref(), bytes).await?;
-                }
-                let retention = match &job {
-                    Some(job) if use_defaults => client.reset_retention(job).await?,
-                    job => {
-                        client
-                            .set_retention(job.as_ref(), keep_checkpoints, keep_for)
-                            .await?
-                    }
-                };
-                let listed = client.list_jobs(job.as_ref(), Floor::Linearizable).await?;
-                let keep_bytes = match job {
-                    Some(_) => listed.jobs.first().and_then(|job| job.keep_bytes),
-                    None => listed.default_keep_bytes,
-                };
-                show_set(context, job.as_ref(), retention, keep_bytes)
-            }
+            Verb::Set(it) => Box::pin(it.run(context)).await,
             Verb::Rollback(it) => Box::pin(it.run(context)).await,
             Verb::Bookmark(it) => Box::pin(it.run(context)).await,
             Verb::Rewind(it) => Box::pin(it.run(context)).await,
@@ -317,6 +202,7 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             ("workers", workers),
             ("journals", row.journals.to_string()),
             ("bytes", row.bytes.to_string()),
+            ("limit", or_dash(row.max_bytes.map(HumanBytes).as_ref())),
             ("line", or_dash(row.line.as_ref())),
             ("archive", row.archive.into()),
             (
@@ -344,33 +230,6 @@ fn bound_in_words(keep_bytes: Option<u64>) -> String {
         )
     };
     keep_bytes.map(words).unwrap_or_default()
-}
-
-fn show_set(
-    context: &Context,
-    job: Option<&JobName>,
-    retention: Retention,
-    keep_bytes: Option<u64>,
-) -> Result<Exit, Failure> {
-    let set = Set {
-        keep_bytes,
-        job: job.map(ToString::to_string),
-        keep_checkpoints: retention.checkpoints,
-        keep_for_ms: Some(retention.time_ms).filter(|time| *time != Retention::ALL.time_ms),
-    };
-    context.output.show(&set, |set| {
-        let who = match &set.job {
-            Some(job) => format!("job {job} keeps"),
-            None => "jobs without a setting of their own keep".to_owned(),
-        };
-        let kept = how_long(retention.time_ms);
-        format!(
-            "{who} {} before the recovery line, {kept}{}",
-            counted(u64::from(set.keep_checkpoints), "checkpoint"),
-            bound_in_words(set.keep_bytes)
-        )
-    })?;
-    Ok(Exit::Done)
 }
 
 async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Result<Exit, Failure> {

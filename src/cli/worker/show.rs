@@ -176,7 +176,7 @@ impl History {
         let bookmarks = listed(self.bookmarks.iter().map(|it| &it.name));
         let shortened = self.shortened_by.map(|by| match by {
             "disk_space" => "because the servers' disks ran short of space",
-            _ => "by the job's --keep-bytes; `dos-cluster job set` raises it",
+            _ => "by the job's --keep-bytes or --max-bytes; `dos-cluster job set` raises them",
         });
         let rewound = self.rewound_to_unix_ms.zip(self.undo_unix_ms);
         let rewound = rewound.map(|(to, undo)| {

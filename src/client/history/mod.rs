@@ -21,7 +21,9 @@ use super::{
 };
 use crate::{
     codec::wire::worker_to_pb,
-    domain::{BeginFold, JobName, Retention, SetKeepBytes, WorkerRef, limits::POSITIONS_MAX},
+    domain::{
+        BeginFold, JobName, Retention, SetKeepBytes, SetMaxBytes, WorkerRef, limits::POSITIONS_MAX,
+    },
     env::{rng, time},
     pb::{self, jobs_client::JobsClient, workers_client::WorkersClient},
 };
@@ -187,6 +189,21 @@ impl Client {
         let set = pb::SetKeepBytes::from(SetKeepBytes { job, bytes });
         let plan = self.plan("set the bound of old history", true);
         Ok(unary!(self, plan, JobsClient.set_keep_bytes(set))?.0.into())
+    }
+
+    /// Limits the bytes of a job, or of all jobs without a limit of their own. Returns the limit
+    /// that applies now. Safe to repeat.
+    pub(crate) async fn set_max_bytes(
+        &self,
+        job: Option<&JobName>,
+        bytes: Option<u64>,
+    ) -> Result<Option<u64>, ClientError> {
+        let job = job.cloned();
+        let set = pb::SetMaxBytes::from(SetMaxBytes { job, bytes });
+        let plan = self.plan("set the size limit", true);
+        Ok(unary!(self, plan, JobsClient.set_max_bytes(set))?
+            .0
+            .max_bytes)
     }
 }
 

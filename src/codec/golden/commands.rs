@@ -310,6 +310,20 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
+            "set-max-bytes",
+            Command::SetMaxBytes(crate::domain::SetMaxBytes {
+                job: Some(worker().job),
+                bytes: Some(1000),
+            }),
+        ),
+        (
+            "hold-back-job",
+            Command::HoldBackJob(crate::domain::HoldBackJob {
+                job: worker().job,
+                from_bytes: Some(1000),
+            }),
+        ),
+        (
             "note-restore",
             Command::NoteRestore(NoteRestore {
                 complete_unix_ms: 1,

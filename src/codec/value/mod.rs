@@ -251,6 +251,10 @@ pub(crate) fn decode_cluster_record(raw: Bytes) -> Result<(JobId, ClusterRecord)
 /// The record that is stored under a job's number, of whichever kind; `None` if there is none.
 #[cfg(feature = "server")]
 pub(crate) fn encode_under_job_key(state: &State, id: JobId) -> Option<Vec<u8>> {
+    if id == JobId::LIMITS {
+        let limits = state.job_limits().encode_to_vec();
+        return (!limits.is_empty()).then(|| seal(&limits));
+    }
     if let Some(record) = state.cluster_record(id) {
         return Some(encode_cluster_record(id, record));
     }
@@ -266,6 +270,11 @@ pub(crate) fn encode_under_job_key(state: &State, id: JobId) -> Option<Vec<u8>> 
         recovery: Some(recovery.clone().into()),
     };
     Some(seal(&stored.encode_to_vec()))
+}
+
+#[cfg(feature = "server")]
+pub(crate) fn decode_job_limits(raw: Bytes) -> Result<pb::StoredJobLimits, CodecError> {
+    parse("record of the jobs' limits", raw)
 }
 
 #[cfg(feature = "server")]

@@ -20,6 +20,7 @@ mod expire;
 mod fence_past;
 mod fold_journal;
 mod join_rollback;
+mod limit_job;
 mod note_deploy;
 mod note_restore;
 mod open_journal;
@@ -59,6 +60,7 @@ pub use expire::Expire;
 pub use fence_past::FencePast;
 pub use fold_journal::FoldJournal;
 pub use join_rollback::JoinRollback;
+pub use limit_job::{HoldBackJob, SetMaxBytes};
 pub use note_deploy::NoteDeploy;
 pub use note_restore::NoteRestore;
 pub use open_journal::{OpenJournal, OpenedJournal};
@@ -218,6 +220,10 @@ commands! { |state, log_index, it, changes|
     JoinRollback(JoinRollback) since ROLLBACKS => state.join_rollback(log_index, it, changes);
     /// Records a step of a deploy, or of its rollback.
     RecordDeploy(RecordDeploy) since DEPLOY_RECORDS => state.record_deploy(it, changes);
+    /// Limits the bytes of a job.
+    SetMaxBytes(SetMaxBytes) since JOB_LIMITS => state.set_max_bytes(it, changes);
+    /// Stops or resumes the appends of a job that is filling the disks.
+    HoldBackJob(HoldBackJob) since JOB_LIMITS => state.hold_back_job(it, changes);
 }
 
 #[cfg(feature = "server")]

@@ -52,8 +52,13 @@ impl Costs {
             .max(STATE_BYTES_MIN)
     }
 
+    /// What a lack of space may take.
+    pub(crate) fn spare(&self) -> u64 {
+        self.parts.values().sum()
+    }
+
     pub(super) fn total(&self) -> u64 {
-        self.bookmarks + self.saved + self.parts.values().sum::<u64>()
+        self.bookmarks + self.saved + self.spare()
     }
 }
 

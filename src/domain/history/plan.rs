@@ -3,9 +3,11 @@
 //! Over its limit a history loses its oldest records, and their base stays as a whole state. Whole states get half of the limit. Beyond
 //! that the one goes whose neighbours are nearest in age, so that the distances grow with age.
 
+use std::{cmp::Reverse, collections::BTreeMap};
+
 use super::History;
 use crate::{
-    domain::{Journal, Offset},
+    domain::{Journal, JournalId, Offset},
     pb::{Bookmark, Moment, TrimCause, WholeState},
 };
 
@@ -28,6 +30,8 @@ pub(crate) struct Facts {
     pub(crate) read_from: Offset,
     /// What is before this must go, because the disks are short of space.
     pub(crate) by_space: Offset,
+    /// What is before this must go once nobody reads it, because the job is near its size limit.
+    pub(crate) by_limit: Offset,
 }
 
 /// The next steps for one history.
@@ -57,7 +61,8 @@ impl History {
         );
         let kept = self.thinned(journal, facts, share);
         let goes = |it: &&WholeState| {
-            it.own_from < facts.by_space.0 || !kept.contains(it) && it.own_from < facts.read_from.0
+            let is_unwanted = it.own_from < facts.by_limit.0 || !kept.contains(it);
+            it.own_from < facts.by_space.0 || is_unwanted && it.own_from < facts.read_from.0
         };
         let has_expired = |it: &&Bookmark| (it.is_undo || it.expires) && it.unix_ms < facts.since();
         let by_age = match self.marks.at(facts.since()).or(self.marks.first()) {
@@ -65,10 +70,8 @@ impl History {
             None if facts.is_volume => Offset::ZERO,
             None => journal.own_from(),
         };
-        let by_bytes = self.within_bytes_from(
-            journal,
-            limit.saturating_sub(kept.iter().map(|it| self.costs.of_state(it)).sum()),
-        );
+        let left = limit.saturating_sub(kept.iter().map(|it| self.costs.of_state(it)).sum());
+        let by_bytes = self.within_bytes_from(journal, left).max(facts.by_limit);
         let (mut to, mut cause) = (self.kept_from(journal), TrimCause::Age);
         for (from, why) in [
             (by_age.min(facts.read_from), TrimCause::Age),
@@ -87,7 +90,7 @@ impl History {
             position: it.position,
             unix_ms: it.unix_ms,
         });
-        let may_wait = cause == TrimCause::Bytes && facts.makes_states;
+        let may_wait = cause == TrimCause::Bytes && facts.makes_states && facts.by_limit.0 == 0;
         let missing = may_wait
             .then(|| self.missing_state(journal, facts, to, share))
             .flatten();
@@ -209,43 +212,77 @@ impl History {
         })
     }
 
-    /// What a lack of space may take, the oldest first: when it was replaced, its bytes, and the offset that is left after it.
-    pub(crate) fn spare_parts(&self, journal: &Journal) -> Vec<(u64, u64, Offset)> {
+    /// What a lack of space may take, the oldest first.
+    pub(crate) fn spare_parts(&self, journal: &Journal) -> Vec<SparePart> {
+        let part = |replaced_at, next, bytes| SparePart {
+            replaced_at,
+            next,
+            journal: journal.id,
+            bytes,
+        };
         let states = self
             .loose_states()
-            .filter(|it| it.own_from < self.kept_from(journal).0);
-        let states = states.map(|it| {
-            (
-                self.dropped_at,
-                self.costs.of_state(it),
-                Offset(it.own_from + 1),
-            )
-        });
-        states
-            .chain(
-                self.with_next(journal)
-                    .map(|(it, next)| (it.replaced_at, self.costs.of_generation(it), next)),
-            )
-            .collect()
+            .filter(|it| it.own_from < self.kept_from(journal).0)
+            .map(|it| {
+                part(
+                    self.dropped_at,
+                    Offset(it.own_from + 1),
+                    self.costs.of_state(it),
+                )
+            });
+        let generations = self
+            .with_next(journal)
+            .map(|(it, next)| part(it.replaced_at, next, self.costs.of_generation(it)));
+        states.chain(generations).collect()
     }
 }
 
-/// For each history with these [spare parts](History::spare_parts), where it must begin so that `lacking` bytes are freed.
-pub(crate) fn by_space(histories: &[Vec<(u64, u64, Offset)>], mut lacking: u64) -> Vec<Offset> {
-    let parts = histories.iter().enumerate().flat_map(|(nth, parts)| {
-        parts
-            .iter()
-            .map(move |(at, bytes, next)| (*at, *next, *bytes, nth))
-    });
-    let (mut parts, mut keep_from) = (
-        parts.collect::<Vec<_>>(),
-        vec![Offset::ZERO; histories.len()],
-    );
-    parts.sort_unstable();
-    for (_, next, bytes, nth) in parts {
-        if lacking > 0 {
-            (keep_from[nth], lacking) = (next, lacking.saturating_sub(bytes));
+/// A part of a history that a lack of space may take. Older parts sort first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SparePart {
+    /// The log index at which it was replaced.
+    pub(super) replaced_at: u64,
+    /// Where the history begins without it.
+    pub(super) next: Offset,
+    pub(super) journal: JournalId,
+    pub(super) bytes: u64,
+}
+
+/// How many bytes are to be freed.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Lack {
+    pub(crate) bytes: u64,
+    /// With the writes that are only expected so far.
+    pub(crate) expected_bytes: u64,
+    /// A job with no more old history than this loses none of it for expected writes.
+    pub(crate) small_bytes: u64,
+}
+
+/// Where histories must begin to make up for a lack, given the spare parts of each job. The job
+/// with the most old history loses its oldest part, until enough is freed.
+pub(crate) fn free(
+    jobs: impl IntoIterator<Item = Vec<SparePart>>,
+    lack: Lack,
+) -> BTreeMap<JournalId, Offset> {
+    // Each part, with the bytes that its job has left when the part's turn comes.
+    let mut turns = Vec::new();
+    for mut parts in jobs {
+        parts.sort_unstable();
+        let mut left: u64 = parts.iter().map(|it| it.bytes).sum();
+        for part in parts {
+            turns.push((Reverse(left), part));
+            left -= part.bytes;
         }
+    }
+    turns.sort_unstable();
+
+    let (mut keep_from, mut freed) = (BTreeMap::new(), 0);
+    for (Reverse(left), part) in turns {
+        if freed >= lack.bytes && (freed >= lack.expected_bytes || left <= lack.small_bytes) {
+            break;
+        }
+        keep_from.insert(part.journal, part.next);
+        freed += part.bytes;
     }
     keep_from
 }

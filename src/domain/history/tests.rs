@@ -196,6 +196,7 @@ fn planned(states: &[u64], bookmarks: &[(f64, bool)], change: fn(&mut Facts)) ->
         makes_states: true,
         read_from: Offset(u64::MAX),
         by_space: Offset::ZERO,
+        by_limit: Offset::ZERO,
     };
     change(&mut facts);
     let (plan, hour) = (history.plan(&journal, &facts), |position: u64| {
@@ -248,6 +249,7 @@ fn what_is_deleted() {
         ("readers", &[], &[], |it| (it.keep_bytes, it.read_from) = (Some(0), Offset(9100 * MIB)), "trim 91 Bytes, readers"),
         ("a state is being read", &[40, 50], &[], |it| it.read_from = Offset(4000 * MIB), ""),
         ("space overrides readers", &[80], &[], |it| (it.by_space, it.read_from) = (Offset(9300 * MIB), Offset::ZERO), "trim 93 Space, drop 80"),
+        ("the job's limit takes the same", &[80], &[], |it| it.by_limit = Offset(9300 * MIB), "trim 93 Bytes, drop 80"),
         ("but no bookmark", &[80], &[(80.0, true), (90.5, true)], |it| it.by_space = Offset(9300 * MIB), "make 90.5"),
     ];
     for (what, states, bookmarks, change, expected) in rows {
@@ -270,6 +272,7 @@ fn a_burst_after_a_quiet_day_leaves_states_of_that_day() {
         makes_states: true,
         read_from: journal.tail,
         by_space: Offset::ZERO,
+        by_limit: Offset::ZERO,
     };
     while let Some(pb::Moment { position, unix_ms }) = history.plan(&journal, &facts).make {
         assert_eq!(history.plan(&journal, &facts).trim, None);
@@ -288,12 +291,28 @@ fn a_burst_after_a_quiet_day_leaves_states_of_that_day() {
 }
 
 #[test]
-fn a_lack_of_space_takes_the_oldest_parts_of_all_workers() {
-    let parts = [
-        vec![(1, 10, Offset(5)), (4, 10, Offset(6))],
-        vec![(2, 10, Offset(7))],
-    ];
-    for (lacking, from) in [(0, [0, 0]), (10, [5, 0]), (11, [5, 7]), (99, [6, 7])] {
-        assert_eq!(plan::by_space(&parts, lacking), from.map(Offset));
+fn a_lack_of_space_takes_the_oldest_parts_of_the_job_with_the_most_history() {
+    let part = |journal, replaced_at| plan::SparePart {
+        replaced_at,
+        next: Offset(replaced_at),
+        journal: JournalId(journal),
+        bytes: 10,
+    };
+    // The quiet job has the oldest part. The busy one has two workers.
+    let jobs = [vec![part(1, 1)], vec![part(2, 2), part(2, 4), part(3, 3)]];
+    for (bytes, expected_bytes, from) in [
+        (0, 0, vec![]),
+        (10, 10, vec![(2, 2)]),
+        (20, 20, vec![(2, 2), (3, 3)]),
+        (0, 99, vec![(2, 2), (3, 3)]),
+        (99, 99, vec![(1, 1), (2, 4), (3, 3)]),
+    ] {
+        let lack = plan::Lack {
+            bytes,
+            expected_bytes,
+            small_bytes: 10,
+        };
+        let found = plan::free(jobs.clone(), lack).into_iter();
+        assert_eq!(Vec::from_iter(found.map(|(id, at)| (id.0, at.0))), from);
     }
 }

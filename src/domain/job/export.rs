@@ -21,6 +21,9 @@ pub(crate) struct JobExport {
     /// The job's own retention with its bound of old history, and the cluster's defaults.
     pub(crate) retention: Option<(Retention, Option<u64>)>,
     pub(crate) defaults: Option<(Retention, Option<u64>)>,
+    /// The job's own size limit, and the cluster's default.
+    pub(crate) max_bytes: Option<u64>,
+    pub(crate) default_max_bytes: Option<u64>,
     /// Two counters of the cluster, below which nothing may be given out again.
     pub(crate) first_epoch: Epoch,
     pub(crate) last_deleted_writer: Writer,
@@ -176,6 +179,8 @@ impl State {
             recovery,
             retention: self.jobs.get(job).and_then(|it| setting(it.record?)),
             defaults: setting(JobId::DEFAULTS),
+            max_bytes: self.job_limits.max_bytes.get(job.as_str()).copied(),
+            default_max_bytes: self.job_limits.default_max_bytes,
             first_epoch: self.counters.first_epoch,
             last_deleted_writer: self.counters.last_deleted_writer,
         }
@@ -210,6 +215,8 @@ impl State {
         counters.version = ClusterVersion::NEWEST;
         counters.first_epoch = counters.first_epoch.max(it.first_epoch);
         counters.last_deleted_writer = counters.last_deleted_writer.max(it.last_deleted_writer);
+
+        self.import_limits(&it, changes);
 
         // The export may be of release 0.5.0.
         it.recovery.adopt_removed_line();
@@ -273,6 +280,14 @@ impl State {
             }
         }
         self.import_views(journals, &it.saved, changes)
+    }
+
+    fn import_limits(&mut self, it: &JobExport, changes: &mut Vec<StoreChange>) {
+        let limits = &mut self.job_limits;
+        limits.default_max_bytes = it.default_max_bytes.or(limits.default_max_bytes);
+        let own = it.max_bytes.map(|bytes| (it.job.to_string(), bytes));
+        limits.max_bytes.extend(own);
+        changes.push(StoreChange::Job(JobId::LIMITS));
     }
 
     /// Gives the new journals their saved states. Returns both by their old [`Journal::view_id`].

@@ -13,6 +13,7 @@
 //! partial_rewinds
 //!              when a rewind had reached only some of the workers
 //! times        makes one time mean one log position for all workers of `run`
+//! space        how many bytes the job takes, and may take
 //! export       the job's records, for the archive
 //! ```
 //!
@@ -29,6 +30,8 @@ mod rollback;
 mod rosters;
 mod savepoints;
 mod setbacks;
+#[cfg(feature = "server")]
+pub(crate) mod space;
 mod survivors;
 #[cfg(test)]
 #[cfg(feature = "server")]

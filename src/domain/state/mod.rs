@@ -39,6 +39,7 @@ pub struct State {
     /// The bounds of old history that were set, by the job's record: [`Retention`] is frozen.
     pub(in crate::domain) keep_bytes: BTreeMap<JobId, u64>,
     pub(in crate::domain) recoveries: BTreeMap<JobId, (JobName, Recovery)>,
+    pub(in crate::domain) job_limits: crate::pb::StoredJobLimits,
     cluster_records: BTreeMap<JobId, ClusterRecord>,
     /// The serial numbers in `cluster_records`.
     revoked: BTreeSet<String>,

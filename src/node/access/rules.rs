@@ -108,6 +108,7 @@ rules! {
     "Jobs/Administer" => Admin audited, |r: ChangeJob| job_change(r);
     "Jobs/SetRetention" => Admin audited, |r: SetRetention| other(r.job());
     "Jobs/SetKeepBytes" => Admin audited, |r: SetKeepBytes| other(r.job());
+    "Jobs/SetMaxBytes" => Admin audited, |r: SetMaxBytes| other(r.job());
     "Jobs/ResetRetention" => Admin audited, |r: ResetRetention| other(&r.job);
 
     "Backups/Begin" => Backup audited;

@@ -1,11 +1,11 @@
-//! Whether the disks of the cluster have room for what a stream appends.
+//! Whether the disks of the cluster, and the job, have room for what a stream appends.
 
 use tokio::sync::watch;
 
 use crate::{
-    domain::{JournalRef, Offset, State, journal},
+    domain::{JobName, JournalRef, Offset, State, journal},
     env::time::Duration,
-    node::status::NodeError,
+    node::{job_space::Budgets, status::NodeError},
     raft::{Disks, NoNewData},
 };
 
@@ -29,6 +29,8 @@ pub(in crate::node) struct Room {
     slowdown: Box<dyn Fn() -> Option<u64> + Send>,
     /// Appends that begin before this lead to the removal of files.
     makes_room_until: Offset,
+    /// The job that pays for the appends.
+    job: Option<(Budgets, JobName)>,
 }
 
 /// Whether a journal is a worker's own copy for a fold, or waits for a checkpoint that covers a new beginning.
@@ -54,6 +56,23 @@ impl Room {
             folds: Box::new(folds),
             slowdown: Box::new(|| None),
             makes_room_until: Offset::ZERO,
+            job: None,
+        }
+    }
+
+    pub(in crate::node) fn charge_to(&mut self, budgets: Budgets, job: JobName) {
+        self.job = Some((budgets, job));
+    }
+
+    /// Charges an append at `at` to the job.
+    ///
+    /// # Errors
+    /// `NoRoom` while the job is stopped. As in a full cluster, what makes room is still taken.
+    pub(in crate::node) fn charge(&self, at: Offset, bytes: usize) -> Result<(), NodeError> {
+        let is_exempt = || at < self.makes_room_until || (self.folds)();
+        match &self.job {
+            Some((budgets, job)) => budgets.take(job, bytes as u64, is_exempt),
+            None => Ok(()),
         }
     }
 

@@ -68,7 +68,7 @@ pub(in crate::node) async fn serve(
     // At most one append waits for admission; until it is admitted, nothing more is read from the client.
     let mut admitting: FuturesOrdered<BoxFuture<'static, (Append, Permit)>> = FuturesOrdered::new();
     let mut ended = false;
-    // Set once the disks are full: what the client sent and was not admitted is dropped, and it knows so by the last progress.
+    // Set once the disks or the job are full: what the client sent and was not admitted is dropped, and it knows so by the last progress.
     let mut refused = None;
     let mut hint = std::pin::pin!(time::sleep(HINT_AFTER));
     while stream.is_busy() || !(refused.is_some() || ended && admitting.is_empty()) {
@@ -88,6 +88,10 @@ pub(in crate::node) async fn serve(
                 Ok(())
             }
             Some((append, permit)) = admitting.next(), if refused.is_none() => {
+                if let Err(why) = room.charge(append.at, append.data.len()) {
+                    (refused, stream.has_news) = (Some(why), true);
+                    continue;
+                }
                 origin.count(1);
                 stream.under_way += 1;
                 stream.admitted = stream.next;

@@ -128,13 +128,13 @@ impl Fold {
             };
         }
 
-        let purpose = match self.is_volume {
-            true => space.map_or(Purpose::Fold, |it| it.purpose()),
-            false => Purpose::Shrink,
+        let rules = match self.is_volume {
+            true => self.keeper.fold_rules(self.view.owner, space),
+            false => self.keeper.rules(Purpose::Shrink),
         };
         let rules = Rules {
             base_bytes_max: position.0.saturating_sub(PADDING_BYTES_MIN),
-            ..self.keeper.rules(purpose)
+            ..rules
         };
         // Only a later record lets another fold do the rest.
         match self.is_volume && self.has_records_after(self.pending.at) {

@@ -30,7 +30,7 @@ impl Candidate<'_> {
         let space = keeper.space();
         let rules = Rules {
             base_bytes_max: self.at.0.saturating_sub(PADDING_BYTES_MIN),
-            ..keeper.rules(space.map_or(Purpose::Fold, |it| it.purpose()))
+            ..keeper.fold_rules(self.journal.owner, space)
         };
         if !keeper.view().read().has_pieces() {
             let urgency = mixed::urgency(usage, &rules);

@@ -341,9 +341,11 @@ impl Fold {
         }
     }
 
-    /// Whether a person or a disk waits for this fold.
+    /// Whether a person, a disk or a job near its limit waits for this fold.
     fn is_awaited(&self) -> bool {
-        self.pending.rewind.is_some() || self.keeper.is_short_of_space()
+        self.pending.rewind.is_some()
+            || self.keeper.is_short_of_space()
+            || self.keeper.is_tight(self.view.owner)
     }
 
     /// The length and the checksum of what the cluster has of the new base, as far as this member knows.

@@ -10,7 +10,7 @@
 //! | `mixed.rs` | makes bases as whole copies, while the cluster has earlier releases |
 //! | `rewind.rs` | refuses a rewind after which the program could not run, and waits for the holder |
 //! | `dates.rs` | notes which changes were dated while the clocks disagreed |
-//! | `trim.rs` | drops old history for its age, for its bytes, or because disks are short of space |
+//! | `trim.rs` | drops old history for its age, for its bytes, for its job's limit, or because disks are short of space |
 //! | `readers.rs` | which bases are being read at this member |
 //! | `source.rs` | reads a journal from this member's store |
 //! | `files.rs` | sends parts of the files to hosts that repair their copies, and all files to workers that resume |
@@ -42,16 +42,17 @@ use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
 
 pub(super) use readers::Readers;
-pub(super) use space::check_not_full;
+pub(super) use space::{Space, check_not_full};
 
 use super::{
     context::{ActiveNode, NodeContext},
     status::NodeError,
 };
 use crate::{
+    codec::ops::fold::{Purpose, Rules},
     domain::{
-        ChangeTimeline, Command, Journal, JournalId, State, TendHistory, history::History,
-        history::Problem,
+        ChangeTimeline, Command, JobName, Journal, JournalId, State, TendHistory, WorkerId,
+        history::History, history::Problem,
     },
     env::{
         sync::Mutex,
@@ -114,12 +115,39 @@ impl Keeper {
         self.context.stays_active(&self.active, pause).await
     }
 
-    fn space(&self) -> Option<space::Space> {
-        space::Space::of(&self.active)
+    fn space(&self) -> Option<Space> {
+        Space::of(&self.active)
     }
 
     fn is_short_of_space(&self) -> bool {
         self.space().is_some_and(|it| it.lacks(0) > 0)
+    }
+
+    fn job_of(&self, worker: WorkerId) -> Option<JobName> {
+        let state = self.view().read();
+        state.worker_by_id(worker).map(|it| it.name.job.clone())
+    }
+
+    /// Whether the worker's job is near its limit, or is held back.
+    fn is_tight(&self, worker: WorkerId) -> bool {
+        let job = self.job_of(worker);
+        job.is_some_and(|job| self.active.budgets.is_tight(&job))
+    }
+
+    /// The rules for a fold of a volume. A tight job is folded as on a short disk.
+    fn fold_rules(&self, worker: WorkerId, space: Option<Space>) -> Rules {
+        match self.is_tight(worker) {
+            true => Rules {
+                added_bytes_max: 0,
+                ..self.rules(Purpose::Shrink)
+            },
+            false => self.rules(space.map_or(Purpose::Fold, Space::purpose)),
+        }
+    }
+
+    fn check_not_full(&self, worker: WorkerId) -> Result<(), String> {
+        let job = self.job_of(worker);
+        job.map_or(Ok(()), |job| check_not_full(&self.active, &job))
     }
 
     fn leads(&self) -> bool {

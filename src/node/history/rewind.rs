@@ -3,7 +3,6 @@
 use super::{
     Keeper, ROUND_EVERY,
     fold::{End, Fold},
-    space,
 };
 use crate::{
     codec::ops::fold::{Bounds, Extract, Source, Usage},
@@ -115,7 +114,9 @@ impl Fold {
         let mut progressed = Instant::now();
         loop {
             self.stored()?;
-            space::check_not_full(&self.keeper.active).map_err(End::Failed)?;
+            self.keeper
+                .check_not_full(self.view.owner)
+                .map_err(End::Failed)?;
             let lease = {
                 let state = self.keeper.view().read();
                 let lease = state.lease(self.view.owner).filter(|_| state.has_pieces());
@@ -165,7 +166,8 @@ impl Keeper {
             }
             time::sleep(ROUND_EVERY).await;
         }
-        space::check_not_full(&self.active)
+        let owner = self.view().read().journal_by_id(id).map(|it| it.owner);
+        owner.map_or(Ok(()), |it| self.check_not_full(it))
     }
 
     /// A live host that cannot hold the files even without its present copy, and what it lacks.

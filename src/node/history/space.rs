@@ -2,7 +2,7 @@
 
 use crate::{
     codec::ops::fold::{Purpose, Rules},
-    domain::ByteSize,
+    domain::{ByteSize, JobName},
     env::time::{Duration, Instant},
     node::{context::ActiveNode, members},
     pb::{DiskBand, DiskRoom},
@@ -33,11 +33,11 @@ impl RecentCopies {
 
 /// The disk that decides whether the cluster takes new data.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Space(DiskRoom);
+pub(in crate::node) struct Space(DiskRoom);
 
 impl Space {
     /// `None` unless this member leads, and has heard of a majority's disks.
-    pub(super) fn of(active: &ActiveNode) -> Option<Self> {
+    pub(in crate::node) fn of(active: &ActiveNode) -> Option<Self> {
         let group = active.router.group();
         let (status, disks) = (group.status(), group.peers().disks());
         let me = active.router.me();
@@ -51,6 +51,15 @@ impl Space {
             .sort_by_key(|it| std::cmp::Reverse(it.free_bytes.saturating_sub(it.full_below_bytes)));
         let deciding = spaces.get(voters.count() / 2).copied();
         deciding.filter(|_| status.leader == Some(me)).map(Self)
+    }
+
+    pub(in crate::node) fn full_below_bytes(self) -> u64 {
+        self.0.full_below_bytes
+    }
+
+    /// How many bytes can be written until the cluster is full.
+    pub(in crate::node) fn spare_bytes(self) -> u64 {
+        self.0.free_bytes.saturating_sub(self.0.full_below_bytes)
     }
 
     /// How many bytes should be freed, if so many more are about to be written: they keep a margin above the refusal of appends.
@@ -88,7 +97,7 @@ impl Space {
     fn usable_bytes(self) -> u64 {
         match self.is_full() {
             true => self.emergency_bytes(),
-            false => self.0.free_bytes.saturating_sub(self.0.full_below_bytes),
+            false => self.spare_bytes(),
         }
     }
 
@@ -117,7 +126,7 @@ impl Space {
         };
         Rules {
             copied_bytes_max: rules.copied_bytes_max.min(share(self.usable_bytes())),
-            added_bytes_max: share(spare_bytes),
+            added_bytes_max: rules.added_bytes_max.min(share(spare_bytes)),
             ..rules
         }
     }
@@ -136,7 +145,11 @@ impl Space {
     }
 }
 
-pub(in crate::node) fn check_not_full(active: &ActiveNode) -> Result<(), String> {
+/// Refuses work that needs new data of a job, while the cluster or that job is full.
+pub(in crate::node) fn check_not_full(active: &ActiveNode, job: &JobName) -> Result<(), String> {
+    // A job that only waits for its old history to be dropped goes on in a moment.
+    let space = active.router.group().view().read().limited_job_space(job);
+    let of_job = space.and_then(|it| it.without_history().refusal(job));
     let full = active
         .router
         .group()
@@ -145,7 +158,8 @@ pub(in crate::node) fn check_not_full(active: &ActiveNode) -> Result<(), String>
         .watch()
         .borrow()
         .clone();
-    full.map_or(Ok(()), |it| Err(it.why.to_string()))
+    let why = full.map(|it| it.why.to_string()).or(of_job);
+    why.map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

@@ -62,8 +62,9 @@ pub(in crate::node) fn keep_bytes_needed(state: &State, worker: &Worker, now: u6
     let needed = (6 * history.size.peak_bytes)
         .max(1)
         .next_multiple_of(1 << 30);
-    (needed > history.old_bytes_max(journal, state.keep_bytes(Some(&worker.name.job))))
-        .then_some(needed)
+    let job = Some(&worker.name.job);
+    let fits = state.max_bytes(job).is_none_or(|max| needed < max);
+    (fits && needed > history.old_bytes_max(journal, state.keep_bytes(job))).then_some(needed)
 }
 
 /// What a worker of `run` had at a time, and all that it can go back to.

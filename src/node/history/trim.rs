@@ -1,5 +1,5 @@
-//! Drops old history while this member leads: what no time within the job's retention needs, what is beyond the job's bound in bytes,
-//! and more when disks are short of space. Only then does it drop what is being read.
+//! Drops old history while this member leads: what no time within the job's retention needs, what is beyond the job's bounds in bytes,
+//! and more when disks are short of space. Only then does it drop at once what is being read.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,7 +12,7 @@ use crate::{
         Journal, JournalId, NodeId, Offset, State,
         history::{
             Generation, History, Marks, Problem,
-            plan::{self, Facts, Plan},
+            plan::{self, Facts, Lack, Plan},
         },
     },
     env::time::{self, Duration, Instant},
@@ -81,6 +81,7 @@ fn facts(state: &State, journal: &Journal, now: u64) -> Facts {
         makes_states: false,
         read_from: Offset(u64::MAX),
         by_space: Offset::ZERO,
+        by_limit: Offset::ZERO,
     }
 }
 
@@ -164,10 +165,12 @@ impl Trimmer {
         self.begun
             .retain(|_, (_, at)| at.elapsed() < MAKE_AGAIN_AFTER);
         let by_space = self.by_space(keeper, round).await;
+        let by_limit = by_limit(keeper);
         let held = keeper.context.held_marks.lock().clone();
         let due = keeper.find(|state, journal, history| {
             let mut facts = facts(state, journal, now);
             facts.by_space = by_space.get(&journal.id).copied().unwrap_or_default();
+            facts.by_limit = by_limit.get(&journal.id).copied().unwrap_or_default();
             let now = marks_now(
                 &history.marks,
                 held.get(&journal.id).copied(),
@@ -220,6 +223,10 @@ impl Trimmer {
             .map_or(0, |round| round.applied_index);
         let state = keeper.view().read();
         let (journal, history) = state.journal_by_id(id).zip(state.history(id))?;
+        // Readers that are stuck must not stop a job's appends for good.
+        if history.problem == Problem::Readers && facts.by_limit > Offset::ZERO {
+            facts.read_from = Offset(u64::MAX);
+        }
         let fresh = history.earlier.iter().find(|it| it.replaced_at > settled);
         facts.read_from = facts
             .read_from
@@ -315,22 +322,52 @@ impl Trimmer {
             .logged_bytes
             .saturating_sub(self.rounds.front().unwrap_or(&round).logged_bytes);
         let folded = keeper.find(coming_bytes).await;
-        let lacking = keeper.space().map_or(0, |it| {
-            it.lacks(appended + folded.into_iter().max().unwrap_or(0))
-        });
-        let lacking =
-            lacking.saturating_sub(self.rounds.iter().map(|round| round.dropped_bytes).sum());
-        if lacking == 0 {
+        let Some(space) = keeper.space() else {
+            return BTreeMap::new();
+        };
+        let dropped: u64 = self.rounds.iter().map(|round| round.dropped_bytes).sum();
+        let coming = appended + folded.into_iter().max().unwrap_or(0);
+        let lack = Lack {
+            bytes: space.lacks(0).saturating_sub(dropped),
+            expected_bytes: space.lacks(coming).saturating_sub(dropped),
+            small_bytes: space.full_below_bytes() / 4,
+        };
+        if lack.expected_bytes == 0 {
             return BTreeMap::new();
         }
-        let all = keeper
-            .find(|_, journal, history| Some((journal.id, history.spare_parts(journal))))
-            .await;
-        let (ids, parts): (Vec<_>, Vec<_>) = all.into_iter().unzip();
-        ids.into_iter()
-            .zip(plan::by_space(&parts, lacking))
-            .collect()
+
+        let found = keeper.find(|state, journal, history| {
+            let job = state.worker_by_id(journal.owner)?.name.job.clone();
+            Some((job, history.spare_parts(journal)))
+        });
+        let mut jobs = BTreeMap::<_, Vec<_>>::new();
+        for (job, parts) in found.await {
+            jobs.entry(job).or_default().extend(parts);
+        }
+        plan::free(jobs.into_values(), lack)
     }
+}
+
+/// From where on histories stay so that their jobs keep below their limits.
+fn by_limit(keeper: &Keeper) -> BTreeMap<JournalId, Offset> {
+    let mut keep_from = BTreeMap::new();
+    for job in keeper.active.budgets.with_excess() {
+        // The budget may not show yet what the last round has dropped.
+        let state = keeper.view().read();
+        let lack = Lack {
+            bytes: state
+                .limited_job_space(&job)
+                .unwrap_or_default()
+                .excess_bytes(),
+            ..Lack::default()
+        };
+        let workers = state.job(&job).into_iter().flatten();
+        let parts = workers
+            .flat_map(|it| it.journals.values())
+            .filter_map(|id| Some(state.history(*id)?.spare_parts(state.journal_by_id(*id)?)));
+        keep_from.extend(plan::free([parts.flatten().collect()], lack));
+    }
+    keep_from
 }
 
 /// For each journal, where the oldest replaced base begins that is being read at any member that answers.

@@ -23,7 +23,8 @@ use crate::{
     pb,
 };
 
-/// So many jobs, the largest, have a label of their own. The others share one that no job can have.
+/// So many jobs have a label of their own: those that are short of space, and then the largest. The
+/// others share one that no job can have.
 const JOBS_LABELLED_MAX: usize = 100;
 const OTHER_JOBS: &str = "/other";
 
@@ -59,7 +60,10 @@ pub(super) async fn register(context: &NodeContext, scrape: &mut Scrape) {
     disk(&status, scrape);
     restores(&status, scrape);
     security(&status, scrape);
-    jobs(overview::jobs(context, |_, _| ()).await, scrape);
+
+    let all = overview::jobs(context, |_, _| ()).await;
+    jobs(&all, scrape);
+    job_space(&all, scrape);
 }
 
 fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
@@ -336,7 +340,43 @@ fn security(status: &pb::StatusResponse, scrape: &mut Scrape) {
     );
 }
 
-fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
+/// Each job with its label. `job` is Prometheus' own label.
+fn with_labels(
+    jobs: &[JobSummary],
+) -> impl Iterator<Item = ([(&'static str, String); 1], &JobSummary)> {
+    let mut jobs = Vec::from_iter(jobs);
+    jobs.sort_by_key(|job| Reverse((job.space.is_tight(), job.bytes)));
+    jobs.into_iter().enumerate().map(|(rank, job)| {
+        let name = if rank < JOBS_LABELLED_MAX {
+            job.name.as_str()
+        } else {
+            OTHER_JOBS
+        };
+        ([("job_name", name.to_owned())], job)
+    })
+}
+
+fn job_space(jobs: &[JobSummary], scrape: &mut Scrape) {
+    let used = scrape.labelled(
+        "job_limit_used_percent",
+        "How much of its --max-bytes a job takes, without the old history that would be dropped",
+    );
+    let stopped = scrape.labelled(
+        "job_no_new_data",
+        "1 while a job's appends wait, because it is at its limit or was filling the disks",
+    );
+    for (label, job) in with_labels(jobs) {
+        stopped
+            .get_or_create(&label)
+            .inc_by(job.space.is_stopped().into());
+        if let Some(percent) = job.space.needed_percent() {
+            let most = used.get_or_create(&label);
+            most.set(most.get().max(percent));
+        }
+    }
+}
+
+fn jobs(jobs: &[JobSummary], scrape: &mut Scrape) {
     let bytes = scrape.labelled("job_size_bytes", "Bytes in the journals of a job");
     let workers = scrape.labelled("job_workers", "Workers of a job, without removed ones");
     let late = scrape.labelled(
@@ -367,15 +407,7 @@ fn jobs(mut jobs: Vec<JobSummary>, scrape: &mut Scrape) {
         "recovery_line_age_seconds",
         "Time since the last worker of a job made the checkpoint that is its recovery line",
     );
-    jobs.sort_by_key(|job| Reverse(job.bytes));
-    for (rank, job) in jobs.iter().enumerate() {
-        let name = if rank < JOBS_LABELLED_MAX {
-            job.name.as_str()
-        } else {
-            OTHER_JOBS
-        };
-        // `job` is Prometheus' own label.
-        let label = [("job_name", name.to_owned())];
+    for (label, job) in with_labels(jobs) {
         bytes.get_or_create(&label).inc_by(job.bytes);
         workers.get_or_create(&label).inc_by(job.workers);
         late.get_or_create(&label).inc_by(job.late.count);

@@ -6,7 +6,7 @@ use crate::{
     codec::wire::worker_to_pb,
     domain::{
         Checkpoint, CheckpointId, JobName, State, Worker, WorkerName, history::History,
-        lease::Lease, recovery_line::JobCheckpoints,
+        job::space::JobSpace, lease::Lease, recovery_line::JobCheckpoints,
     },
     node::{context::NodeContext, history, tasks::all_workers},
     pb,
@@ -144,6 +144,7 @@ pub(in crate::node) struct JobSummary {
     /// Without the removed ones.
     pub(in crate::node) workers: u64,
     pub(in crate::node) bytes: u64,
+    pub(in crate::node) space: JobSpace,
     /// The recovery line, as old as the newest of its checkpoints.
     pub(in crate::node) line: Option<Aged>,
     pub(in crate::node) late: Overdue,
@@ -163,8 +164,9 @@ pub(in crate::node) struct JobSummary {
 }
 
 impl JobSummary {
-    fn new(name: JobName) -> Self {
+    fn new(state: &State, name: JobName) -> Self {
         Self {
+            space: state.empty_job_space(&name),
             name,
             workers: 0,
             bytes: 0,
@@ -266,8 +268,9 @@ pub(in crate::node) async fn jobs(
     all_workers::for_each(active.router.group().view(), |state, worker| {
         let summary = WorkerSummary::of(context, state, worker, now);
         let job = jobs.pop_if(|job| job.name == worker.name.job);
-        let mut job = job.unwrap_or_else(|| JobSummary::new(worker.name.job.clone()));
+        let mut job = job.unwrap_or_else(|| JobSummary::new(state, worker.name.job.clone()));
         job.add(worker, &summary);
+        job.space.add(state, worker);
         for (name, bytes) in state.held_by_savepoints(worker) {
             *job.savepoints.entry(name.to_owned()).or_default() += bytes;
         }
@@ -276,6 +279,14 @@ pub(in crate::node) async fn jobs(
     })
     .await;
     jobs
+}
+
+/// The jobs that are stopped for lack of space, and then those that are nearest to their limits.
+pub(super) fn tight(jobs: &[JobSummary]) -> Vec<pb::JobSpaceStat> {
+    let mut found: Vec<_> = jobs.iter().filter(|it| it.space.is_tight()).collect();
+    found.sort_by_key(|it| Reverse((it.space.is_stopped(), it.space.needed_percent())));
+    found.truncate(JOBS_NAMED_MAX);
+    found.iter().map(|it| it.space.stat(&it.name)).collect()
 }
 
 /// The savepoints that hold the most space, if that is much.

@@ -82,6 +82,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     jobs::keep_largest(&mut bookmarks);
     status.bookmarks = bookmarks.into_iter().map(|(_, it)| it).collect();
     status.large_savepoints = jobs::large_savepoints(jobs);
+    status.tight_jobs = jobs::tight(jobs);
     status.unused_files = named(|job| job.unused.clone());
     status.differing_hosts = named(|job| job.differing.clone());
     status.unfinished_rollbacks = named(|job| job.rolling_back.clone());

@@ -102,7 +102,7 @@ pub(super) async fn change(
     }
     let stop = Step::Rewind(pb::RewindStep::Stop.into());
     if matches!(command.step, Step::AddSavepoint(_)) || command.step == stop {
-        history::check_not_full(&*context.active()?).map_err(NodeError::Refused)?;
+        history::check_not_full(&*context.active()?, &command.job).map_err(NodeError::Refused)?;
     }
 
     let job = command.job.clone();

@@ -7,14 +7,14 @@ use tonic::{Request, Response, Status};
 use super::{
     job_changes,
     lists::{List, Parts, Scope},
-    propose::propose,
+    propose::{decide, propose},
     reads::{self},
 };
 use crate::{
     codec::wire::{checkpoint_id_to_pb, job_from_pb},
-    domain::{State, Worker},
+    domain::{Command, SetMaxBytes, State, Worker},
     node::{context::NodeContext, status::NodeError},
-    pb::{self, change_job::Step},
+    pb::{self, change_job::Step, outcome::Outcome},
 };
 
 /// The service.
@@ -77,6 +77,7 @@ fn begin(state: &State, worker: &Worker) -> pb::JobStat {
         retention: Some(state.retention(name).into()),
         own_retention: state.has_own_retention(name),
         keep_bytes: state.keep_bytes(Some(name)),
+        max_bytes: state.max_bytes(Some(name)),
         archives_run_only: state.recovery(name).archives_run_only,
         ..pb::JobStat::default()
     }
@@ -181,6 +182,25 @@ impl pb::jobs_server::Jobs for Jobs {
         request: Request<pb::SetKeepBytes>,
     ) -> Result<Response<pb::Retention>, Status> {
         propose!(&self.context, request, SetKeepBytes => RetentionSet)
+    }
+
+    async fn set_max_bytes(
+        &self,
+        request: Request<pb::SetMaxBytes>,
+    ) -> Result<Response<pb::SetMaxBytesResponse>, Status> {
+        let call = request.metadata().clone();
+        let set = SetMaxBytes::try_from(request.get_ref().clone()).map_err(NodeError::from)?;
+        decide(
+            &self.context,
+            request,
+            Command::SetMaxBytes,
+            Outcome::into_recorded,
+        )
+        .await?;
+
+        let (view, _) = reads::view(&self.context, &call, None).await?;
+        let max_bytes = view.read().max_bytes(set.job.as_ref());
+        Ok(Response::new(pb::SetMaxBytesResponse { max_bytes }))
     }
 
     async fn set_retention(

@@ -78,10 +78,9 @@ impl pb::journals_server::Journals for Journals {
             let error = CodecError::field("request", "a stream begins by opening a journal");
             return Err(NodeError::from(error).into());
         };
-        let group = active.router.group();
         let journal = journal_from_pb(open.journal.clone()).map_err(NodeError::from)?;
         // Checked first: a client that tries again and again would fill the log with opens.
-        let room = check_room(group, journal, makes_room)?;
+        let room = check_room(&active, journal, makes_room)?;
         let admission = self.context.admission.stream()?;
         let (opened, log_index) = open_journal(&active, open, until).await?;
         let (output, answers) = mpsc::channel(16);
@@ -353,14 +352,16 @@ fn asking<T>(
     move || question(&view.read(), &name)
 }
 
-/// Refuses a stream whose appends the disks have no room for.
+/// Refuses a stream whose appends the disks or its job have no room for.
 fn check_room(
-    group: &Group,
+    active: &ActiveNode,
     name: JournalRef,
     makes_room_until: Option<Offset>,
 ) -> Result<append::Room, NodeError> {
+    let group = active.router.group();
     let (tail, is_of_run) = {
         let state = group.view().read();
+        active.budgets.include(&state, &name.owner.job);
         let worker = state.worker(&name.owner);
         (
             state.journal(&name).map_or(Offset::ZERO, |it| it.tail),
@@ -377,7 +378,9 @@ fn check_room(
     if let Some(until) = makes_room_until.filter(|_| is_of_run) {
         room.makes_room(tail, until);
     }
+    room.charge_to(active.budgets.clone(), name.owner.job);
     room.check(tail)?;
+    room.charge(tail, 0)?;
     Ok(room)
 }
 

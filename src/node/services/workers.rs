@@ -57,6 +57,12 @@ impl Workers {
         Ok(Response::new(pb::ReportCopyResponse {}))
     }
 
+    /// The inner error says why the cluster takes no new data of this worker.
+    fn takes_data(&self, worker: Option<pb::WorkerRef>) -> Result<Result<(), String>, NodeError> {
+        let job = worker_from_pb(worker)?.job;
+        Ok(history::check_not_full(&*self.context.active()?, &job))
+    }
+
     /// Refuses to stop a running program for a restart if the disks may not even take its last changes.
     fn check_restart(&self, worker: Option<pb::WorkerRef>) -> Result<(), NodeError> {
         let (worker, active) = (worker_from_pb(worker)?, self.context.active()?);
@@ -240,7 +246,8 @@ impl pb::workers_server::Workers for Workers {
         if let Some(pb::record_deploy::Step::Begin(start)) = &request.get_ref().step
             && !start.bookmark.is_empty()
         {
-            history::check_not_full(&*self.context.active()?).map_err(NodeError::Refused)?;
+            let takes_data = self.takes_data(request.get_ref().worker.clone())?;
+            takes_data.map_err(NodeError::Refused)?;
         }
         decide(
             &self.context,
@@ -277,7 +284,7 @@ impl pb::workers_server::Workers for Workers {
         if let Some(pb::report_copy::Report::Switchover(step)) = request.get_ref().report
             && step.stage() != pb::SwitchoverStage::Cancelled
         {
-            let takes_data = history::check_not_full(&*self.context.active()?);
+            let takes_data = self.takes_data(request.get_ref().worker.clone())?;
             takes_data.map_err(|why| {
                 NodeError::Refused(format!(
                     "a switchover cannot finish, so nothing was stopped: {why}"
@@ -356,7 +363,8 @@ impl pb::workers_server::Workers for Workers {
         request: Request<pb::ChangeTimeline>,
     ) -> Result<Response<pb::ReportCopyResponse>, Status> {
         if let Some(Change::AddBookmark(_)) = request.get_ref().change {
-            history::check_not_full(&*self.context.active()?).map_err(NodeError::Refused)?;
+            let takes_data = self.takes_data(request.get_ref().worker.clone())?;
+            takes_data.map_err(NodeError::Refused)?;
         }
         self.change_timeline(request, |it| {
             matches!(it, Change::AddBookmark(_) | Change::RemoveBookmark(_))

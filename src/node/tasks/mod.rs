@@ -26,6 +26,7 @@ use super::context::{ActiveNode, NodeContext};
 pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     super::succession::watch(context.clone(), active.clone());
     super::history::start(context, active);
+    super::job_space::start(context, active);
     membership_log::start(active.router.group());
     writer_expiry::start(context.clone(), active.clone());
     stalls::start(context.clone(), active.clone());

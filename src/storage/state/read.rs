@@ -247,6 +247,7 @@ pub(super) struct Loader {
     of_cluster: Vec<(JobId, ClusterRecord)>,
     recoveries: Vec<(JobId, JobName, Recovery)>,
     keep_bytes: Vec<(JobId, Option<u64>)>,
+    job_limits: crate::pb::StoredJobLimits,
     of_histories: Vec<(Item, HistoryRecord)>,
 }
 
@@ -328,9 +329,12 @@ impl Loader {
         }
     }
 
-    /// Three kinds of records share these keys. Returns the number that the record itself has.
+    /// Four kinds of records share these keys. Returns the number that the record itself has.
     fn take_under_job_key(&mut self, key: JobId, raw: Bytes) -> Result<JobId, CodecError> {
-        if key >= ClusterRecord::BACKUPS {
+        if key == JobId::LIMITS {
+            self.job_limits = value::decode_job_limits(raw)?;
+            Ok(key)
+        } else if key >= ClusterRecord::BACKUPS {
             let (id, record) = value::decode_cluster_record(raw)?;
             self.of_cluster.push((id, record));
             Ok(id)
@@ -380,6 +384,7 @@ impl Loader {
         for (id, job, recovery) in self.recoveries {
             state.put_recovery(id, job, recovery);
         }
+        state.put_job_limits(self.job_limits);
         for (id, bytes) in self.keep_bytes {
             state.put_keep_bytes(id, bytes);
         }

@@ -1,5 +1,6 @@
 //! Full disks: no new data while a majority has no room, and everything else goes on; what one member has no room for, the others take.
 
+mod jobs;
 mod reserve;
 mod shortages;
 

@@ -117,6 +117,49 @@ async fn old_history_goes_first_and_a_full_cluster_is_freed_by_removing_files() 
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_at_its_limit_loses_history_then_waits_and_is_freed_by_removing_files() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start_with(ClusterOptions::new(1).with(&SMALL_PIECES)).await;
+    let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
+    a.sh("$BIN job set shop --max-bytes 16MiB").await;
+
+    phase("a program overwrites more than the limit");
+    let mut run = a.hold("", "echo tea > orders", "").await;
+    a.sh("sync /srv/shop/orders; $BIN worker bookmark shop/db early")
+        .await;
+    a.sh(&noise("db", 4, 10)).await;
+    shows(&cluster, "old history is dropped", |it| {
+        it["bytes"].as_u64() < Some(16 * MIB) && it["history"]["shortened_by"].is_string()
+    })
+    .await;
+
+    phase("its files outgrow the limit");
+    let mut waiting = a.start("dd if=/dev/urandom of=/srv/shop/log bs=1M count=24 conv=fsync");
+    shows(&cluster, "no history is left to drop", |it| {
+        it["bytes"].as_u64() > Some(16 * MIB) && it["history"]["old_bytes"].as_u64() < Some(4096)
+    })
+    .await;
+    run.says("writes have stopped").await;
+    run.says("job shop takes no new data").await;
+    waiting.assert_alive();
+    let refusal = ["has reached its limit"];
+    a.fails("$BIN worker bookmark shop/db late", 4, &refusal)
+        .await;
+    let restore = "$BIN restore shop/db --copy --at early --to /srv/copy >&2; cat /srv/copy/orders";
+    assert_eq!(b.sh(restore).await, "tea\n");
+
+    phase("a removal makes room");
+    waiting.signal(rustix::process::Signal::KILL);
+    assert_eq!(a.sh("cd /srv/shop; rm log; ls").await, "db\norders\n");
+    a.sh(&noise("db", 4, 2)).await;
+    run.go_on();
+    run.exits_with(0, "").await;
+    cluster.finish().await;
+}
+
 /// One server whose disk is short below 300 MiB, and full below 200 MiB, which fails the test.
 async fn server_that_never_fills() -> TestCluster {
     let options = ClusterOptions::that_purges_soon(1)

@@ -60,6 +60,28 @@ async fn audited(cluster: &TestCluster, words: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_writer_cannot_raise_its_limit() {
+    let cluster = secured(1).await;
+    let writer = cluster.certs().issue("w", "writer --job orders");
+    let _ = admin(&cluster, "job set orders --max-bytes 5").await.done();
+    let append = "--timeout 1s journal append orders/w/log";
+    let _ = run_as(&cluster, &writer, append).await.done();
+
+    for line in [
+        "job set orders --max-bytes none",
+        "job set orders --use-defaults",
+        "job rm orders --now --yes",
+    ] {
+        let _ = run_as(&cluster, &writer, line)
+            .await
+            .exits_with(4, &["admin"]);
+    }
+    let refused = run_as(&cluster, &writer, append).await;
+    let _ = refused.exits_with(4, &["has reached its limit"]);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_role_does_its_work_and_is_told_which_role_the_rest_needs() {
     let cluster = secured(3).await;
     let certs = cluster.certs();

@@ -85,6 +85,10 @@ pub(in crate::backup::archive) struct Manifest {
     /// The chain's gaps, the oldest first. A listing needs only the newest manifest for them.
     #[prost(message, repeated, tag = "16")]
     pub(crate) gaps: Vec<Gap>,
+    #[prost(uint64, optional, tag = "17")]
+    max_bytes: Option<u64>,
+    #[prost(uint64, optional, tag = "18")]
+    default_max_bytes: Option<u64>,
 }
 
 /// The manifest before this one.
@@ -253,6 +257,8 @@ impl Manifest {
             last_deleted_writer: export.last_deleted_writer.0,
             retention: export.retention.map(setting),
             defaults: export.defaults.map(setting),
+            max_bytes: export.max_bytes,
+            default_max_bytes: export.default_max_bytes,
             recovery: export.recovery.clone().into(),
             workers: workers.collect(),
             journals: journals.collect(),
@@ -265,6 +271,8 @@ impl Manifest {
         let others = other.journals.iter().map(|it| &it.record);
         (self.is_removed, self.retention, self.defaults)
             == (other.is_removed, other.retention, other.defaults)
+            && (self.max_bytes, self.default_max_bytes)
+                == (other.max_bytes, other.default_max_bytes)
             && (&self.recovery, &self.workers) == (&other.recovery, &other.workers)
             && self.journals.iter().map(|it| &it.record).eq(others)
     }
@@ -333,6 +341,8 @@ impl Manifest {
             recovery: self.recovery.clone().try_into().ok()?,
             retention: self.retention.map(setting),
             defaults: self.defaults.map(setting),
+            max_bytes: self.max_bytes,
+            default_max_bytes: self.default_max_bytes,
             first_epoch: Epoch(self.first_epoch),
             last_deleted_writer: Writer(self.last_deleted_writer),
         };

@@ -153,7 +153,9 @@ impl Shared {
         }
 
         let workers = state.journaled_workers(job).count() as u64;
-        let has_settings = settings.retention.or(settings.defaults).is_some() || left_out.is_some();
+        let has_settings = settings.retention.or(settings.defaults).is_some()
+            || settings.max_bytes.or(settings.default_max_bytes).is_some()
+            || left_out.is_some();
         JobStamp {
             job: Some(job.clone()),
             digest: digest.finish(),

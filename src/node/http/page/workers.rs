@@ -125,7 +125,8 @@ impl Listing {
         jobs.sort_by_key(|job| Reverse(job.bytes));
         let mut rows = Rows::default();
         for job in jobs.iter().filter(|job| self.jobs.contains(&job.name)) {
-            rows.add(job.late.count + job.silent.count > 0, || job_row(job));
+            let is_urgent = job.late.count + job.silent.count > 0 || job.space.is_tight();
+            rows.add(is_urgent, || job_row(job));
         }
         html!(
             r##"<section id="jobs"><form id="search" action="#jobs"><h2>Jobs and workers</h2>
@@ -147,6 +148,19 @@ fn checkpoint(checkpoint: Option<Aged>) -> Html {
     )
 }
 
+fn job_size(job: &JobSummary) -> Html {
+    let space = job.space;
+    let limit = space
+        .max_bytes
+        .map(|max| html!(" <small>of {}</small>", size(max)));
+    let warning = match space.is_stopped() {
+        true => Some("writes wait"),
+        false => space.is_tight().then_some("near its limit"),
+    };
+    let warning = warning.map(|it| badge("warning", it));
+    html!("{}{}{}", size(job.bytes), all(limit), all(warning))
+}
+
 fn job_row(job: &JobSummary) -> [Html; 5] {
     [
         // No name has a slash, so this search finds exactly one job.
@@ -154,7 +168,7 @@ fn job_row(job: &JobSummary) -> [Html; 5] {
             r#"<button name="find" value="/{0}/">{0}</button>"#,
             job.name
         ),
-        size(job.bytes),
+        job_size(job),
         html!("{}", grouped(job.workers)),
         or_dash((job.late.count > 0).then(|| badge("warning", grouped(job.late.count)))),
         checkpoint(job.line),

@@ -1,0 +1,196 @@
+//! Keeps jobs within their [space](crate::domain::job::space).
+//!
+//! Limits, and the leader's decisions to [hold a job back](hold_back), are replicated. Each server
+//! enforces them on its own append streams: it weighs the jobs in every round, and adds what it
+//! admits in between.
+
+mod hold_back;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{
+    context::{ActiveNode, NodeContext},
+    status::NodeError,
+    tasks::all_workers,
+};
+use crate::{
+    domain::{JobName, State, job::space::JobSpace},
+    env::{sync::Mutex, task, time::Duration},
+    pb::StoredJobLimits,
+    raft::StateView,
+};
+
+const ROUND_EVERY: Duration = Duration::from_millis(250);
+/// How much a stopped job may still grow by appends that lead to a removal or a compaction. The
+/// servers must take the writer's word for that, so without a bound it could ignore its limit.
+const EXEMPT_BYTES_MAX: u64 = 512 << 20;
+
+type Jobs = BTreeMap<JobName, JobSpace>;
+
+/// The jobs that have a limit or are held back, as this server knows them. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Budgets(Arc<Mutex<BTreeMap<JobName, Budget>>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Budget {
+    /// With the appends that this server has admitted since the job was weighed.
+    space: JobSpace,
+    /// The job's least size since it was stopped. A limit can be set far below the job's size.
+    stopped_at_bytes: Option<u64>,
+}
+
+impl Budget {
+    fn new(space: JobSpace, before: Option<&Self>) -> Self {
+        let before = before.and_then(|it| it.stopped_at_bytes);
+        let least = space.bytes.min(before.unwrap_or(u64::MAX));
+        Self {
+            space,
+            stopped_at_bytes: space.is_stopped().then_some(least),
+        }
+    }
+
+    fn takes_exempt_appends(&self) -> bool {
+        let from = self.stopped_at_bytes.or(self.space.max_bytes);
+        from.is_none_or(|from| self.space.bytes.saturating_sub(from) < EXEMPT_BYTES_MAX)
+    }
+}
+
+impl Budgets {
+    /// Weighs a job that no round has seen yet, so that a new limit applies to the next stream.
+    pub(super) fn include(&self, state: &State, job: &JobName) {
+        if !self.0.lock().contains_key(job)
+            && let Some(space) = state.limited_job_space(job)
+        {
+            let mut all = self.0.lock();
+            all.entry(job.clone()).or_insert(Budget::new(space, None));
+        }
+    }
+
+    /// Counts an append of so many bytes. `is_exempt` says whether it makes room in the end.
+    ///
+    /// # Errors
+    /// `NoRoom` while the job takes no such append.
+    pub(super) fn take(
+        &self,
+        job: &JobName,
+        bytes: u64,
+        is_exempt: impl FnOnce() -> bool,
+    ) -> Result<(), NodeError> {
+        // The lock is not held meanwhile, because `is_exempt` reads the state.
+        let Some(budget) = self.0.lock().get(job).copied() else {
+            return Ok(());
+        };
+        if let Some(why) = budget.space.refusal(job)
+            && !(budget.takes_exempt_appends() && is_exempt())
+        {
+            return Err(NodeError::NoRoom { why: why.into() });
+        }
+
+        if let Some(budget) = self.0.lock().get_mut(job) {
+            budget.space.bytes += bytes;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_tight(&self, job: &JobName) -> bool {
+        self.0.lock().get(job).is_some_and(|it| it.space.is_tight())
+    }
+
+    /// The jobs that may have to lose old history.
+    pub(super) fn with_excess(&self) -> Vec<JobName> {
+        let all = self.0.lock();
+        let found = all
+            .iter()
+            .filter(|(_, it)| it.space.excess_bytes() > 0 && it.space.old_bytes > 0);
+        found.map(|(job, _)| job.clone()).collect()
+    }
+
+    fn replace(&self, jobs: Jobs) {
+        let mut all = self.0.lock();
+        let budgets = jobs.into_iter().map(|(job, space)| {
+            let budget = Budget::new(space, all.get(&job));
+            (job, budget)
+        });
+        *all = budgets.collect();
+    }
+}
+
+/// Keeps the budgets up to date, and holds jobs back while this server leads.
+pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
+    task::spawn(hold_back::run(context.clone(), active.clone()));
+
+    let (context, active) = (context.clone(), active.clone());
+    task::spawn(async move {
+        while context.stays_active(&active, ROUND_EVERY).await {
+            refresh(&active).await;
+        }
+    });
+}
+
+async fn refresh(active: &ActiveNode) {
+    let view = active.router.group().view();
+    let has_limits = *view.read().job_limits() != StoredJobLimits::default();
+    let jobs = match has_limits {
+        true => weigh(view, |it| it.max_bytes.is_some() || it.is_held_back).await,
+        false => Jobs::new(),
+    };
+    active.budgets.replace(jobs);
+}
+
+/// The space of the jobs that are chosen by their limits.
+async fn weigh(view: &StateView, is_chosen: fn(&JobSpace) -> bool) -> Jobs {
+    let mut jobs = Jobs::new();
+    all_workers::for_each(view, |state, worker| {
+        let job = &worker.name.job;
+        let empty = state.empty_job_space(job);
+        if is_chosen(&empty) {
+            jobs.entry(job.clone()).or_insert(empty).add(state, worker);
+        }
+    })
+    .await;
+    jobs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn weighed(budgets: &Budgets, mib: u64) -> JobName {
+        let job: JobName = "shop".parse().unwrap();
+        let space = JobSpace {
+            bytes: mib * MIB,
+            max_bytes: Some(100 * MIB),
+            ..JobSpace::default()
+        };
+        budgets.replace([(job.clone(), space)].into());
+        job
+    }
+
+    /// How many appends of 1 MiB are taken before the next round.
+    fn taken(budgets: &Budgets, job: &JobName, is_exempt: bool) -> usize {
+        let takes = |_: &u32| budgets.take(job, MIB, || is_exempt).is_ok();
+        (0..1000).take_while(takes).count()
+    }
+
+    #[test]
+    fn a_fast_writer_is_stopped_at_the_limit_between_two_rounds() {
+        let budgets = Budgets::default();
+        let job = weighed(&budgets, 90);
+        assert_eq!(taken(&budgets, &job, false), 10);
+        assert_eq!(taken(&budgets, &"other".parse().unwrap(), false), 1000);
+        weighed(&budgets, 95);
+        assert_eq!(taken(&budgets, &job, false), 5);
+    }
+
+    #[test]
+    fn a_job_far_above_its_limit_can_make_room_but_cannot_grow_for_ever_on_that_promise() {
+        let budgets = Budgets::default();
+        let job = weighed(&budgets, 5000);
+        assert_eq!(taken(&budgets, &job, false), 0);
+        assert_eq!(taken(&budgets, &job, true), 512);
+        weighed(&budgets, 5512);
+        assert_eq!(taken(&budgets, &job, true), 0);
+    }
+}
