@@ -8,13 +8,18 @@ use clap::{
 };
 
 use super::help;
-use crate::console::{
-    Context, Exit, Failure, Output,
-    log::{self, LogFormat},
-    output::Format,
+use crate::{
+    console::{
+        Context, Exit, Failure, Output,
+        log::{self, LogFormat},
+        output::Format,
+    },
+    quote::quoted,
 };
 
 const ROLLBACK: &str = "to undo a deploy: dos-cluster deploy --ssh HOST,HOST JOB/WORKER --rollback";
+/// Among how many of the first words a forgotten `--` is looked for. Each costs a parse.
+const SEPARATOR_WITHIN: usize = 128;
 
 /// Show the help of a command
 #[derive(Debug, Args)]
@@ -61,14 +66,15 @@ pub(super) fn report(words: &[OsString], error: clap::Error) -> Exit {
         log::set_format(LogFormat::Json);
     }
     let for_programs = exit == Exit::Usage && wants_json(words);
-    let is_guess = guesses_rollback(words, &error);
-    let failure = || match is_guess {
-        true => failure(&error).try_next(ROLLBACK),
-        false => failure(&error),
+    let known = match guesses_rollback(words, &error) {
+        true => Some(failure(&error).try_next(ROLLBACK)),
+        false => missing_separator(words, &error),
     };
+    let is_known = known.is_some();
+    let failure = || known.unwrap_or_else(|| failure(&error));
     if for_programs {
         Output::new(Format::Json).failure(&failure());
-    } else if is_guess
+    } else if is_known
         || error.kind() == ErrorKind::MissingSubcommand
         || (exit == Exit::Usage && !log::is_plain())
     {
@@ -94,6 +100,34 @@ fn guesses_rollback(words: &[OsString], error: &clap::Error) -> bool {
             error.use_stderr() && words.windows(2).any(follows)
         }
     }
+}
+
+/// The failure for a command line that would be right with a `--` before its program.
+fn missing_separator(words: &[OsString], error: &clap::Error) -> Option<Failure> {
+    if !error.use_stderr() || words.iter().any(|word| word == "--") {
+        return None;
+    }
+
+    let mut command = help::command();
+    let separator = [OsString::from("--")];
+    let is_program = |&at: &usize| {
+        if words[at].as_encoded_bytes().starts_with(b"-") {
+            return false;
+        }
+        let line = words[..at].iter().chain(&separator).chain([&words[at]]);
+        let parsed = command.try_get_matches_from_mut(line);
+        parsed.is_ok_and(|it| matches!(it.subcommand_name(), Some("run" | "exec" | "deploy")))
+    };
+    // The last place that fits: at an earlier one, the worker's name could pass for the program.
+    let at = (1..words.len().min(SEPARATOR_WITHIN)).rfind(is_program)?;
+
+    let right = words[1..at].iter().chain(&separator).chain(&words[at..]);
+    let right: Vec<_> = right.map(|word| quoted(&word.to_string_lossy())).collect();
+    let message = format!(
+        "`--` is missing before the program `{}`",
+        words[at].display()
+    );
+    Some(Failure::usage(message).try_next(format!("dos-cluster {}", right.join(" "))))
 }
 
 /// Repeats the parse without environment variables: clap's usage lines would show options set there as if they were required. A
@@ -229,6 +263,37 @@ mod tests {
         ] {
             let error = help::parse(words(line)).unwrap_err();
             assert_eq!(guesses_rollback(&words(line), &error), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_forgotten_separator_is_named_and_put_in() {
+        let found = |line: &str| {
+            let words = words(line);
+            missing_separator(&words, &help::parse(&words).unwrap_err())
+        };
+
+        for right in [
+            "dos-cluster run shop/web --dir /srv -- sqlite3 db",
+            "dos-cluster run --dir /srv shop/web -- bin/rails server",
+            "dos-cluster run --job shop --worker web --dir /srv -- sqlite3",
+            "dos-cluster exec --dir /srv -- ls -l",
+            "dos-cluster exec shop/web -- ls -l",
+            "dos-cluster deploy --ssh n1 shop/web --dir /srv -- ./serve",
+        ] {
+            let failure = found(&right.replace(" -- ", " ")).expect(right);
+            assert!(failure.message.starts_with("`--` is missing"), "{right}");
+            assert_eq!(failure.tries, [right]);
+        }
+
+        for other_mistake in [
+            "x run shop/web --dir /srv",
+            "x run shop/web --dir /srv --stanby sqlite3",
+            "x run shop/web --dir /srv extra -- sqlite3",
+            "x journal append a/b/c -x",
+            "x run --help",
+        ] {
+            assert!(found(other_mistake).is_none(), "{other_mistake}");
         }
     }
 
