@@ -63,6 +63,9 @@ pub(super) struct Serve {
     pub(super) format: LogFormatArgument,
     #[command(flatten)]
     until_stdin_closes: UntilStdinCloses,
+    /// This server belongs to a cluster of `dos-cluster dev`
+    #[arg(long, hide = true)]
+    dev: bool,
 }
 
 impl Serve {
@@ -92,6 +95,7 @@ impl Serve {
             started = Node::start(config) => started.map_err(|fault| fatal(&fault))?,
             () = stop.next() => return Ok(Exit::Done),
         };
+        node.set_dev(self.dev);
         let endpoint = own_endpoint(&listen, node.client_address());
         if let Some(archive) = &archive {
             let client =

@@ -58,8 +58,6 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("certificates", Note, "Certificates", certificates),
 ];
 
-const START: &str = "sudo systemctl restart dos-cluster";
-const LOG: &str = "journalctl -u dos-cluster -p warning -n 50";
 const JOBS: &str = "dos-cluster job list";
 
 /// Runs all checks.
@@ -83,6 +81,33 @@ pub(crate) fn way_back() -> Step {
     Step {
         advice: "if those machines are lost for good, stop a server that is left, and see what a new cluster made of it would have".to_owned(),
         command: Some("dos-cluster recover --dry-run --data-dir DIR".to_owned()),
+    }
+}
+
+/// Whether `dos-cluster dev` runs the servers, so that systemd knows nothing of them.
+fn is_dev(report: &Report) -> bool {
+    report.nodes.iter().any(|node| node.is_dev)
+}
+
+/// A step that starts a server.
+fn start(report: &Report, found: &mut Finding, advice: String) {
+    if is_dev(report) {
+        found.advise(format!(
+            "{advice}: `dos-cluster dev` has printed the command"
+        ));
+    } else {
+        found.command(advice, "sudo systemctl restart dos-cluster");
+    }
+}
+
+/// A step that shows a server's log.
+fn read_log(report: &Report, found: &mut Finding, advice: String) {
+    if is_dev(report) {
+        found.advise(format!(
+            "{advice}: the logs are in the directory of `dos-cluster dev`"
+        ));
+    } else {
+        found.command(advice, "journalctl -u dos-cluster -p warning -n 50");
     }
 }
 
@@ -123,10 +148,10 @@ fn cluster(report: &Report, found: &mut Finding) {
         let (wiped, stopped): (Vec<_>, Vec<_>) = missing.partition(|it| it.is_wiped);
         if !stopped.is_empty() {
             let names: Vec<_> = stopped.iter().map(|it| it.named()).collect();
-            found.command(format!("start {}", names.join(" and ")), START);
+            start(report, found, format!("start {}", names.join(" and ")));
         }
         for node in wiped {
-            found.command(mount_again(node), START);
+            start(report, found, mount_again(node));
         }
 
         if report.lacks_majority() {
@@ -201,7 +226,7 @@ fn member_down(report: &Report, found: &mut Finding) {
             } else {
                 format!("start {name}, on its machine")
             };
-            found.command(advice, START);
+            start(report, found, advice);
             found.command(
                 "if it is lost for good, remove it, and join an empty server",
                 format!("dos-cluster member remove {name}"),
@@ -242,10 +267,8 @@ fn member_cut_off(report: &Report, found: &mut Finding) {
             node.named()
         ));
         let peer = node.peer_address.as_deref().unwrap_or("its peer port");
-        found.command(
-            format!("check that the others reach {peer}, and read the log there"),
-            LOG,
-        );
+        let advice = format!("check that the others reach {peer}, and read the log there");
+        read_log(report, found, advice);
     }
 }
 
@@ -269,10 +292,8 @@ fn member_behind(report: &Report, found: &mut Finding) {
             "it catches up by itself if its disk and network allow; see whether the lag shrinks",
             "dos-cluster status --watch",
         );
-        found.command(
-            format!("if not, look for the cause on the machine of {name}"),
-            LOG,
-        );
+        let advice = format!("if not, look for the cause on the machine of {name}");
+        read_log(report, found, advice);
         found.command(
             "to replace the machine, join an empty server, and then",
             format!("dos-cluster member remove {name}"),
@@ -683,10 +704,12 @@ fn backup_old(report: &Report, found: &mut Finding) {
         "make one now",
         "dos-cluster backup create s3://BUCKET/PREFIX",
     );
-    found.command(
-        "see why the timer made none, on its machine",
-        "journalctl -u dos-cluster-backup -n 50",
-    );
+    if !is_dev(report) {
+        found.command(
+            "see why the timer made none, on its machine",
+            "journalctl -u dos-cluster-backup -n 50",
+        );
+    }
 }
 
 fn backups(report: &Report, found: &mut Finding) {

@@ -57,6 +57,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         lag_ms: all.lag_ms,
         is_stalled: all.is_stalled,
         has_lost_entries: all.has_lost_entries,
+        is_dev: all.is_dev,
 
         largest_job: if is_largest {
             all.largest_job

@@ -43,6 +43,9 @@ pub(crate) struct NodeRow {
     /// Whether it has lost log entries, and votes only for a candidate that has them.
     #[serde(skip)]
     pub(crate) has_lost_entries: bool,
+    /// Whether `dos-cluster dev` has started it.
+    #[serde(skip)]
+    pub(crate) is_dev: bool,
     /// Milliseconds since the leader last heard from it.
     pub(crate) last_answer_ms: Option<u64>,
     /// The disk under its data directory; `null` for one that does not tell.
@@ -240,6 +243,7 @@ pub(super) fn answered_row(address: &str, status: &pb::StatusResponse) -> NodeRo
         lag_ms: status.lag_ms,
         is_stalled: status.is_stalled,
         has_lost_entries: status.has_lost_entries,
+        is_dev: status.is_dev,
         sync_us: status.sync_us,
         scrubbed_unix_ms: status.scrubbed_unix_ms,
         tls: status.tls.clone().map(|tls| TlsRow {

@@ -1,6 +1,10 @@
 //! The context that all services of a node share: its identity, its phase, and the transitions between phases.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use tokio::sync::watch;
 
@@ -145,6 +149,8 @@ pub(super) struct NodeContext {
     pub(super) disk: Arc<Disk>,
     pub(super) rehearsals: Rehearsals,
     pub(super) scrubs: Scrubs,
+    /// Whether this node belongs to a cluster of `dos-cluster dev`.
+    pub(super) is_dev: AtomicBool,
     pub(super) archive: Mutex<Option<crate::pb::ArchiveStat>>,
     /// For each journal, the offset from which the archive has yet to upload its marks.
     pub(super) held_marks:
@@ -191,6 +197,7 @@ impl NodeContext {
             gate: WriteGate::default(),
             disk: Arc::new(disk),
             rehearsals: Rehearsals::default(),
+            is_dev: AtomicBool::new(false),
             scrubs: Scrubs::default(),
             archive: Default::default(),
             held_marks: Default::default(),

@@ -176,6 +176,14 @@ impl Node {
         self.context.metrics.show_beside(others);
     }
 
+    /// Records whether this node belongs to a cluster of `dos-cluster dev`.
+    #[cfg(feature = "cli")]
+    pub(crate) fn set_dev(&self, is_dev: bool) {
+        self.context
+            .is_dev
+            .store(is_dev, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Says what this node is doing, in a line for people: now, and after each change until it ends.
     pub fn on_condition(&self, say: impl Fn(&str) + Send + 'static) {
         let mut phase = self.context.watch_phase();

@@ -2,7 +2,7 @@
 
 mod jobs;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 pub(super) use jobs::{Aged, JobSummary, WorkerSummary, jobs};
 
@@ -36,6 +36,7 @@ pub(super) fn status(context: &NodeContext) -> pb::StatusResponse {
         peer_address: context.addresses.peer.clone(),
         http_address: context.addresses.http.clone(),
         tls: tls(&context.security),
+        is_dev: context.is_dev.load(Ordering::Relaxed),
         now_unix_ms: time::unix_millis(),
         backup_old_after_s: context.config.backup_old_after.map(|age| age.as_secs()),
         ..Default::default()

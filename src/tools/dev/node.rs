@@ -43,6 +43,7 @@ impl DevNode {
         let data_dir = layout.path(number, "");
         let mut arguments = vec![
             "serve".into(),
+            "--dev".into(),
             "--data-dir".into(),
             data_dir.into_os_string(),
             "--listen".into(),

@@ -399,6 +399,16 @@ async fn the_first_steps_of_the_readme_work_as_they_are_written() {
     let mut terminal = reader.terminals.pop().unwrap();
     terminal.shows("has ended (signal: 9").await;
 
+    phase("the status page advises no service manager for the killed server");
+    let http = &reader.addresses(2)[0];
+    let page = eventually("the page misses n3", SETTLE_WITHIN, async || {
+        let (_, page) = dos_cluster_tests::http::get(http, "/").await?;
+        check(page.contains("start n3"), || page.clone()).map(|()| page)
+    })
+    .await;
+    assert!(page.contains("has printed the command"), "{page}");
+    assert!(!page.contains("systemctl"), "{page}");
+
     phase("Ctrl-C ends it, and all that it started");
     let tour = dir.path().join("tour");
     let nodes = pids(&tour);
@@ -413,7 +423,9 @@ async fn the_first_steps_of_the_readme_work_as_they_are_written() {
     terminal.shows("\"endpoints\"").await;
     let nodes = pids(&tour);
     assert_eq!(nodes.len(), 3);
-    let read = reader.run("dos-cluster restore --job tour --worker db --to plain >&2; sqlite3 plain/db 'SELECT * FROM orders'").await;
+    let read = reader
+        .run("dos-cluster restore shop/db --to plain >&2; sqlite3 plain/db 'SELECT * FROM orders'")
+        .await;
     assert_eq!(read.done().stdout, "tea\n");
 
     phase("it serves legacy workers where it says");
