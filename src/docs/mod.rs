@@ -36,6 +36,9 @@ pub mod wallaroo {}
 #[doc = include_str!("troubleshooting.md")]
 pub mod troubleshooting {}
 
+#[doc = include_str!("cluster_rollback.md")]
+pub mod cluster_rollback {}
+
 #[doc = include_str!("security.md")]
 pub mod security {}
 

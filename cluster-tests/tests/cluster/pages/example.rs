@@ -25,14 +25,11 @@ pub(super) async fn work(endpoints: &[String], directory: &Path) -> Result<(), C
 
 #[test]
 fn the_python_of_the_pages_is_the_worker_that_is_run() {
-    let worker = include_str!("../../../python/worker.py");
     let blocks = Page::all().into_iter().flat_map(|page| page.blocks());
     let python = blocks.filter(|block| block.language == "python");
     let python: BTreeSet<_> = python.map(|block| block.code).collect();
     let run = [
-        worker,
         include_str!("../../../../deploy/python/examples/orders.py"),
-        include_str!("../../../../deploy/python/examples/rescale.py"),
         include_str!("../../../../deploy/python/examples/wordcount.py"),
     ];
     assert_eq!(python, run.map(String::from).into());
