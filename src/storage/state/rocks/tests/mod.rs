@@ -437,7 +437,6 @@ fn freeing_space_examines_no_more_keys_in_a_state_of_ten_times_the_size() {
         "{small:?} {large:?}"
     );
     assert!(large[2] < 200, "{large:?}");
-    eprintln!("{small:?} {large:?}");
 }
 
 /// As when the log is on another file system.
