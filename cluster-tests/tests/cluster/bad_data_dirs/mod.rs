@@ -319,7 +319,7 @@ async fn a_node_that_replaced_its_log_elects_no_member_that_lacks_its_entries() 
         .logs(&[&promised], SETTLE_WITHIN)
         .await;
     let read = ["--timeout", "4s", "journal", "read", "job/w/log"];
-    let _ = cluster.cli(&read).await.exits_with(3, &["leader"]);
+    let _ = cluster.cli(&read).await.exits_with(5, &["no leader"]);
 
     cluster.nodes[leader].start();
     cluster.ready().await;
@@ -335,6 +335,7 @@ async fn a_node_without_other_members_keeps_its_corrupt_log() {
     let words = ["is damaged at byte", "dos-cluster recover"];
     refuses(&cluster.nodes[0], &words).await;
     assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
+    cluster.finish().await;
 }
 
 /// The tables of a stopped node's state.
