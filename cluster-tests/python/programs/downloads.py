@@ -17,7 +17,8 @@ PAUSE_SECONDS = 0.005
 
 def commits(site: Site, name: str, goes_on: Callable[[], bool]) -> Figures:
     """Commits 4 KiB again and again, with a short pause."""
-    times, started = [], time.monotonic()
+    times: list[float] = []
+    started = time.monotonic()
     with open(site.files / "log", "wb", buffering=0) as file:
         while not times or goes_on():
             began = time.monotonic()
@@ -72,7 +73,9 @@ def downloads(site: Site) -> Figures:
     await_success(f"{site.dos} leader transfer n1")
     other = f"{site.dos} run --job other --worker w {STANDBY}"
     fill = f"head -c {OTHER_MIB}M /dev/urandom >{site.top}/first/file"
-    shell(f"{site.dos} run --job other --worker w --dir {site.top}/first -- sh -c '{fill}' 2>&1")
+    shell(
+        f"{site.dos} run --job other --worker w --dir {site.top}/first -- sh -c '{fill}' 2>&1"
+    )
     site.start_run()
     yield from beside_a_restore_test(site)
     yield from commits(site, "alone", for_seconds(3))
@@ -88,6 +91,8 @@ def downloads(site: Site) -> Figures:
     yield from beside(site, "new standby", f"until {show}; do sleep 0.3; done")
 
     ports = "--listen 127.0.0.1:7430 --peer-listen 127.0.0.1:7431 --http-listen 127.0.0.1:7432"
-    site.start(f"{site.program} serve --data-dir {site.top}/n3 {ports} --legacy-listen off")
+    site.start(
+        f"{site.program} serve --data-dir {site.top}/n3 {ports} --legacy-listen off"
+    )
     await_success("curl -s 127.0.0.1:7432")
     yield from beside(site, "join", f"{site.dos} --timeout 5m join 127.0.0.1:7430")

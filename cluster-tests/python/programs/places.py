@@ -101,7 +101,9 @@ class Site:
         for nth, host in enumerate(self.hosts):
             flags = f"--listen {self.endpoints[nth]} --peer-listen {host.address}:{7401 + 10 * nth}"
             flags += f" --http-listen 127.0.0.1:{7402 + 10 * nth} --legacy-listen off"
-            flags += f" --archive {archive} --archive-key-file {archive}.key {more_flags}"
+            flags += (
+                f" --archive {archive} --archive-key-file {archive}.key {more_flags}"
+            )
             serve = f"{host.enter} {self.program} serve --data-dir {self.disks[nth]}/n{nth} {flags}"
             self.servers.append(self.start(serve, signal.SIGKILL))
         await_success(f"{self.dos} init --nodes {','.join(self.endpoints)}")
