@@ -55,7 +55,7 @@ pub(crate) fn start(
     let client = client.reading_in(Some(wire::metadata::Background::Copy));
     match crashsafe::read(&rehearse.failures) {
         Ok(found) => results.recall(&String::from_utf8_lossy(&found.unwrap_or_default())),
-        Err(error) => tracing::warn!(%error, "the failures of earlier rehearsals are not known"),
+        Err(error) => tracing::warn!(%error, "the failures of earlier restore tests are not known"),
     }
     task::spawn(async move {
         // What a process has left that was killed.
@@ -64,7 +64,7 @@ pub(crate) fn start(
         let mut archive_due = time::Instant::now();
         loop {
             if let Err(error) = round(&client, &rehearse, &results, &mut archive_due).await {
-                tracing::debug!(%error, "no rehearsal of a restore for now");
+                tracing::debug!(%error, "cannot run restore tests for now");
             }
             save(&rehearse, &results).await;
             time::sleep(LOOK_EVERY.min(rehearse.every)).await;
@@ -211,7 +211,7 @@ async fn try_archive(
         tokio::select! {
             verified = search.verify_within(&rehearse.dir, has_room) => verified.map(|_| report(Some(time::unix_millis()), String::new()))?,
             why = is_short => {
-                tracing::warn!(worker = %heads[0].worker, "the rehearsal of a restore from the archive was stopped, because {why}");
+                tracing::warn!(worker = %heads[0].worker, "the restore test of the archive was stopped, because {why}");
             }
         }
         Ok(rehearse.every)
@@ -230,7 +230,7 @@ async fn save(rehearse: &Rehearse, results: &Rehearsals) {
         false => crashsafe::replace(&path, failures.as_bytes()),
     };
     if let Err(error) = task::blocking(save).await {
-        tracing::warn!(%error, "the results of the rehearsals will not outlive a restart");
+        tracing::warn!(%error, "cannot save the results of the restore tests, so a restart will lose them");
     }
 }
 
@@ -279,7 +279,11 @@ async fn try_worker(
 ) {
     let options = RestoreOptions {
         ranges_at_once: 2,
-        ..RestoreOptions::new(worker.clone(), rehearse.dir.join("worker"), "a rehearsal")
+        ..RestoreOptions::new(
+            worker.clone(),
+            rehearse.dir.join("worker"),
+            "a restore test",
+        )
     };
     let tried = match fs::create_private_dir_all(&rehearse.dir) {
         Ok(()) => client.rehearse_restore(options).await,
@@ -304,14 +308,14 @@ fn note(
     match tried {
         Ok(result) => results.note(worker, result),
         Err(error) if error.kind() == ErrorKind::Verification => {
-            tracing::error!(%worker, %error, "a rehearsal shows that this worker cannot be restored");
+            tracing::error!(%worker, %error, "a restore test shows that this worker cannot be restored");
             results.note(worker, Err(error.to_string()));
         }
         Err(error @ (ClientError::Local { .. } | ClientError::LocalState { .. })) => {
             results.skip(worker, error.to_string(), true);
         }
         // That says nothing about the worker, which stays due.
-        Err(error) => tracing::debug!(%worker, %error, "a restore could not be rehearsed"),
+        Err(error) => tracing::debug!(%worker, %error, "a restore test could not run"),
     }
 }
 

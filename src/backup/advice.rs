@@ -59,8 +59,8 @@ mod tests {
     fn the_cause_stays_and_the_commands_go() {
         for (message, left) in [
             (
-                "it has no such bookmark (`dos-cluster worker bookmark --list`), and that is no time",
-                "it has no such bookmark, and that is no time",
+                "it has no such bookmark (`dos-cluster worker bookmark --list`), and that is not a time",
+                "it has no such bookmark, and that is not a time",
             ),
             (
                 "journal a (ops) is bad: why; `dos-cluster journal dump` shows it (all); it has none",

@@ -72,7 +72,7 @@ pub(crate) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
         }
         if !failure.is_outage || is_over {
             let step = format!(
-                "{}, which goes on from there",
+                "{}, which continues from there",
                 super::command("create", dir.display())
             );
             return Err(failure.try_next(step));
@@ -92,13 +92,13 @@ pub(crate) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
         && let Err(error) = fetch.client.end_backup_with(&source, true).await
     {
         context.output.talk(&format!(
-            "note: the server was not told of the damage: {error}"
+            "note: the server was not told of the corruption: {error}"
         ));
     }
     let manifest = completed.map_err(|error| match error {
         // It has just been fetched: what is damaged is what the member has.
         BackupError::Damaged { .. } => Failure::new(Exit::Verification, error.to_string())
-            .try_next("dos-cluster status, which tells what is damaged in the cluster"),
+            .try_next("dos-cluster status, which shows what is corrupt in the cluster"),
         error => error.into(),
     })?;
     drop(checking);

@@ -108,7 +108,7 @@ impl fmt::Display for Unreadable {
                 );
             }
         };
-        write!(f, "the archive is damaged: {url} {what}")
+        write!(f, "the archive is corrupt: {url} {what}")
     }
 }
 
@@ -118,7 +118,7 @@ impl fmt::Display for Error {
             Self::Unreadable(object) => object.fmt(f),
             Self::Unfinished { archive, worker } => write!(
                 f,
-                "{archive} has no whole state of worker {worker}: its first upload was not finished"
+                "{archive} has no snapshot of worker {worker}: its first upload was not finished"
             ),
             Self::NoCredentials(names) => {
                 write!(f, "no credentials for S3: set {}", names.join(" and "))

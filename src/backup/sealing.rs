@@ -80,7 +80,7 @@ impl Key {
         })?;
         Self::parse(&String::from_utf8_lossy(&text)).ok_or_else(|| {
             Failure::usage(format!(
-                "{} is no key: a key is one line of 64 hexadecimal digits",
+                "{} is not a key: a key is one line of 64 hexadecimal digits",
                 path.display()
             ))
             .try_next("dos-cluster backup keygen FILE, for a new prefix")

@@ -334,7 +334,7 @@ fn read_key(path: &Path) -> Result<KeyPair, Failure> {
 
 fn no_ca(dir: &Path, missing: &str) -> Failure {
     Failure::usage(format!(
-        "{} is no CA's directory: it has no {missing}",
+        "{} is not a CA's directory: it has no {missing}",
         dir.display()
     ))
     .try_next("--dir with the directory of `dos-cluster certs create`")

@@ -125,7 +125,7 @@ pub(super) async fn goes_back_alone(
 
 pub(super) fn warn_of_moving_line(context: &Context, worker: &WorkerRef, line: CheckpointId) {
     context.output.warn(&format!(
-        "warning: {worker} has gone back alone, and its next checkpoint can move the recovery line. If \
+        "warning: {worker} was rolled back without the rest of its job, and its next checkpoint can move the recovery line. If \
          the job's workers depend on each other, restore all with `--at {line}` before any resumes, or \
          run `dos-cluster job rollback` first"
     ));

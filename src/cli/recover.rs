@@ -184,7 +184,7 @@ fn check_behind(node: &StoppedNode, other: &StoppedNode) -> Result<(), Failure> 
     let (here, there) = (node.path().display(), other.path().display());
     if node.cluster() != other.cluster() {
         let message = format!(
-            "{there} is of another cluster, {}, so it cannot be compared",
+            "{there} belongs to another cluster, {}, so it cannot be compared",
             other.cluster()
         );
         return Err(Failure::refused(message));
@@ -251,7 +251,9 @@ fn text(plan: &Plan) -> String {
     let damage = match &survivor.damage {
         None => String::new(),
         Some(damage) => {
-            format!("- Its log is damaged, and what follows there is missing: {damage}.\n")
+            format!(
+                "- Its log is corrupt, and the entries after the corruption are missing: {damage}.\n"
+            )
         }
     };
     format!(

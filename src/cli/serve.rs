@@ -198,7 +198,9 @@ fn fatal(fault: &Fault) -> Failure {
             let message = format!("cannot listen on {address} for {purpose}: {source}");
             let next = match source.kind() {
                 ErrorKind::AddrNotAvailable => "it must be an address of this machine",
-                ErrorKind::PermissionDenied => "a port below 1024 is root's: choose another",
+                ErrorKind::PermissionDenied => {
+                    "only root may use a port below 1024: choose another"
+                }
                 _ => "check the name: it must be known, and mean this machine",
             };
             Failure::error(format!("{message}; {next}")).try_next(format!("another --{flag}"))

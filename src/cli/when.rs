@@ -83,8 +83,8 @@ fn on_the_clock(
         Some((half @ ("am" | "pm"), zone)) => (Some(half), zone.trim()),
         _ => (None, rest.trim()),
     };
-    let time =
-        time_of_day(clock, half).ok_or_else(|| format!("{clock} is no time of day; {EXAMPLES}"))?;
+    let time = time_of_day(clock, half)
+        .ok_or_else(|| format!("{clock} is not a time of day; {EXAMPLES}"))?;
     let zone = if zone.is_empty() {
         local()?
     } else {
@@ -130,7 +130,7 @@ fn day(text: &str, today: Date) -> Result<Date, String> {
         [_, _, _] => Err(format!(
             "in {text}, the day or the month may come first: begin with the year, as in 2026-12-26"
         )),
-        _ => Err(format!("that is no time; {EXAMPLES}")),
+        _ => Err(format!("that is not a time; {EXAMPLES}")),
     }
 }
 
@@ -359,11 +359,11 @@ mod tests {
             ("01/02/2026 09:14", "the day or the month"),
             ("2026-02-30 09:14", "no day"),
             ("09:14 CST", "not the same everywhere"),
-            ("25:00", "no time of day"),
+            ("25:00", "not a time of day"),
             ("10m", "write '10m ago'"),
             ("ago", "write it as"),
             ("", "write it as"),
-            ("é:é", "no time of day"),
+            ("é:é", "not a time of day"),
         ] {
             let why = parsed(text).unwrap_err();
             assert!(why.contains(reason), "{text}: {why}");

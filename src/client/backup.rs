@@ -223,7 +223,7 @@ impl BackupFileReader {
                 return Ok(Some(BackupPart::Data(part.data)));
             }
             Some(Some(Ok(_))) => {
-                let why = "a part was damaged on the way";
+                let why = "a part was corrupted in transit";
                 Failure::new(FailureKind::Damaged, Effect::None, why)
             }
             Some(Some(Err(status))) => failure(&status),

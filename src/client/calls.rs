@@ -273,7 +273,7 @@ impl Client {
     pub(super) async fn begin_fold(&self, begin: BeginFold) -> Result<(), ClientError> {
         let what = match begin.rewind {
             Some(_) => format!("rewind worker {}", begin.journal.owner),
-            None => format!("fold journal {}", begin.journal),
+            None => format!("compact journal {}", begin.journal),
         };
         let plan = self.plan(what, true);
         unary!(

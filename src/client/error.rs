@@ -198,7 +198,7 @@ pub enum ClientError {
     },
     /// On every node that was asked, bytes are missing or do not match their checksum.
     #[error(
-        "cannot {what}: no node returned undamaged bytes ({tried}); `dos-cluster status` shows which nodes are damaged"
+        "cannot {what}: no node returned intact bytes ({tried}); `dos-cluster status` shows which nodes have corrupt data"
     )]
     Verification {
         /// The call, as verb and object.
@@ -242,7 +242,7 @@ pub enum ClientError {
     /// Somebody else opened the journal for appending, under the same epoch.
     #[error(
         "the append stream of journal {journal} ({held}) {}", if .newest.writer.0 < .held.writer.0 {
-            format!("cannot go on: the cluster went back to {newest}; keep the local files and restart the worker, which sends the rest again")
+            format!("cannot go on: a cluster rollback has returned the journal to {newest}; keep the local files and restart the worker, which sends the rest again")
         } else {
             format!("is fenced: {newest} was opened by someone else under the same epoch; only one process may write as this worker")
         }
@@ -285,7 +285,7 @@ pub enum ClientError {
     },
     /// A legacy worker could not start from what its journals yield.
     #[error(
-        "worker {worker} could not start from what is restored, so nothing was put into place: {why}; {next}"
+        "worker {worker} would not be able to start from the restored files, so they were not installed: {why}; {next}"
     )]
     NotStartable {
         /// The worker.
@@ -296,7 +296,7 @@ pub enum ClientError {
         next: String,
     },
     /// A restore failed after its takeover; the takeover stays in force.
-    #[error("{source}; before that, worker {worker} was taken over as epoch {epoch}, and its old incarnation is fenced{}", match **.source {
+    #[error("{source}; before that, worker {worker} was taken over as epoch {epoch}, and its old instance is fenced{}", match **.source {
         // A second restore would fail in the same way, and this error has its own advice.
         Self::NotStartable { .. } => "",
         _ => ": restore again",

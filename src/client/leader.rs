@@ -22,13 +22,13 @@ pub(super) fn authority(endpoint: &str) -> Result<String, ClientError> {
     let text = endpoint.trim();
     let text = text.strip_prefix("http://").unwrap_or(text);
     let text = text.trim_end_matches('/');
-    let parsed: http::uri::Authority = text.parse().map_err(|_| bad("it is no address"))?;
+    let parsed: http::uri::Authority = text.parse().map_err(|_| bad("it is not an address"))?;
     if parsed.host().is_empty() || text.contains('@') {
         return Err(bad("it names no host"));
     }
     Ok(match parsed.port_u16() {
         Some(_) => text.to_owned(),
-        None if text.len() > parsed.host().len() => return Err(bad("its port is no number")),
+        None if text.len() > parsed.host().len() => return Err(bad("its port is not a number")),
         None => format!("{text}:{DEFAULT_PORT}"),
     })
 }

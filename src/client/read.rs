@@ -159,13 +159,13 @@ impl NodeRead {
             )));
         };
         let Some(pb::read_response::Response::Data(data)) = answer.response else {
-            return Err(Failure::bad_answer("a read answer without data"));
+            return Err(Failure::bad_answer("a response to the read has no data"));
         };
         check_piece(&data, self.at, self.to)?;
         let at = self.at;
         self.at = at
             .advance(data.data.len())
-            .ok_or_else(|| Failure::bad_answer("an offset past the largest"))?;
+            .ok_or_else(|| Failure::bad_answer("an offset is too large"))?;
         Ok(Some((at, data.data)))
     }
 }
@@ -176,7 +176,7 @@ fn check_piece(data: &pb::ReadData, at: Offset, to: Offset) -> Result<(), Failur
     if data.at != at.0 {
         let got = data.at;
         return Err(damaged(format!(
-            "bytes at {got} were sent where {at} follows"
+            "the server sent bytes at offset {got}, but {at} was expected"
         )));
     }
     let bytes = u64::try_from(data.data.len()).unwrap_or(u64::MAX);

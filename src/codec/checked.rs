@@ -30,7 +30,7 @@ impl CheckedBytes {
         if here.crc32c == crc32c {
             Ok(here)
         } else {
-            let why = "it does not match its checksum: it was damaged on the way";
+            let why = "it does not match its checksum: it was corrupted in transit";
             Err(CodecError::damaged("payload", why))
         }
     }

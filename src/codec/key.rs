@@ -115,7 +115,7 @@ impl Key {
         let bad = || {
             CodecError::damaged(
                 "key",
-                format!("{} bytes that are no key of this format", raw.len()),
+                format!("its {} bytes are not a key of this format", raw.len()),
             )
         };
         let (kind, rest) = raw.split_first().ok_or_else(bad)?;

@@ -244,7 +244,9 @@ impl Drop for Beside {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("it belongs to user {uid}, group {gid}, and this process may not give them a file")]
+#[error(
+    "it belongs to user {uid}, group {gid}, and this process may not create a file with that owner"
+)]
 struct CannotKeepOwner {
     uid: u32,
     gid: u32,

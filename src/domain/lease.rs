@@ -201,10 +201,10 @@ impl State {
     #[cfg(feature = "server")]
     pub(crate) fn harm_to_run(&self, command: &super::Command) -> Option<String> {
         use super::{Command, RestorePoint, history::VOLUME_JOURNAL};
-        const NEVER_CUT: &str = "a worker of `dos-cluster run` is never cut back; `restore --copy --at` gives its earlier files, and `worker rewind` goes on with them";
+        const NEVER_CUT: &str = "a worker of `dos-cluster run` is never truncated; `restore --copy --at` gives its earlier files, and `worker rewind` restarts the program on them";
         const ONE_JOURNAL: &str = "a worker of `dos-cluster run` has no other journal than its own; choose another worker";
         const SERVERS_FOLD: &str =
-            "the servers fold the workers of `dos-cluster run` by themselves";
+            "only the servers compact the journal of a worker of `dos-cluster run`";
         let is_of_run = |name| {
             self.worker(name)
                 .is_ok_and(|it| self.leases.contains_key(&it.id))

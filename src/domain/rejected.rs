@@ -230,7 +230,7 @@ pub enum Rejected {
     },
     /// The member's number belongs to another disk.
     #[error(
-        "node {node} is registered with another incarnation: a wiped or foreign disk must not come back under its number; remove it with `dos-cluster member remove {node}` and join with an empty data directory"
+        "node {node} is registered with another data directory: a wiped or foreign disk must not rejoin under the same node id; remove the node with `dos-cluster member remove {node}` and join with an empty data directory"
     )]
     ForeignIncarnation {
         /// The member.
@@ -271,7 +271,7 @@ fn fenced(worker: &WorkerRef, held: Epoch, current: Epoch, succession: &Takeover
         true => {
             "the cluster was restored or recovered since, and may lack its last writes: restart the worker if it has a local journal, or else roll its job back"
         }
-        false => "stop this incarnation, or restore it into a new directory",
+        false => "stop this instance, or restore it into a new directory",
     };
     format!(
         "worker {worker} is fenced: it holds epoch {held}, but epoch {current} took over (by {by:?}, at {at}, log index {log_index}); {cure}"

@@ -564,7 +564,7 @@ fn history_dropped(report: &Report, found: &mut Finding) {
             "disks ran short of space, so old history of {all} was dropped before its time"
         ));
         found.command(
-            "see how far it still reaches back",
+            "see its remaining retention window",
             format!("dos-cluster worker show {}", argument(&name)),
         );
     }
@@ -577,7 +577,7 @@ fn history_dropped(report: &Report, found: &mut Finding) {
 fn history_short(report: &Report, found: &mut Finding) {
     for stat in &report.short_histories {
         let ((_, all), job) = (concerned(stat), stat.worker.clone().unwrap_or_default().job);
-        found.fact(format!("the history of {all} reaches less far back than --keep-for; `dos-cluster job set --keep-bytes {} {}` gives it space", stat.why, argument(&job)));
+        found.fact(format!("the retention window of {all} is shorter than --keep-for; `dos-cluster job set --keep-bytes {} {}` gives it space", stat.why, argument(&job)));
     }
 }
 

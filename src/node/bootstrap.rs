@@ -75,7 +75,7 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
         let probed = context.links.probe(&status.peer_address).await;
         let probed = probed.map_err(|why| {
             peer(format!(
-                "it answers clients, but at its peer address, {}, there is: {why}",
+                "it answers clients, but not at its peer address, {}: {why}",
                 status.peer_address
             ))
         })?;
@@ -138,7 +138,7 @@ async fn try_adopt(
         .bootstrap(&candidate.peer_address)
         .ok_or_else(|| {
             peer(format!(
-                "its peer address, {:?}, is no host:port",
+                "its peer address, {:?}, is not a host:port",
                 candidate.peer_address
             ))
         })?;
@@ -327,7 +327,7 @@ pub(super) async fn join(
     let allocated = router.propose(Command::AllocateNode, deadline()).await?;
     let Outcome::NodeAllocated(node) = allocated.answer? else {
         return Err(NodeError::LeaderLost {
-            why: "an answer to another command".to_owned(),
+            why: "the answer belongs to another command".to_owned(),
         });
     };
     let member = adopt(context, &waiting, active.identity.cluster, node).await?;

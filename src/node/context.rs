@@ -383,7 +383,7 @@ impl NodeContext {
             match self.refill_if_damaged(&wal, damage.into()).await {
                 ordered @ Fault::RefillOrdered { .. } => return Err(ordered),
                 fault => {
-                    tracing::error!(%fault, "a part of the state is damaged, and no other member has it");
+                    tracing::error!(%fault, "a part of the state is corrupt, and no other member has it");
                 }
             }
         }
@@ -462,7 +462,7 @@ impl NodeContext {
             },
             Ok(None) => fault,
             Err(error) => {
-                tracing::warn!(%error, "cannot prepare this node to get its state anew");
+                tracing::warn!(%error, "cannot start a refill from the other members");
                 fault
             }
         }
@@ -537,9 +537,11 @@ impl NodeContext {
         };
         self.set_phase(Phase::Failed(match ordered.await {
             Ok(()) => {
-                format!("{why}; its next start {fate}, and gets both anew from the other members")
+                format!(
+                    "{why}; its next start {fate}, and fetches both again from the other members"
+                )
             }
-            Err(error) => format!("{why}, and that cannot be mended: {error}"),
+            Err(error) => format!("{why}, and that cannot be repaired: {error}"),
         }));
     }
 

@@ -77,7 +77,7 @@ impl Links {
     pub(super) async fn probe(&self, peer_address: &str) -> Result<pb::ProbeResponse, String> {
         let channel = self
             .channel(peer_address)
-            .ok_or_else(|| format!("{peer_address:?} is no host:port"))?;
+            .ok_or_else(|| format!("{peer_address:?} is not a host:port"))?;
         let mut client = BootstrapClient::new(channel);
         match time::timeout(ANSWER_WITHIN, client.probe(pb::ProbeRequest {})).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
@@ -193,7 +193,7 @@ impl Missing {
         if id(&answer.recovered_from) == Some(me.cluster) {
             self.outcast = Some(replaced(me.node, me.cluster, cluster));
         } else {
-            let foreign = format!("{} is of another cluster, {cluster}", at(member));
+            let foreign = format!("{} belongs to another cluster, {cluster}", at(member));
             self.foreign.push(foreign);
         }
     }

@@ -203,8 +203,8 @@ fn check_majority(
         0 => "see `dos-cluster status` for a disk that hangs, and try again",
         down if down * 2 < status.voters().count() => "bring it back, or remove it first",
         _ => {
-            "bring one of them back; if they are lost for good, `dos-cluster recover` on this node's data directory is the way, and \
-             says what may be lost"
+            "bring one of them back; if they are lost for good, run `dos-cluster recover` on this node's data directory, which says \
+             what may be lost"
         }
     };
     let missing = match missing.as_slice() {

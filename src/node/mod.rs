@@ -77,8 +77,8 @@ pub enum Fault {
     Group(#[from] StartError),
     /// The state is damaged, and the next start gets it anew.
     #[error(
-        "{damage}; start this node again: it then gets log and state anew from the other members, and keeps the damaged ones in {} \
-         until it has them",
+        "{damage}; start this node again: it then fetches a new log and state from the other members, and keeps the corrupt ones in \
+         {} until that is done",
         kept.display()
     )]
     RefillOrdered {
@@ -108,7 +108,7 @@ impl Fault {
         };
         match error {
             StorageError::StateDamaged { path, what } => Some(format!(
-                "the state store {} is damaged: {what}",
+                "the state store {} is corrupt: {what}",
                 path.display()
             )),
             _ => None,

@@ -32,11 +32,11 @@ const STATE_BYTES: usize = 32 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// There is no node's data directory.
-    #[error("{} is no data directory of a node: it has no IDENTITY file", .0.display())]
+    #[error("{} is not a data directory of a node: it has no IDENTITY file", .0.display())]
     NoNode(PathBuf),
     /// The node was never a member, or not yet when its log ends.
     #[error(
-        "{} holds nothing to recover: {node} was not a member yet where its log ends; take another survivor's directory",
+        "{} holds nothing to recover: its log ends before {node} became a member; use another survivor's directory",
         path.display()
     )]
     NotAMember {
@@ -47,7 +47,7 @@ pub enum RecoverError {
     },
     /// The node's next start throws its state away.
     #[error(
-        "{} is not to be trusted: its state differed from that of a majority, and was to be thrown away; take another survivor's \
+        "{} cannot be trusted: its state differed from the majority's, and is marked for deletion; use another survivor's \
          directory",
         .0.display()
     )]

@@ -85,7 +85,7 @@ impl Rehearsals {
         let mut results = self.results.lock();
         let last = results.last.entry(worker.clone()).or_default();
         if last.skipped.is_none() {
-            tracing::warn!(%worker, "the rehearsal of a restore is skipped: {why}");
+            tracing::warn!(%worker, "the restore test is skipped: {why}");
         }
         last.skipped = Some(why);
         if used_room {

@@ -85,7 +85,7 @@ async fn propose(router: Router, mut batch: Vec<Waiting>) {
             answers
                 .filter(|it| it.len() == callers.len())
                 .ok_or_else(|| NodeError::LeaderLost {
-                    why: "an answer to another command".to_owned(),
+                    why: "the answer belongs to another command".to_owned(),
                 })
         });
     let answers = match decided.map_err(Status::from) {

@@ -107,7 +107,7 @@ pub enum NodeError {
         journal: String,
     },
     /// A journal's bytes are damaged on this node; other members have them.
-    #[error("journal {journal} is damaged on this node: {source}; read it from another member")]
+    #[error("journal {journal} is corrupt on this node: {source}; read it from another member")]
     DamagedJournal {
         /// The journal.
         journal: String,
@@ -273,7 +273,7 @@ impl From<ProposeError> for NodeError {
                 missing: "this node does not lead".to_owned(),
             },
             ProposeError::Lost => Self::LeaderLost {
-                why: "its log gave way to another leader's".to_owned(),
+                why: "its log was overwritten by another leader's".to_owned(),
             },
             ProposeError::NoQuorum => Self::NoQuorum {
                 after: Duration::ZERO,

@@ -61,7 +61,7 @@ impl Switchover<'_> {
                 None if lease.holder.as_ref().is_some_and(|it| it.id == step.to) => return Ok(()),
                 None => {
                     return Err(
-                        self.refusal("another switchover is under way, or the holder has changed")
+                        self.refusal("another switchover is under way, or the primary has changed")
                     );
                 }
                 Some(SwitchoverStage::Cancelled) => {
@@ -150,7 +150,7 @@ fn choose(
     lease: Option<pb::Lease>,
     wanted: Option<&str>,
 ) -> Result<(pb::Runner, pb::Runner), String> {
-    let lease = lease.ok_or("it is no worker of `dos-cluster run`")?;
+    let lease = lease.ok_or("it is not a worker of `dos-cluster run`")?;
     if lease.stop().is_some() {
         return Err("it is stopped".into());
     }

@@ -134,11 +134,11 @@ impl SnapshotBuilder {
         let found = task::blocking(move || find_damage(&store, &doubted, promised.as_ref()));
         let Some((why, journal)) = found.await else {
             // Members of release 0.5.0 and older also refuse a file that they have resumed wrongly.
-            tracing::info!(dir = %image.dir().display(), "a snapshot that a member has refused is whole here");
+            tracing::info!(dir = %image.dir().display(), "a snapshot that a member has refused is intact here");
             image.refused_in_error();
             return Ok(());
         };
-        tracing::warn!(%why, "a snapshot is damaged and is removed; another is built from the state");
+        tracing::warn!(%why, "a snapshot is corrupt and is removed; another is built from the state");
 
         // Before the repair, the next image would have the same corrupt bytes.
         let until = time::deadline(REPAIRED_WITHIN);
@@ -168,7 +168,7 @@ impl SnapshotBuilder {
             Err(StorageError::StateDamaged { .. }) if store.corruption().of_tables.is_some() => {}
             Err(error) => tracing::error!(
                 %error,
-                "this node's state is damaged, so that it can bring no member up to date: transfer leadership with `dos-cluster \
+                "this node's state is corrupt, so it cannot bring other members up to date: transfer leadership with `dos-cluster \
                  leader transfer`, remove this member and join it again with an empty data directory"
             ),
         })

@@ -118,7 +118,7 @@ impl Compaction {
             if let Some(image) = self.transfers.take_doubted()
                 && let Err(error) = self.builder.replace_if_damaged(image).await
             {
-                tracing::error!(%error, "cannot replace a damaged snapshot");
+                tracing::error!(%error, "cannot replace a corrupt snapshot");
             }
             let synced = self.wal.stats().synced_bytes;
             let stretch = (purge.image_bytes / 4).max(STRETCH_BYTES_MIN);

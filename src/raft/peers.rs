@@ -362,7 +362,7 @@ impl PeerBook {
     pub(super) fn check_sender(&self, header: Option<&pb::PeerHeader>) -> Result<NodeId, Status> {
         let refuse = |why| Err(self.refuse(why));
         let Some(header) = header else {
-            return refuse("a peer message without a header".to_owned());
+            return refuse("a peer's message has no header".to_owned());
         };
         let me = self.identity;
         let is_of = |cluster: ClusterId| header.cluster_id[..] == cluster.0.to_be_bytes();
@@ -386,8 +386,8 @@ impl PeerBook {
         let known = members.get(&from).map(|member| member.incarnation);
         if known.is_some_and(|incarnation| incarnation != header.from_incarnation) {
             return refuse(format!(
-                "{from} speaks from another disk than the one that joined: a wiped or foreign data directory must not come \
-                 back under an old number; cure: dos-cluster member remove {from}, then dos-cluster join with an empty data \
+                "{from} has another data directory than the one that joined: a wiped or foreign directory must not rejoin \
+                 under an old node id; cure: dos-cluster member remove {from}, then dos-cluster join with an empty data \
                  directory"
             ));
         }

@@ -42,7 +42,7 @@ use crate::{
     },
 };
 
-const DISK_SPENT: &str = "the disk of this node is full: it takes only what is small";
+const DISK_SPENT: &str = "the disk of this node is full: it accepts only small entries";
 
 /// Serves `dos.v1.Raft` on the peer port.
 #[derive(Debug, Clone)]
@@ -400,8 +400,8 @@ impl pb::raft_server::Raft for RaftService {
     ) -> Result<Response<pb::RaftSnapshotResponse>, Status> {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.manifest);
-        let manifest =
-            first.ok_or_else(|| Status::invalid_argument("a snapshot begins with its manifest"))?;
+        let manifest = first
+            .ok_or_else(|| Status::invalid_argument("a snapshot must begin with its manifest"))?;
         self.peers.check(manifest.header.as_ref())?;
         let vote = vote_from_pb(manifest.vote).map_err(|e| bad(&e))?;
         if let Some(newer) = self.newer_vote(&vote) {
@@ -420,7 +420,7 @@ impl pb::raft_server::Raft for RaftService {
             .is_some_and(|id| id.leader_id > vote.leader_id)
         {
             return Err(Status::invalid_argument(
-                "a snapshot of a later term than its leader's",
+                "the snapshot has a later term than its leader",
             ));
         }
         let received = self.receiver.receive(&manifest, &meta, chunks).await;

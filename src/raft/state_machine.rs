@@ -375,12 +375,12 @@ fn open_image(
     match mark {
         Ok(mark) => Ok(Some((mark.meta(), handle))),
         Err(error) if is_covered => {
-            tracing::warn!(%dir, %error, "the newest snapshot is damaged and is removed; another is built from the state");
+            tracing::warn!(%dir, %error, "the newest snapshot is corrupt and is removed; another is built from the state");
             handle.replaced();
             Ok(None)
         }
         Err(error) => Err(io::Error::other(format!(
-            "the state ends before the log begins, and the snapshot {dir}, which has what is between, is damaged: {error}; cure: \
+            "the state ends before the log begins, and the snapshot {dir}, which has the entries in between, is corrupt: {error}; cure: \
              remove this member with `dos-cluster member remove`, and join it again with an empty data directory"
         ))),
     }

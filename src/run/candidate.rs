@@ -286,11 +286,11 @@ impl<'a> Candidate<'a> {
         }
         match (wait, &self.seen.0.copies) {
             (Chance::AfterOthers(wait), _) => self.host.note(format!(
-                "the cluster went back; waiting {} s for the last holder, whose copy may be newer",
+                "there was a cluster rollback; waiting {} s for the last primary, whose copy may be newer",
                 wait.as_secs()
             )),
             (Chance::AfterOffer, Some(copies)) => self.host.note(format!(
-                "the cluster went back; waiting for {}, whose copy is newer",
+                "there was a cluster rollback; waiting for {}, whose copy is newer",
                 copies.offered_by
             )),
             (Chance::AfterStart, _) => {

@@ -150,7 +150,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     if LocalVolume::is_half_repaired(&volume) {
         return Err(ClientError::unusable(
             dir,
-            "its repair was interrupted, so its files are a mix of two states",
+            "its resync was interrupted, so its files are a mix of two states",
             "start `dos-cluster run` there to finish it, or get the files with `dos-cluster restore --copy`",
         ));
     }

@@ -311,7 +311,7 @@ impl Shared {
     fn distrust(&self, cause: &dyn Display) {
         // A file system that refuses this must be mounted anew, which has the same effect.
         if let Err(error) = LocalVolume::distrust(&self.volume) {
-            tracing::debug!(%cause, %error, "the local copy cannot be marked as damaged");
+            tracing::debug!(%cause, %error, "the local copy cannot be marked as corrupt");
         }
     }
 

@@ -59,7 +59,7 @@ impl Host {
     ) -> Result<Option<pb::WorkerStat>, ClientError> {
         match stat {
             Some(stat) if stat.lease.is_none() && stat.journals > 0 => Err(self.refuse(
-                "it was not made by `run`; choose another name, and to keep its files restore them and use --import",
+                "it was not made by `run`; choose another name. To keep its files, restore them and use --import",
             )),
             stat => Ok(stat),
         }

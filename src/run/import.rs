@@ -66,7 +66,7 @@ impl Creation<'_> {
         }
         if !self.run.import {
             let (dir, name) = (self.run.dir.display(), name.display());
-            return Err(self.host.refuse(format!("{dir} has files, such as {name}; take them in with --import, or choose an empty directory")));
+            return Err(self.host.refuse(format!("{dir} has files, such as {name}; import them with --import, or choose an empty directory")));
         }
         begin_import(directory)
     }

@@ -50,7 +50,7 @@ impl Reporter {
             ..self.stat.clone()
         };
         if let Err(error) = self.client.report_repair(&self.worker, stat).await {
-            tracing::debug!(%error, "the servers do not know how far the repair is");
+            tracing::debug!(%error, "cannot report the progress of the resync to the servers");
         }
     }
 }

@@ -231,7 +231,7 @@ async fn report(
             }
         };
         if let Err(error) = reports.await {
-            tracing::debug!(%error, "a report is put off");
+            tracing::debug!(%error, "a report is postponed");
         }
         time::timeout(REPORT_EVERY, standing.changed()).await.ok();
     }

@@ -128,8 +128,8 @@ impl Status {
     pub(super) fn hear(&self, lease: &pb::Lease) {
         *self.place.lock() = match (lease.stop(), &lease.holder) {
             (Some(_), _) => "the worker is stopped".into(),
-            (_, Some(holder)) => format!("the holder is {}", holder.host),
-            _ => "there is no holder at the moment".into(),
+            (_, Some(holder)) => format!("the primary is {}", holder.host),
+            _ => "there is no primary at the moment".into(),
         };
     }
 
@@ -254,7 +254,7 @@ impl Status {
         );
         registry.register(
             "durable_seconds",
-            "Time that an fsync or an answer waited for the cluster",
+            "Time that an fsync or a response waited for the cluster",
             self.waits.clone(),
         );
         registry.register(

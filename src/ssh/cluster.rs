@@ -55,7 +55,7 @@ impl Formed {
 
     fn advise(mut self, site: &Site, purpose: Purpose) -> Self {
         if self.status.members.len() < 3 {
-            self.warnings.push("warning: fewer than three servers survive the loss of none; add more with `dos-cluster join --ssh`".into());
+            self.warnings.push("warning: a cluster of fewer than three servers cannot survive the loss of one; add more with `dos-cluster join --ssh`".into());
         }
         self.advice.extend(site.expiry(&self.status));
         self.advice.push(match purpose {
@@ -87,7 +87,7 @@ pub(crate) async fn init(
     for Server { machine, .. } in servers.iter().filter(|it| !it.has_data) {
         if !site.endpoints.is_empty() {
             problems.add(&machine.name, format!(
-                "it is no member of the cluster that {} names; add it with `dos-cluster join --ssh`, give another --ca-dir for a new cluster, or --restore if all servers are lost",
+                "it is not a member of the cluster that {} names; add it with `dos-cluster join --ssh`, give another --ca-dir for a new cluster, or --restore if all servers are lost",
                 site.file().display()
             ));
         } else if upgrades {
@@ -471,7 +471,7 @@ async fn check_others(client: &Client, server: &Server) -> Result<(), Failure> {
     {
         if let Err(why) = catch_up(client, address, client.options().timeout).await {
             let message = format!(
-                "{} is not restarted, because the member at {address} is not well: {why}",
+                "{} is not restarted, because the member at {address} is not healthy: {why}",
                 server.machine.name
             );
             return Err(

@@ -237,7 +237,7 @@ async fn lock() -> anyhow::Result<fs::File> {
     while !fs::lock_exclusive(&file)? {
         if time::Instant::now() >= deadline {
             bail!(
-                "another command with --ssh is at work there (pid {}), or the machine is named twice",
+                "another command with --ssh is running there (pid {}), or the machine is named twice",
                 read(LOCK)?.trim()
             );
         }

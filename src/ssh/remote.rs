@@ -201,7 +201,7 @@ pub(crate) fn deployed_dir(worker: &WorkerRef) -> Result<PathBuf, Failure> {
     let text = helper::read(&path).map_err(|error| cannot("read", path.as_ref(), &error))?;
     let dir = unit::values(&text, "--dir").pop().ok_or_else(|| {
         Failure::refused(format!("`deploy` has not put worker {worker} on that host"))
-            .try_next("dos-cluster exec --dir DIR, on the holder")
+            .try_next("dos-cluster exec --dir DIR, on the primary")
     })?;
     Ok(dir.into())
 }

@@ -256,7 +256,7 @@ impl Restore<'_> {
                 Failure::error(format!(
                     "the restore has ended without a result; see {STDERR} there{output}"
                 ))
-                .try_next("the same command, which begins it anew")
+                .try_next("the same command, which starts the restore again")
             }
         };
         failure.message = format!("{}: {}", machine.name, failure.message);

@@ -208,7 +208,7 @@ impl Server {
                 problems.add(
                     &machine.name,
                     format!(
-                        "{SETTINGS} was edited, and does not fit: {}",
+                        "{SETTINGS} was edited, and conflicts with this command: {}",
                         why.trim().replace('\n', "\n    ")
                     ),
                 );

@@ -139,10 +139,10 @@ impl Site {
         }
         serde_json::from_slice(text).map_err(|error| {
             Failure::error(format!(
-                "{} is damaged: {error}",
+                "{} is corrupt: {error}",
                 self.hosts_file().display()
             ))
-            .try_next("delete it; the next deploy writes it anew")
+            .try_next("delete it; the next deploy writes it again")
         })
     }
 

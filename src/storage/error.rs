@@ -26,8 +26,8 @@ pub enum StorageError {
     },
     /// Bytes that had been synced are missing or changed. They are never repaired by guessing.
     #[error(
-        "{} is damaged at byte {offset}: {what}; a node whose synced data changed must not vote: \
-         remove it with `dos-cluster member remove` and `dos-cluster join` with an empty data directory; if no majority is whole, \
+        "{} is corrupt at byte {offset}: {what}; a node whose synced data changed must not vote: \
+         remove it with `dos-cluster member remove` and `dos-cluster join` with an empty data directory; if no majority is intact, \
          `dos-cluster recover` makes a new cluster of what can be read",
         path.display()
     )]
@@ -41,8 +41,8 @@ pub enum StorageError {
     },
     /// The state store has a record that it must not have, or lacks one that it must have.
     #[error(
-        "the state store {} is damaged: {what}; start this node again: it gets its state anew from the other members, or says that none \
-         has it: then restore a backup (`dos-cluster backup restore`)",
+        "the state store {} is corrupt: {what}; start this node again, and it fetches a new state from the other members. If it reports \
+         that none of them has one, restore a backup (`dos-cluster backup restore`)",
         path.display()
     )]
     StateDamaged {
@@ -53,7 +53,7 @@ pub enum StorageError {
     },
     /// Bytes of a journal are missing or changed on this node. They are never served.
     #[error(
-        "journal {journal} is damaged at offset {at} in {}: {why}; other members serve it, and this node refills it from them",
+        "journal {journal} is corrupt at offset {at} in {}: {why}; other members serve it, and this node refills it from them",
         path.display()
     )]
     JournalDamaged {
@@ -116,7 +116,7 @@ pub enum StorageError {
     },
     /// The directory holds data, but no `IDENTITY`.
     #[error(
-        "{} holds data ({found}) but no IDENTITY file, so it is not known which node's it is; put the file back, or \
+        "{} holds data ({found}) but no IDENTITY file, so it is not known which node it belongs to; put the file back, or \
          `dos-cluster join` with an empty data directory",
         path.display()
     )]

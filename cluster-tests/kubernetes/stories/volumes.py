@@ -31,7 +31,7 @@ def refusals() -> None:
     product.storage_class("typo", parameters={"evicts": "false"})
     refused = {
         "many": (claim("many", accessModes=["ReadWriteMany"]), "ask for ReadWriteOnce"),
-        "block": (claim("block", volumeMode="Block"), "no block devices"),
+        "block": (claim("block", volumeMode="Block"), "block devices are not supported"),
         "huge": (claim("huge", "2Pi"), "out of range"),
         "typo": (claim("typo", storageClassName="typo"), 'no parameter "evicts"'),
     }

@@ -71,7 +71,7 @@ def commands_and_secrets(n1: Machine, n2: Machine) -> None:
     assert request("n2", "GET", "/SECRET_KEY") == django_site.SECRET
     assert sh("dos-cluster exec shop/web -- printenv SECRET_KEY") == django_site.SECRET + "\n"
     assert sh("dos-cluster exec shop/web -- sh -c 'id -un; ls db; touch ~/mine'") == "shop\ndb\n"
-    expect("ssh root@n2 dos-cluster exec --dir /srv/shop -- true", 4, "the holder is n1")
+    expect("ssh root@n2 dos-cluster exec --dir /srv/shop -- true", 4, "the primary is n1")
     public = "cat /proc/*/cmdline /proc/*/environ; grep -rh . /etc/dos-cluster /etc/systemd /opt; systemctl show 'dos*'"
     for it in n1, n2:
         assert "--env-file" in it.sh(

@@ -41,7 +41,7 @@ def play() -> None:
     )
     pids, newer = (n2.pid(), n3.pid()), other_build()
     expect(f"{newer}; {UPGRADE}", 1, "HARTBEAT", "has stopped here")
-    expect(f"{newer}; dos-cluster init --ssh root@n2,root@n3 --upgrade", 5, "n1:7420 is not well")
+    expect(f"{newer}; dos-cluster init --ssh root@n2,root@n3 --upgrade", 5, "n1:7420 is not healthy")
     assert pids == (n2.pid(), n3.pid())
     customers.check("n1", "n2")
     n1.sh("rm -r /etc/systemd/system/dos-cluster.service.d")

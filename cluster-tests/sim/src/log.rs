@@ -36,7 +36,7 @@ impl io::Write for Search {
     /// Is given a whole line at a time.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        if text.contains("damaged") {
+        if text.contains("corrupt") || text.contains("damaged") {
             let mut found = DAMAGE.lock().unwrap_or_else(PoisonError::into_inner);
             if found.len() < DAMAGE_MAX {
                 found.push(text.trim().to_owned());
@@ -59,8 +59,8 @@ mod tests {
     #[test]
     fn lines_about_damage_are_kept_and_no_others() {
         Search.write_all(b"WARN all is well\n").unwrap();
-        Search.write_all(b"WARN the state is damaged\n").unwrap();
-        assert_eq!(damage(), ["WARN the state is damaged"]);
+        Search.write_all(b"WARN the state is corrupt\n").unwrap();
+        assert_eq!(damage(), ["WARN the state is corrupt"]);
         assert_eq!(damage(), Vec::<String>::new());
     }
 }

@@ -58,7 +58,7 @@ async fn bad_requests_are_refused_in_a_sentence_and_change_nothing() {
     let _ = cluster
         .cli(&read)
         .await
-        .exits_with(4, &["offset 7 is behind the end, 6"]);
+        .exits_with(4, &["offset 7 is beyond the end, 6"]);
     let log = journal("job/w/log");
     let mut stream = RawAppend::open(cluster.nodes[1].address(), &log, 1, Some(6))
         .await

@@ -20,13 +20,16 @@ use crate::{
 const JOURNAL: &str = "job/w/log";
 const SEED: u64 = 5;
 const BYTES: usize = 600_000;
-const REPAIRED: [&str; 1] = ["a journal that was damaged is whole again"];
+const REPAIRED: [&str; 1] = ["a corrupt journal has been repaired"];
+/// Servers of all releases recognise this refusal by its text, so it keeps the older word.
+const SNAPSHOT_REFUSAL: &str = "this snapshot is damaged";
 
 /// A cluster whose states have a small journal, in the same segment as a large one. Their logs do
 /// not have it any more. Also returns a follower, which is stopped.
 async fn with_old_data() -> (TestCluster, usize) {
     let mut cluster = TestCluster::start_with(ClusterOptions::that_purges_soon(3)).await;
-    cluster.allow("is damaged");
+    cluster.allow("is corrupt");
+    cluster.allow(SNAPSHOT_REFUSAL);
     append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
     append(&cluster, "job/other/log", &vec![1; 5 << 20]).await;
     let written = cluster
@@ -202,7 +205,7 @@ async fn a_backup_that_finds_corruption_has_it_repaired() {
     let create = ["backup", "create", to.to_str().unwrap()];
     let failed = cli(node.address(), &create).await;
     assert!(
-        failed.code != 0 && failed.stderr.contains("damaged"),
+        failed.code != 0 && failed.stderr.contains("corrupt"),
         "{failed:?}"
     );
     node.logs(&REPAIRED, SETTLE_WITHIN).await;
@@ -275,7 +278,8 @@ async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
     // The log's cache has an eighth of the memory at most.
     let options = ClusterOptions::new(3).with(&["--memory-bytes", "128MiB"]);
     let mut cluster = TestCluster::start_with(options).await;
-    cluster.allow("is damaged");
+    cluster.allow("is corrupt");
+    cluster.allow(SNAPSHOT_REFUSAL);
     cluster.allow("a snapshot was refused");
     let absent = cluster.follower().await;
     cluster.nodes[absent].terminate().await;
@@ -292,7 +296,7 @@ async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
         .unwrap();
     cluster.nodes[absent].start();
     cluster.nodes[leader]
-        .logs(&["the log is damaged"], SETTLE_WITHIN)
+        .logs(&["the log is corrupt"], SETTLE_WITHIN)
         .await;
     is_removed(file).await;
     // The first snapshots share the corrupt segment, and each refusal doubles the leader's pause.
@@ -312,7 +316,8 @@ async fn a_leader_replaces_a_corrupt_log_that_a_member_needs() {
 async fn with_a_kept_log() -> (TestCluster, usize) {
     let mut cluster =
         TestCluster::start_with(ClusterOptions::new(3).with(&["--scrub-rate", "1GiB"])).await;
-    cluster.allow("is damaged");
+    cluster.allow("is corrupt");
+    cluster.allow(SNAPSHOT_REFUSAL);
     cluster.allow("a snapshot was refused");
     // At most a quarter of the state's size is kept.
     append(&cluster, "job/other/log", &vec![1; 12 << 20]).await;
@@ -373,7 +378,8 @@ async fn a_start_purges_a_corrupt_log_whose_entries_the_state_has() {
 async fn a_flipped_bit_at_the_leader_does_not_repeat_the_snapshot() {
     const OTHER_BYTES: usize = 32 << 20;
     let mut cluster = TestCluster::start_with(ClusterOptions::that_purges_soon(3)).await;
-    cluster.allow("is damaged");
+    cluster.allow("is corrupt");
+    cluster.allow(SNAPSHOT_REFUSAL);
     cluster.allow("a snapshot was refused");
     append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
     let leader = cluster.leader().await;
@@ -448,7 +454,7 @@ async fn a_leader_with_a_corrupt_table_lets_a_healthy_member_refill_the_third() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_state_is_lost_right_after_init_is_refilled() {
     let mut cluster = TestCluster::start_with(ClusterOptions::new(3)).await;
-    cluster.allow("is damaged");
+    cluster.allow("is corrupt");
     cluster.allow("it was emptied to be refilled");
     append(&cluster, JOURNAL, &pattern(SEED, 0, BYTES)).await;
     cluster.converged().await;

@@ -92,7 +92,7 @@ async fn a_byte_that_flips_in_the_state_is_never_served_and_a_restore_takes_it_e
         let flipped = flip(&cluster.nodes[victim], seed, range * (4 << 20) + 300_000);
         assert!(flipped > 0, "no table holds the byte in range {range}");
     }
-    for words in ["a read met data that is damaged", "is damaged"] {
+    for words in ["a read found corrupt", "is corrupt", "snapshot is damaged"] {
         cluster.allow(words);
     }
     cluster.nodes[victim].start();
@@ -105,7 +105,7 @@ async fn a_byte_that_flips_in_the_state_is_never_served_and_a_restore_takes_it_e
     assert_eq!(refused.code, tonic::Code::DataLoss, "{refused:?}");
     assert!(refused.message.contains("job/w/log"), "{refused:?}");
     let node = &cluster.nodes[victim];
-    node.logs(&["ERROR", "damaged", "job/w/log"], SETTLE_WITHIN)
+    node.logs(&["ERROR", "corrupt", "job/w/log"], SETTLE_WITHIN)
         .await;
     let (_, metrics) = node.get("/metrics").await.unwrap();
     assert!(damaged_records(&metrics) >= 1, "{metrics}");
@@ -135,7 +135,7 @@ async fn a_byte_that_flips_in_the_state_is_never_served_and_a_restore_takes_it_e
     assert_eq!(bytes.len() as u64, total);
 
     phase("the node gets the damaged parts from another member, and all have it all");
-    let whole_again = ["a journal that was damaged is whole again"];
+    let whole_again = ["a corrupt journal has been repaired"];
     cluster.nodes[victim]
         .logs(&whole_again, SETTLE_WITHIN)
         .await;

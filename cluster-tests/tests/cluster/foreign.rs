@@ -86,8 +86,14 @@ async fn a_vote_that_is_not_meant_for_this_node_or_not_from_a_member_is_refused_
         (|h| h.group = 1, "this node has no group 1"),
         (|h| h.to = h.from, "an address in the membership is wrong"),
         (|h| h.to = 99, "not n99"),
-        (|h| h.from_incarnation ^= 1, "speaks from another disk"),
-        (|h| h.from_incarnation = 0, "speaks from another disk"),
+        (
+            |h| h.from_incarnation ^= 1,
+            "has another data directory than",
+        ),
+        (
+            |h| h.from_incarnation = 0,
+            "has another data directory than",
+        ),
         (|h| h.cluster_id = vec![7; 16].into(), "another cluster"),
     ];
     for (wrong, words) in table {

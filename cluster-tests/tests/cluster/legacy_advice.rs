@@ -85,10 +85,10 @@ async fn what_is_planned_is_told_to_people_and_what_is_restored_is_what_was_plan
     let done = told(&cluster, &to, &[&moved[..], &["--at", "1"]].concat()).await;
     let done = done.done();
     for part in [
-        &format!("{history} is not of this worker's files and was skipped, with 1 record\n"),
+        &format!("{history} is not one of this worker's files and was skipped, with 1 record\n"),
         &format!("warning: no data address is given and the cluster has none, so {P}.tcp-data"),
         "make sure that the old process of wallaroo/worker2 is dead",
-        "Other App-worker2.journal is not of",
+        "Other App-worker2.journal does not belong to",
     ] {
         assert!(done.stderr.contains(part), "no {part:?} in {}", done.stderr);
     }

@@ -176,7 +176,7 @@ async fn a_legacy_worker_is_restored_by_one_command_and_nothing_is_left_to_do_by
     assert_eq!(report["legacy"]["cut"], cut, "{report}");
     assert_eq!(report["legacy"]["rolls_back_to"], "0:2", "{report}");
     assert!(
-        restored.stderr.contains("lost 50 bytes behind that"),
+        restored.stderr.contains("lost 50 bytes after that"),
         "{restored:?}"
     );
     phase("the old incarnation, believed dead, is cut off, and nothing more of it lands");

@@ -268,7 +268,7 @@ async fn where_no_log_is_whole_a_new_cluster_begins_with_what_can_be_read() {
     let most = (0..3).max_by_key(|place| newest[*place]).unwrap();
     let dir = cluster.nodes[most].data_dir.clone();
     let done = recover(&dir, &["--yes"], "").await.done();
-    assert!(done.stdout.contains("Its log is damaged"), "{done:#?}");
+    assert!(done.stdout.contains("Its log is corrupt"), "{done:#?}");
     assert!(dir.join("log.damaged").exists());
     cluster.nodes[most].start();
     cluster.ready().await;
@@ -293,14 +293,14 @@ async fn what_is_no_survivors_directory_is_refused_and_left_as_it_is() {
     let nowhere = dir.path().join("nowhere");
     let _ = recover(&nowhere, &["--yes"], "")
         .await
-        .exits_with(4, &["no data directory"]);
+        .exits_with(4, &["not a data directory"]);
     assert!(!nowhere.exists(), "it was not made");
     let other = dir.path().join("other");
     std::fs::create_dir(&other).unwrap();
     std::fs::write(other.join("notes"), "mine").unwrap();
     let _ = recover(&other, &["--yes"], "")
         .await
-        .exits_with(4, &["no data directory"]);
+        .exits_with(4, &["not a data directory"]);
     let names = std::fs::read_dir(&other).unwrap().count();
     assert_eq!(names, 1, "nothing was put there");
     let _ = recover(Path::new(""), &["--yes"], "")

@@ -114,7 +114,7 @@ async fn ops_are_replayed_inside_the_directory_only_and_a_torn_record_is_cut() {
     let arguments = ["journal", "append", "job/w1/w1.journal", half];
     let of_ops = [&arguments[..], &["--kind", "ops"]].concat();
     let refused = cluster.cli(&of_ops).await;
-    let _ = refused.exits_with(4, &["whole records", "20 of"]);
+    let _ = refused.exits_with(4, &["complete records", "20 of"]);
     let _ = cluster
         .cli(&arguments)
         .await

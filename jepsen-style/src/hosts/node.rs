@@ -162,7 +162,8 @@ impl Node {
         let signs = ["met a bug", "panicked at"];
         // A disk that fails damages nothing: it gives nothing back.
         let is_loss = |line: &str| {
-            let is_damage = line.contains("is damaged") && !line.contains("Input/output error");
+            let says_corrupt = line.contains("is corrupt") || line.contains("is damaged");
+            let is_damage = says_corrupt && !line.contains("Input/output error");
             is_damage
                 || line.contains("is shorter than")
                 || line.contains("its disk lost synced data")

@@ -319,7 +319,7 @@ impl Search {
                 let note = if object.is_cold() { COLD } else { DAMAGED };
                 object.advice = Some(match self.newest().note(note).await {
                     Ok(()) => {
-                        "again in an hour: a running cluster will upload the worker anew".into()
+                        "again in an hour: a running cluster will upload the worker again".into()
                     }
                     Err(error) => format!(
                         "again with the right to write, so that a running cluster learns of it ({error})"

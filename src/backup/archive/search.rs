@@ -624,7 +624,7 @@ pub(super) fn after_last_change(
         return Some("its chain ends there, and a new one begins later");
     }
     (at > last_ms + LOSS_MS).then_some(
-        "the archive ends there, and cannot show whether the worker rested or was no longer archived",
+        "the archive ends there, and cannot show whether the worker was idle or was no longer archived",
     )
 }
 

@@ -26,7 +26,7 @@ impl FromStr for Address {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if !is_label(bucket) || bucket.len() > 255 {
             return Err(format!(
-                "{bucket:?} is no bucket name; the server's address belongs in AWS_ENDPOINT_URL"
+                "{bucket:?} is not a bucket name; the server's address belongs in AWS_ENDPOINT_URL"
             ));
         }
         // A key has 1024 bytes at most.

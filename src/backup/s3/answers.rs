@@ -107,8 +107,8 @@ async fn check_listing(answer: HttpResponse) -> Result<HttpResponse, HttpError> 
     let body = body
         .map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?
         .to_bytes();
-    let page: Page =
-        quick_xml::de::from_reader(&body[..]).map_err(|_| wrong("something that is no listing"))?;
+    let page: Page = quick_xml::de::from_reader(&body[..])
+        .map_err(|_| wrong("something that is not a listing"))?;
     if page.is_truncated && page.next_continuation_token.is_empty() {
         return Err(wrong("a part of a listing, and no token for the rest"));
     }

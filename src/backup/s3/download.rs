@@ -55,7 +55,7 @@ pub(crate) async fn download(
             && let Err(error) = bucket.withdraw(Folder::Checks, &wrong).await
         {
             context.output.talk(&format!(
-                "note: a piece that is whole stays marked as damaged: {error}"
+                "note: an intact piece is still marked as corrupt: {error}"
             ));
         }
         let path = dir.join(&piece.file.name);
@@ -65,7 +65,7 @@ pub(crate) async fn download(
     }
     if let Some(first) = damaged.first() {
         let message = format!(
-            "the backup {} is damaged: {} missing or changed, such as {} of {}",
+            "the backup {} is corrupt: {} missing or changed, such as {} of {}",
             backup.name,
             counted(damaged.len() as u64, "piece"),
             bucket.url(Folder::Data, &first.hash.to_string()),

@@ -247,7 +247,7 @@ async fn confirm_loss(
         }
     }
     let message = format!(
-        "nothing was removed: the backup {} seems damaged, but those pieces can be read",
+        "nothing was removed: the backup {} seems corrupt, but those pieces can be read",
         backup.name
     );
     Err(Failure::error(message).try_next(format!(

@@ -130,7 +130,7 @@ impl Stored {
             let (why, cure) = match error {
                 NotRead::Newer(format) => (format!("has format {format}"), "a newer dos-cluster"),
                 NotRead::Damaged(why) => (
-                    format!("is damaged: {why}"),
+                    format!("is corrupt: {why}"),
                     "if it stays so, delete that object",
                 ),
             };
@@ -148,7 +148,7 @@ impl Stored {
         let counts = manifest.files.iter();
         let counts = counts.map(|file| file.bytes.div_ceil(PIECE_BYTES as u64));
         if counts.fold(0, u64::saturating_add) != hashes.len() as u64 {
-            return Err(NotRead::Damaged("its pieces do not fit its files".into()));
+            return Err(NotRead::Damaged("its pieces do not match its files".into()));
         }
         let member = values("member = ").find_map(|member| member.parse().ok());
         Ok(Self {

@@ -431,7 +431,7 @@ async fn restore_cluster(
         }
         Found::Backup(_) if at.is_some() => {
             return Err(Failure::usage(
-                "--at cannot be used with --data-dir: a full backup has one moment",
+                "--at cannot be used with --data-dir: a full backup holds only one point in time",
             ));
         }
         Found::Backup(source) => *source,

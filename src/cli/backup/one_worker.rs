@@ -70,7 +70,7 @@ impl OneWorker {
             .clone()
             .or(of_flags)
             .zip(self.to.clone())
-            .ok_or_else(|| Failure::usage("--job, --worker and --to belong together"))
+            .ok_or_else(|| Failure::usage("--job, --worker and --to must be given together"))
     }
 
     pub(super) fn of_archive(self) -> Result<Wanted, Failure> {

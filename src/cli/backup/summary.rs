@@ -102,7 +102,7 @@ pub(super) fn require_whole(workers: &[WorkerRow]) -> Result<(), Failure> {
         return Ok(());
     };
     let workers = counted(1 + failed.count() as u64, "worker");
-    let message = format!("{workers} could not be restored whole; {worker}: {problem}");
+    let message = format!("{workers} could not be restored completely; {worker}: {problem}");
     Err(Failure::new(Exit::Verification, message))
 }
 
@@ -279,7 +279,7 @@ pub(super) fn show_pruned(
         .iter()
         .any(|row| checked.contains(&row.condition))
     {
-        context.output.talk("note: no backup here is verified; only `backup verify` finds what was damaged before the upload");
+        context.output.talk("note: no backup here is verified; only `backup verify` finds what was corrupted before the upload");
     }
     if pruned.deferred {
         let note = "note: a backup is being made, so unused data stays until the next prune";

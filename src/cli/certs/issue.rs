@@ -199,7 +199,7 @@ impl Issue {
             (RoleName::Writer, None) => return Err(Failure::usage("a writer needs --job")),
             (_, Some(_)) => {
                 return Err(Failure::usage(
-                    "--job confines only the role writer: the others are for the whole cluster",
+                    "--job applies only to the role writer: the other roles are for the whole cluster",
                 ));
             }
             (RoleName::Node, _) => Role::Node,

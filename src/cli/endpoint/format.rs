@@ -95,7 +95,7 @@ pub(super) fn hosts(endpoints: &Endpoints) -> Rendered {
         let name = format!("{}.{}", worker.worker, worker.job);
         let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.' || c == '_';
         if !name.chars().all(allowed) {
-            let why = format!("{worker}: {name:?} is no name of a host");
+            let why = format!("{worker}: {name:?} is not a host name");
             rendered.skipped.push(why);
             continue;
         }

@@ -298,14 +298,13 @@ async fn rendered(
 }
 
 fn none_of(worker: &WorkerRef) -> Failure {
-    let why = format!("worker {worker} has no endpoint yet: nobody has said where it is reached");
+    let why = format!("worker {worker} has no endpoint yet: nobody has set its address");
     let step = format!("dos-cluster endpoint set {worker} ROLE=HOST:PORT");
     Failure::refused(why).try_next(step)
 }
 
 fn none_in(job: &JobName) -> Failure {
-    let why =
-        format!("no worker of job {job} has an endpoint yet: nobody has said where one is reached");
+    let why = format!("no worker of job {job} has an endpoint yet: nobody has set an address");
     let step = format!("dos-cluster endpoint set {job}/WORKER ROLE=HOST:PORT");
     Failure::refused(why).try_next(step)
 }

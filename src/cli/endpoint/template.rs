@@ -50,9 +50,9 @@ pub(super) struct TemplateError {
 enum Fault {
     #[error("{{{{{rest} is not closed with }}}}")]
     Unclosed { rest: String },
-    #[error("{{{{{name}}}}} is no placeholder")]
+    #[error("{{{{{name}}}}} is not a placeholder")]
     Unknown { name: String },
-    #[error("{{{{{name}}}}} is of a role that no worker has")]
+    #[error("{{{{{name}}}}} names a role that no worker has")]
     NobodyHas { name: String },
 }
 
@@ -245,13 +245,13 @@ mod tests {
         let table = [
             ("a\nb {{worker\n", "line 2: {{worker is not closed with }}"),
             ("{{worker }\n}}", "line 1: {{worker } is not closed with }}"),
-            ("{{Worker}}", "line 1: {{Worker}} is no placeholder"),
+            ("{{Worker}}", "line 1: {{Worker}} is not a placeholder"),
             (
                 "\n\n{{ control.hots }}",
-                "line 3: {{control.hots}} is no placeholder",
+                "line 3: {{control.hots}} is not a placeholder",
             ),
-            ("{{}}", "line 1: {{}} is no placeholder"),
-            ("{{a.b.host}}", "line 1: {{a.b.host}} is no placeholder"),
+            ("{{}}", "line 1: {{}} is not a placeholder"),
+            ("{{a.b.host}}", "line 1: {{a.b.host}} is not a placeholder"),
         ];
         for (text, wanted) in table {
             let error = Template::parse(text).unwrap_err().to_string();
@@ -263,7 +263,7 @@ mod tests {
     fn a_role_that_none_of_the_workers_has_is_an_error_that_says_which_there_are() {
         let template = Template::parse("{{worker}}\n{{contrl.host}}\n").unwrap();
         let error = template.fill(&endpoints()).unwrap_err().to_string();
-        let wanted = "line 2: {{contrl.host}} is of a role that no worker has; known are ";
+        let wanted = "line 2: {{contrl.host}} names a role that no worker has; known are ";
         assert!(error.starts_with(wanted), "{error}");
         assert!(error.ends_with(", of the roles control, data"), "{error}");
     }

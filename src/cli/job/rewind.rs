@@ -210,7 +210,7 @@ impl Attempt<'_> {
         let when = match &self.flags.at {
             At::Point(_) | At::Time(When::Position(_)) => {
                 return Err(Failure::usage(
-                    "workers of `run` go back together to a savepoint or a time",
+                    "for a job with workers of `run`, --at must be a savepoint or a time",
                 ));
             }
             At::Time(when) | At::Either(_, when) => when,

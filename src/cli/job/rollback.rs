@@ -99,7 +99,8 @@ pub(super) fn options_for(at: At) -> Result<RollbackOptions, Failure> {
         }
         At::Time(When::Bookmark(name)) => options.savepoint = Some(name),
         _ => {
-            let message = "workers with checkpoints go back to `line`, a checkpoint or a savepoint";
+            let message =
+                "for workers with checkpoints, --at must be `line`, a checkpoint or a savepoint";
             return Err(Failure::usage(message));
         }
     }

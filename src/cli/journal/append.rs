@@ -173,7 +173,7 @@ impl Append {
             _ => self.file.display().to_string(),
         };
         let message = format!(
-            "cannot append {input} to ops journal {}: it is no row of whole records: {error}",
+            "cannot append {input} to ops journal {}: it is not a sequence of complete records: {error}",
             self.journal
         );
         Failure::refused(message)
@@ -299,9 +299,10 @@ async fn kind_by_default(client: &Client, journal: &JournalRef) -> Result<Journa
 }
 
 fn is_ops(journal: &JournalRef) -> Failure {
-    let message =
-        format!("journal {journal} is a worker's ops journal; appending stops that worker");
-    Failure::refused(message).try_next("the same with --kind ops, if that is meant")
+    let message = format!(
+        "journal {journal} is a worker's ops journal, and an append from here would stop that worker"
+    );
+    Failure::refused(message).try_next("the same with --kind ops, to append anyway")
 }
 
 #[cfg(test)]
@@ -339,7 +340,7 @@ mod tests {
             (failure.exit, failure.effect),
             (Exit::Refused, Some(Effect::None))
         );
-        assert!(failure.message.ends_with("appending stops that worker"));
+        assert!(failure.message.ends_with("would stop that worker"));
         assert!(failure.tries[0].contains("--kind ops"));
     }
 }

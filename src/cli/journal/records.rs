@@ -22,7 +22,7 @@ pub(super) struct WholeRecords {
 pub(super) enum NoRecords {
     #[error(transparent)]
     Malformed(#[from] OpError),
-    #[error("its last record, at byte {at}, is cut: {have} of {wanted} bytes are there")]
+    #[error("its last record, at byte {at}, is incomplete: it has {have} of {wanted} bytes")]
     Cut { at: u64, have: u64, wanted: u64 },
 }
 
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(
             said,
             format!(
-                "its last record, at byte 0, is cut: 9 of {} bytes are there",
+                "its last record, at byte 0, is incomplete: it has 9 of {} bytes",
                 all.len()
             )
         );

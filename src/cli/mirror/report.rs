@@ -401,7 +401,7 @@ fn of_missing_files(snapshot: &MirrorSnapshot, skipped: usize) -> Option<Failure
 fn late(worker: &WorkerRef, snapshot: &MirrorSnapshot) -> Failure {
     let lag = snapshot.lag_bytes();
     let message = format!(
-        "stopped before everything read of worker {worker}'s files was durable: {lag} bytes are not, or not known to be"
+        "stopped before everything read from worker {worker}'s files was durable: {lag} bytes are not confirmed as durable"
     );
     let failure = Failure::new(Exit::Timeout, message)
         .try_next("the same command again, which goes on where the cluster's journals end");

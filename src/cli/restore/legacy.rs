@@ -54,18 +54,18 @@ impl Legacy {
         for Cut { journal, at, bytes } in &self.cut {
             let gone = counted(*bytes, "byte");
             note(format!(
-                "journal {journal} was cut at {at}, here and in the cluster, and lost {gone} behind that"
+                "journal {journal} was cut at {at}, here and in the cluster, and lost {gone} after that"
             ));
         }
         for Refused { path, records, .. } in &self.skipped {
             note(format!(
-                "{path} is not of this worker's files and was skipped, with {}",
+                "{path} is not one of this worker's files and was skipped, with {}",
                 counted(*records, "record")
             ));
         }
         for journal in &self.others {
             note(format!(
-                "journal {journal} is not of {} and stays in the cluster",
+                "journal {journal} does not belong to {} and stays in the cluster",
                 self.prefix
             ));
         }
@@ -73,7 +73,7 @@ impl Legacy {
             context.output.talk(&format!("warning: {warning}"));
         }
         note(format!(
-            "make sure that the old process of {worker} is dead: the legacy protocol has no identity, so what connects anew is taken for the new one"
+            "make sure that the old process of {worker} is dead: the legacy protocol has no identity, so any process that connects is taken for the new one"
         ));
     }
 }

@@ -61,9 +61,9 @@ Examples:
 
 With --copy, nobody is fenced and nothing changes in the cluster. For point-in-time recovery of a
 worker of `run`, give a time in its retention window, which `dos-cluster worker show` prints as
-'reaches back': '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
+REACHES BACK TO: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
 
-Otherwise it first fences the old instance (incarnation) of the worker, which can then write
+Otherwise it first fences the old instance of the worker, which can then write
 nothing more. With --at line or --at ID the journals in the cluster are truncated there, too, so
 that the new instance continues exactly from the restored state. Everything after that, newer
 checkpoints included, is gone for good. Exit code 6 if anything does not verify; 4 if the request
@@ -541,7 +541,7 @@ fn say_unknown(context: &Context, summary: &Summary) {
     for row in &summary.journals {
         if row.unknown_records > 0 {
             context.output.talk(&format!(
-                "note: passed over in journal {}: {} of a version or an operation that is not known here",
+                "note: skipped in journal {}: {} with a version or an operation that this release does not know",
                 row.journal,
                 counted(row.unknown_records, "record")
             ));
@@ -566,7 +566,7 @@ fn say_torn(context: &Context, summary: &Summary) {
             "a checkpoint covers it, so it was left"
         };
         context.output.talk(&format!(
-            "note: the last record of journal {journal}, {bytes} at {at}, is not whole: {what}"
+            "note: the last record of journal {journal}, {bytes} at {at}, is incomplete: {what}"
         ));
     }
 }

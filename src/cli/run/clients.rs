@@ -82,7 +82,7 @@ pub(super) fn host(text: &str) -> Result<String, String> {
             .parse()
             .is_ok_and(|it: std::net::IpAddr| it.is_unspecified()) =>
         {
-            Err("that is the address of no host".into())
+            Err("that address does not name one host".into())
         }
         Ok(address) => Ok(format!("[{address}]")),
         Err(_) if (1..=240).contains(&text.len()) && text.chars().all(is_name) => {
@@ -122,9 +122,7 @@ impl Clients {
                 let message = format!(
                     "--fsync at-gate needs the gate at {public}, or its clients could be told of commits that are then lost"
                 );
-                return Err(
-                    Failure::usage(message).try_next("that port without gate=off, or no --fsync")
-                );
+                return Err(Failure::usage(message).try_next("remove gate=off or --fsync at-gate"));
             }
             if self.publish.iter().any(|other| other.leads_to(publish)) {
                 let message =
@@ -202,7 +200,7 @@ impl Clients {
                 "/readyz",
                 probe(
                     Status::is_ready,
-                    "neither does the program serve on this host, nor has its copy caught up\n",
+                    "the program does not serve on this host, and this host's copy has not caught up\n",
                 ),
             );
         let (status, worker) = (status.clone(), worker.clone());

@@ -49,7 +49,7 @@ pub(in crate::cli) struct Exec {
     /// The directory that `run` was given on this host
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Do nothing, and exit with 0, if this host is not the primary (holder)
+    /// Do nothing, and exit with 0, if this host is not the primary
     #[arg(long, conflicts_with = "worker")]
     if_holder: bool,
     /// If the worker is stopped, take its lease and mount its files for this command, without starting the program

@@ -51,7 +51,7 @@ Restores the files if this host lacks them, mounts them at DIR with FUSE, and st
 majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
 SIGTERM, and `run` exits with its code once all is durable.
 
-The host that runs the program is the primary, which messages call the holder. Exit code 4 if the
+The host that runs the program is the primary. Exit code 4 if the
 worker already has a live primary, the directory is refused, or another host has taken over.")]
 pub(super) struct Run {
     #[command(flatten)]
@@ -474,7 +474,7 @@ impl Export {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (files, is_intact) = run::export(&self.dir, &self.to).await?;
         if !is_intact {
-            context.output.warn("note: the directory was in use when its host or its disk went down, so the files may be damaged; `dos-cluster restore` gives the cluster's");
+            context.output.warn("note: the directory was in use when its host or its disk went down, so the files may be corrupt; `dos-cluster restore` gives the cluster's");
         }
         let directory = self.to.display().to_string();
         let summary =

@@ -73,7 +73,7 @@ impl Control {
         let stat = super::find(&client, worker, verb).await?;
         let Some(before) = stat.lease else {
             return Err(Failure::refused(format!(
-                "cannot {verb} worker {worker}: it is no worker of `dos-cluster run`"
+                "cannot {verb} worker {worker}: it is not a worker of `dos-cluster run`"
             )));
         };
         // A holder may or may not have heard of the stop that this start takes back.

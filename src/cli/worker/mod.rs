@@ -75,7 +75,7 @@ A script that keeps the epoch, and gives it to `journal append --epoch` and `che
         #[command(flatten)]
         floor: FloorArguments,
     },
-    /// Show one worker: its primary (holder), standbys, size and retention window
+    /// Show one worker: its primary, standbys, size and retention window
     #[command(after_help = "Example:\n  dos-cluster worker show shop/db")]
     Show {
         /// The worker
@@ -109,8 +109,8 @@ rewound.")]
     Changes(changes::Changes),
     Rewind(rewind::Rewind),
     Switchover(switchover::Switchover),
-    /// Fence the current instance (incarnation) of a worker permanently, and truncate its journals
-    /// at a restore point; `restore` does this too
+    /// Fence the current instance of a worker permanently, and truncate its journals at a restore
+    /// point; `restore` does this too
     #[command(after_help = "\
 Examples:
   dos-cluster worker takeover wordcount/w1

@@ -187,7 +187,10 @@ impl History {
             )
         });
         let written = ByteSize(self.under_way_bytes);
-        let under_way = self.under_way.map(|it| format!("a {it}, {written} so far"));
+        let under_way = self.under_way.map(|it| match it {
+            "fold" => format!("a compaction, {written} so far"),
+            _ => format!("a {it}, {written} so far"),
+        });
         let sometimes = [
             ("bookmarks", bookmarks),
             ("shortened", shortened.map(str::to_owned)),

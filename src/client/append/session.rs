@@ -165,7 +165,9 @@ impl Session {
                 self.flight.acknowledge(progress.durable);
                 Ok(Some(progress))
             }
-            Some(_) => Err(Failure::bad_answer("an append answer that is no progress")),
+            Some(_) => Err(Failure::bad_answer(
+                "the append stream sent another message where progress was expected",
+            )),
         }
     }
 }

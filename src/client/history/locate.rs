@@ -15,7 +15,7 @@ pub(crate) const SKEW_MS_MAX: u64 = 5_000;
 /// How a position begins in `--at`.
 pub(crate) const POSITION: &str = "pos:";
 pub(super) const NO_HISTORY: &str = "it has no history by time. Only a worker of `dos-cluster run` has one, from its first change after all servers \
-     were upgraded; others go back to a checkpoint (`dos-cluster checkpoint list`)";
+     were upgraded; other workers are restored to a checkpoint (`dos-cluster checkpoint list`)";
 pub(super) const NO_TIMELINE: &str = "bookmarks and positions need release 0.3.0 on all servers";
 
 /// An earlier state, as it is asked for.
@@ -136,7 +136,7 @@ impl Client {
                     .iter()
                     .flat_map(|it| &it.bookmarks)
                     .find(|it| it.name == *name);
-                bookmark.map(|it| it.position).ok_or("it has no such bookmark (`dos-cluster worker bookmark --list`), and that is no time")
+                bookmark.map(|it| it.position).ok_or("it has no such bookmark (`dos-cluster worker bookmark --list`), and that is not a time")
             }
             When::Checkpoint(id) => self
                 .position_of(worker, *id)
@@ -146,7 +146,7 @@ impl Client {
         let position = position.map_err(|why| refuse(why.into()))?;
         let gone = || {
             refuse(
-                "that position is not kept; `dos-cluster worker show` lists the earlier states"
+                "that position is not kept; `dos-cluster worker show` lists the worker's snapshots"
                     .into(),
             )
         };
@@ -287,7 +287,7 @@ fn out_of_reach(found: &pb::LocateResponse, asked: u64, until: u64) -> String {
         String::new()
     };
     format!(
-        "its history reaches from {} to {}{clocks}{archive}",
+        "its retention window is from {} to {}{clocks}{archive}",
         exact_time(from.unwrap_or(0)),
         exact_time(until)
     )

@@ -202,7 +202,7 @@ impl Folding {
                 if self.mirror.failure().is_some() {
                     return;
                 }
-                tracing::info!(journal = %self.journal, %error, "cannot fold the journal for now");
+                tracing::info!(journal = %self.journal, %error, "cannot compact the journal for now");
                 time::sleep(RETRY_AFTER).await;
             }
             // Its sender goes together with this task.
@@ -279,7 +279,7 @@ impl Folding {
             if is_written && name != self.journal.journal.as_str() && !is_fold_copy(name.as_bytes())
             {
                 return Err(ClientError::BadRequest {
-                    what: format!("fold journal {}", self.journal),
+                    what: format!("compact journal {}", self.journal),
                     why: format!("the worker's files also come from journal {name}"),
                 });
             }

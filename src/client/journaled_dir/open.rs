@@ -64,7 +64,12 @@ pub(in crate::client) async fn open(
         return Ok(opened);
     }
     Box::pin(place.begin_anew(mode)).await?;
-    let again = || place.refuse("the cluster went back once more".into(), "open it again");
+    let again = || {
+        place.refuse(
+            "there was another cluster rollback meanwhile".into(),
+            "open it again",
+        )
+    };
     opening.resume(None).await?.ok_or_else(again)
 }
 
@@ -242,9 +247,9 @@ impl Opening<'_> {
                 }
                 if length != tail {
                     let why = format!(
-                        "its journal {name} is not as long here as in the cluster, which has {tail}"
+                        "its journal {name} has another length here than in the cluster, which has {tail}"
                     );
-                    let next = "open it with that journal first, which brings the cluster up";
+                    let next = "open it with that journal first, which sends the missing part to the cluster";
                     return Err(self.place.refuse(why, next));
                 }
                 let copy = LocalCopy {

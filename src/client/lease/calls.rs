@@ -133,7 +133,7 @@ impl Client {
         worker: &WorkerRef,
         repair: pb::RepairStat,
     ) -> Result<(), ClientError> {
-        let plan = self.plan("report the repair of this host's copy", true);
+        let plan = self.plan("report the resync of this host's copy", true);
         let request = pb::ReportRepair {
             worker: Some(worker_to_pb(worker)),
             repair: Some(repair),

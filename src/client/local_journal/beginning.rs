@@ -170,7 +170,7 @@ impl Beginning {
             ClientError::unusable(
                 path.clone(),
                 format!("the list of files in {file} cannot be read"),
-                format!("it is damaged: {}", super::RESTORE),
+                format!("it is corrupt: {}", super::RESTORE),
             )
         };
         while let Some(record) = reader.next_record().map_err(|_| damaged())? {

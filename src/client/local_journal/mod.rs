@@ -147,7 +147,7 @@ impl LocalJournal {
         let file = Segments::open(directory, name).map_err(local("open"))?;
         let length = file.length().map_err(local("read the length of"))?.0;
         let damaged =
-            |why| ClientError::unusable(path.clone(), why, format!("it is damaged: {RESTORE}"));
+            |why| ClientError::unusable(path.clone(), why, format!("it is corrupt: {RESTORE}"));
         if length < begin.at.0 {
             return Err(damaged(format!(
                 "it ends at {length}, before its first record"

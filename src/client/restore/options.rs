@@ -219,7 +219,9 @@ impl Client {
                 let found = members
                     .filter_map(|member| member.member)
                     .find(|member| member.node_id == node.0);
-                found.ok_or_else(|| bad("it is no member"))?.client_address
+                found
+                    .ok_or_else(|| bad("it is not a member"))?
+                    .client_address
             }
             Err(_) => leader::authority(member)?,
         };

@@ -75,7 +75,7 @@ pub enum RefusalReason {
     #[error("the journal's name is taken by the identity: read it with `dos-cluster journal read`")]
     ReservedJournal,
     /// The path is not one of this legacy worker's files, or is a journal beside the volume of `run`.
-    #[error("it is no file of this worker in its directory")]
+    #[error("it is not a file of this worker in its directory")]
     NotThisWorkers,
     /// The write would end beyond the longest possible file; with the replay's message.
     #[error("{0}")]

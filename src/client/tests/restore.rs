@@ -369,8 +369,11 @@ async fn force_does_not_replace_another_workers_directory_or_the_one_it_runs_in(
     let here = std::env::current_dir().unwrap();
     for (to, words) in [
         (of_another.clone(), "worker job/another"),
-        (here.clone(), "works inside it"),
-        (here.parent().unwrap().to_owned(), "works inside it"),
+        (here.clone(), "working directory of this process"),
+        (
+            here.parent().unwrap().to_owned(),
+            "working directory of this process",
+        ),
     ] {
         let wanted = RestoreOptions {
             force: true,

@@ -146,7 +146,7 @@ impl VolumeCopy {
 
     fn note_damage(&mut self, found: Option<String>) {
         if let Some(damage) = found.filter(|_| self.damage.is_none()) {
-            tracing::warn!(worker = %self.options.worker, "the local copy is damaged: {damage}");
+            tracing::warn!(worker = %self.options.worker, "the local copy is corrupt: {damage}");
             self.damage = Some(damage);
         }
     }
@@ -234,8 +234,8 @@ impl VolumeCopy {
             replica.watch(verify_every).await;
             match (replica.damage.take(), self.repaired.take()) {
                 (Some(damage), Some(repaired)) if damage == repaired => {
-                    let next = "if this host's disk and version are right, the cluster has the damage too: \
-                                go back with `dos-cluster worker rewind`";
+                    let next = "if this host's disk and version are right, the cluster's copy is corrupt \
+                                too: return to an earlier state with `dos-cluster worker rewind`";
                     return Err(ClientError::unusable(
                         self.options.to.clone(),
                         format!("{damage}, also after it was restored from the cluster"),
@@ -293,7 +293,7 @@ impl VolumeCopy {
         let open = |end| VolumeJournal::open(&client, &options.worker, &options.to, end);
         let opened = match open(end).await {
             Err(error) => {
-                self.give_up(format!("its journal is damaged: {}", damage_in(error)?))?;
+                self.give_up(format!("its journal is corrupt: {}", damage_in(error)?))?;
                 Box::pin(self.restore(Some(&mut taken), on_progress)).await?;
                 checksums = None;
                 open(None).await?
@@ -425,7 +425,7 @@ impl VolumeCopy {
 
     async fn note_repaired(&mut self) {
         if let Some(damage) = self.damage.take() {
-            tracing::warn!(worker = %self.options.worker, "the damaged local copy was repaired from the cluster");
+            tracing::warn!(worker = %self.options.worker, "the corrupt local copy was resynced from the cluster");
             self.repaired = Some(damage.clone());
             self.report(Report::Repaired(damage)).await;
         }

@@ -234,7 +234,7 @@ pub enum OpFault {
         length: u64,
     },
     /// The record ends in the middle of its ints or string sizes.
-    #[error("{ints} ints and {strings} string sizes do not fit the {have} bytes behind its header")]
+    #[error("{ints} ints and {strings} string sizes do not fit the {have} bytes after its header")]
     FieldsCut {
         /// The number of ints in the header.
         ints: u8,

@@ -64,7 +64,7 @@ pub(crate) fn get(
 ) -> Result<Option<Offset>, crate::codec::CodecError> {
     let parse = |value: &tonic::metadata::AsciiMetadataValue| {
         let offset = value.to_str().ok().and_then(|text| text.parse().ok());
-        let bad = || crate::codec::CodecError::field(key, "it is no offset");
+        let bad = || crate::codec::CodecError::field(key, "it is not an offset");
         offset.map(Offset).ok_or_else(bad)
     };
     call.get(key).map(parse).transpose()

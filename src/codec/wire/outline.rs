@@ -45,7 +45,7 @@ pub fn outline_from_pb(outline: pb::OutlineResponse) -> Wire<Vec<LongWrite>> {
         return Err(wrong("they do not match their CRC-32C"));
     }
     let writes = pb::LongWrites::decode(outline.writes)
-        .map_err(|_| wrong("they are no message"))?
+        .map_err(|_| wrong("they are not a valid message"))?
         .writes;
     let (mut path, mut end) = (Bytes::new(), 0);
     let writes = writes.into_iter().map(|write| {

@@ -126,7 +126,12 @@ impl TryFrom<pb::ChangeJob> for ChangeJob {
     type Error = CodecError;
 
     fn try_from(it: pb::ChangeJob) -> Result<Self, CodecError> {
-        let bad_name = || Err(CodecError::field("name", "a savepoint cannot have it"));
+        let bad_name = || {
+            Err(CodecError::field(
+                "name",
+                "it is not a valid name for a savepoint",
+            ))
+        };
         let step = required("step", it.step)?;
         match &step {
             Step::AddSavepoint(name) if !is_bookmark_name(name) || name.starts_with(UNDO) => {

@@ -182,7 +182,10 @@ impl TryFrom<pb::ChangeTimeline> for ChangeTimeline {
         let change = required("change", it.change)?;
         if matches!(&change, Step::AddBookmark(it) if !is_bookmark_name(&it.name) || it.name.starts_with(UNDO))
         {
-            return Err(CodecError::field("name", "a bookmark cannot have it"));
+            return Err(CodecError::field(
+                "name",
+                "it is not a valid name for a bookmark",
+            ));
         }
         Ok(Self {
             worker: Field::from_pb(it.worker)?,

@@ -272,7 +272,7 @@ impl State {
             made.is_some_and(|it| it.log_index < lone.log_index)
         })?;
         Some(format!(
-            "checkpoint {id} mixes two runs: {} made it before {name} went back alone. If they \
+            "checkpoint {id} mixes two runs: {} made it before {name} was rolled back alone. If they \
              depend on each other, use `dos-cluster job rollback` with an earlier --at",
             other.name
         ))

@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// A stored value is too short, does not match its checksum, or does not parse.
-    #[error("{what} is damaged: {why}")]
+    #[error("{what} is corrupt: {why}")]
     Damaged {
         /// The kind of value.
         what: &'static str,

@@ -87,7 +87,7 @@ pub fn kind_from_pb(kind: i32) -> Wire<JournalKind> {
         Ok(pb::JournalKind::Raw) => Ok(JournalKind::Raw),
         _ => Err(CodecError::field(
             "kind",
-            format!("{kind} is no kind of journal: use ops or raw"),
+            format!("{kind} is not a kind of journal: use ops or raw"),
         )),
     }
 }

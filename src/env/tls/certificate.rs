@@ -64,7 +64,7 @@ impl Certificate {
 pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     match x509_parser::parse_x509_certificate(der) {
         Ok((_, parsed)) => Ok(parsed),
-        Err(_) => Err("a certificate in it is damaged".to_owned()),
+        Err(_) => Err("a certificate in it is corrupt".to_owned()),
     }
 }
 

@@ -80,7 +80,7 @@ fn describe_certificate(error: &Is) -> String {
         }
         Is::InvalidPurposeContext { .. } => error.to_string(),
         Is::UnknownIssuer | Is::BadSignature => "its CA is not trusted".into(),
-        Is::BadEncoding => "it is damaged".into(),
+        Is::BadEncoding => "it is corrupt".into(),
         Is::NotValidForNameContext {
             expected,
             presented,
@@ -113,7 +113,9 @@ fn describe_certificate(error: &Is) -> String {
             OF_A_CA => {
                 "it is a CA's certificate (CA:TRUE), which is only for signing others".into()
             }
-            "end entity used as ca" => "its issuer is no CA: that certificate needs CA:TRUE".into(),
+            "end entity used as ca" => {
+                "its issuer is not a CA: that certificate needs CA:TRUE".into()
+            }
             "unsupported cert version" => {
                 "it has X.509 version 1, and needs version 3: have it issued with extensions".into()
             }

@@ -50,7 +50,7 @@ impl Pem {
         let found: Result<Certificates, _> =
             CertificateDer::pem_slice_iter(self.text.as_bytes()).collect();
         let path = self.path.display();
-        let mut found = found.map_err(|_| format!("{path} is damaged or incomplete"))?;
+        let mut found = found.map_err(|_| format!("{path} is corrupt or incomplete"))?;
         if found.is_empty() {
             return Err(format!("{path} has no certificate in PEM format"));
         }

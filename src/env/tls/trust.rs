@@ -77,7 +77,7 @@ impl Trust {
         for authority in &files.authorities {
             roots
                 .add(authority.clone())
-                .map_err(|_| "a CA's certificate is damaged")?;
+                .map_err(|_| "a CA's certificate is corrupt")?;
         }
         let own = Certificate::parse(&files.chain[0])?;
         let key = CertifiedKey::from_der(files.chain.clone(), files.key.clone_key(), &provider);
@@ -182,7 +182,7 @@ impl Trust {
 fn explain_key(files: &Files, error: &Error) -> String {
     unsupported(&files.chain[..1], &[]).unwrap_or_else(|| match error {
         Error::General(_) => format!(
-            "its key file is damaged or has another kind of key; {}",
+            "its key file is corrupt or has another kind of key; {}",
             super::explain::KEYS
         ),
         _ => explain(error),

@@ -151,15 +151,15 @@ async fn read_answers(
             _permit,
         }) = first
         else {
-            return "an answer to nothing".to_owned();
+            return "the leader answered a batch that was not sent".to_owned();
         };
         match answers_from_pb(answer.answers.unwrap_or_default()) {
             Ok(decided) if sequence == answer.sequence && decided.len() == batch.waiting.len() => {
                 batch.decided(decided, answer.log_index);
             }
             _ => {
-                batch.failed("the leader's answer does not fit the batch");
-                return "an answer that does not fit".to_owned();
+                batch.failed("the leader's answer does not match the batch");
+                return "the leader's answer does not match the batch".to_owned();
             }
         }
     }

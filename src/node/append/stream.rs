@@ -171,9 +171,11 @@ impl StreamSession {
         room: &Room,
     ) -> Result<BoxFuture<'static, (Append, Permit)>, NodeError> {
         let Some(Wire::Data(pb::AppendData { at, data, crc32c })) = request.request else {
-            return Err(
-                CodecError::field("request", "a stream is opened once, then carries data").into(),
-            );
+            return Err(CodecError::field(
+                "request",
+                "a stream must be opened only once, and then carry only data",
+            )
+            .into());
         };
         self.received_at = Instant::now();
         let journal = self.opened.journal;
@@ -192,7 +194,7 @@ impl StreamSession {
         if crc32c::crc32c(&data) != crc32c {
             return Err(CodecError::field(
                 "data",
-                "it does not match its checksum: it was damaged on the way",
+                "it does not match its checksum: it was corrupted in transit",
             )
             .into());
         }

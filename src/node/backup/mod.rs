@@ -48,10 +48,10 @@ const COPY_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// There is no complete backup.
-    #[error("{} is no complete backup: it has no file BACKUP", .0.display())]
+    #[error("{} is not a complete backup: it has no file BACKUP", .0.display())]
     Incomplete(PathBuf),
     /// A byte is not what it was when the backup was made.
-    #[error("the backup {} is damaged: {what}", path.display())]
+    #[error("the backup {} is corrupt: {what}", path.display())]
     Damaged {
         /// The backup.
         path: PathBuf,

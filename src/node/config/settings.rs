@@ -135,7 +135,7 @@ settings! {
     /// Reserved disk space, which is released when the disk is full; by default at most 64MiB
     DISK_RESERVE_BYTES = "disk_reserve_bytes" "BYTES" => disk.reserve = unset,
         "0 to 1024TiB, such as 64MiB", disk_bytes;
-    /// How often each worker gets a restore test (rehearsal), in scratch space in the data directory; `off`: never
+    /// How often each worker gets a restore test, in scratch space in the data directory; `off`: never
     REHEARSE_EVERY = "rehearse_every" "DURATION" => rehearse_every: Option<Duration> = "24h",
         "off, or 1s to 365d, such as 24h", off_or_every;
     /// How often this server scrubs (reads all its data) to find corruption; `off`: never

@@ -57,10 +57,10 @@ impl Reserve {
             if let Err(error) = &removed
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(path = %self.path.display(), %error, "cannot give the reserve back");
+                tracing::warn!(path = %self.path.display(), %error, "cannot release the reserved space");
                 return false;
             }
-            tracing::error!(reserve = %ByteSize(self.held), "the disk is full to the last: the reserve is given back");
+            tracing::error!(reserve = %ByteSize(self.held), "the disk is completely full, so the reserved space is released");
             self.held = 0;
             return true;
         }

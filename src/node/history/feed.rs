@@ -232,7 +232,7 @@ impl Volumes {
                 }))
                 .await
         {
-            tracing::debug!(journal = %id, %error, "a fold is put off");
+            tracing::debug!(journal = %id, %error, "a compaction is postponed");
         }
     }
 }

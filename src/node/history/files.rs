@@ -205,7 +205,7 @@ impl FilesRead {
             Err(End::Stopped(Stop::Changed)) => NodeError::CutMeanwhile { journal },
             Err(End::Stopped(Stop::Unfoldable(why))) => refusal(&self.name, &why.to_string()),
             Err(End::Stopped(Stop::Unreadable(source))) => {
-                tracing::error!(%journal, error = %source, "a read met data that is damaged or cannot be read; nothing of it was served");
+                tracing::error!(%journal, error = %source, "a read found corrupt or unreadable data; none of it was served");
                 match source {
                     StorageError::JournalDamaged { .. } => {
                         NodeError::DamagedJournal { journal, source }

@@ -387,7 +387,7 @@ impl Fold {
             self.check_space(at + done as u64)?;
             match self.send_parts(at, &records, (done, crc32c)).await {
                 Ok(()) => return Ok(()),
-                Err(error) => tracing::debug!(%error, "a part of a fold is sent again"),
+                Err(error) => tracing::debug!(%error, "a part of a compaction is sent again"),
             }
             self.flight = Flight::new(Duration::ZERO);
             time::sleep(ROUND_EVERY).await;
@@ -443,7 +443,7 @@ impl Fold {
             match self.keeper.tend(self.view.id, finish.clone()).await {
                 Ok(()) => return Ok(()),
                 Err(NodeError::Rejected(Rejected::WrongOffset { .. })) => return Err(differs()),
-                Err(error) => tracing::debug!(%error, "the end of a fold is sent again"),
+                Err(error) => tracing::debug!(%error, "the end of a compaction is sent again"),
             }
             time::sleep(ROUND_EVERY).await;
             self.stored()?;
@@ -452,5 +452,5 @@ impl Fold {
 }
 
 fn differs() -> End {
-    End::Failed("two members have made different bytes for a fold, so it begins anew".into())
+    End::Failed("a compaction gave different results on two members, so it starts again".into())
 }

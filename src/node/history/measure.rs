@@ -360,7 +360,7 @@ impl Followed {
             rewind: None,
         });
         if let Err(error) = keeper.propose(begin).await {
-            tracing::debug!(journal = %journal.id, %error, "a fold is put off");
+            tracing::debug!(journal = %journal.id, %error, "a compaction is postponed");
             self.not_before = Instant::now();
         } else {
             self.begun_at = Some(journal.tail);

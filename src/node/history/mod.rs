@@ -224,7 +224,7 @@ impl Keeper {
         let changed = self.propose(Command::ChangeTimeline(command)).await;
         changed
             .inspect_err(
-                |error| tracing::debug!(%journal, %error, "a change of a timeline is put off"),
+                |error| tracing::debug!(%journal, %error, "a change of a timeline is postponed"),
             )
             .is_ok()
     }
@@ -232,7 +232,8 @@ impl Keeper {
     /// For a step that the next round repeats if it is still needed. Returns whether it is done.
     async fn try_tend(&self, journal: JournalId, step: Step) -> bool {
         let tended = self.tend(journal, step).await;
-        let put_off = |error: &_| tracing::debug!(%journal, %error, "work on a history is put off");
+        let put_off =
+            |error: &_| tracing::debug!(%journal, %error, "work on a history is postponed");
         tended.inspect_err(put_off).is_ok()
     }
 }

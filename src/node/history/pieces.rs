@@ -83,7 +83,7 @@ impl Keeper {
             .propose(Command::TendPieces(TendPieces { journal, step }))
             .await;
         tended.map_err(|error| {
-            tracing::debug!(%journal, %error, "work on the pieces of a journal is put off");
+            tracing::debug!(%journal, %error, "work on the pieces of a journal is postponed");
             Stop::Changed
         })
     }

@@ -12,8 +12,7 @@ use crate::{
 const LAST_BYTES: u64 = 16 << 20;
 /// How long it takes until dropped bytes are free space: two snapshots.
 pub(super) const FREED_WITHIN: Duration = Duration::from_secs(12);
-pub(super) const NO_ROOM: &str =
-    "a fold needs more free space on each server: enlarge the disks, or remove files or bookmarks";
+pub(super) const NO_ROOM: &str = "a compaction needs more free space on each server: enlarge the disks, or remove files or bookmarks";
 
 /// The sizes of the patches that were planned lately. The reported free space may not show them
 /// yet, and the pieces that they replace are still on the disk.
@@ -140,7 +139,7 @@ impl Space {
         // Rounded, so that the text does not change with every write.
         let needed = ByteSize(bytes.next_multiple_of(1 << bytes.ilog2().saturating_sub(2)));
         Err(format!(
-            "a fold needs about {needed} of free space on each server: enlarge the disks, or remove more files"
+            "a compaction needs about {needed} of free space on each server: enlarge the disks, or remove more files"
         ))
     }
 }

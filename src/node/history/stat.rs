@@ -194,7 +194,7 @@ fn problem_of(state: &State, journal: &Journal, history: &History) -> Option<Str
     }
     (state.is_volume(journal) && history.has_outgrown_folds(journal)).then(|| {
         format!(
-            "folds do not keep up with its writes: {} since the last one, for {} of files",
+            "compactions do not keep up with its writes: {} since the last one, for {} of files",
             ByteSize(journal.stored_bytes()),
             ByteSize(history.size.bytes)
         )

@@ -165,7 +165,7 @@ fn stores(context: &NodeContext, status: &pb::StatusResponse, scrape: &mut Scrap
     );
     scrape.add(
         "damaged_records",
-        "Damaged records met; none was served",
+        "Corrupt records found; none was served",
         ConstCounter::new(corrupt_reads),
     );
     scrape.optional(
@@ -236,7 +236,7 @@ fn rehearsals(found: &pb::Rehearsals, scrape: &mut Scrape) {
     );
     scrape.gauge(
         "restore_skipped_workers",
-        "Workers whose last rehearsal was skipped, for instance for lack of free space",
+        "Workers whose last restore test was skipped, for instance for lack of free space",
         found.skipped_workers,
     );
 }
@@ -389,7 +389,7 @@ fn jobs(jobs: &[JobSummary], scrape: &mut Scrape) {
     );
     let unbounded = scrape.labelled(
         "job_history_problems",
-        "Workers whose history is beyond its bound, or cannot be folded",
+        "Workers whose history is beyond its bound, or cannot be compacted",
     );
     let dropped = scrape.labelled(
         "job_histories_dropped",

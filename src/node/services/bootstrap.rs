@@ -54,9 +54,9 @@ impl pb::bootstrap_server::Bootstrap for Bootstrap {
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptResponse>, Status> {
         let request = request.into_inner();
-        let cluster: [u8; 16] = request.cluster_id[..]
-            .try_into()
-            .map_err(|_| NodeError::from(CodecError::field("cluster id", "it has not 16 bytes")))?;
+        let cluster: [u8; 16] = request.cluster_id[..].try_into().map_err(|_| {
+            NodeError::from(CodecError::field("cluster id", "it is not 16 bytes long"))
+        })?;
         if request.incarnation != self.context.incarnation() || request.node_id == 0 {
             let why = "it is meant for another node: this one was restarted or replaced meanwhile; try again";
             return Err(NodeError::from(CodecError::field("incarnation", why)).into());

@@ -75,7 +75,7 @@ impl pb::journals_server::Journals for Journals {
         let active = self.context.active()?;
         let first = input.message().await?.and_then(|message| message.request);
         let Some(append_request::Request::Open(open)) = first else {
-            let error = CodecError::field("request", "a stream begins by opening a journal");
+            let error = CodecError::field("request", "a stream must begin by opening a journal");
             return Err(NodeError::from(error).into());
         };
         let journal = journal_from_pb(open.journal.clone()).map_err(NodeError::from)?;
@@ -168,7 +168,7 @@ impl pb::journals_server::Journals for Journals {
                     error,
                     NodeError::Storage(_) | NodeError::DamagedJournal { .. }
                 ) {
-                    tracing::error!(%journal, %error, "a read met data that is damaged or cannot be read; nothing of it was served");
+                    tracing::error!(%journal, %error, "a read found corrupt or unreadable data; none of it was served");
                 }
                 let _ = output.send(Err(error.into())).await;
             }
@@ -413,7 +413,7 @@ async fn open_journal(
     match proposed.answer? {
         Outcome::JournalOpened(opened) => Ok((opened, proposed.log_index)),
         other => Err(NodeError::LeaderLost {
-            why: format!("an answer to another command: {other:?}"),
+            why: format!("the answer belongs to another command: {other:?}"),
         }),
     }
 }

@@ -72,7 +72,7 @@ pub(super) async fn decide_until<A>(
     let answer = outcome
         .and_then(answer)
         .ok_or_else(|| NodeError::LeaderLost {
-            why: "an answer to another command".to_owned(),
+            why: "the answer belongs to another command".to_owned(),
         })?;
     Ok(Response::new(answer))
 }

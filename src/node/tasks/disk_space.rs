@@ -270,7 +270,7 @@ fn no_new_data(
     let several = if full.clone().count() > 1 { "s" } else { "" };
     let is_full = if several.is_empty() { "is" } else { "are" };
     let mut why = format!(
-        "the cluster takes no new data, for the disk{several} of {} {is_full} full",
+        "the cluster takes no new data, because the disk{several} of {} {is_full} full",
         names(full.clone().map(|voter| voter.node))
     );
     for (shortage, name) in [

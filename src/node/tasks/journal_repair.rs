@@ -66,7 +66,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 match repair(&active, journal).await {
                     Ok(()) => renews = true,
                     Err(why) => {
-                        tracing::warn!(%journal, %why, "cannot refill a damaged journal for now; other members serve it");
+                        tracing::warn!(%journal, %why, "cannot refill a corrupt journal for now; other members serve it");
                         // An attempt may read the whole journal.
                         retry_at.insert(journal, time::deadline(RETRY_AFTER + 4 * began.elapsed()));
                     }
@@ -105,7 +105,7 @@ async fn repair(active: &ActiveNode, journal: JournalId) -> Result<(), String> {
     }
 
     view.store().repaired(journal);
-    tracing::info!(%journal, refilled_parts = refilled, "a journal that was damaged is whole again");
+    tracing::info!(%journal, refilled_parts = refilled, "a corrupt journal has been repaired");
     Ok(())
 }
 
@@ -162,10 +162,11 @@ async fn refill(active: &ActiveNode, at: Offset, needed: StoredRange) -> Result<
     let cuts = || view.read().named_journal(journal).map(|it| it.end_cuts());
     let cuts_before = cuts();
     let cure = cure(&view.read(), needed);
-    let (stat, offsets) = match cure.ok_or("the bytes belong to a fold that is not finished")? {
-        Cure::Fetch(stat, offsets) => (stat, offsets),
-        Cure::DropIndex(of) => return drop_index(active, of, needed.from).await,
-    };
+    let (stat, offsets) =
+        match cure.ok_or("the bytes belong to a compaction that is not finished")? {
+            Cure::Fetch(stat, offsets) => (stat, offsets),
+            Cure::DropIndex(of) => return drop_index(active, of, needed.from).await,
+        };
     let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
 
     // A chunk may begin with bytes that nothing needs, and that no other member gives.
@@ -181,7 +182,7 @@ async fn refill(active: &ActiveNode, at: Offset, needed: StoredRange) -> Result<
     let store = view.store().clone();
     let written = task::blocking(move || store.repair(journal, at, &data)).await;
     written.map_err(|error| write_failed(active, &error))?;
-    tracing::info!(journal = %name, %at, "refilled a damaged part of a journal from another member");
+    tracing::info!(journal = %name, %at, "refilled a corrupt part of a journal from another member");
     Ok(())
 }
 
@@ -284,7 +285,7 @@ async fn fetch(
         };
         match read(client, request, stat).await {
             Ok(data) if data.len() as u64 == to.since(from) => return Ok(data),
-            Ok(_) => why = format!("{node} has not all of it"),
+            Ok(_) => why = format!("{node} has only a part of it"),
             Err(status) => {
                 if status.code() == tonic::Code::DataLoss && nth + 1 < FETCHED_BYTES.len() {
                     attempts.push_back((node, nth + 1));
@@ -325,7 +326,7 @@ async fn read(
                 return Err(Status::aborted("the journal was cut meanwhile"));
             }
             Some(Response::Data(part)) if crc32c::crc32c(&part.data) != part.crc32c => {
-                return Err(Status::data_loss("a part was damaged on the way"));
+                return Err(Status::data_loss("a part was corrupted in transit"));
             }
             Some(Response::Data(part)) => data.extend_from_slice(&part.data),
             _ => {}

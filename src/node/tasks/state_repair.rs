@@ -51,7 +51,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             // IMPORTANT: the node must acknowledge nothing after it has noted what it gives up.
             context.set_phase(Phase::Stopping);
             group.stop().await;
-            let why = format!("the database of the state is damaged: {why}");
+            let why = format!("the database of the state is corrupt: {why}");
             context.refill(&active, &why, OldData::SetAside).await;
         }
     });

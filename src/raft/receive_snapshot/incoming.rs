@@ -177,7 +177,7 @@ impl Incoming {
         }
         if !changed.is_empty() {
             let why = format!(
-                "not as offered, and to be sent again: {}",
+                "snapshot files failed verification and must be resent: {}",
                 changed.join(", ")
             );
             // `DataLoss` makes the sender read its whole image. Only a file that it has just sent

@@ -38,6 +38,7 @@ use crate::{
 };
 
 /// How the refusal of a damaged image begins: its sender then looks at its own copy.
+/// Released servers match this text, so it must not be reworded.
 pub(super) const DAMAGED: &str = "this snapshot is damaged";
 /// Most files of one snapshot.
 const FILES_MAX: usize = 100_000;
@@ -63,12 +64,15 @@ fn plain(name: &str) -> bool {
 fn check(manifest: &pb::SnapshotManifest) -> Result<(), Status> {
     if manifest.files.len() > FILES_MAX {
         return Err(refused(format!(
-            "a snapshot of {} files: at most {FILES_MAX} are taken",
+            "the snapshot has {} files, but at most {FILES_MAX} are allowed",
             manifest.files.len()
         )));
     }
     match manifest.files.iter().find(|file| !plain(&file.name)) {
-        Some(file) => Err(refused(format!("a snapshot file called {:?}", file.name))),
+        Some(file) => Err(refused(format!(
+            "the snapshot has a file with the invalid name {:?}",
+            file.name
+        ))),
         None => Ok(()),
     }
 }
@@ -389,8 +393,8 @@ impl SnapshotReceiver {
                 let from = sender(manifest);
                 tracing::error!(
                     %from, %why,
-                    "the snapshot that was received is damaged, and this node keeps the state it has. If {from} does not send a good \
-                     one soon, its state is damaged and it must not lead: transfer leadership, remove it with `dos-cluster \
+                    "the snapshot that was received is corrupt, and this node keeps the state it has. If {from} does not send a good \
+                     one soon, its state is corrupt and it must not lead: transfer leadership, remove it with `dos-cluster \
                      member remove {from}` and join it again with an empty data directory"
                 );
                 self.note(manifest, Step::Damaged);
@@ -412,7 +416,9 @@ impl SnapshotReceiver {
             Ok(())
         } else {
             let found = found.meta();
-            Err(Unfit::Damaged(format!("it is of {found}, not of {meta}")))
+            Err(Unfit::Damaged(format!(
+                "it is the snapshot {found}, but {meta} was offered"
+            )))
         }
     }
 
@@ -455,11 +461,14 @@ fn check_chunk(chunk: &pb::SnapshotChunk, size: Option<u64>) -> Result<(), Statu
     let size = size.ok_or_else(|| refused(format!("no file {:?} was offered", chunk.file)))?;
     let end = chunk.at.checked_add(chunk.data.len() as u64);
     if end.is_none_or(|end| end > size) {
-        return Err(refused(format!("bytes behind the end of {:?}", chunk.file)));
+        return Err(refused(format!(
+            "a chunk goes beyond the end of {:?}",
+            chunk.file
+        )));
     }
     if crc32c::crc32c(&chunk.data) != chunk.crc32c {
         return Err(Status::data_loss(format!(
-            "{:?} was damaged on the way, at {}",
+            "{:?} was corrupted in transit, at {}",
             chunk.file, chunk.at
         )));
     }

@@ -62,7 +62,7 @@ impl fmt::Display for Progress {
             ),
             Step::Damaged => write!(
                 f,
-                "it is behind, and the snapshot of {bytes} that {from} has sent is damaged: {from} checks its own copy and builds another; if \
+                "it is behind, and the snapshot of {bytes} that {from} has sent is corrupt: {from} checks its own copy and builds another; if \
                  none comes, replace {from}"
             ),
             Step::NoRoom(missing) => {

@@ -190,7 +190,7 @@ fn receive(run: &UnixStream) -> io::Result<(Answer, Vec<OwnedFd>)> {
     let answer = serde_json::from_slice(&line[..received.bytes]);
     Ok((
         answer.map_err(|_| {
-            io::Error::other("its `run` has closed the connection, or is of another release")
+            io::Error::other("its `run` has closed the connection, or has another release")
         })?,
         files.unwrap_or_default(),
     ))

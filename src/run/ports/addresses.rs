@@ -135,10 +135,10 @@ pub(super) fn of_holder(
         .filter(|it| it.ends_with(&format!(":{port}")));
     match same.min_by_key(|it| it.starts_with(':')).or(in_order) {
         Some(address) if address.starts_with(':') => {
-            Err("the holder has no address for this port; see its log")
+            Err("the primary has no address for this port; see its log")
         }
         Some(address) => Ok(address),
-        None => Err("the holder does not publish this port"),
+        None => Err("the primary does not publish this port"),
     }
 }
 

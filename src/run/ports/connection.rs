@@ -295,7 +295,7 @@ impl Port {
         match time::timeout(CHALLENGE_WITHIN, key.pass_on(&mut stream, &header)).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
-            Err(_) => Err(format!("{address}: the holder's program does not serve")),
+            Err(_) => Err(format!("{address}: the primary's program does not serve")),
         }
     }
 

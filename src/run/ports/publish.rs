@@ -60,7 +60,7 @@ impl FromStr for Publish {
                 "proxy=v2" => has_proxy_header = true,
                 _ => {
                     return Err(format!(
-                        "{option:?} is no option; there are gate=off, from=host, from=loopback and proxy=v2"
+                        "{option:?} is not an option; there are gate=off, from=host, from=loopback and proxy=v2"
                     ));
                 }
             }

@@ -306,7 +306,7 @@ impl Host {
         self.has_files = machine.output(&first).await?.is_ok_and(|it| !it.is_empty());
         let has_copy = machine.has(&format!("{dir}/{RUN_DIR}")).await?;
         match found.strip_suffix(" directory") {
-            None => problem(format!("{dir} is no directory")),
+            None => problem(format!("{dir} is not a directory")),
             _ if self.has_files && !has_copy && !line.imports => problem(format!(
                 "{dir} has files; take them into {} with --import, or choose an empty --dir",
                 service.worker

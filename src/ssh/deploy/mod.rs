@@ -352,7 +352,7 @@ impl Deployment<'_> {
         if stat.lease.is_none() && stat.journals > 0 {
             problems.add(
                 &worker.to_string(),
-                "it is no worker of `dos-cluster run`; choose another name",
+                "it is not a worker of `dos-cluster run`; choose another name",
             );
         }
         if line.imports && stat.bytes == 0 && hosts.iter().filter(|it| it.has_files).count() != 1 {

@@ -192,7 +192,7 @@ the cluster cannot tell which version runs: {}",
             return failure;
         }
 
-        failure.message += "\nif the new version has damaged the files, a rewind returns to the old version's last write before it. \
+        failure.message += "\nif the new version has corrupted the files, a rewind returns to the old version's last write before it. \
             That also discards what the old version writes from now on";
         let worker = argument(&worker.to_string());
         failure.try_next(format!(

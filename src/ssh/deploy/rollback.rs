@@ -220,7 +220,7 @@ impl Rollback {
         match outline(&now) == outline(then) {
             true => Ok(()),
             false => Err(refusal(worker, "its history has changed meanwhile")
-                .try_next("the same command, which plans anew")),
+                .try_next("the same command, which makes a new plan")),
         }
     }
 

@@ -58,7 +58,7 @@ impl Kind {
         }
         if !found.is_file() {
             return Err(io::Error::other(
-                "it is no file, folder or link; move it away",
+                "it is not a file, folder or link; move it away",
             ));
         }
         let mut file = fs::open(path)?;
@@ -125,7 +125,7 @@ impl Application {
             let names = fs::list_dir(&path).map_err(|error| unusable(&path, &error))?;
             if path.join(CA_KEY).exists() && path.join("issued").is_dir() {
                 return Err(Failure::usage(format!(
-                    "{} has a cluster's CA, whose key must not get to the hosts",
+                    "{} contains a cluster's CA, whose key must not be copied to the hosts",
                     path.display()
                 ))
                 .try_next("move it out of the folder of --copy"));

@@ -121,7 +121,7 @@ impl Identity {
             .rsplit_once(CHECKSUM_KEY)
             .ok_or_else(|| damaged("it has no checksum"))?;
         let checksum = u32::from_str_radix(checksum.trim_end(), 16)
-            .map_err(|_| damaged("its checksum is no number"))?;
+            .map_err(|_| damaged("its checksum is not a number"))?;
         if crc32c::crc32c(body.as_bytes()) != checksum {
             return Err(damaged("its checksum does not match"));
         }

@@ -46,7 +46,7 @@ impl Quarantine {
         self.summary.lock().reads += 1;
         if let Entry::Vacant(new) = self.journals.lock().entry(journal) {
             new.insert(range);
-            tracing::error!(%journal, %error, "this node's copy of a journal is damaged");
+            tracing::error!(%journal, %error, "this node's copy of a journal is corrupt");
         }
     }
 
@@ -74,7 +74,7 @@ impl Quarantine {
 
     pub(super) fn add_file(&self, file: &Path, why: &str) {
         self.summary.lock().reads += 1;
-        tracing::error!(file = %file.display(), why, "a file of the state is damaged");
+        tracing::error!(file = %file.display(), why, "a file of the state is corrupt");
     }
 
     pub(super) fn add_tables(&self, why: &str) {
@@ -82,7 +82,7 @@ impl Quarantine {
         if summary.of_tables.is_none() {
             summary.reads += 1;
             summary.of_tables = Some(why.to_owned());
-            tracing::error!(why, "the database of the state is damaged");
+            tracing::error!(why, "the database of the state is corrupt");
         }
     }
 

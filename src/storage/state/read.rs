@@ -317,7 +317,7 @@ impl Loader {
                 key
             }
             Key::Chunk(..) | Key::Segment(_) | Key::Meta(MetaItem::Recount) => {
-                let why = format!("{key:?} among the records");
+                let why = format!("the key {key:?} does not belong among the records");
                 return Err(CodecError::damaged("record", why));
             }
         };

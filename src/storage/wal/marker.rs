@@ -83,7 +83,7 @@ impl MarkerFile {
             return Err(StorageError::damaged(
                 &path,
                 0,
-                "neither of its two slots is whole",
+                "neither of its two slots is intact",
             ));
         };
         let file = fs::open_or_create(&path).map_err(StorageError::io("open", &path))?;

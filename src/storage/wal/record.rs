@@ -111,7 +111,7 @@ pub(super) enum NoRecord {
     CutOff,
     #[error("a record whose checksum does not match")]
     BadChecksum,
-    #[error("a record with a valid checksum but without meaning")]
+    #[error("a record with a valid checksum but invalid content")]
     BadPayload,
 }
 

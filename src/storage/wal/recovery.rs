@@ -152,7 +152,7 @@ fn open_marker(dir: &Path, listing: &Listing) -> Result<(MarkerFile, Marker), St
         return Err(StorageError::damaged(
             &path,
             0,
-            "it is gone, and with it how far the log was synced",
+            "it is missing, so it is not known how far the log was synced",
         ));
     }
     Ok((MarkerFile::create(dir)?, Marker::default()))
@@ -501,7 +501,7 @@ impl Replay {
                     Err(StorageError::damaged(path, u64::from(*end), what))
                 }
                 Some(_) if is_first && index.is_continued_by(&state) => Ok(()),
-                _ => impossible("what this segment continues is not what the segment before holds"),
+                _ => impossible("this segment does not continue the previous one"),
             };
         }
         let Some(index) = &mut self.index else {

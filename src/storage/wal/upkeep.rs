@@ -41,7 +41,7 @@ impl Wal {
             let error = match Self::open(dir, options.clone(), gate.clone()) {
                 Ok((wal, recovered)) => {
                     if let Some(why) = &repaired {
-                        tracing::error!(%why, "the log is damaged; the state has those entries, so they are purged");
+                        tracing::error!(%why, "the log is corrupt; the state has those entries, so they are purged");
                     }
                     return Ok((wal, recovered, repaired.is_some()));
                 }
@@ -136,7 +136,7 @@ impl Wal {
             return Ok(());
         }
 
-        tracing::error!(file = %path.display(), why, "the log is damaged; a snapshot replaces it");
+        tracing::error!(file = %path.display(), why, "the log is corrupt; a snapshot replaces it");
         self.renew()
     }
 

@@ -290,7 +290,7 @@ impl<'a> Overwriter<'a> {
             }
             self.write(FILES_BYTES / 2).await?;
         }
-        Err(Failure::error("the worker's history is not folded"))
+        Err(Failure::error("the worker's history is not compacted"))
     }
 
     /// Restores the worker, as after the loss of its machine, and lets it go on there; returns how long the restore took.

@@ -171,7 +171,7 @@ impl Bench {
             names.retain(|name| has_legacy || *name != Name::W6);
         }
         if names.contains(&Name::W6) && !has_legacy {
-            let message = "cannot measure W6: where the legacy ports are is not known";
+            let message = "cannot measure W6: the addresses of the legacy ports are not known";
             let step = "--legacy-endpoints HOST:PORT,... or --start-nodes 3";
             return Err(Failure::usage(message).try_next(step));
         }

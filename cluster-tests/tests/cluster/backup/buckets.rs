@@ -134,7 +134,7 @@ async fn careful_buckets_work() {
     let (key, bytes) = site.largest_new_piece();
     site.put(&key, &vec![7; bytes]).await;
     site.s3.fail(REMOVE, Fault::Error(403, "AccessDenied"));
-    let _ = site.run("verify").await.exits_with(6, &["damaged"]);
+    let _ = site.run("verify").await.exits_with(6, &["corrupt"]);
     let _ = site
         .run("prune --keep-last 1")
         .await
@@ -232,7 +232,7 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
         (
             Fault::Answer(200, "text/html", "<html>Console</html>"),
             3,
-            "no listing",
+            "not a listing",
         ),
         (
             Fault::Error(400, "AuthorizationHeaderMalformed"),

@@ -86,12 +86,12 @@ async fn a_backup_under_load_brings_back_all_that_was_acknowledged_before_it_whe
     let name = file.file_name().unwrap().to_str().unwrap();
     let _ = backup(&cluster, &["verify", at])
         .await
-        .exits_with(6, &["damaged", name]);
+        .exits_with(6, &["corrupt", name]);
     let new = cluster.dir().join("new");
     let restore = ["restore", at, "--data-dir", new.to_str().unwrap()];
     let _ = backup(&cluster, &restore)
         .await
-        .exits_with(6, &["damaged", name]);
+        .exits_with(6, &["corrupt", name]);
     flip_a_byte(&file);
 
     phase("all machines are lost");
@@ -212,19 +212,19 @@ async fn an_interrupted_backup_is_none_and_goes_on_where_it_stopped() {
     }
     let _ = backup(&cluster, &["verify", at])
         .await
-        .exits_with(6, &["no complete backup", "backup create"]);
+        .exits_with(6, &["not a complete backup", "backup create"]);
     let new = cluster.dir().join("new");
     let restore = ["restore", at, "--data-dir", new.to_str().unwrap()];
     let _ = backup(&cluster, &restore)
         .await
-        .exits_with(6, &["no complete backup"]);
+        .exits_with(6, &["not a complete backup"]);
     assert!(!new.exists());
 
     phase("an empty directory is not taken for an unfinished backup");
     let empty = tempfile::tempdir().unwrap();
     let _ = backup(&cluster, &["verify", empty.path().to_str().unwrap()])
         .await
-        .exits_with(6, &["no complete backup", "check the path"]);
+        .exits_with(6, &["not a complete backup", "check the path"]);
 
     phase("the same command goes on");
     let begun = std::fs::read_to_string(dir.join("UNFINISHED")).unwrap();

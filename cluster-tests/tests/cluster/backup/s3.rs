@@ -278,7 +278,7 @@ async fn pruning_keeps_days_and_weeks_the_last_good_backup_and_what_a_running_on
     site.done("prune --keep-last 0").await;
     assert_eq!(site.listed("condition").await, ["complete", "damaged"]);
     for words in ["verify", "restore --data-dir new"] {
-        let _ = site.run(words).await.exits_with(6, &["damaged", &key]);
+        let _ = site.run(words).await.exits_with(6, &["corrupt", &key]);
     }
     site.done(&format!("verify --backup {name}")).await;
 

@@ -249,7 +249,7 @@ fn corrupt_the_last_record(node: &TestNode) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_replaces_a_corrupt_log_and_keeps_its_state() {
     let mut cluster = TestCluster::start(3).await;
-    for words in ["the log is corrupt", "to be refilled", "is damaged"] {
+    for words in ["is corrupt", "to be refilled"] {
         cluster.allow(words);
     }
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
@@ -332,7 +332,7 @@ async fn a_node_without_other_members_keeps_its_corrupt_log() {
     cluster.nodes[0].terminate().await;
     corrupt_the_last_record(&cluster.nodes[0]);
 
-    let words = ["is damaged at byte", "dos-cluster recover"];
+    let words = ["is corrupt at byte", "dos-cluster recover"];
     refuses(&cluster.nodes[0], &words).await;
     assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
     cluster.finish().await;
@@ -369,7 +369,7 @@ async fn a_node_whose_state_is_damaged_gets_it_anew_from_the_others() {
         bytes[10] ^= 4;
         std::fs::write(table, bytes).unwrap();
     }
-    let words = ["the state store", "is damaged", "start this node again"];
+    let words = ["the state store", "is corrupt", "start this node again"];
     refuses(&cluster.nodes[victim], &words).await;
     load.advance(1 << 20).await;
 
@@ -406,8 +406,8 @@ async fn a_corrupt_table_that_fails_a_write_is_repaired_without_an_operator() {
     let victim = cluster.follower().await;
     for words in [
         "it was emptied to be refilled",
-        "is damaged",
-        "a damaged part of a journal is removed",
+        "is corrupt",
+        "a corrupt part of a journal is removed",
     ] {
         cluster.allow(words);
     }
@@ -452,7 +452,7 @@ async fn a_damaged_state_that_nobody_else_has_stays_where_it_is() {
     let whole = std::fs::read(&pointer).unwrap();
     std::fs::write(&pointer, b"nonsense").unwrap();
     for _ in 0..2 {
-        refuses(&cluster.nodes[0], &["the state store", "is damaged"]).await;
+        refuses(&cluster.nodes[0], &["the state store", "is corrupt"]).await;
     }
     std::fs::write(&pointer, whole).unwrap();
     cluster.nodes[0].start();

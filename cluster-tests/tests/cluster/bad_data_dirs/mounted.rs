@@ -89,7 +89,7 @@ async fn every_command_takes_a_new_file_system_as_empty_and_readers_need_not_wri
 async fn damage_state(cluster: &mut TestCluster, host: &Host) {
     cluster.nodes[0].terminate().await;
     host.sh("echo damaged > node1/state/CURRENT_STATE").await;
-    refuses(&cluster.nodes[0], &["is damaged", "start this node again"]).await;
+    refuses(&cluster.nodes[0], &["is corrupt", "start this node again"]).await;
 }
 
 async fn is_refilled_and_recovered_in_place(setup: &str, is_in_place: &str) {

@@ -127,7 +127,7 @@ async fn a_rehearsal_that_would_fill_the_disk_is_skipped_and_reported() {
     ];
     let setup = "disk node1; fallocate -l 120M node1/filler";
     let (mut cluster, host) = on_host(ClusterOptions::new(1).with(&flags), setup).await;
-    cluster.allow("the rehearsal of a restore is skipped");
+    cluster.allow("the restore test is skipped");
     let _ = append(&cluster, "job/small/log", 100, "30s").await.done();
     let _ = append(&cluster, "job/big/log", 24 << 20, "30s")
         .await

@@ -493,7 +493,7 @@ async fn endpoints_are_written_for_other_programs_all_at_once_and_only_when_they
     let format = format!("template={}", wrong.display());
     for (text, word) in [
         ("a\n{{worker\n", "line 2: {{worker is not closed"),
-        ("{{Worker}}", "line 1: {{Worker}} is no placeholder"),
+        ("{{Worker}}", "line 1: {{Worker}} is not a placeholder"),
         ("{{nope}}", "of the roles control, data"),
     ] {
         std::fs::write(&wrong, text).unwrap();

@@ -192,7 +192,7 @@ async fn wrong_keys_and_objects_are_named_and_the_archive_heals() {
     the_nearest_state_is_named_and_taken(&host).await;
 
     phase("the rehearsal finds damage, and a leader uploads the worker anew");
-    cluster.allow("uploaded anew");
+    cluster.allow("uploaded again");
     cluster.kill9_all();
     host.sh("truncate -s 100 archive/*/*/parts/*").await;
     cluster.nodes[0].add_flags(&["--rehearse-every", "2s"]);
@@ -462,7 +462,7 @@ async fn keys_are_never_ignored(host: &Host) {
     host.fails(
         "$BIN serve --archive archive --archive-key-file /dev/null",
         2,
-        &["is no key"],
+        &["is not a key"],
     )
     .await;
     host.fails(
@@ -480,7 +480,7 @@ async fn cold_objects_are_no_damage(s3: &S3, host: &Host) {
         let said = output
             .exits_with(6, &["cold storage class", "have the store restore"])
             .stderr;
-        assert!(!said.contains("damage"), "{said}");
+        assert!(!said.contains("corrupt"), "{said}");
     }
     assert!(s3.requests(".damaged").is_empty());
 }

@@ -24,7 +24,7 @@ async fn a_new_leader_reports_lost_objects_and_uploads_them_anew() {
         return;
     }
     let mut cluster = start(hurried(1), None).await;
-    cluster.allow("uploaded anew");
+    cluster.allow("uploaded again");
     let host = Host::new(&cluster, 1);
     host.sh("$RUN -- sh -c 'printf kept >/srv/shop/f'; $BIN worker bookmark shop/db b; $BIN worker rewind shop/db --at b --yes").await;
     let mut gaps = caught_up(&cluster).await.gaps;

@@ -80,7 +80,7 @@ async fn a_host_without_standby_waits_for_the_start_and_failures_are_reported() 
     a.fails(
         "$BIN worker open shop/other; $BIN worker stop shop/other",
         4,
-        &["no worker of `dos-cluster run`"],
+        &["not a worker of `dos-cluster run`"],
     )
     .await;
     let line = format!(

@@ -165,7 +165,7 @@ async fn a_standby_finds_and_repairs_damage_while_the_holder_writes() {
         .await;
     let mut standby = b.stand_by("--verify-every 1s --log info,fuser=error").await;
     standby.says_again("the same as the cluster's", 3).await;
-    assert!(!standby.said().contains("damaged"));
+    assert!(!standby.said().contains("corrupt"));
     let damages = [
         (
             flip("data/2", 1),
@@ -182,7 +182,7 @@ async fn a_standby_finds_and_repairs_damage_while_the_holder_writes() {
     for (nth, (damage, said)) in damages.into_iter().enumerate() {
         phase(said);
         b.sh(&damage).await;
-        standby.says_again("was repaired", nth + 1).await;
+        standby.says_again("was resynced", nth + 1).await;
         shows(&cluster, said, |it| {
             it["last_repair"]["damage"]
                 .as_str()
@@ -230,7 +230,7 @@ async fn a_damaged_copy_is_restored_when_it_is_promoted() {
         holder.go_on();
         standby.says("./f:one").await;
         standby.go_on();
-        standby.exits_with(0, "was repaired").await;
+        standby.exits_with(0, "was resynced").await;
     }
 
     phase("the holder's program does not append to a file that has lost its end");
@@ -263,7 +263,7 @@ async fn a_damaged_copy_is_restored_when_it_is_promoted() {
     b.fails(
         &format!("truncate -s +64 {STORE}/dos-run.store; {read}"),
         0,
-        &["its journal is damaged"],
+        &["its journal is corrupt"],
     )
     .await;
     cluster.finish().await;

@@ -178,7 +178,7 @@ async fn a_holder_sends_no_corrupt_record_and_repairs_a_bad_sector() {
     a.sh(&format!("{BUILD_PRELOAD}; python3 $PROGRAMS/corrupt.py eio 1 /srv/old $(find {STORE}/data -size +100k)")).await;
     let read =
         format!("{PRELOAD} $RUN -- env -i dd if=/srv/shop/table of=/srv/read bs=128K iflag=direct");
-    a.fails(&read, 1, &["the local copy is damaged"]).await;
+    a.fails(&read, 1, &["the local copy is corrupt"]).await;
     assert_eq!(a.sh(&format!("{read}; cksum < /srv/read")).await, sum);
 
     phase("a file that is too long, and attributes whose inode has its earlier content");
@@ -197,7 +197,7 @@ async fn a_holder_sends_no_corrupt_record_and_repairs_a_bad_sector() {
         a.fails(
             &format!("(cd {STORE}/data; {corrupt}); $RUN -- true"),
             0,
-            &[found, "was repaired"],
+            &[found, "was resynced"],
         )
         .await;
     }
@@ -386,7 +386,7 @@ async fn a_rewind_to_a_corrupt_state_stops_nothing() {
     }
 
     let mut cluster = start(ClusterOptions::new(1).with(&SMALL_PIECES), None).await;
-    cluster.allow("damaged");
+    cluster.allow("corrupt");
     let host = Host::new(&cluster, 1);
     let holder = host.hold("--fold-from 1MiB", WRITE_TABLE, "").await;
     host.sh(&format!(
@@ -399,7 +399,7 @@ async fn a_rewind_to_a_corrupt_state_stops_nothing() {
 
     host.sh(&rot("a-needle")).await;
     for rewind in ["job rewind shop", "worker rewind shop/db"] {
-        host.fails(&format!("$BIN {rewind} --at old --yes"), 4, &["damaged"])
+        host.fails(&format!("$BIN {rewind} --at old --yes"), 4, &["corrupt"])
             .await;
     }
     host.sh(&noise("db", 1, 1)).await;
@@ -415,7 +415,7 @@ async fn the_archive_leaves_a_gap_where_no_server_can_read_and_goes_on() {
         return;
     }
     let mut cluster = start(ClusterOptions::new(1).with(&SMALL_PIECES), None).await;
-    for words in ["damaged", "has a gap"] {
+    for words in ["corrupt", "has a gap"] {
         cluster.allow(words);
     }
     let host = Host::new(&cluster, 1);

@@ -75,7 +75,7 @@ async fn a_command_runs_on_the_holder_as_the_programs_user() {
         "script -qec \"{EXEC} -- sh -c 'test -t 0 && : </dev/tty'\" /dev/null"
     ))
     .await;
-    b.fails(&format!("{EXEC} -- tar c ."), 4, &["the holder is host1"])
+    b.fails(&format!("{EXEC} -- tar c ."), 4, &["the primary is host1"])
         .await;
     assert_eq!(
         b.sh(&format!("{EXEC} --if-holder -- echo here 2>&1")).await,

@@ -145,7 +145,7 @@ async fn a_corrupt_object_costs_only_its_worker_and_leaves_no_recovery_line() {
         let script = format!("rm -rf one; sh a restore {what} --to one >&2; tail -n1 one/log");
         assert_eq!(sh(&host, &script).await, expected, "{what}");
     }
-    host.fails("sh a restore j/b --to bad", 6, &["damaged", "--nearest"])
+    host.fails("sh a restore j/b --to bad", 6, &["corrupt", "--nearest"])
         .await;
     let failed =
         "sh a verify -o json | jq -j '.workers[] | select(.problem) | .worker + \"\\n\"' | sort";

@@ -331,7 +331,12 @@ async fn after_any_command_the_program_serves_and_every_bookmark_has_its_files()
     let (mut cluster, _links) = TestCluster::preloaded(3).await;
     cluster.init().await;
     allow_full_disks(&mut cluster);
-    for words in ["backup", "recover", "clock", "a fold needs more free space"] {
+    for words in [
+        "backup",
+        "recover",
+        "clock",
+        "a compaction needs more free space",
+    ] {
         cluster.allow(words);
     }
     let hosts = [1, 2].map(|number| Host::new(&cluster, number));

@@ -158,7 +158,7 @@ async fn an_interrupted_repair_leaves_no_copy_that_passes_for_whole() {
         a.fails(
             "$BIN export --dir /srv/shop --to /srv/out",
             1,
-            &["repair was interrupted"],
+            &["resync was interrupted"],
         )
         .await;
         assert_eq!(change(&a, "true").await, good);
@@ -260,7 +260,7 @@ async fn the_tables_of_many_files_follow_a_switchover_and_a_rewind_in_memory() {
     .await;
     b.sh("$BIN worker switchover shop/db").await;
     second.says_again("has caught up", 2).await;
-    assert!(!second.said().contains("damaged"), "{}", second.said());
+    assert!(!second.said().contains("corrupt"), "{}", second.said());
     drop((first, second));
     cluster.finish().await;
 }

@@ -90,7 +90,7 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
             b.fails(
                 &format!("{line} --at {at}"),
                 4,
-                &["its history reaches from"],
+                &["its retention window is from"],
             )
             .await;
         }

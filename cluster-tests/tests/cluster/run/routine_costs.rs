@@ -135,7 +135,7 @@ async fn saved_checksums_hide_no_corruption() {
         ))
         .await;
         let check = format!("$RUN -- sh -c 'test $(stat -c %a /srv/shop/{new}) = 60{nth}'");
-        a.fails(&check, 0, &["was repaired"]).await;
+        a.fails(&check, 0, &["was resynced"]).await;
     }
     cluster.finish().await;
 }

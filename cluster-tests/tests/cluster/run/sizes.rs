@@ -188,7 +188,8 @@ async fn a_server_without_room_for_a_second_copy_rehearses_is_backed_up_and_is_r
         "damaged",
     )
     .unwrap();
-    cluster.allow("damaged");
+    cluster.allow("corrupt");
+    cluster.allow("damaged"); // the directory to which the state is moved
     cluster.nodes[away].kill9();
     cluster.nodes[away].start_with_disk(&image);
     assert_ne!(cluster.nodes[away].ended().await, 0);
@@ -222,7 +223,11 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
     }
     let mut cluster =
         TestCluster::start_with(ClusterOptions::that_purges_soon(3).with(&SMALL_PIECES)).await;
-    for words in ["damaged", "the history cannot be shortened"] {
+    for words in [
+        "corrupt",
+        "snapshot is damaged",
+        "the history cannot be shortened",
+    ] {
         cluster.allow(words);
     }
     let host = Host::new(&cluster, 1);
@@ -254,14 +259,15 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
             "$BIN restore shop/db --copy --to /srv/first {from}"
         ))
         .await;
-    node.logs(&["is whole again"], WITHIN).await;
+    node.logs(&["journal has been repaired"], WITHIN).await;
     assert_eq!(copied(&host, &from).await, sum);
 
     phase("as the leader at the latest, it finds the index");
-    let logged = node.log().find("is whole again").unwrap() + 1;
+    let logged = node.log().find("journal has been repaired").unwrap() + 1;
     let name = format!("n{}", cluster.status(place).await.unwrap().node_id);
     let _ = cluster.cli(&["leader", "transfer", &name]).await.done();
-    node.logs_since(logged, &["is whole again"], WITHIN).await;
+    node.logs_since(logged, &["journal has been repaired"], WITHIN)
+        .await;
     let before = folds(&cluster).await;
     let sum = change(&host, &noise("db", 4, 2)).await;
     is_folded(&cluster, before).await;

@@ -69,8 +69,15 @@ async fn a_job_is_rolled_back_as_a_whole_and_no_discarded_checkpoint_is_confirme
 
     phase("a worker goes back alone");
     let alone = format!("{SHELL}make 4:3 a; $BIN worker takeover j/b --at line; make 4:3 b");
-    host.fails(&alone, 0, &["has gone back alone", "mixes two runs"])
-        .await;
+    host.fails(
+        &alone,
+        0,
+        &[
+            "was rolled back without the rest of its job",
+            "mixes two runs",
+        ],
+    )
+    .await;
 
     phase("a job that is removed while it is rescaled comes back at its line");
     sh(&host, "make 4:4 a b c; $BIN worker rm j/c --yes; make 4:5 a b; $BIN worker rm j/b --yes; make 4:6 d").await;
@@ -96,7 +103,7 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
     let Some((mut cluster, host)) = site().await else {
         return;
     };
-    cluster.allow("so its bytes are uploaded anew");
+    cluster.allow("so its bytes are uploaded again");
     sh(&host, "make 1 a b; $BIN job bookmark j saved; $BIN job set j --keep-checkpoints 0; make 2 a b; make 333 a
         head -c 5M /dev/urandom | $BIN journal append other/w/large; echo kept | $BIN journal append other/w/small
         $BIN worker open gone/w; $BIN worker open scratch/w; $BIN job set scratch --archive run-only").await;
@@ -159,7 +166,7 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
     host.fails(
         "truncate -s -1 archive/*/job-*/parts/*; sh a verify",
         6,
-        &["damaged"],
+        &["corrupt"],
     )
     .await;
     host.sh("until sh a verify; do sleep 0.5; done").await;
@@ -345,7 +352,7 @@ async fn a_corrupt_state_of_a_job_replaces_no_other_and_the_older_ones_are_prune
             host.fails(
                 &format!("{} --keep-within 0s", on_copy("prune")),
                 6,
-                &["damaged"],
+                &["corrupt"],
             )
             .await;
             assert_eq!(host.sh(&restored).await, before);

@@ -101,7 +101,7 @@ async fn a_restore_gives_a_mount_point_its_acl_and_widens_no_access_where_there_
     )
     .await;
     let damaged = "truncate -s 9 /srv/shop/.dos/store/data/*; $BIN export --dir /srv/shop --to /srv/out; test $(stat -c %a /srv/out/secret) = 600";
-    a.fails(damaged, 0, &["./secret", "are damaged"]).await;
+    a.fails(damaged, 0, &["./secret", "are corrupt"]).await;
     cluster.finish().await;
 }
 

@@ -81,7 +81,7 @@ async fn a_certificate_that_cannot_work_is_explained_at_the_start() {
         ),
         (
             changed("c", "tls.crt", &key.replace('\n', " ")),
-            &["tls.crt is damaged"],
+            &["tls.crt is corrupt"],
         ),
         (
             forge(&certs, "default/node", 2000..2900, &[ServerAuth]),
@@ -146,7 +146,7 @@ async fn mistakes_with_files_are_named_and_cost_nothing() {
         .exits_with(4, &["exists already"]);
     let _ = admin(&cluster, "certs issue --role admin --job j --out j.pem")
         .await
-        .exits_with(2, &["only the role writer"]);
+        .exits_with(2, &["only to the role writer"]);
     let _ = admin(&cluster, "certs renew other/admin.pem")
         .await
         .exits_with(4, &["not issued in certs"]);

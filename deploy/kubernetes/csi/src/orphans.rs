@@ -77,7 +77,7 @@ pub async fn print(options: Options, api: kube::Client, cluster: Client) -> Resu
         let (namespace, claim) = (worker.job.as_str(), volume::claim_of(worker));
         if let Some(other) = claims.insert((namespace, claim), worker) {
             bail!(
-                "{other} and {worker} are of the same claim; name the workers that you want, or retire one with `dos-cluster worker remove`"
+                "{other} and {worker} belong to the same claim; name the workers that you want, or retire one with `dos-cluster worker remove`"
             );
         }
         // The controller gives it the size and the access mode that its claim asks for.

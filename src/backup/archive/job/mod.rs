@@ -359,7 +359,7 @@ impl ArchivedJob {
         };
 
         let mut advice =
-            "again in an hour: a running cluster will upload those bytes anew".to_owned();
+            "again in an hour: a running cluster will upload those bytes again".to_owned();
         for object in &unreadable {
             if let Err(error) = chain.note(&format!("{DAMAGED}-{}", object.name)).await {
                 advice = format!(

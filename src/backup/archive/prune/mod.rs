@@ -391,8 +391,7 @@ impl Run {
 }
 
 fn with_advice(mut object: Unreadable) -> Error {
-    let advice =
-        "dos-cluster backup verify, so that a running cluster uploads a damaged latest state anew";
+    let advice = "dos-cluster backup verify, so that a running cluster uploads the latest state again if it is corrupt";
     object.advice = Some(advice.into());
     Error::Unreadable(object)
 }

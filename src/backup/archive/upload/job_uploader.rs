@@ -162,7 +162,7 @@ impl JobUploader {
             self.parts = UploadedParts::of(state);
         }
         if let Some(lost) = self.parts.forget_lost(&self.chain).await? {
-            tracing::warn!("{lost} cannot be read, so its bytes are uploaded anew");
+            tracing::warn!("{lost} cannot be read, so its bytes are uploaded again");
             self.progress.lock().complete = None;
         }
         Ok(())
@@ -250,7 +250,8 @@ impl JobUploader {
     async fn put(&self, name: ManifestName, manifest: &Manifest) -> Result<(), Stop> {
         let bytes = manifest.encoded_len() as u64;
         if bytes > MANIFEST_BYTES_MAX {
-            let failure = Failure::error("its checkpoints do not fit a manifest");
+            let failure =
+                Failure::error("the job has too many checkpoints for one manifest of the archive");
             return Err(failure
                 .try_next("job set --keep-checkpoints, with a lower number")
                 .into());

@@ -404,7 +404,7 @@ impl Shared {
             };
             match Box::pin(survey.update(&self, &chains)).await {
                 Ok(findings) => *self.findings.lock() = findings,
-                Err(error) => tracing::info!(%error, "the survey of the archive is put off"),
+                Err(error) => tracing::info!(%error, "the survey of the archive is postponed"),
             }
             time::sleep(self.pace.survey / 2).await;
         }
@@ -466,7 +466,7 @@ impl Shared {
 fn times_of(gap: Gap) -> String {
     match gap.from_ms {
         0 => format!(
-            "before {} that the servers no longer had: their objects are lost, damaged, or in a cold storage class",
+            "before {} that the servers no longer had: their objects are lost, corrupt, or in a cold storage class",
             exact_time(gap.to_ms)
         ),
         from_ms => format!("from {} to {}", exact_time(from_ms), exact_time(gap.to_ms)),

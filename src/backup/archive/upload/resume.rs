@@ -17,7 +17,7 @@ impl ChainUploader {
             if let Some(open) = self.open(&chain).await? {
                 break open;
             }
-            tracing::warn!(worker = %name, chain = %chain.id, "the chain cannot be read, or differs from the journal, so the worker is uploaded anew");
+            tracing::warn!(worker = %name, chain = %chain.id, "the chain cannot be read, or differs from the journal, so the worker is uploaded again");
             chain = Chain::new(&self.shared.archive, chain.id.next());
         };
         if open.end.segment.is_none() {

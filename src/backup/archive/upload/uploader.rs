@@ -332,7 +332,7 @@ impl ChainUploader {
         } else {
             "is missing"
         };
-        tracing::warn!("{object} {what}, so the worker is uploaded anew");
+        tracing::warn!("{object} {what}, so the worker is uploaded again");
         self.known = Some(chain.id.next());
         self.is_proven = false;
         self.note(|it| it.complete = None);

@@ -154,7 +154,7 @@ async fn check_never_taken_over(
         Some(succession) if succession.by != OpenWorker::FIRST_OPEN => Err(ClientError::unusable(
             options.directory.clone(),
             format!(
-                "worker {worker} was taken over (by {:?}), and the mirror cannot record here which incarnation the files belong to",
+                "worker {worker} was taken over (by {:?}), and the mirror cannot record here which epoch the files belong to",
                 succession.by
             ),
             "if they are the current ones, name a writable directory with --state-dir",

@@ -501,7 +501,7 @@ fn look(path: &Path) -> Result<Option<Seen>, String> {
         Ok(metadata) if metadata.is_dir() => {
             Err("it is a directory, and only the files beside it are mirrored".into())
         }
-        Ok(_) => Err("it is no regular file".into()),
+        Ok(_) => Err("it is not a regular file".into()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::symlink_metadata(path) {
             Ok(_) => Err("it is a link to a file that does not exist".into()),
             Err(_) => Ok(None),

@@ -28,7 +28,9 @@ pub enum PatternError {
     #[error("the pattern is empty: give a file name, with * for any characters")]
     Empty,
     /// The pattern is longer than any name.
-    #[error("the pattern has more than {PATTERN_BYTES_MAX} bytes, and no file name has")]
+    #[error(
+        "the pattern has more than {PATTERN_BYTES_MAX} bytes, which is longer than any file name"
+    )]
     TooLong,
     /// The pattern contains a slash, but only files in the directory itself are mirrored.
     #[error("the pattern holds a /: it is matched against the names of files in DIR, not below it")]

@@ -92,12 +92,12 @@ impl Advice {
             .map(|journal| remove_command(&self.worker.journal(journal.clone())))
             .collect();
         let anew = format!(
-            "remove its journals ({}) and start it anew in a directory without its files",
+            "remove its journals ({}) and start it from scratch in a directory without its files",
             removals.join(", ")
         );
         let next = if self.has_another {
             let list = format!("`dos-cluster checkpoint list {}` shows them", self.worker);
-            format!("choose a checkpoint of before ({list}), or {anew}")
+            format!("choose an earlier checkpoint ({list}), or {anew}")
         } else {
             format!("the cluster knows of no checkpoint of it to go back to: {anew}")
         };

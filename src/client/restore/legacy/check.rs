@@ -65,7 +65,7 @@ pub(super) fn check(
                 "it was shut down cleanly, which removed its files (the last one at {at} of journal {}): {lacks}",
                 family.ops
             ),
-            None => format!("its journals do not make {lacks}"),
+            None => format!("replaying its journals does not create {lacks}"),
         }));
     }
     let Some(checkpoint) = last_entry(&files.join(family.file("checkpoint_ids")))? else {
@@ -76,7 +76,7 @@ pub(super) fn check(
     let found = places(staging, &logs, checkpoint.number)?;
     match found.as_slice() {
         [] => {
-            let why = format!("its event log lacks checkpoint {}, which it calls complete", checkpoint.number);
+            let why = format!("its event log lacks checkpoint {}, although its files record that checkpoint as complete", checkpoint.number);
             return Err(advice.not_startable(why));
         }
         [_] => {}
@@ -107,7 +107,7 @@ pub(super) fn check(
     let lacks = missing(&REQUIRED_OF_OTHERS)?;
     if !lacks.is_empty() {
         warnings.push(format!(
-            "its journals do not make {}: only the initializer starts without",
+            "replaying its journals does not create {}: only the initializer can start without that",
             lacks.join(", ")
         ));
     }

@@ -52,7 +52,7 @@ fn incomplete(listed: &Listed, worker: &WorkerRef) -> Option<String> {
     };
     let remove = remove_command(&worker.journal(has.clone()));
     Some(format!(
-        "by its journal {has} it is a legacy worker, whose {lacks} is not in the cluster, so it could not start from what is: remove that ({remove}) and start the worker anew in a directory without its files; if it is no legacy worker, restore it with --native"
+        "its journal {has} shows that it is a legacy worker, but its {lacks} is not in the cluster, so it could not start: remove that journal ({remove}) and start the worker from scratch in a directory without its files; if it is not a legacy worker, restore it with --native"
     ))
 }
 
@@ -84,7 +84,7 @@ impl Family {
             return Err(bad(why));
         }
         if families.is_empty() {
-            let only = "it is no legacy worker: no ops journal P.journal of it has an event log P.evlog.journal";
+            let only = "it is not a legacy worker: no ops journal P.journal of it has an event log P.evlog.journal";
             return match (&options.prefix, &options.endpoint) {
                 (None, None) => Ok(None),
                 (Some(_), _) => Err(bad(format!("{only}; leave the prefix out"))),

@@ -75,7 +75,7 @@ impl SharedDir {
         let directory = &self.directory;
         if let Some(found) = WorkerIdentity::read(directory)? {
             let why = format!(
-                "it is the directory of worker {}, which is no legacy one",
+                "it is the directory of worker {}, which is not a legacy one",
                 found.worker
             );
             return Err(self.refuse(directory, why, "choose another"));

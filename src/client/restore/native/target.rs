@@ -80,7 +80,7 @@ impl TargetDir {
         let (Some(parent), Some(name)) = (directory.parent(), directory.file_name()) else {
             return Err(ClientError::unusable(
                 directory,
-                "it is no directory to restore into",
+                "it cannot be the target of a restore",
                 "choose another",
             ));
         };
@@ -276,7 +276,7 @@ impl TargetDir {
         let found = fs::symlink_metadata(&self.directory)
             .map_err(|e| ClientError::local("look at", &self.directory, e))?;
         if !found.is_dir() {
-            return Err(self.refuse("it is no directory", "choose another"));
+            return Err(self.refuse("it is not a directory", "choose another"));
         }
         if !self.force
             && let Some((_, left)) = self.beside("replaced").all().unwrap_or_default().last()
@@ -350,7 +350,7 @@ impl TargetDir {
         for (path, why, next) in [
             (
                 std::env::current_dir().ok(),
-                "this process works inside it, so it would be replaced under it",
+                "it contains the working directory of this process, which the restore would replace",
                 "choose another, or change to another directory first",
             ),
             (

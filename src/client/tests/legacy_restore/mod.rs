@@ -385,7 +385,7 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
     let shut_down = [started(), complete(1), removes.concat()].concat();
     let bad_log = [&log[..], b"\x09bad"].concat();
     let removed = removes.concat();
-    let (choose, none) = ("choose a checkpoint", "knows of no checkpoint");
+    let (choose, none) = ("choose an earlier checkpoint", "knows of no checkpoint");
     let table = [
         (
             shut_down,
@@ -400,9 +400,9 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
         (
             complete(1),
             log.clone(),
-            &["do not make", "local-topology", choose],
+            &["does not create", "local-topology", choose],
         ),
-        (started(), b"".to_vec(), &["do not make", "evlog", none]),
+        (started(), b"".to_vec(), &["does not create", "evlog", none]),
         (started(), bad_log, &["malformed event log entry"]),
     ];
     for (ops, log, parts) in table {
@@ -456,7 +456,7 @@ async fn what_an_operator_should_know_before_a_start_is_said() {
         (
             &initializers,
             vec![(whole, first)],
-            &["tcp-data", "only the initializer starts without"],
+            &["tcp-data", "only the initializer can start without"],
         ),
     ];
     for (ops, logs, parts) in table {
@@ -572,7 +572,7 @@ async fn options_that_do_not_go_with_the_worker_are_refused_before_it_is_fenced(
     let client = native.client(&[0]);
     put(&client, "w.journal", b"").await;
     let error = client.restore(prefix("w"), &quiet).await.unwrap_err();
-    assert!(error.to_string().contains("no legacy worker"), "{error}");
+    assert!(error.to_string().contains("not a legacy worker"), "{error}");
 }
 
 #[tokio::test]

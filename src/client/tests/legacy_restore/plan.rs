@@ -33,7 +33,12 @@ async fn a_plan_is_refused_where_the_restore_would_be() {
     std::fs::write(foreign.join("theirs.journal"), b"").unwrap();
     refused_alike(&native_client, options(&foreign), "theirs.journal").await;
     let here = std::env::current_dir().unwrap();
-    refused_alike(&native_client, options(&here), "works inside it").await;
+    refused_alike(
+        &native_client,
+        options(&here),
+        "working directory of this process",
+    )
+    .await;
 
     let far = temp.path().join("a/b/c");
     let plan = native_client.plan_restore(options(&far)).await.unwrap();

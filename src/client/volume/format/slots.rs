@@ -308,7 +308,7 @@ pub(crate) fn body(mut slot: &[u8]) -> Option<&[u8]> {
 }
 
 pub(super) fn damaged<S: Slot>(slot: usize) -> io::Error {
-    let why = format!("slot {slot} of its table `{}` is damaged", S::FILE);
+    let why = format!("slot {slot} of its table `{}` is corrupt", S::FILE);
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 

@@ -124,7 +124,7 @@ impl Xattrs {
         Self::decode(&stored).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the extended attributes of a file are damaged",
+                "the extended attributes of a file are corrupt",
             )
         })
     }

@@ -81,7 +81,7 @@ impl LocalVolume {
             Err(error) => (
                 None,
                 Some(format!(
-                    "its identity file is damaged: {}",
+                    "its identity file is corrupt: {}",
                     damage_in(error)?
                 )),
             ),
@@ -173,7 +173,7 @@ impl Examination<'_> {
                     self.opened = Some((local, scan));
                 }
                 Err(error) => {
-                    self.damage = Some(format!("its journal is damaged: {}", damage_in(error)?))
+                    self.damage = Some(format!("its journal is corrupt: {}", damage_in(error)?))
                 }
             }
         }
@@ -363,7 +363,7 @@ impl Examination<'_> {
             (_, identity, _) => {
                 if identity.is_some_and(|it| !trust::is_intact(&it, directory)) {
                     tracing::info!(
-                        "the local copy may have lost pages that were not synced, so it is repaired"
+                        "the local copy may have lost pages that were not synced, so it is resynced"
                     );
                 }
                 LocalVolume::Stale
@@ -416,7 +416,7 @@ impl Examination<'_> {
             return Ok(ClientError::Refused {
                 what: format!("replace {}", self.directory.display()),
                 why: format!(
-                    "its repair was interrupted, and {cause}. Its files are a mix of two states: \
+                    "its resync was interrupted, and {cause}. Its files are a mix of two states: \
                      start the other hosts first, and remove the directory to go on with the cluster's"
                 ),
             });
@@ -445,7 +445,7 @@ fn set_aside(directory: &Path, damage: &str) -> Result<(), ClientError> {
         return Err(ClientError::unusable(
             directory,
             format!(
-                "{damage}, and {} has an earlier damaged copy",
+                "{damage}, and {} has an earlier corrupt copy",
                 kept.display()
             ),
             "check this host's disk, and remove both",

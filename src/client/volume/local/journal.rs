@@ -300,7 +300,7 @@ impl VolumeJournal {
             .unwrap_or_else(|| {
                 ClientError::unusable(
                     self.dir.path().to_owned(),
-                    format!("the local copy is damaged: {damage}"),
+                    format!("the local copy is corrupt: {damage}"),
                     "start again; it is then restored from the cluster",
                 )
             });

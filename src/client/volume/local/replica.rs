@@ -309,7 +309,7 @@ impl Replica {
             Err(ClientError::LocalState { why, .. }) => why,
             Err(error) => error.to_string(),
         };
-        Some(format!("its journal is damaged: {why}"))
+        Some(format!("its journal is corrupt: {why}"))
     }
 
     /// Does the checks that are due. Cancelling this loses nothing.
@@ -325,7 +325,7 @@ impl Replica {
                 Ok(None) => tracing::info!("the local copy is the same as the cluster's"),
                 Ok(damage) => self.damage = damage,
                 Err(error) => {
-                    tracing::warn!(%error, "the comparison of the local copy with the cluster is put off")
+                    tracing::warn!(%error, "the comparison of the local copy with the cluster is postponed")
                 }
             }
             self.verify_not_before = Instant::now() + VERIFY_AGAIN_AFTER.min(verify_every);

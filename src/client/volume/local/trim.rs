@@ -115,7 +115,7 @@ fn move_beginning(
         match add_to_list(directory, local, journal, at) {
             Ok(()) => return Ok(()),
             // The list or the records may be corrupt, and the memory has all that is needed.
-            Err(error) => tracing::info!(%error, "the list of the local files is written anew"),
+            Err(error) => tracing::info!(%error, "the list of the local files is written again"),
         }
     }
 

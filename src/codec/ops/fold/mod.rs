@@ -65,7 +65,9 @@ pub(crate) type Read<'a, E> = &'a mut dyn FnMut(OffsetRange) -> Result<Vec<Bytes
 pub(crate) enum Unfoldable {
     #[error(transparent)]
     Malformed(#[from] OpError),
-    #[error("the record at offset {0} is of a version or an operation that is not known here")]
+    #[error(
+        "the record at offset {0} has a version or an operation that this release does not know"
+    )]
     Unknown(u64),
     #[error("the record at offset {0} changes no file below the worker's directory")]
     Outside(u64),

@@ -463,7 +463,7 @@ impl Database {
             delete(out, self.places()?, gone, (&from, &to));
         }
         if let Some(damage) = damage_of(self.check(&chunks, journal, at))? {
-            tracing::error!(error = %damage, "a damaged part of a journal is removed");
+            tracing::error!(error = %damage, "a corrupt part of a journal is removed");
             out.delete_range_cf(self.chunks()?, &from, &to);
             out.delete_range_cf(self.places()?, &from, &to);
             usage.is_partial = true;
@@ -597,7 +597,7 @@ fn counts(db: &DB, path: &Path) -> Result<Counts, StorageError> {
                 counts.used.insert(segment, u64::from_le_bytes(*used));
             }
             (Ok((_, Key::Meta(MetaItem::Recount))), _) => counts.are_too_high = true,
-            _ => return Err(damaged("a record of a segment that is none".to_owned())),
+            _ => return Err(damaged("a segment's record is invalid".to_owned())),
         }
         records.next();
     }

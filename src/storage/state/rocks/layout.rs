@@ -32,7 +32,7 @@ pub(super) fn note_damage(dir: &Path, what: &str) {
         return; // the first tells most
     }
     if let Err(error) = crashsafe::replace(&path, what.as_bytes()) {
-        tracing::warn!(%error, "cannot note that the state is damaged");
+        tracing::warn!(%error, "cannot record that the state is corrupt");
     }
 }
 
@@ -71,7 +71,8 @@ pub(super) fn read_pointer(dir: &Path) -> Result<Option<u64>, StorageError> {
     };
     let name = value::open("pointer", raw.into()).map_err(|error| damaged(error.to_string()))?;
     let number = std::str::from_utf8(&name).ok().and_then(database_number);
-    let number = number.ok_or_else(|| damaged(format!("it names {name:?}, which is no state")))?;
+    let number =
+        number.ok_or_else(|| damaged(format!("it names {name:?}, which is not a state")))?;
     let named = database_path(dir, number);
     if fs::exists(&named).map_err(StorageError::io("look at", &named))? {
         Ok(Some(number))

@@ -434,7 +434,7 @@ impl StateStore for RocksStore {
 
     fn found_corrupt_file(&self, file: &Path, why: &str) {
         if let Err(error @ StorageError::Io { .. }) = self.reporting(self.report_file(file, why)) {
-            tracing::warn!(%error, "cannot find out which journals have bytes in a damaged file");
+            tracing::warn!(%error, "cannot find out which journals have bytes in a corrupt file");
         }
     }
 

@@ -219,7 +219,7 @@ impl Member {
         let said = line.ok().and_then(Result::ok).flatten();
         let said = said.and_then(|line| serde_json::from_str(&line).ok());
         said.ok_or_else(|| {
-            let message = format!("{} has ended, or says nothing", self.name);
+            let message = format!("{} has ended or does not answer", self.name);
             Failure::error(message).try_next(format!("see {}.log", self.name))
         })
     }

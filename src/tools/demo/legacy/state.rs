@@ -22,13 +22,13 @@ const KEY_HEADER_BYTES: usize = 33;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ReplayError {
     /// The log is damaged, or goes on after it was cut inside an entry.
-    #[error("the event log is damaged: {0}")]
+    #[error("the event log is corrupt: {0}")]
     Log(#[from] crate::codec::evlog::EventError),
     /// The log ends before the checkpoint.
     #[error("the event log has no checkpoint {0}")]
     Missing(u64),
     /// The checkpoint holds a state that no worker wrote.
-    #[error("the state of resilient object {resilient_id:#x} in checkpoint {id} is damaged")]
+    #[error("the state of resilient object {resilient_id:#x} in checkpoint {id} is corrupt")]
     State { id: u64, resilient_id: u128 },
     /// The checkpoint has a key that `.local-keys` lacks.
     #[error("checkpoint {id} has key {key}, .local-keys has not")]

@@ -79,7 +79,7 @@ async fn of_two_standbys_the_one_that_is_further_wins_whichever_starts_first() {
     go_back(&mut cluster, &b).await;
     let line = "$RUN --standby --lease 2s -- sh -c 'cat /srv/shop/f -'";
     let mut behind = b.start(line);
-    behind.says("the cluster went back").await;
+    behind.says("there was a cluster rollback").await;
     let mut further = c.start(line);
     behind.says("waiting for host3").await;
     further.says("first\nsecond\n").await;

@@ -172,7 +172,7 @@ fn check(claim: &Claim, class: &StorageClass) -> Result<()> {
     }
     ensure!(
         spec.volume_mode.as_deref() != Some("Block"),
-        "there are no block devices; ask for the volumeMode Filesystem"
+        "block devices are not supported; ask for the volumeMode Filesystem"
     );
     ensure!(
         spec.data_source_ref.is_none() && spec.data_source.is_none(),
@@ -184,7 +184,7 @@ fn check(claim: &Claim, class: &StorageClass) -> Result<()> {
     );
     ensure!(
         class.mount_options.iter().all(Vec::is_empty),
-        "there are no mount options; remove them from the class {name}"
+        "mount options are not supported; remove them from the class {name}"
     );
     Settings::parse(class.parameters.as_ref())
         .with_context(|| format!("the class {name} is wrong"))?;

@@ -136,7 +136,7 @@ impl Node {
             Ok(_) => {}
             Err(_) => {
                 return Err(Status::unavailable(format!(
-                    "{worker} is still being restored on this node; that goes on"
+                    "{worker} is still being restored on this node; the restore continues"
                 )));
             }
         }

@@ -236,13 +236,13 @@ fn target(request: &csi::Publish, kubelet_dir: &Path) -> Result<Target, Status> 
     let exceeds = |why: &str| Err(Status::failed_precondition(why));
     match (access, mode.mode()) {
         (AccessType::Block(_), _) => {
-            exceeds("there are no block devices; use the volumeMode Filesystem")
+            exceeds("block devices are not supported; use the volumeMode Filesystem")
         }
         (AccessType::Mount(mount), _)
             if !mount.fs_type.is_empty() || !mount.mount_flags.is_empty() =>
         {
             exceeds(
-                "there are no types of file system and no mount options; remove fsType and mountOptions",
+                "file system types and mount options are not supported; remove fsType and mountOptions",
             )
         }
         (_, Mode::Unknown) => Err(Status::invalid_argument("the access mode is unknown")),

@@ -281,7 +281,7 @@ impl Repair<'_> {
     ) -> Result<Files, ClientError> {
         self.begin()?;
         let changed = task::blocking(move || change(&mut files).map(|()| files)).await;
-        changed.map_err(|error| ClientError::local("repair", &self.directory, error))
+        changed.map_err(|error| ClientError::local("resync", &self.directory, error))
     }
 
     /// Withdraws the trust, durably. Until then a server that refuses the call has cost the copy nothing.
@@ -317,7 +317,7 @@ impl Repair<'_> {
             made: files.made,
         };
         let renewed = remove_notes(directory).and_then(|()| begin.create(directory, name));
-        let failed = |error| ClientError::local("repair", directory, error);
+        let failed = |error| ClientError::local("resync", directory, error);
         renewed.map_err(failed)?;
         match files.draft {
             Some((draft, resized)) => draft.install(directory, at, resized).map_err(failed)?,

@@ -94,7 +94,7 @@ impl Verification {
 enum Stop {
     #[error("{0}")]
     Damage(String),
-    #[error("the copy does not follow any more")]
+    #[error("the local copy no longer follows the cluster's changes")]
     Dropped,
     #[error(transparent)]
     Cluster(#[from] ClientError),
