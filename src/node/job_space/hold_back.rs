@@ -129,7 +129,9 @@ async fn propose(active: &ActiveNode, change: HoldBackJob) {
             tracing::warn!(%job, "the disk is nearly full: this job is filling it, and is held back");
         }
         Ok(_) => tracing::info!(%job, "the job is no longer held back"),
-        Err(error) => tracing::debug!(%job, %error, "holding a job back or resuming it is postponed"),
+        Err(error) => {
+            tracing::debug!(%job, %error, "holding a job back or resuming it is postponed")
+        }
     }
     refresh(active).await;
 }
