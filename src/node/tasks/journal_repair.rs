@@ -105,7 +105,7 @@ async fn repair(active: &ActiveNode, journal: JournalId) -> Result<(), String> {
     }
 
     view.store().repaired(journal);
-    tracing::info!(%journal, refilled_parts = refilled, "a corrupt journal has been repaired");
+    tracing::info!(%journal, refilled_parts = refilled, "a corrupt journal has been repaired, and is whole again");
     Ok(())
 }
 
