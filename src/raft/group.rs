@@ -304,7 +304,7 @@ impl Group {
             leads,
             stop.clone(),
         );
-        timers.clone().start();
+        timers.clone().start(promises.clone());
         Self {
             fast_election: FastElection::start(timers.clone()),
             raft: timers.raft,

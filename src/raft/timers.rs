@@ -17,6 +17,7 @@ use super::{
     leader_contact::LeaderContact,
     peers::PeerBook,
     pings::Pings,
+    promises::Promises,
     types::{StoredMembership, TypeConfig, Vote},
 };
 use crate::{
@@ -64,9 +65,9 @@ type Running<T = ()> = Result<T, Fatal<TypeConfig>>;
 
 impl Timers {
     /// Runs them until Raft has stopped.
-    pub(super) fn start(self) {
+    pub(super) fn start(self, promises: Promises) {
         task::spawn(self.clone().lead());
-        task::spawn(self.clone().stand());
+        task::spawn(self.clone().stand(promises));
         task::spawn(self.keep_in_touch());
     }
 
@@ -174,7 +175,7 @@ impl Timers {
     }
 
     /// Asks whether the others would elect this node, whenever no leader is heard and no election is under way here.
-    async fn stand(self) -> Running {
+    async fn stand(self, promises: Promises) -> Running {
         let timeout = self.election_timeout;
         let draw = || timeout / 5 / 256 * u32::from(rng::bytes::<1>()[0]);
         let again = || Instant::now() + timeout * 2 / 5;
@@ -182,7 +183,12 @@ impl Timers {
         loop {
             let seen = self.look()?;
             let has_voted = std::mem::replace(&mut vote, self.wal.vote()) != vote;
-            let is_busy = seen.leads || has_voted || self.contact.is_electing(&self.wal);
+            let is_alone = seen.members.voter_ids().eq([self.peers.identity().node.0]);
+            // IMPORTANT: the lost entries may have added voters. A sole voter sends no requests
+            // for votes, so nothing else would keep it from leading a second cluster.
+            let must_wait = is_alone && promises.lost().is_some_and(|it| it.lacks_entries());
+            let is_busy =
+                seen.leads || has_voted || must_wait || self.contact.is_electing(&self.wal);
             if is_busy {
                 not_before = Instant::now() + timeout;
             }
@@ -195,7 +201,6 @@ impl Timers {
             if self.pings.lag().is_stalled {
                 due += timeout;
             }
-            let is_alone = seen.members.voter_ids().eq([self.peers.identity().node.0]);
             let mut next = Instant::now() + self.heartbeat;
             if !is_busy && (is_alone || Instant::now() >= due) {
                 // Handing over to nobody ends openraft's own lease, which is as generous as its deadlines.

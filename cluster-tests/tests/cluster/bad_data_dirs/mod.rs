@@ -327,6 +327,44 @@ async fn a_node_that_replaced_its_log_elects_no_member_that_lacks_its_entries() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_replaced_its_log_does_not_lead_by_the_members_of_its_old_state() {
+    let mut cluster = TestCluster::start(1).await;
+    for words in ["the log is corrupt", "to be refilled"] {
+        cluster.allow(words);
+    }
+
+    phase("the state on disk has one member, and only the log has the others");
+    cluster.nodes[0].terminate().await;
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    for _ in 0..2 {
+        let place = cluster.add_node();
+        cluster.answers(place).await;
+        let join = ["join", cluster.nodes[place].address()];
+        let joined = dos_cluster_tests::cli(cluster.nodes[0].address(), &join).await;
+        let _ = joined.done();
+    }
+    let data = dos_cluster_tests::pattern(1, 0, 999);
+    crate::append(&cluster, "job/w/log", &data).await;
+    cluster.converged().await;
+    cluster.kill9_all();
+
+    phase("the node replaces its log while the others are away");
+    let segment = newest_segment(&cluster.nodes[0]);
+    let file = std::fs::OpenOptions::new().write(true).open(&segment);
+    file.unwrap().write_all_at(b"rot", 4100).unwrap();
+    cluster.nodes[0].start();
+    cluster.nodes[0]
+        .logs(&["has acknowledged the log"], SETTLE_WITHIN)
+        .await;
+    let read = ["--timeout", "2s", "journal", "read", "job/w/log"];
+    let _ = cluster.cli(&read).await.exits_with(5, &[]);
+
+    cluster.start_all();
+    crate::verify_and_finish(cluster, &crate::journal("job/w/log"), 1, 999).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_other_members_keeps_its_corrupt_log() {
     let mut cluster = TestCluster::start(1).await;
     cluster.nodes[0].terminate().await;
