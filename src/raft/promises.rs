@@ -207,9 +207,12 @@ impl Memory {
     /// Notes a vote and a log as lost.
     fn give_up(&mut self, vote: Option<wal::Vote>, last: Option<wal::LogId>) {
         let vote = vote.map(|vote| vote_from_wal(vote).leader_id);
+        // IMPORTANT: this log may have a newer vote, and still lack entries that were lost before.
+        let (told, lost_before) = self.lost.log.unzip();
+        let last = last.map(log_id_from_wal).max(lost_before);
         self.lost.raise(Promise {
             vote,
-            log: vote.zip(last.map(log_id_from_wal)),
+            log: vote.max(told).zip(last),
         });
         self.is_log_given_up = true;
         self.is_saved = false;
@@ -556,6 +559,27 @@ mod tests {
             promises.write().await.unwrap();
             assert_eq!(open().knows_others(), voters > 1);
         }
+    }
+
+    #[test]
+    fn a_second_loss_keeps_the_entries_that_the_first_has_promised() {
+        let mut memory = Memory::default();
+        let entry = |index| wal::LogId {
+            term: 1,
+            node_id: 2,
+            index,
+        };
+        for (term, index) in [(1, 10), (2, 6)] {
+            let vote = wal::Vote {
+                term,
+                node_id: 2,
+                committed: false,
+            };
+            memory.give_up(Some(vote), Some(entry(index)));
+        }
+
+        let (leader, last) = memory.lost.log.unwrap();
+        assert_eq!((leader.term, last.index), (2, 10));
     }
 
     #[tokio::test]
