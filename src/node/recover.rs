@@ -16,7 +16,7 @@ use std::{
 use crate::{
     domain::{ClusterId, NodeId, State},
     env::{fs, rng, task},
-    raft::{StoppedGroup, begin_restored, end_of_image},
+    raft::{StoppedGroup, begin_restored, end_of_image, last_lost},
     storage::{
         DataDir, Identity, StorageError, WriteGate, crashsafe,
         identity::{self, OldData, parts},
@@ -233,8 +233,16 @@ async fn has_caught_up(dir: &Arc<DataDir>) -> Result<bool, StorageError> {
     }
 
     let new = progress(dir, new_log, dir.state_dir()).await?;
-    let old = progress(dir, old_log, dir.before_refill(dir.state_dir())?).await?;
-    Ok(new.last_entry.is_some() && new >= old)
+    let old_state = dir.before_refill(dir.state_dir())?;
+    let has_kept_state = old_state == dir.state_dir();
+    let old = progress(dir, old_log, old_state).await?;
+
+    // A new log that only continues the kept state has gained nothing. The corrupt log may be the
+    // only copy of the entries after that, so its damage must be reported and its files kept.
+    let has_gained_nothing = has_kept_state
+        && new.last_entry == old.last_entry
+        && new.last_entry < last_lost(&dir.promises_path());
+    Ok(new.last_entry.is_some() && new >= old && !has_gained_nothing)
 }
 
 /// The data directory of a node that does not run; locked until dropped.

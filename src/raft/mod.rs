@@ -65,7 +65,7 @@ pub(crate) use image::mark_of_image;
 pub use image::{end_of_image, make_image};
 pub use peers::{PeerBook, PeerIdentity, replaced};
 pub use promises::LostPromise;
-pub(crate) use promises::{give_up_log, remembered_members, remembers_others};
+pub(crate) use promises::{give_up_log, last_lost, remembered_members, remembers_others};
 pub use service::RaftService;
 pub use snapshot::checksum;
 pub use state_check::StateVerdict;

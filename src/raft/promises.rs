@@ -27,7 +27,7 @@ use super::{
     peers::PeerBook,
     types::{
         LeaderId, LogId, TypeConfig, Vote, log_id_from_pb, log_id_from_wal, log_id_to_pb,
-        vote_from_wal,
+        log_id_to_wal, vote_from_wal,
     },
 };
 use crate::{
@@ -473,6 +473,12 @@ pub(crate) fn remembered_members(path: &Path) -> Vec<pb::Member> {
 /// Whether a stopped node knows of another member; false if the file cannot be read.
 pub(crate) fn remembers_others(path: &Path, me: NodeId) -> bool {
     read(path).is_ok_and(|it| it.knows_others(me))
+}
+
+/// The last entry that a stopped node has noted as lost; `None` if the file cannot be read.
+pub(crate) fn last_lost(path: &Path) -> Option<wal::LogId> {
+    let (_, last) = read(path).ok()?.lost.log?;
+    Some(log_id_to_wal(&last))
 }
 
 /// Durably notes the log of a stopped node as lost, so that the node votes as if it still had it.

@@ -286,6 +286,39 @@ async fn where_no_log_is_whole_a_new_cluster_begins_with_what_can_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_log_that_was_set_aside_is_reported_and_kept_although_the_state_has_more() {
+    let mut cluster = TestCluster::start(2).await;
+    for words in ["the log is corrupt", "to be refilled"] {
+        cluster.allow(words);
+    }
+
+    phase("the state on disk has one append, and only the log has the next");
+    let data = pattern(1, 0, 20_000);
+    crate::append(&cluster, "job/w/log", &data[..10_000]).await;
+    cluster.converged().await;
+    cluster.nodes[0].terminate().await;
+    let segment = newest_segment(&cluster.nodes[0]);
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    crate::append(&cluster, "job/w/log", &data[10_000..]).await;
+    cluster.kill9_all();
+
+    phase("an early record is corrupt, and the node replaces its log");
+    let file = std::fs::OpenOptions::new().write(true).open(&segment);
+    file.unwrap().write_all_at(b"rotten", 4300).unwrap();
+    let node = &mut cluster.nodes[0];
+    node.start();
+    node.logs(&["has acknowledged the log"], SETTLE_WITHIN)
+        .await;
+    node.terminate().await;
+
+    let done = recover(&node.data_dir, &["--yes"], "").await.done();
+    assert!(done.stdout.contains("Its log is damaged"), "{done:#?}");
+    assert!(node.data_dir.join("log.damaged").exists());
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_survivors_directory_is_refused_and_left_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
 
