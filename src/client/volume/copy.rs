@@ -83,7 +83,13 @@ impl VolumeCopy {
     /// Sets whether downloads yield to commits while another host runs the program.
     pub(crate) fn download_as_standby(&mut self, is_standby: bool) {
         let standby = crate::codec::wire::metadata::Background::Standby;
-        self.client = self.client.reading_in(is_standby.then_some(standby));
+        let background = is_standby.then_some(standby);
+        self.client = self.client.reading_in(background);
+        if let Some(known) = &mut self.known
+            && let LocalVolume::Follows(replica) = &mut known.volume
+        {
+            replica.client = replica.client.reading_in(background);
+        }
     }
 
     /// Compares the copy with the cluster, unless that was done. Refuses one that must not be replaced.

@@ -1,6 +1,7 @@
 //! Counts the reads, cached pages and syncs that decide the speed of a database under `run`.
 
 use dos_cluster_tests::{ClusterOptions, TestCluster, TestNode, eventually, phase, wait::check};
+use rustix::process::Signal;
 
 use super::{
     archive::{caught_up, start},
@@ -176,6 +177,32 @@ async fn only_downloads_that_no_program_waits_for_yield() {
         .sh("$BIN restore shop/db --force --to /srv/copy")
         .await;
     assert!(yielded().await < 1.0);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_download_of_a_standby_that_takes_over_does_not_yield() {
+    if !is_possible() {
+        return;
+    }
+    let mut cluster = TestCluster::start(1).await;
+    let hosts = [1, 2].map(|it| Host::new(&cluster, it));
+    let mut holder = hosts[0].hold("", &noise("first", 1, 1), "").await;
+    let mut standby = hosts[1].stand_by("").await;
+    standby.signal(Signal::STOP);
+    hosts[0].sh(&noise("table", 8, 1)).await;
+    holder.go_on();
+    holder.exits().await;
+
+    // The restart empties the server's cache, and resets the count.
+    cluster.nodes[0].terminate().await;
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    standby.signal(Signal::CONT);
+    standby.says("holding").await;
+
+    let (_, text) = cluster.nodes[0].get("/metrics").await.unwrap();
+    assert!(dos_cluster_tests::http::samples(&text)["dos_background_reads_total"] < 1.0);
     cluster.finish().await;
 }
 

@@ -44,7 +44,7 @@ const FILES_AT_PROMOTION_MAX: u64 = 10_000;
 /// The caller keeps other processes out of its directory.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    client: Client,
+    pub(in crate::client) client: Client,
     journal: JournalRef,
     directory: PathBuf,
     identity: WorkerIdentity,
