@@ -279,7 +279,7 @@ mod tests {
             "dos-cluster run --job shop --worker web --dir /srv -- sqlite3",
             "dos-cluster exec --dir /srv -- ls -l",
             "dos-cluster exec shop/web -- ls -l",
-            "dos-cluster deploy --ssh n1 shop/web --dir /srv -- ./serve",
+            "dos-cluster deploy --ssh n1 --user shop shop/web --dir /srv -- ./serve",
         ] {
             let failure = found(&right.replace(" -- ", " ")).expect(right);
             assert!(failure.message.starts_with("`--` is missing"), "{right}");

@@ -313,7 +313,7 @@ async fn a_corrupt_log_that_was_set_aside_is_reported_and_kept_although_the_stat
     node.terminate().await;
 
     let done = recover(&node.data_dir, &["--yes"], "").await.done();
-    assert!(done.stdout.contains("Its log is damaged"), "{done:#?}");
+    assert!(done.stdout.contains("Its log is corrupt"), "{done:#?}");
     assert!(node.data_dir.join("log.damaged").exists());
     cluster.finish().await;
 }

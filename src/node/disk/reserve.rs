@@ -60,7 +60,7 @@ impl Reserve {
                 tracing::warn!(path = %self.path.display(), %error, "cannot release the reserved space");
                 return false;
             }
-            tracing::error!(reserve = %ByteSize(self.held), "the disk is completely full, so the reserved space is released");
+            tracing::error!(reserve = %ByteSize(self.held), "the disk is full, so the reserved space is released");
             self.held = 0;
             return true;
         }
