@@ -138,10 +138,25 @@ impl Keeper {
     fn fold_rules(&self, worker: WorkerId, space: Option<Space>) -> Rules {
         match self.is_tight(worker) {
             true => Rules {
-                added_bytes_max: 0,
+                added_bytes_max: self.bytes_to_unpin(worker),
                 ..self.rules(Purpose::Shrink)
             },
             false => self.rules(space.map_or(Purpose::Fold, Space::purpose)),
+        }
+    }
+
+    /// How many bytes a fold may add for a tight job. A bookmark pins all records before it until it
+    /// has a whole state, and it gets one only after a fold has replaced those records.
+    fn bytes_to_unpin(&self, worker: WorkerId) -> u64 {
+        let state = self.view().read();
+        let volume = state
+            .worker_by_id(worker)
+            .and_then(|it| state.volume_of(it));
+        let pins_records = volume
+            .is_some_and(|(journal, history)| history.baseless_bookmarks(journal).count() > 0);
+        match pins_records {
+            true => self.context.config.piece_bytes / 16,
+            false => 0,
         }
     }
 

@@ -96,12 +96,11 @@ impl Budgets {
         self.0.lock().get(job).is_some_and(|it| it.space.is_tight())
     }
 
-    /// The jobs that may have to lose old history.
+    /// The jobs that may have to lose old history. Even records that only a bookmark needs can go,
+    /// because a whole state takes their place.
     pub(super) fn with_excess(&self) -> Vec<JobName> {
         let all = self.0.lock();
-        let found = all
-            .iter()
-            .filter(|(_, it)| it.space.excess_bytes() > 0 && it.space.old_bytes > 0);
+        let found = all.iter().filter(|(_, it)| it.space.excess_bytes() > 0);
         found.map(|(job, _)| job.clone()).collect()
     }
 

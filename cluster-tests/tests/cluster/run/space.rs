@@ -160,6 +160,32 @@ async fn a_job_at_its_limit_loses_history_then_waits_and_is_freed_by_removing_fi
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn overwritten_data_before_a_bookmark_does_not_keep_a_job_at_its_limit() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = TestCluster::start(1).await;
+    let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
+    a.sh("$BIN job set shop --max-bytes 48MiB").await;
+    let mut run = a.hold("", "echo tea > orders", "").await;
+
+    // The journal is too short for a fold until the job is near its limit.
+    a.sh(&noise("db", 4, 8)).await;
+    a.sh("$BIN worker bookmark shop/db early").await;
+    a.sh(&noise("new", 20, 1)).await;
+    shows(&cluster, "the job is below its limit", |it| {
+        it["bytes"].as_u64() < Some(48 * MIB)
+    })
+    .await;
+
+    let restore = "$BIN restore shop/db --copy --at early --to /srv/copy >&2; cat /srv/copy/orders";
+    assert_eq!(b.sh(restore).await, "tea\n");
+    run.go_on();
+    run.exits_with(0, "").await;
+    cluster.finish().await;
+}
+
 /// One server whose disk is short below 300 MiB, and full below 200 MiB, which fails the test.
 async fn server_that_never_fills() -> TestCluster {
     let options = ClusterOptions::that_purges_soon(1)
