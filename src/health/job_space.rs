@@ -43,7 +43,7 @@ pub(super) fn limit(report: &Report, found: &mut Finding) {
             continue;
         }
         found.command(
-            "remove files, bookmarks or workers of the job, or raise its limit",
+            "remove files, bookmarks or workers (with --now) of the job, or raise its limit",
             format!("dos-cluster job set --max-bytes SIZE {}", argument(job)),
         );
     }
