@@ -390,6 +390,18 @@ impl ClientError {
         }
     }
 
+    /// Whether the cluster has no job, worker or journal of the name in the call.
+    pub(crate) fn is_unknown_name(&self) -> bool {
+        matches!(
+            self.rejected(),
+            Some(
+                Rejected::UnknownJob { .. }
+                    | Rejected::UnknownWorker { .. }
+                    | Rejected::UnknownJournal { .. }
+            )
+        )
+    }
+
     /// Whether the certificate does not allow the call, whatever earlier attempts may have done.
     #[must_use]
     pub fn is_denied(&self) -> bool {

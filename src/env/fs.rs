@@ -532,12 +532,13 @@ pub(crate) fn punches_without_writing(directory: &Path) -> bool {
     !cfg!(sim) && *IS_NEW_KERNEL && rustix::fs::statfs(directory).is_ok_and(|it| it.f_type == EXT4)
 }
 
-const EXT4: rustix::fs::FsWord = 0xef53;
+pub(super) const EXT4: rustix::fs::FsWord = 0xef53;
+pub(super) const XFS: rustix::fs::FsWord = 0x5846_5342;
+pub(super) const BTRFS: rustix::fs::FsWord = 0x9123_683e;
 
 /// Whether this directory's file system is known to write over a file's blocks, and not to copy them.
 #[cfg(feature = "server")]
 pub(crate) fn overwrites_in_place(directory: &Path) -> bool {
-    const XFS: rustix::fs::FsWord = 0x5846_5342;
     !cfg!(sim) && rustix::fs::statfs(directory).is_ok_and(|it| [EXT4, XFS].contains(&it.f_type))
 }
 
@@ -637,8 +638,8 @@ impl FileSystem {
         {
             rustix::fs::syncfs(&self.directory)?;
             let kind = rustix::fs::fstatfs(&self.directory)?.f_type;
-            // ext4, XFS, Btrfs, tmpfs. Others may hold the failed writes of a file system below them.
-            let is_known = matches!(kind, 0xef53 | 0x5846_5342 | 0x9123_683e | 0x0102_1994);
+            // The number is that of tmpfs. Others may hold the failed writes of a file system below them.
+            let is_known = matches!(kind, EXT4 | XFS | BTRFS | 0x0102_1994);
             Ok(is_known && is_linux_since(5, 8))
         }
         #[cfg(sim)]

@@ -14,12 +14,13 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
+use super::fs::{BTRFS, EXT4, XFS};
 #[cfg(not(sim))]
 use super::sys::{has_no_writer, use_own_descriptors};
 
 /// ext4, XFS and Btrfs update a file's ctime at the first write through each new mapping. tmpfs
 /// does not, and overlayfs hides the mappings of a file that was closed.
-const TRUSTED_FILE_SYSTEMS: [FsWord; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+const TRUSTED_FILE_SYSTEMS: [FsWord; 3] = [EXT4, XFS, BTRFS];
 
 /// The part of a file's metadata that a change of its content usually changes too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

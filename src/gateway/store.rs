@@ -4,7 +4,7 @@ use super::budget::WINDOW_BYTES;
 use crate::{
     client::{AppendOptions, AppendStream, Client, ClientError, Floor},
     codec::wire::worker_to_pb,
-    domain::{JobName, JournalRef, Offset, Rejected, WorkerRef, Writer, legacy::kind_by_name},
+    domain::{JobName, JournalRef, Offset, WorkerRef, Writer, legacy::kind_by_name},
     pb,
 };
 
@@ -32,22 +32,10 @@ impl Seen {
     }
 }
 
-/// Whether the error says that the name does not exist.
-fn is_missing(error: &ClientError) -> bool {
-    matches!(
-        error.rejected(),
-        Some(
-            Rejected::UnknownJob { .. }
-                | Rejected::UnknownWorker { .. }
-                | Rejected::UnknownJournal { .. }
-        )
-    )
-}
-
 /// The names of a job's workers.
 pub(super) async fn workers(client: &Client, job: &JobName) -> Result<Vec<String>, ClientError> {
     let listed = match client.list_workers(Some(job), Floor::Linearizable).await {
-        Err(error) if is_missing(&error) => return Ok(Vec::new()),
+        Err(error) if error.is_unknown_name() => return Ok(Vec::new()),
         listed => listed?,
     };
     let workers = listed.workers.into_iter().filter_map(|stat| stat.worker);
@@ -73,7 +61,7 @@ pub(super) async fn journals(
         .list_journals(None, Some(worker), Floor::Linearizable)
         .await
     {
-        Err(error) if is_missing(&error) => return Ok(Vec::new()),
+        Err(error) if error.is_unknown_name() => return Ok(Vec::new()),
         listed => listed?,
     };
     let named = listed.journals.into_iter().filter_map(|stat| {
@@ -89,7 +77,7 @@ async fn stat(
     journal: &JournalRef,
 ) -> Result<Option<(pb::JournalStat, u64)>, ClientError> {
     let found = match client.stat(journal, Floor::Linearizable).await {
-        Err(error) if is_missing(&error) => return Ok(None),
+        Err(error) if error.is_unknown_name() => return Ok(None),
         found => found?,
     };
     let applied = found.applied_index;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     codec::wire::checkpoint_id_from_pb,
-    domain::{CheckpointId, JobName, JournalRef, Offset, Rejected},
+    domain::{CheckpointId, JobName, JournalRef, Offset},
     env::{sync::Mutex, time},
     pb,
 };
@@ -95,7 +95,9 @@ impl Consumer {
             });
             let line = match found.await {
                 Ok((line, bytes)) if bytes.is_empty() => line.unwrap_or_default(),
-                Err(error) if from == Offset::ZERO && awaited.is_none() && is_unknown(&error) => {
+                Err(error)
+                    if from == Offset::ZERO && awaited.is_none() && error.is_unknown_name() =>
+                {
                     reminder.remind(|| format!("journal {journal} to be created"));
                     time::sleep(LOOK_EVERY).await;
                     continue;
@@ -296,15 +298,4 @@ fn cut(journal: &JournalRef) -> ClientError {
     ClientError::JournalCut {
         journal: journal.clone(),
     }
-}
-
-fn is_unknown(error: &ClientError) -> bool {
-    matches!(
-        error.rejected(),
-        Some(
-            Rejected::UnknownJob { .. }
-                | Rejected::UnknownWorker { .. }
-                | Rejected::UnknownJournal { .. }
-        )
-    )
 }
