@@ -52,7 +52,8 @@ pub(super) fn begin_segment(
     let path = segment_path(dir, sequence);
     let mut file_bytes = 0;
     if let Some((spare, _)) = spare.take_if(|(spare, _)| !is_reusable(spare, sequence)) {
-        fs::remove_file(&spare).map_err(StorageError::io("remove", &spare))?;
+        // An operator who is short of space may have deleted it.
+        fs::unless_missing(fs::remove_file(&spare)).map_err(StorageError::io("remove", &spare))?;
     }
     if let Some((spare, bytes)) = spare {
         fs::rename(&spare, &path).map_err(StorageError::io("rename", &spare))?;

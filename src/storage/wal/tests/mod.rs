@@ -684,3 +684,23 @@ fn while_the_disk_hangs_callers_wait_once_enough_is_queued() {
     let (_, recovered) = open(dir.path());
     assert_eq!(recovered.committed, Some(id(1, 39)));
 }
+
+#[test]
+fn spares_that_were_deleted_are_not_missed() {
+    let dir = scratch();
+    let (wal, _) = open(dir.path());
+    for index in 0..40 {
+        append(&wal, vec![entry(1, index, 500)]);
+    }
+    wal.purge(id(1, 39)).unwrap();
+    settled(&wal, |stats| stats.spares > 0);
+    for spare in list(dir.path()).unwrap().spares {
+        fs::remove_file(spare).unwrap();
+    }
+
+    for index in 40..80 {
+        append(&wal, vec![entry(1, index, 500)]);
+    }
+    assert_eq!(all(&wal).len(), 40);
+    close(wal);
+}
