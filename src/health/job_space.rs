@@ -40,6 +40,17 @@ pub(super) fn limit(report: &Report, found: &mut Finding) {
                 "job {job} takes {percent} % of its limit of {limit}"
             ));
         } else {
+            if stat.bytes.saturating_mul(100) / max_bytes.max(1) >= TIGHT_PERCENT {
+                found.fact(format!(
+                    "job {job} takes {} of its limit of {limit} with its old history, so the \
+                     limit shortens its retention window",
+                    ByteSize(stat.bytes)
+                ));
+                found.command(
+                    "raise its limit, or keep less history with --keep-bytes",
+                    format!("dos-cluster job set --max-bytes SIZE {}", argument(job)),
+                );
+            }
             continue;
         }
         found.command(

@@ -24,7 +24,7 @@ use crate::{
     pb,
 };
 
-/// Show, bookmark, roll back, limit or remove jobs, and set retention
+/// Show, bookmark, roll back or remove jobs; set retention, limits
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -90,6 +90,13 @@ fn max_bytes(text: &str) -> Result<Bytes, String> {
     match text {
         "default" => Ok(Bytes(None)),
         "none" => Ok(Bytes(Some(UNLIMITED))),
+        // A forgotten unit would delete the job's history at once.
+        _ if text
+            .parse()
+            .is_ok_and(|bytes: u32| (1..1 << 20).contains(&bytes)) =>
+        {
+            Err(format!("add a unit, as in {text}GiB"))
+        }
         _ => match arguments::bytes(text) {
             Ok(bytes) => Ok(Bytes(Some(bytes))),
             Err(why) => Err(format!("{why}, or as `none` or `default`")),

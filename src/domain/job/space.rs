@@ -45,6 +45,16 @@ impl JobSpace {
         Some(self.needed_bytes().saturating_mul(100) / self.max_bytes?.max(1))
     }
 
+    /// How many percent of the limit the job takes with its old history.
+    pub(crate) fn percent(self) -> Option<u64> {
+        Some(self.bytes.saturating_mul(100) / self.max_bytes?.max(1))
+    }
+
+    /// Whether the operator is warned. That comes before the limit costs any history.
+    pub(crate) fn is_near_limit(self) -> bool {
+        self.is_stopped() || self.percent().is_some_and(|it| it >= TIGHT_PERCENT)
+    }
+
     /// How much old history must go. A tenth of the limit is kept free for the next appends.
     pub(crate) fn excess_bytes(self) -> u64 {
         let kept = self.max_bytes.map_or(u64::MAX, |max| max - max / 10);
@@ -56,7 +66,7 @@ impl JobSpace {
         self.is_held_back || self.max_bytes.is_some_and(|max| self.bytes >= max)
     }
 
-    /// Whether the operator is warned, and compactions free all that they can.
+    /// Whether dropping history is not enough, so that compactions free all that they can.
     pub(crate) fn is_tight(self) -> bool {
         self.is_stopped() || self.needed_percent().is_some_and(|it| it >= TIGHT_PERCENT)
     }
@@ -153,5 +163,18 @@ mod tests {
             let found = (it.is_tight(), it.excess_bytes(), it.is_stopped());
             assert_eq!(found, expected, "{it:?}");
         }
+    }
+
+    #[test]
+    fn the_warning_comes_before_the_limit_costs_history() {
+        let space = |bytes| JobSpace {
+            bytes,
+            old_bytes: 50,
+            max_bytes: Some(100),
+            is_held_back: false,
+        };
+        assert!(!space(79).is_near_limit());
+        assert!(space(80).is_near_limit() && !space(80).is_tight());
+        assert_eq!(space(80).excess_bytes(), 0);
     }
 }

@@ -345,7 +345,7 @@ fn with_labels(
     jobs: &[JobSummary],
 ) -> impl Iterator<Item = ([(&'static str, String); 1], &JobSummary)> {
     let mut jobs = Vec::from_iter(jobs);
-    jobs.sort_by_key(|job| Reverse((job.space.is_tight(), job.bytes)));
+    jobs.sort_by_key(|job| Reverse((job.space.is_near_limit(), job.bytes)));
     jobs.into_iter().enumerate().map(|(rank, job)| {
         let name = if rank < JOBS_LABELLED_MAX {
             job.name.as_str()
@@ -361,6 +361,10 @@ fn job_space(jobs: &[JobSummary], scrape: &mut Scrape) {
         "job_limit_used_percent",
         "How much of its --max-bytes a job takes, without the old history that would be dropped",
     );
+    let with_history = scrape.labelled(
+        "job_limit_used_with_history_percent",
+        "How much of its --max-bytes a job takes in all; from 90 on, its old history is dropped",
+    );
     let stopped = scrape.labelled(
         "job_no_new_data",
         "1 while a job's appends wait, because it is at its limit or was filling the disks",
@@ -369,9 +373,14 @@ fn job_space(jobs: &[JobSummary], scrape: &mut Scrape) {
         stopped
             .get_or_create(&label)
             .inc_by(job.space.is_stopped().into());
-        if let Some(percent) = job.space.needed_percent() {
-            let most = used.get_or_create(&label);
-            most.set(most.get().max(percent));
+        for (metric, percent) in [
+            (&used, job.space.needed_percent()),
+            (&with_history, job.space.percent()),
+        ] {
+            if let Some(percent) = percent {
+                let most = metric.get_or_create(&label);
+                most.set(most.get().max(percent));
+            }
         }
     }
 }

@@ -283,7 +283,7 @@ pub(in crate::node) async fn jobs(
 
 /// The jobs that are stopped for lack of space, and then those that are nearest to their limits.
 pub(super) fn tight(jobs: &[JobSummary]) -> Vec<pb::JobSpaceStat> {
-    let mut found: Vec<_> = jobs.iter().filter(|it| it.space.is_tight()).collect();
+    let mut found: Vec<_> = jobs.iter().filter(|it| it.space.is_near_limit()).collect();
     found.sort_by_key(|it| Reverse((it.space.is_stopped(), it.space.needed_percent())));
     found.truncate(JOBS_NAMED_MAX);
     found.iter().map(|it| it.space.stat(&it.name)).collect()

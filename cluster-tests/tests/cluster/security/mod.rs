@@ -63,7 +63,11 @@ async fn audited(cluster: &TestCluster, words: &[&str]) {
 async fn a_writer_cannot_raise_its_limit() {
     let cluster = secured(1).await;
     let writer = cluster.certs().issue("w", "writer --job orders");
-    let _ = admin(&cluster, "job set orders --max-bytes 5").await.done();
+    let without_unit = admin(&cluster, "job set orders --max-bytes 5").await;
+    let _ = without_unit.exits_with(2, &["add a unit"]);
+    let _ = admin(&cluster, "job set orders --max-bytes 5B")
+        .await
+        .done();
     let append = "--timeout 1s journal append orders/w/log";
     let _ = run_as(&cluster, &writer, append).await.done();
 

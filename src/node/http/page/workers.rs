@@ -155,7 +155,7 @@ fn job_size(job: &JobSummary) -> Html {
         .map(|max| html!(" <small>of {}</small>", size(max)));
     let warning = match space.is_stopped() {
         true => Some("writes wait"),
-        false => space.is_tight().then_some("near its limit"),
+        false => space.is_near_limit().then_some("near its limit"),
     };
     let warning = warning.map(|it| badge("warning", it));
     html!("{}{}{}", size(job.bytes), all(limit), all(warning))
