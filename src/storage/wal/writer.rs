@@ -70,6 +70,8 @@ pub(super) struct Writer {
     unsynced_writing: Duration,
     /// Bytes of the small writes since the last large one.
     small_bytes: usize,
+    /// The longest payload in the buffer.
+    longest_entry: usize,
     outcomes: Vec<Outcome>,
     /// Whether a request is waiting for a sync.
     sync_wanted: bool,
@@ -142,6 +144,7 @@ impl Writer {
             buffer,
             unsynced_writing: Duration::ZERO,
             small_bytes: 0,
+            longest_entry: 0,
             outcomes: Vec::new(),
             sync_wanted: is_new,
             marker,
@@ -293,6 +296,7 @@ impl Writer {
                 bytes,
             };
             locations.push((entry.log_id, location));
+            self.longest_entry = self.longest_entry.max(entry.payload.len());
             self.head.last = Some(entry.log_id);
         }
         Ok(())
@@ -344,8 +348,9 @@ impl Writer {
         } = &mut self.active;
         let end = *written as usize + bytes;
         let grows = segment.file_bytes.load(Ordering::Relaxed) < end as u64;
+        let longest_entry = mem::take(&mut self.longest_entry);
         self.small_bytes = if bytes <= SMALL_WRITE_BYTES {
-            self.shared.note_small_write(bytes);
+            self.shared.note_small_write(bytes, longest_entry);
             self.small_bytes.saturating_add(bytes)
         } else {
             0

@@ -24,9 +24,10 @@ use crate::env::{fs, rng};
 const PREFIX: &str = "zeros-";
 /// A prepared segment is shorter than others, so that it is ready soon after commits have begun.
 const PREPARED_BYTES_MAX: usize = 16 << 20;
-/// Shorter writes seldom make a segment longer, because the writer then adds zeros ahead of them.
-/// Preparing a spare would delay more of them than it spares.
-const WRITE_BYTES_MIN: usize = 2 << 10;
+/// Shorter commits seldom make a segment longer, because the writer then adds zeros ahead of them.
+/// Preparing a spare would delay more of them than it spares. Entries count, and not writes, because
+/// a follower that no commit waits for writes many entries at once.
+const ENTRY_BYTES_MIN: usize = 2 << 10;
 /// The size of one write of zeros. A commit may have to wait for one of them.
 pub(crate) const STEP_BYTES: u32 = 256 << 10;
 
@@ -131,16 +132,16 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
 }
 
 impl SharedLog {
-    pub(super) fn note_small_write(&self, bytes: usize) {
-        if bytes >= WRITE_BYTES_MIN {
+    pub(super) fn note_small_write(&self, bytes: usize, longest_entry: usize) {
+        if longest_entry >= ENTRY_BYTES_MIN {
             self.small_bytes.fetch_add(bytes as u64, Relaxed);
         }
     }
 }
 
 impl Wal {
-    /// The bytes of small writes since the log was opened, which are mostly those of commits. The
-    /// shortest writes do not count.
+    /// The bytes of small writes since the log was opened, which are mostly those of commits.
+    /// Writes of only the shortest entries do not count.
     pub(crate) fn small_bytes(&self) -> u64 {
         self.shared.small_bytes.load(Relaxed)
     }

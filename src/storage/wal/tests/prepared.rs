@@ -82,3 +82,15 @@ fn a_power_cut_at_any_step_of_a_preparation_loses_nothing() {
     }
     assert_eq!(steps, 4);
 }
+
+#[test]
+fn a_batch_of_short_commits_asks_for_no_spare() {
+    let dir = scratch();
+    let (wal, _) = open(dir.path());
+    append(&wal, (0..3).map(|index| entry(1, index, 1024)).collect());
+    assert_eq!(wal.small_bytes(), 0);
+
+    append(&wal, vec![entry(1, 3, 2048)]);
+    assert!(wal.small_bytes() >= 2048);
+    close(wal);
+}
