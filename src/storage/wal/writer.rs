@@ -283,6 +283,7 @@ impl Writer {
     ) -> Result<(), StorageError> {
         for entry in entries {
             let LogId { term, node_id, .. } = entry.log_id;
+            self.longest_entry = self.longest_entry.max(entry.payload.len());
             let (sequence, offset, bytes) = self.put(&Record::Entry {
                 log_id: entry.log_id,
                 kind: entry.kind,
@@ -296,7 +297,6 @@ impl Writer {
                 bytes,
             };
             locations.push((entry.log_id, location));
-            self.longest_entry = self.longest_entry.max(entry.payload.len());
             self.head.last = Some(entry.log_id);
         }
         Ok(())
