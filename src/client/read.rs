@@ -71,6 +71,7 @@ pub(super) struct NodeRead {
     place: Place,
 }
 
+#[cfg(feature = "cli")]
 impl Client {
     /// The same client, whose long reads yield to commits unless `background` is `None`.
     pub(crate) fn reading_in(&self, background: Option<wire::metadata::Background>) -> Self {

@@ -19,6 +19,10 @@ pub(crate) const WARNING: &str = "dos-warning-bin";
 
 /// The purpose of a read that no program waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(
+    not(feature = "server"),
+    expect(dead_code, reason = "only the command line reads in the background")
+)]
 pub(crate) enum Background {
     /// A copy or a restore test.
     Copy,
