@@ -5,6 +5,7 @@
 //! After each part, the disk is left to the log for twice as long as the read took.
 
 use std::{
+    panic::AssertUnwindSafe,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -30,8 +31,9 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 pub(super) struct BackgroundReads {
     /// The times of the last commits, the oldest first.
     commits: Mutex<[Option<Instant>; COMMITS]>,
-    /// Locked during a read. Holds the end of the rest after the previous one.
-    turn: tokio::sync::Mutex<Option<Instant>>,
+    /// Locked during a read. Holds the end of the rest after the previous one. A panic cannot
+    /// leave that invalid, and [`Wal`] has been unwind safe in all releases.
+    turn: AssertUnwindSafe<tokio::sync::Mutex<Option<Instant>>>,
     count: AtomicU64,
 }
 
