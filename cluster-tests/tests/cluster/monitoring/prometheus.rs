@@ -157,6 +157,8 @@ async fn prometheus_scrapes_a_secured_cluster_and_every_query_has_data() {
     let worker = r#"a "job\/w"#;
     checkpoint(&client, worker, 1).await;
     let _ = cluster.cli(&["worker", "takeover", worker]).await.done();
+    let limit = ["job", "set", "--defaults", "--max-bytes", "100GiB"];
+    let _ = cluster.cli(&limit).await.done();
     let backup = dir.join("backup").display().to_string();
     let _ = cluster.cli(&["backup", "create", &backup]).await.done();
     let _ = cluster
