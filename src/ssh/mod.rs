@@ -25,7 +25,6 @@ mod report;
 mod restore;
 mod server;
 mod site;
-mod strip;
 mod transfer;
 mod unit;
 

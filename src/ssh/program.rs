@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use super::{helper::Step, machine::Machine, strip};
+use super::{helper::Step, machine::Machine};
 use crate::{console::Failure, env::fs};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -73,8 +73,7 @@ fn numbers(version: &str) -> Vec<u64> {
 
 /// This program as the machines get it.
 pub(super) fn for_upload() -> io::Result<Vec<u8>> {
-    let whole = fs::read(RUNNING)?;
-    Ok(strip::without_debug_information(&whole).unwrap_or(whole))
+    fs::read(RUNNING)
 }
 
 /// Keeps needrestart from restarting the units unasked, if the machine has it.
