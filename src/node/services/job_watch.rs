@@ -91,7 +91,7 @@ mod tests {
         raft::{Group, GroupOptions, PeerIdentity, Role},
         storage::{
             gate::WriteGate,
-            state::MemStore,
+            state::open_in_memory,
             wal::{Wal, WalOptions},
         },
     };
@@ -134,7 +134,7 @@ mod tests {
             WalOptions::default(),
             WriteGate::default(),
         );
-        let store = Arc::new(MemStore::open(&dir.join("state")).unwrap());
+        let store = open_in_memory(&dir.join("state"));
         let group = Group::start(options, log.unwrap().0, store).await.unwrap();
         let me = Member {
             node: NodeId(1),

@@ -10,15 +10,12 @@ use crate::{
         tests::slow_store::{SlowStore, Step},
         types::{LeaderId, LogId},
     },
-    storage::state::{MemStore, StateBatch},
+    storage::state::{StateBatch, open_in_memory},
 };
 
 fn receiver(dir: &Path) -> SnapshotReceiver {
     let (snapshots, _) = SnapshotDir::open(&dir.join("snapshots")).unwrap();
-    SnapshotReceiver::new(
-        snapshots,
-        Arc::new(MemStore::open(&dir.join("state")).unwrap()),
-    )
+    SnapshotReceiver::new(snapshots, open_in_memory(&dir.join("state")))
 }
 
 fn file(name: &str, content: &[u8]) -> pb::SnapshotFile {
@@ -44,7 +41,7 @@ fn put(path: &Path, content: &[u8]) {
 /// The one file of an image that ends at `index`, as a member would send it.
 fn image(index: u64) -> (SnapshotMeta, String, Vec<u8>) {
     let dir = TempDir::new().unwrap();
-    let store = MemStore::open(&dir.path().join("state")).unwrap();
+    let store = open_in_memory(&dir.path().join("state"));
     let applied = AppliedMark {
         history: Default::default(),
         log_id: Some(LogId {
@@ -60,7 +57,7 @@ fn image(index: u64) -> (SnapshotMeta, String, Vec<u8>) {
     store.write(batch).unwrap();
     let image = dir.path().join("image");
     store.snapshot(&image).unwrap();
-    let name = fs::list_dir(&image).unwrap().remove(0);
+    let [name] = fs::list_dir(&image).unwrap().try_into().unwrap();
     let content = fs::read(image.join(&name)).unwrap();
     (applied.meta(), name.into_string().unwrap(), content)
 }

@@ -32,7 +32,7 @@ use crate::{
     domain::NodeId,
     storage::{
         WriteGate,
-        state::{MemStore, StateStore},
+        state::{StateStore, open_in_memory},
         wal::{Wal, WalOptions},
     },
 };
@@ -82,7 +82,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 
 #[tokio::test]
 async fn openrafts_suite_passes_over_the_memory_store() {
-    let state = |dir: &Path| -> Arc<dyn StateStore> { Arc::new(MemStore::open(dir).unwrap()) };
+    let state = open_in_memory;
     Suite::test_all(Builder { state }).await.unwrap();
 }
 

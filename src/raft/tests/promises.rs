@@ -26,7 +26,7 @@ fn state_and_peers(dir: &Path, wal: &Wal) -> (StateMachine, PeerBook) {
         incarnation: 1,
         recovered_from: None,
     };
-    let store = Arc::new(MemStore::open(&dir.join("state")).unwrap());
+    let store = open_in_memory(&dir.join("state"));
     let (snapshots, newest) = SnapshotDir::open(&dir.join("snapshots")).unwrap();
     let (state, view) = StateMachine::open(store, snapshots, newest, wal).unwrap();
     (state, PeerBook::new(identity, view))

@@ -13,7 +13,7 @@ use crate::{
     env::sync::Mutex,
     storage::{
         StorageError,
-        state::{Chunk, MemStore, StateBatch, StateStore},
+        state::{Chunk, StateBatch, StateStore, open_in_memory},
     },
 };
 
@@ -29,7 +29,7 @@ pub(in crate::raft) enum Step {
 /// The store; it waits the first time only.
 #[derive(Debug)]
 pub(in crate::raft) struct SlowStore {
-    store: MemStore,
+    store: Arc<dyn StateStore>,
     step: Step,
     gate: Mutex<Option<mpsc::Receiver<()>>>,
 }
@@ -38,7 +38,7 @@ impl SlowStore {
     pub(in crate::raft) fn open(dir: &Path, step: Step) -> (Arc<Self>, mpsc::Sender<()>) {
         let (release, gate) = mpsc::channel();
         let store = Self {
-            store: MemStore::open(&dir.join("state")).unwrap(),
+            store: open_in_memory(&dir.join("state")),
             step,
             gate: Mutex::new(Some(gate)),
         };

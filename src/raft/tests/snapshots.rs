@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) fn memory(dir: &Path) -> Arc<dyn StateStore> {
-    Arc::new(MemStore::open(&dir.join("state")).unwrap())
+    open_in_memory(&dir.join("state"))
 }
 
 pub(super) fn membership(term: u64, index: u64) -> Entry {

@@ -8,9 +8,8 @@
 //! | `quarantine.rs` | the corruption that was found |
 //! | `read.rs` | bytes of the store to chunks and records, checked |
 //! | `rocks/` | [`RocksStore`]: RocksDB without its write-ahead log; in the simulation, tables in memory instead |
-//! | `rocks_in_memory.rs` | the simulation's form of `rocks/`, for its unit tests |
-//! | `mem.rs` | `MemStore`: in memory, with explicit flush points and images of one file, for the unit tests of others |
-//! | `contract/` | the tests that all of them pass |
+//! | `rocks_in_memory.rs` | the simulation's form of `rocks/`, for unit tests |
+//! | `contract/` | the tests that both forms pass |
 //!
 //! Writes are not durable by themselves, because the Raft log is: after a crash the store is as it was at some flush, its applied
 //! mark says which, and the log is replayed from there. So the log may be purged up to the applied mark that a
@@ -19,8 +18,6 @@
 mod batch;
 #[cfg(test)]
 mod contract;
-#[cfg(test)]
-mod mem;
 mod quarantine;
 mod read;
 mod rocks;
@@ -39,8 +36,6 @@ use super::StorageError;
 use crate::domain::{GroupId, JournalId, Offset, OffsetRange, State};
 
 pub use batch::StateBatch;
-#[cfg(test)]
-pub(crate) use mem::MemStore;
 pub use quarantine::Corruption;
 pub use rocks::{RocksOptions, RocksStore};
 pub(crate) use rocks::{give_back_segments, names_a_disk_error};
@@ -243,4 +238,14 @@ pub fn noted_damage(dir: &Path) -> Result<Option<StorageError>, StorageError> {
 pub fn open(dir: &Path, memory_bytes: usize) -> Result<Arc<dyn StateStore>, StorageError> {
     let options = RocksOptions { memory_bytes };
     Ok(Arc::new(RocksStore::open(dir, options)?))
+}
+
+/// Opens a store over the simulation's tables in memory, for the unit tests of other modules.
+/// While it has no journals, its snapshots consist of one file.
+#[cfg(test)]
+pub(crate) fn open_in_memory(dir: &Path) -> Arc<dyn StateStore> {
+    #[cfg(feature = "rocksdb")]
+    use rocks_in_memory::{RocksOptions, RocksStore};
+
+    Arc::new(RocksStore::open(dir, RocksOptions::default()).unwrap())
 }

@@ -40,4 +40,4 @@ mod walk;
 #[path = "rocks/waste.rs"]
 mod waste;
 
-use self::store::{RocksOptions, RocksStore};
+pub(super) use self::store::{RocksOptions, RocksStore};

@@ -222,12 +222,12 @@ mod tests {
     use super::*;
     use crate::{
         domain::State,
-        storage::{state::MemStore, wal::WalOptions},
+        storage::{state::open_in_memory, wal::WalOptions},
     };
     use bytes::Bytes;
 
     fn open(dir: &std::path::Path) -> (Arc<dyn StateStore>, StateWriter, WriteGate) {
-        let store: Arc<dyn StateStore> = Arc::new(MemStore::open(&dir.join("state")).unwrap());
+        let store = open_in_memory(&dir.join("state"));
         let gate = WriteGate::new();
         let log = Wal::open(&dir.join("log"), WalOptions::default(), gate.clone());
         let writer = StateWriter::start(&store, 0, log.unwrap().0);

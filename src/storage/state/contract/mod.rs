@@ -285,7 +285,7 @@ impl Driver {
     fn flush_and_reopen(&mut self, dir: &Path, open: &impl Fn(&Path) -> Opened) {
         self.store.flush().unwrap();
         // Two stores must not have one directory open at once.
-        self.store = Arc::new(MemStore::open(&dir.join("aside")).unwrap());
+        self.store = open_in_memory(&dir.join("aside"));
         self.store = open(&dir.join("state")).unwrap().into();
     }
 
