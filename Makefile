@@ -29,6 +29,8 @@ export DOS_TEST_SERVERS = $(TOOLS)/servers/bin
 # What a node of Kubernetes runs, and the layers of its images.
 export DOS_TEST_NODES = $(TOOLS)/nodes
 PYTHON = $(TOOLS)/python
+# Where Python finds the package `harness`.
+HARNESS_PATH = $(CURDIR)/cluster-tests/python
 PJDFSTEST = $(TOOLS)/pjdfstest-0.2.2
 FSX = $(TOOLS)/fsx-0.3.2
 export DOS_TEST_PYTHON = $(PYTHON)/bin/python
@@ -186,6 +188,7 @@ lint-c: packages
 
 PYTHON_SOURCES = .ci/runner cluster-tests/job-model cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python deploy/shop
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
+lint-python: export MYPYPATH = $(HARNESS_PATH)
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
 	$(PYTHON)/bin/ruff check --no-cache $(PYTHON_SOURCES)
@@ -330,7 +333,7 @@ kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/in
 compare: release ## measure real databases against other kinds of replication
 	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server haproxy=haproxy jq=jq \
 		dqlite-benchmark=go-dqlite zstd=zstd
-	unshare --net --mount --pid --fork --kill-child --mount-proc \
+	PYTHONPATH=$(HARNESS_PATH) unshare --net --mount --pid --fork --kill-child --mount-proc \
 		python3 -B cluster-tests/python/programs/compare.py $(CARGO_TARGET_DIR)/release/dos-cluster $(COMPARE)
 
 # What backups of 4 GiB upload, and their memory. Needs 14 GB of temporary space.

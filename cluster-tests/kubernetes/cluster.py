@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from pathlib import Path
 
+from harness.shell import attempt, say, sh, spawn
+from harness.waits import wait_until
+
 import api
-from shell import attempt, say, sh, spawn, wait_until
 
 HERE = Path(__file__).resolve().parent
 

@@ -7,9 +7,10 @@ import threading
 import time
 from dataclasses import dataclass
 
+from harness.waits import wait_until
+
 import api
 import product
-from shell import wait_until
 
 TABLE = "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY);"
 

@@ -4,10 +4,12 @@ import json
 import os
 from pathlib import Path
 
+from harness.shell import ROOT, attempt, follow, sh
+from harness.waits import wait_until
+
 import api
 from api import Json
 from cluster import Cluster, Machine
-from shell import ROOT, attempt, follow, sh, wait_until
 
 EXAMPLE = (ROOT / "deploy/kubernetes/csi/example.yaml").read_text()
 # It has sqlite3 and PostgreSQL, too.

@@ -5,8 +5,9 @@ import os
 import sys
 import threading
 
+from harness.shell import say
+
 from cluster import describe
-from shell import say
 
 
 def abort(failure: threading.ExceptHookArgs) -> None:

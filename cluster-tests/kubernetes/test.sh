@@ -33,7 +33,7 @@ mkdir "$work/images"
 
 for story in "$@"; do
 	mkdir "$work/$story" && cd "$work/$story" && ln -s ../images "$here/../../deploy" .
-	env -i PATH="$PATH" HOME="$PWD" DOS_TEST_SERVERS="$DOS_TEST_SERVERS" DOS_TEST_NODES="$DOS_TEST_NODES" \
+	env -i PATH="$PATH" HOME="$PWD" PYTHONPATH="$here/../python" DOS_TEST_SERVERS="$DOS_TEST_SERVERS" DOS_TEST_NODES="$DOS_TEST_NODES" \
 		DOS_TEST_ROUNDS="${DOS_TEST_ROUNDS:-1}" DOS_TEST_CGROUPS="${cgroups[*]}" \
 		timeout --verbose --foreground --signal=KILL $((15 * ${DOS_TEST_ROUNDS:-1}))m \
 		unshare --net --pid --kill-child --mount-proc python -B "$here/story.py" "$story" || {

@@ -6,8 +6,9 @@ import select
 import subprocess
 from pathlib import Path
 
+from harness.shell import sh
+
 from machines import Machine
-from shell import sh
 
 SECRET = "s3cr3t %40 $HOME \"a\" 'b' \\n\nsecond line"
 ENV_FILE = '\ufeff# Saved on Windows\r\nexport SECRET_KEY="s3cr3t %40 \\$HOME \\"a\\" \'b\' \\\\n\r\nsecond line"\r\n'

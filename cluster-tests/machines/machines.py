@@ -7,7 +7,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from shell import attempt, sh, wait_until
+from harness.shell import attempt, sh
+from harness.waits import wait_until
 
 SUBNET = "10.85.0"
 NAMES = ["n1", "n2", "n3", "n4"]

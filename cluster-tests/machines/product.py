@@ -7,8 +7,10 @@ import subprocess
 import threading
 from typing import Any
 
+from harness.shell import ROOT, attempt, follow, say, sh
+from harness.waits import wait_until
+
 from machines import RUNNING, Machine
-from shell import ROOT, attempt, follow, say, sh, wait_until
 
 VARIABLES = ". ~/.config/dos-cluster/env"
 INIT = "dos-cluster init --ssh root@n1,root@n2,root@n3"

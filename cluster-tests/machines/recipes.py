@@ -1,8 +1,10 @@
 """What the stories of the recipes share."""
 
+from harness.shell import blocks, sh
+from harness.waits import wait_until
+
 from machines import Machine, boot
 from product import INIT, ask
-from shell import blocks, sh, wait_until
 
 
 def recipe(heading: str, language: str = "bash") -> list[str]:

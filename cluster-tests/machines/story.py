@@ -3,8 +3,9 @@
 import importlib
 import sys
 
+from harness.shell import say
+
 import machines
-from shell import say
 
 if __name__ == "__main__":
     machines.prepare()

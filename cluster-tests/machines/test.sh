@@ -69,7 +69,7 @@ for story in "$@"; do
 		image=$clean-recipes
 	fi
 	mkdir "$work/story" && cd "$work/story"
-	env -i PATH="$work:$PATH:/usr/sbin" HOME="$PWD" DOS_TEST_IMAGE="$image" DOS_TEST_CGROUPS="${cgroups[*]}" \
+	env -i PATH="$work:$PATH:/usr/sbin" HOME="$PWD" PYTHONPATH="$here/../python" DOS_TEST_IMAGE="$image" DOS_TEST_CGROUPS="${cgroups[*]}" \
 		DOS_TEST_RELEASED="${DOS_TEST_RELEASED:-}" DOS_TEST_PACKAGE="${DOS_TEST_PACKAGE:-}" DOS_TEST_SERVERS="${DOS_TEST_SERVERS:-}" \
 		timeout --verbose --foreground --signal=KILL 15m unshare --net --pid --kill-child --mount-proc python3 -B "$here/story.py" "$story"
 	cd "$here" && clean_up

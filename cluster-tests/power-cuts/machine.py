@@ -4,13 +4,14 @@ import fcntl
 import os
 import random
 import re
-import socket
 import struct
 import subprocess
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
+
+from harness.ports import Ports
+from harness.waits import wait_until
 
 WORK = Path.cwd() / "work"
 DISK = WORK / "disk"
@@ -35,14 +36,6 @@ def sh(script: str) -> bytes:
     return done.stdout
 
 
-def wait_until(what: str, holds: Callable[[], object]) -> None:
-    began = time.monotonic()
-    while not holds():
-        waited = time.monotonic() - began
-        assert waited < WITHIN_S, f"not within {WITHIN_S} s: {what}"
-        time.sleep(min(0.01 + waited / 5, 0.15))
-
-
 def content(name: str, kib: int) -> bytes:
     return random.Random(name).randbytes(kib << 10)
 
@@ -58,7 +51,7 @@ class Process(subprocess.Popen[bytes]):
         STARTED.append(self)
 
     def runs_until(self, what: str, holds: Callable[[], object]) -> None:
-        wait_until(what, lambda: self.poll() is not None or holds())
+        wait_until(what, lambda: self.poll() is not None or holds(), WITHIN_S)
         if self.poll() is not None:
             raise Exited(f"{self.log.stem} exited with {self.returncode} before {what}")
 
@@ -84,24 +77,17 @@ class Server:
     process: Process
 
     def __init__(self, number: int, data: Path, enter: str = "") -> None:
-        self.name, self.data, self.port = f"n{number}", data, 7000 + 10 * number
-        self.address = f"127.0.0.1:{self.port}"
+        self.name, self.data, self.ports = f"n{number}", data, Ports(7000 + 10 * number)
         self.program = f"{enter} dos-cluster"
-        self.cli = f"{self.program} --endpoints {self.address}"
+        self.cli = f"{self.program} --endpoints {self.ports.endpoint}"
 
     def start(self, env: Env | None = None) -> None:
         line = (
-            f"{self.program} serve --data-dir {self.data} --listen {self.address} --legacy-listen off"
-            f" --peer-listen 127.0.0.1:{self.port + 1} --http-listen 127.0.0.1:{self.port + 2}"
+            f"{self.program} {self.ports.serve(self.data)}"
             " --segment-bytes 4MiB --snapshot-log-bytes 4MiB --disk-reserve-bytes 0 --rehearse-every off"
             " --heartbeat 100ms --election-timeout 1s"
         )
         self.process = Process(self.name, line, env)
-
-    def listens(self) -> bool:
-        """Tries the HTTP port, which a server opens last."""
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port + 2)) == 0
 
     def index(self, which: str) -> float:
         return self.metric(f"raft_{which}_index")
@@ -109,7 +95,7 @@ class Server:
     def metric(self, name: str) -> float:
         """Returns -1 while the server does not report the metric."""
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.port + 2}/metrics", timeout=10) as answer:
+            with urllib.request.urlopen(f"http://{self.ports.http}/metrics", timeout=10) as answer:
                 found = re.search(rf"^dos_{re.escape(name)} (\S+)", answer.read().decode(), re.MULTILINE)
         except OSError:
             return -1
@@ -146,8 +132,8 @@ def form_cluster(*servers: Server) -> None:
     for server in servers:
         server.start()
     for server in servers:
-        server.process.runs_until("it listens", server.listens)
-    servers[0].call("init --nodes " + ",".join(server.address for server in servers))
+        server.process.runs_until("it listens", server.ports.are_open)
+    servers[0].call("init --nodes " + ",".join(server.ports.endpoint for server in servers))
 
 
 def format_disk() -> None:

@@ -15,5 +15,5 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 cp "$program" dos-cluster
 cc -shared -fPIC -o steps.so "$here/steps.c"
-env -i PATH="$work:$PATH:/usr/sbin" HOME="$work" ${PLANTED_BUG:+"PLANTED_BUG=$PLANTED_BUG"} \
+env -i PATH="$work:$PATH:/usr/sbin" HOME="$work" PYTHONPATH="$here/../python" ${PLANTED_BUG:+"PLANTED_BUG=$PLANTED_BUG"} \
 	unshare --net --pid --kill-child --mount-proc python3 -B "$here/main.py" "$@"

@@ -8,8 +8,8 @@
 //! server    what one server has, and lacks          cluster   forms, grows and upgrades a cluster
 //! deploy    puts a program under `run`              archive   its settings and key for the servers
 //! restore   the archive into a first server         report    what that restore has printed
-//! transfer  copies an application                   strip     makes this program small
-//! remote    runs a command on a worker's host       logs      joins the output of all of them
+//! transfer  copies an application                   remote    runs a command on a worker's host
+//! logs      joins the output of all hosts
 //! ```
 
 mod archive;

@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
+from harness.shell import blocks, say, sh
+
 from cluster import IPV4, Machine, make_network
-from shell import blocks, say, sh
 
 # What podman needs to be told on a machine without systemd, whose root may not raise limits.
 CONFIGURATION = """[containers]

@@ -5,11 +5,13 @@ import statistics
 import time
 from collections.abc import Callable
 
+from harness.shell import say, sh, spawn
+from harness.waits import wait_until
+
 import api
 import product
 from cluster import Cluster, Machine
 from databases import POSTGRES, SQLITE, Database, Session
-from shell import say, sh, spawn, wait_until
 
 # A fault returns when it has begun, and how it is repaired.
 Repair = tuple[float, Callable[[], None]]

@@ -1,9 +1,11 @@
 """In a cluster with nothing but IPv6, the manual's pod survives its node."""
 
+from harness.shell import follow, sh
+from harness.waits import wait_until
+
 import api
 import product
 from cluster import IPV6, Cluster
-from shell import follow, sh, wait_until
 
 
 def play() -> None:

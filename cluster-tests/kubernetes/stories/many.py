@@ -3,10 +3,12 @@
 import time
 from pathlib import Path
 
+from harness.shell import say, sh
+from harness.waits import wait_until
+
 import api
 import product
 from cluster import Cluster, Machine
-from shell import say, sh, wait_until
 
 PODS, CLAIMS_EACH = 10, 5
 

@@ -3,11 +3,13 @@
 import time
 from pathlib import Path
 
+from harness.shell import attempt, follow, say, sh
+from harness.waits import wait_until
+
 import api
 import product
 from cluster import Cluster, Machine
 from product import claim, has_event, inside, pod, running, start
-from shell import attempt, follow, say, sh, wait_until
 
 CLAIMS = "persistentvolumeclaims"
 BACK_WITHIN = 20

@@ -3,11 +3,13 @@
 import subprocess
 import time
 
+from harness.shell import say, sh
+from harness.waits import wait_until
+
 import api
 import product
 from cluster import Cluster
 from product import has_event, inside, running
-from shell import say, sh, wait_until
 
 # The controller would have evicted by then, also after its pause for an outage.
 EVICTED_WITHIN = 8

@@ -6,10 +6,12 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from harness.shell import ROOT, attempt, blocks, follow, say, sh, spawn
+from harness.waits import wait_until
+
 import api
 import product
 from cluster import Cluster
-from shell import ROOT, attempt, blocks, follow, say, sh, spawn, wait_until
 
 CLIENT = "dos-cluster --identity w.pem --timeout 2m"
 

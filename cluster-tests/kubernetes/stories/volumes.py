@@ -4,12 +4,13 @@ import json
 import time
 
 import grpc
+from harness.shell import attempt, follow, say, sh
+from harness.waits import wait_until
 
 import api
 import product
 from cluster import Cluster
 from product import claim, has_event, inside, pod, running, start, worker_of
-from shell import attempt, follow, say, sh, wait_until
 
 PAGE = "kubernetes_volumes.md"
 CLAIMS = "persistentvolumeclaims"

@@ -5,9 +5,11 @@ import shlex
 import subprocess
 from pathlib import Path
 
+from harness.shell import attempt, say, sh
+from harness.waits import wait_until
+
 from machines import Machine, boot
 from product import INIT, VARIABLES, ask, deploy, deployed_files, expect, holder, make_shop, other_build
-from shell import attempt, say, sh, wait_until
 
 HOSTS = "admin@n2,root@n4"
 COPY = "--copy shop --env-file shop.env"

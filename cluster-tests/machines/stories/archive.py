@@ -2,9 +2,11 @@
 
 import json
 
+from harness.shell import ROOT, attempt, say, sh
+from harness.waits import wait_until
+
 from machines import Machine, boot
 from product import INIT, VARIABLES, ask, await_archived, copy_shop, deploy, expect
-from shell import ROOT, attempt, say, sh, wait_until
 
 ARCHIVE = "'share/the 100%' --key-file archive.key"
 RESTORE = f"{INIT} --restore --archive '/mnt/the 100%'"

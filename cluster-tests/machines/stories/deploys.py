@@ -3,9 +3,11 @@
 import shlex
 import subprocess
 
+from harness.shell import say, sh
+from harness.waits import wait_until
+
 from machines import SUBNET, Machine, boot
 from product import INIT, UNIT, VARIABLES, Customers, ask, copy_shop, deploy, expect, holder
-from shell import say, sh, wait_until
 
 THREE = "root@n1,root@n2,root@n4"
 

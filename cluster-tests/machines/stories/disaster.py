@@ -7,9 +7,11 @@ import subprocess
 import time
 from pathlib import Path
 
+from harness.shell import ROOT, attempt, blocks, follow, say, sh, spawn
+from harness.waits import wait_until
+
 from machines import SUBNET, Machine, boot
 from product import INIT, Customers, ask, await_archived, copy_shop, deploy, expect, request
-from shell import ROOT, attempt, blocks, follow, say, sh, spawn, wait_until
 
 ARCHIVE = "s3://backups/archive --key-file archive.key"
 RESTORE = blocks("When all servers are lost", "backups.md", "text")[0].strip()

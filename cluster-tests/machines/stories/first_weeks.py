@@ -2,6 +2,9 @@
 
 import subprocess
 
+from harness.shell import blocks, follow, say, sh
+from harness.waits import wait_until
+
 import django_site
 from machines import Machine, boot
 from product import (
@@ -17,7 +20,6 @@ from product import (
     other_build,
     request,
 )
-from shell import blocks, follow, say, sh, wait_until
 
 (DEPLOY,) = blocks("Deploy a new version", "cluster.md")
 

@@ -3,9 +3,10 @@
 import shlex
 import subprocess
 
+from harness.shell import follow, say, sh
+
 from machines import SUBNET, Machine, boot
 from product import INIT, UNIT, Customers, copy_shop, deploy, expect, holder, manual, request
-from shell import follow, say, sh
 
 
 def play() -> None:

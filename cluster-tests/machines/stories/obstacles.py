@@ -6,9 +6,10 @@ import signal
 import subprocess
 import time
 
+from harness.shell import say, sh
+
 from machines import SUBNET, Machine, boot
 from product import INIT, ask, deploy, expect
-from shell import say, sh
 
 FILES = "find /etc /usr/local /var/lib /var/tmp -name '*dos-cluster*' -o -name 'tmp.*'"
 THROUGH_ALIAS = "dos-cluster init --ssh first,admin@n2,ssh://root@n3:22"

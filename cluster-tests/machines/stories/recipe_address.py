@@ -2,10 +2,12 @@
 
 import time
 
+from harness.shell import say, sh
+from harness.waits import wait_until
+
 from machines import SUBNET, Machine
 from product import UNIT, ask, copy_shop, deploy, expect, holder, request
 from recipes import await_ready, cluster, put, recipe
-from shell import say, sh, wait_until
 
 ADDRESS = f"{SUBNET}.100"
 

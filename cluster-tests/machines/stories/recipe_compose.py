@@ -3,10 +3,12 @@
 import time
 from pathlib import Path
 
+from harness.shell import ROOT, say, sh
+from harness.waits import wait_until
+
 from machines import Machine
 from product import UNIT, Customers, ask, expect, holder, request
 from recipes import await_ready, cluster, put, recipe, start
-from shell import ROOT, say, sh, wait_until
 
 [FILE] = recipe("A compose file", "yaml")
 RUN, DEPLOY = recipe("A compose file")

@@ -6,10 +6,12 @@ import ssl
 import time
 from pathlib import Path
 
+from harness.shell import attempt, say, sh
+from harness.waits import wait_until
+
 from machines import SUBNET, Machine
 from product import ask, copy_shop, deploy, holder
 from recipes import cluster, put, recipe, start
-from shell import attempt, say, sh, wait_until
 
 SITES = ["shop.example", "wiki.example"]
 WIKI = """def application(request, respond):

@@ -4,9 +4,11 @@ import shlex
 import signal
 import subprocess
 
+from harness.shell import attempt, say, sh
+from harness.waits import wait_until
+
 from machines import Machine, boot
 from product import VARIABLES, ask, expect, make_shop
-from shell import attempt, say, sh, wait_until
 from stories.rollback_targets import COMMAND, DEPLOY, ROLLBACK, check, check_copy, history, order, release
 
 

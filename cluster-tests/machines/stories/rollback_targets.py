@@ -5,9 +5,11 @@ import json
 import re
 from typing import Any
 
+from harness.shell import say, sh
+from harness.waits import wait_until
+
 from machines import Machine, boot
 from product import INIT, UNIT, VARIABLES, ask, deploy, expect, holder, make_shop, request
-from shell import say, sh, wait_until
 
 DEPLOY = deploy("--copy shop -- {app}/app")
 COMMAND = "dos-cluster deploy --ssh root@n1,root@n2 shop/web"

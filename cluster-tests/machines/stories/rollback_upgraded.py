@@ -2,9 +2,11 @@
 
 import os
 
+from harness.shell import attempt, say, sh
+from harness.waits import wait_until
+
 from machines import boot
 from product import INIT, expect, make_shop
-from shell import attempt, say, sh, wait_until
 from stories.rollback_targets import COMMAND, DEPLOY, ROLLBACK, check, check_copy, order, release
 
 RELEASED = "PATH=$PWD/released:$PATH"

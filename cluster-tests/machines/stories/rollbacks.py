@@ -3,9 +3,11 @@
 import shlex
 import subprocess
 
+from harness.shell import ROOT, attempt, follow, say, sh
+from harness.waits import wait_until
+
 from machines import SUBNET, Machine, boot
 from product import INIT, VARIABLES, Customers, ask, deploy, expect, holder, make_shop
-from shell import ROOT, attempt, follow, say, sh, wait_until
 
 DEPLOY = deploy("--copy shop -- {app}/app")
 ROLLBACK = "dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback --yes"

@@ -2,9 +2,11 @@
 
 import os
 
+from harness.shell import ROOT, attempt, say, sh
+from harness.waits import wait_until
+
 from machines import boot
 from product import INIT, VARIABLES, Customers, ask, copy_shop, deploy, expect, manual, other_build
-from shell import ROOT, attempt, say, sh, wait_until
 
 CA = ".config/dos-cluster"
 UPGRADE = f"{INIT} --upgrade"

@@ -2,30 +2,18 @@
 
 import json
 import os
-import socket
 import subprocess
-import time
 import unittest
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import dos_cluster
+from harness.ports import Ports
+from harness.waits import wait_until
 
 PROGRAM = os.environ["DOS_TEST_PROGRAM"]
-
-
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, "the condition has not come true"
-        time.sleep(0.05)
-
-
-def listens(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+PORTS = {f"n{n}": Ports(7400 + 10 * n) for n in (1, 2, 3)}
 
 
 class Servers(ExitStack):
@@ -34,23 +22,20 @@ class Servers(ExitStack):
     def form(self) -> None:
         self.top = Path(self.enter_context(TemporaryDirectory()))
         os.environ["DOS_CLUSTER_ENDPOINTS"] = ",".join(
-            f"127.0.0.1:74{n}0" for n in "123"
+            it.endpoint for it in PORTS.values()
         )
         os.environ["DOS_CLUSTER_IDENTITY"] = f"{self.top}/certs/admin.pem"
         self.dos("certs create n1 n2 n3")
-        self.nodes = {f"n{n}": self.serve(f"n{n}") for n in "123"}
+        self.nodes = {name: self.serve(name) for name in PORTS}
 
-        # `init` refuses a server that does not listen yet. The HTTP port is opened last.
-        until(lambda: all(listens(port) for port in (7412, 7422, 7432)))
+        # `init` refuses a server that does not listen yet.
+        for name, ports in PORTS.items():
+            wait_until(f"{name} listens", ports.are_open)
         self.dos("init --timeout 60s")
 
     def serve(self, name: str) -> "subprocess.Popen[str]":
-        at = f"127.0.0.1:74{name[1]}"
-        flags = f"--listen {at}0 --peer-listen {at}1 --http-listen {at}2 --legacy-listen off"
-        return self.start(
-            PROGRAM,
-            *f"serve --data-dir {name} --certs certs/{name} --log error {flags}".split(),
-        )
+        line = f"{PORTS[name].serve(name)} --certs certs/{name} --log error"
+        return self.start(PROGRAM, *line.split())
 
     def start(self, *words: str) -> "subprocess.Popen[str]":
         process = self.enter_context(

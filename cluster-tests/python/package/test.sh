@@ -25,7 +25,7 @@ else
 fi
 
 cd "$work"
-export PYTHONPATH="$work/site"
+export PYTHONPATH="$work/site:$top/cluster-tests/python"
 python -m mypy.stubtest dos_cluster
 # The servers have fixed ports, so they get a network of their own.
 [ "$(id -u)" = 0 ] && as_root= || as_root=--map-root-user

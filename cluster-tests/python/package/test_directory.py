@@ -17,7 +17,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import dos_cluster as dos
-from servers import WithServers, until
+from harness.waits import wait_until
+from servers import WithServers
 
 BLOCK = 16 << 10
 Content = dict[str, tuple[int, bytes | None]]
@@ -187,7 +188,7 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
             return False
 
         # On a busy machine, the writer may get no turn during a checkpoint.
-        until(is_refused)
+        wait_until("a checkpoint is refused", is_refused)
         before = worker.last_checkpoint.number
         busy.kill()
         busy.wait()

@@ -8,7 +8,8 @@ import sys
 from pathlib import Path
 
 import dos_cluster as dos
-from servers import WithServers, disk_use, until
+from harness.waits import wait_until
+from servers import WithServers, disk_use
 
 CHECKPOINTS = int(os.environ.get("DOS_TEST_CHECKPOINTS", "300"))
 MIB = 1 << 20
@@ -75,7 +76,9 @@ class Endurance(WithServers):
                 (worker.directory / "state").write_bytes(state := os.urandom(size))
                 worker.checkpoint()
                 self.assertLess(disk_use(self.top), 3 * size + MIB // 2)
-                until(lambda: disk_use(self.top) < size + MIB)
+                wait_until(
+                    "the disk space is freed", lambda: disk_use(self.top) < size + MIB
+                )
 
         before = written_bytes()
         self.assertEqual(self.resume().read("state"), state)

@@ -11,7 +11,8 @@ from typing import Any
 
 import dos_cluster as dos
 import numpy as np
-from servers import WithServers, until
+from harness.waits import wait_until
+from servers import WithServers
 
 
 def yields(follower: dos.Follower) -> bool:
@@ -89,9 +90,10 @@ class Interface(WithServers):
 
         for name, why in (("old", "worker has removed"), ("new", "job was removed")):
             follower = self.cluster.follow(f"{self.name}/w/{name}", 1, timeout=0)
-            until(partial(yields, follower))
+            arrives = partial(wait_until, "a record arrives", partial(yields, follower))
+            arrives()
             self.assertEqual(follower.position, 4)
-            self.assertRaisesRegex(dos.Error, why, until, partial(yields, follower))
+            self.assertRaisesRegex(dos.Error, why, arrives)
             if name == "old":
                 self.servers.dos(f"job rm {self.name} --yes")
 

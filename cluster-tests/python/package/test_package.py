@@ -15,7 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import dos_cluster as dos
-from servers import Servers, until
+from harness.waits import wait_until
+from servers import Servers
 
 EXAMPLES = Path(__file__).parents[3] / "deploy/python/examples"
 
@@ -46,7 +47,7 @@ class Package(unittest.TestCase):
         first, second = (
             self.servers.start(*line, it, "text", it) for it in ("w1", "w2")
         )
-        until((self.top / "w2/state").exists)
+        wait_until("w2 has a state", (self.top / "w2/state").exists)
         self.cluster.job("words", []).wait(dos.Checkpoint(0, 10), timeout=60)
 
         second.send_signal(signal.SIGSTOP)
@@ -79,7 +80,7 @@ class Package(unittest.TestCase):
     def test_the_example_of_the_readme_survives_a_lost_directory(self) -> None:
         line = [sys.executable, f"{EXAMPLES}/orders.py"]
         first, second = (self.servers.start(*line, it, it) for it in ("w1", "w2"))
-        until((self.top / "w2/state.db").exists)
+        wait_until("w2 has a database", (self.top / "w2/state.db").exists)
         self.job.wait(dos.Checkpoint(0, 5), timeout=60)
 
         second.kill()
@@ -251,17 +252,21 @@ class Package(unittest.TestCase):
                 return any(all(it in line for it in words) for line in logs.output)
 
             confirmed = pool.submit(self.job.wait, first, timeout=100)
-            until(lambda: says("checkpoint 0:1 of job orders", "b (no checkpoint yet)"))
+            wait_until(
+                "the wait is logged",
+                lambda: says("checkpoint 0:1 of job orders", "b (no checkpoint yet)"),
+            )
 
             # One worker has data to send, and the other only its commit.
             self.servers.signal(signal.SIGSTOP)
             b.write("state", b"1")
             made = [pool.submit(it.checkpoint, timeout=100) for it in (a, b)]
-            until(
+            wait_until(
+                "both stalls are logged",
                 lambda: (
                     says("cluster", "commit checkpoint 0:2")
                     and says("orders/b/b.journal")
-                )
+                ),
             )
             self.servers.signal(signal.SIGCONT)
             self.assertEqual([it.result().number for it in made], [2, 1])

@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from harness.ports import Ports
+from harness.waits import wait_until
 from places import STANDBY, Figures, Site, await_success, shell
 
 OTHER_MIB = 512
@@ -90,9 +92,7 @@ def downloads(site: Site) -> Figures:
     show = f"{site.dos} worker show other/w -o json | jq -e '.standbys[0].caught_up'"
     yield from beside(site, "new standby", f"until {show}; do sleep 0.3; done")
 
-    ports = "--listen 127.0.0.1:7430 --peer-listen 127.0.0.1:7431 --http-listen 127.0.0.1:7432"
-    site.start(
-        f"{site.program} serve --data-dir {site.top}/n3 {ports} --legacy-listen off"
-    )
-    await_success("curl -s 127.0.0.1:7432")
-    yield from beside(site, "join", f"{site.dos} --timeout 5m join 127.0.0.1:7430")
+    ports = Ports(7430)
+    site.start(f"{site.program} {ports.serve(site.top / 'n3')}")
+    wait_until("the new server listens", ports.are_open)
+    yield from beside(site, "join", f"{site.dos} --timeout 5m join {ports.endpoint}")

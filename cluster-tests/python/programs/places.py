@@ -5,13 +5,14 @@ import os
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from distant_hosts import Host
+from harness.ports import Ports
+from harness.waits import wait_until
 
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
@@ -34,11 +35,7 @@ def succeeds(line: str) -> bool:
 
 
 def await_success(line: str, seconds: float = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not succeeds(line):
-        if time.monotonic() > deadline:
-            raise TimeoutError(line)
-        time.sleep(0.05)
+    wait_until(line, lambda: succeeds(line), seconds, longest_pause=0.05)
 
 
 @contextmanager
@@ -79,8 +76,12 @@ class Site:
         return self.disks[0] / "files"
 
     @property
+    def ports(self) -> list[Ports]:
+        return [Ports(7400 + 10 * nth, it.address) for nth, it in enumerate(self.hosts)]
+
+    @property
     def endpoints(self) -> list[str]:
-        return [f"{it.address}:{7400 + 10 * nth}" for nth, it in enumerate(self.hosts)]
+        return [it.endpoint for it in self.ports]
 
     @property
     def dos(self) -> str:
@@ -98,13 +99,10 @@ class Site:
     def start_servers(self, more_flags: str = "") -> None:
         archive = self.top / "archive"
         shell(f"mkdir {archive}; {self.program} backup keygen {archive}.key 2>&1")
+        flags = f"--archive {archive} --archive-key-file {archive}.key {more_flags}"
         for nth, host in enumerate(self.hosts):
-            flags = f"--listen {self.endpoints[nth]} --peer-listen {host.address}:{7401 + 10 * nth}"
-            flags += f" --http-listen 127.0.0.1:{7402 + 10 * nth} --legacy-listen off"
-            flags += (
-                f" --archive {archive} --archive-key-file {archive}.key {more_flags}"
-            )
-            serve = f"{host.enter} {self.program} serve --data-dir {self.disks[nth]}/n{nth} {flags}"
+            arguments = self.ports[nth].serve(self.disks[nth] / f"n{nth}")
+            serve = f"{host.enter} {self.program} {arguments} {flags}"
             self.servers.append(self.start(serve, signal.SIGKILL))
         await_success(f"{self.dos} init --nodes {','.join(self.endpoints)}")
         await_success(f"{self.dos} status")

@@ -1,15 +1,12 @@
-"""Commands, waits, and the command blocks of the manual."""
+"""Commands, and the command blocks of the manual."""
 
 import re
 import subprocess
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 BEGAN = time.monotonic()
-T = TypeVar("T")
 
 
 def say(text: str) -> None:
@@ -32,16 +29,6 @@ def spawn(name: str, command: str, directory: Path = Path()) -> subprocess.Popen
     """Starts a server, which ends with the test's PID namespace."""
     with Path(f"{name}.log").open("a") as log:
         return subprocess.Popen(command.split(), stdout=log, stderr=log, cwd=directory)
-
-
-def wait_until(what: str, condition: Callable[[], T | None], within: float = 150) -> T:
-    """Returns the first result that is true."""
-    deadline = time.monotonic() + within
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(what)
-        time.sleep(0.25)
-    return result
 
 
 def blocks(heading: str, page: str = "kubernetes.md", language: str = "bash") -> list[str]:
