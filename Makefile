@@ -56,8 +56,6 @@ SOAK = NEXTEST_PROFILE=soak $(TEST) --test cluster --no-capture
 # What that selection adds to the dependencies. Other builds name it too, to use what is compiled.
 export TEST_FEATURES = --features tokio/test-util,serde/alloc
 export PROPTEST_RNG_SEED ?= 1
-STORIES = $(shell grep '^[a-z]' cluster-tests/stories.txt)
-HEAVY = $(shell grep '^[a-z]' cluster-tests/heavy.txt)
 WITH_CARGO_DEB = PATH="$(CARGO_DEB)/bin:$$PATH"
 # The program under test. The tests in Rust read DOS_TEST_PROGRAM themselves.
 PROGRAM = $(or $(DOS_TEST_PROGRAM),$(CARGO_TARGET_DIR)/debug/dos-cluster)
@@ -217,30 +215,19 @@ test-build: runner rocksdb
 unit: runner rocksdb
 	@$(TEST) --lib --bins --test cost
 
-# A story on real processes for each feature.
-stories: build runner story-programs
-	@$(TEST) --test cluster -- --exact $(STORIES)
-
 # The data, flags and interfaces of the releases.
 compat: build runner
 	@$(TEST) --test compat
 
-# The tests with deadlines, one at a time.
-timed: build runner story-programs
-	@$(TEST) --test cluster -E 'test(/^timed::/)'
-
-# The same failovers under load as for SQLite, PostgreSQL and a container, with the other programs and settings of the recipes.
-MORE_RECIPES = test(/^run::recipes::(etcd|git|mosquitto|prometheus|redis|nginx_loses|postgresql_without|sqlite_.*_gate)/) | \
-	test(/^run::rounds::(bytewax|postgres|rocksdb)/) | test(/^run::bytewax::/)
-recipes: build runner programs
-	@$(TEST) --test cluster -E '$(MORE_RECIPES)'
-
-heavy: build runner programs
-	@$(TEST) --test cluster -- --exact $(HEAVY)
+# Tests on real processes. The profile of the same name in .config/nextest.toml selects them.
+stories timed: story-programs
+heavy recipes: programs
+stories timed heavy recipes: build runner
+	@NEXTEST_PROFILE=$@ $(TEST) --test cluster
 
 # All other tests on real processes.
 cluster: build runner programs
-	@$(TEST) --test cluster -E 'not (test(/^timed::/) | $(MORE_RECIPES) $(foreach name,$(STORIES) $(HEAVY),| test(=$(name))))'
+	@$(TEST) --test cluster -E "$$($(RUNNER) others)"
 
 # make one T=NAME runs the tests that have NAME in their path, and compiles only their kinds.
 one: runner ## run the tests that match T=NAME

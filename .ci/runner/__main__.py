@@ -4,6 +4,7 @@ runner parts TARGET...    makes each target, also after one has failed
 runner lanes TARGETS...   runs `parts` for each quoted list of targets, all at once
 runner tests ARGUMENT...  is `cargo nextest run`, and counts a test that could not run as skipped
 runner kinds NAME         prints the kinds of tests that may have this name, for `make one`
+runner others             prints a filter for the tests that no profile of nextest selects
 
 Calls may be nested. All of them add to the results of the outermost one, which prints the summary.
 """
@@ -24,6 +25,9 @@ from results import Results
 def main(command: str, *arguments: str) -> int:
     if command == "kinds":
         print(*kinds.having(arguments[0], Path.cwd()))
+        return 0
+    if command == "others":
+        print(nextest.in_no_profile())
         return 0
     # Tests send these signals, and their programs would inherit that nohup or a shell's `&` ignores them.
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGQUIT:

@@ -14,6 +14,12 @@ from results import LAST_LINES, Result, Results
 CONFIG = Path(__file__).resolve().parents[2] / ".config/nextest.toml"
 
 
+def in_no_profile() -> str:
+    """A filter for the tests that no profile selects. Nextest can only negate one profile at a time."""
+    filters = re.findall(r"default-filter = '''(.*?)'''", CONFIG.read_text(), re.DOTALL)
+    return " & ".join(f"not ({' '.join(it.split())})" for it in filters)
+
+
 def run(arguments: Sequence[str], results: Results) -> None:
     report = Path("target/nextest", os.environ.get("NEXTEST_PROFILE", "default"), "junit.xml")
     report.unlink(missing_ok=True)
@@ -30,9 +36,6 @@ def run(arguments: Sequence[str], results: Results) -> None:
     tests = [result_of(it, skipped) for it in cases if it.find("skipped") is None]
     if not has_succeeded and not any(it.verdict == "FAILED" for it in tests):
         tests.append(Result("test", "cargo nextest run", "FAILED", reason=cause(lines)))
-    elif "--exact" in arguments:
-        missing = set(arguments[arguments.index("--exact") + 1 :]) - {it.name for it in tests}
-        tests += [Result("test", it, "FAILED", reason=["no test of this name has run"]) for it in sorted(missing)]
     for test in tests:
         results.add(test)
 

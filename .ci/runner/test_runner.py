@@ -1,6 +1,7 @@
 """Tests the runner with the real make and nextest, on a crate whose tests pass, fail, hang and skip."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -19,7 +20,7 @@ SOURCE = r"""
 #[test] fn skips() { std::fs::write(std::env::var("DOS_TEST_SKIPS").unwrap(), "skipped: skips: needs make: why").unwrap() }
 """
 MAKEFILE = """
-passes breaks hangs skips renamed:
+passes breaks hangs skips:
 \t@$(RUNNER) tests -- --exact passes $@
 nested:
 \t@$(RUNNER) parts breaks noisy
@@ -37,6 +38,8 @@ noisy:
 \t@seq 100
 script-fails:
 \t@echo 'the cause'; false
+others:
+\t@$(RUNNER) tests -E "$$($(RUNNER) others)"
 script-skips:
 \t@echo 'skipped: a script: needs history: there is no repository'
 """
@@ -47,7 +50,7 @@ class Runner(unittest.TestCase):
         with tempfile.TemporaryDirectory() as directory:
             top = Path(directory)
             shutil.copytree(HERE, top / ".ci/runner")
-            config = CONFIG.read_text()
+            config = CONFIG.read_text().replace("test(/^run::bytewax::/)", "test(=breaks) + test(=hangs)")
             (top / ".config").mkdir()
             (top / ".config/nextest.toml").write_text(config.replace("120s", "500ms") if "hangs" in targets else config)
             (top / "Cargo.toml").write_text('package = { name = "sample", edition = "2024" }\nlib.path = "lib.rs"')
@@ -78,8 +81,13 @@ class Runner(unittest.TestCase):
     def test_an_interrupted_lane_reports_its_earlier_failures(self) -> None:
         self.ends_with("interrupted", 1, "FAILED: make script-fails", "the cause")
 
-    def test_a_story_that_does_not_exist_fails(self) -> None:
-        self.ends_with("renamed", 1, "FAILED: renamed")
+    def test_the_others_are_the_tests_that_no_profile_selects(self) -> None:
+        self.ends_with("others", 0, "1 passed, 0 failed, 1 skipped")
+
+    def test_every_test_that_a_profile_names_exists(self) -> None:
+        named = set(re.findall(r"test\(=(.*?)\)", CONFIG.read_text()))
+        self.assertTrue(named)
+        self.assertEqual(named - set(kinds.names(HERE.parents[1] / kinds.ROOTS["cluster"][0])), set())
 
     def test_a_skip_is_no_pass(self) -> None:
         self.ends_with("skips", 0, "SKIP", "1 passed, 0 failed, 1 skipped")
