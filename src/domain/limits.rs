@@ -88,3 +88,7 @@ const _: () = assert!(
 /// Why a busy server refuses `ReadFiles`. Released servers give this refusal no code of its own.
 #[cfg(feature = "server")]
 pub(crate) const TOO_MANY_READERS: &str = "too many hosts are waiting";
+
+/// How fast a host's scrub has a server read its disk.
+#[cfg(feature = "server")]
+pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;

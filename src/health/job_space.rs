@@ -2,7 +2,10 @@
 
 use super::{Finding, Report};
 use crate::{
-    domain::{ByteSize, job::space::TIGHT_PERCENT},
+    domain::{
+        ByteSize,
+        job::space::{JobSpace, TIGHT_PERCENT},
+    },
     quote::argument,
 };
 
@@ -22,39 +25,38 @@ pub(super) fn held_back(report: &Report, found: &mut Finding) {
 }
 
 pub(super) fn limit(report: &Report, found: &mut Finding) {
+    const REMOVE_DATA: &str =
+        "remove files, bookmarks or workers (with --now) of the job, or raise its limit";
+    let high = |percent: Option<u64>| percent.filter(|it| *it >= TIGHT_PERCENT);
+
     for stat in &report.tight_jobs {
         let (job, Some(max_bytes)) = (&stat.job, stat.max_bytes) else {
             continue;
         };
-        let needed = stat.bytes.saturating_sub(stat.old_bytes);
-        let (percent, limit) = (
-            needed.saturating_mul(100) / max_bytes.max(1),
-            ByteSize(max_bytes),
-        );
-        if stat.bytes >= max_bytes {
+        let (space, limit) = (JobSpace::from(stat), ByteSize(max_bytes));
+
+        let cure = if space.bytes >= max_bytes {
             found.fact(format!(
                 "job {job} has reached its limit of {limit}, so its writes wait"
             ));
-        } else if percent >= TIGHT_PERCENT {
+            REMOVE_DATA
+        } else if let Some(percent) = high(space.needed_percent()) {
             found.fact(format!(
                 "job {job} takes {percent} % of its limit of {limit}"
             ));
+            REMOVE_DATA
+        } else if high(space.percent()).is_some() {
+            found.fact(format!(
+                "job {job} takes {} of its limit of {limit} with its old history, so the limit \
+                 shortens its retention window",
+                ByteSize(space.bytes)
+            ));
+            "raise its limit, or keep less history with --keep-bytes"
         } else {
-            if stat.bytes.saturating_mul(100) / max_bytes.max(1) >= TIGHT_PERCENT {
-                found.fact(format!(
-                    "job {job} takes {} of its limit of {limit} with its old history, so the \
-                     limit shortens its retention window",
-                    ByteSize(stat.bytes)
-                ));
-                found.command(
-                    "raise its limit, or keep less history with --keep-bytes",
-                    format!("dos-cluster job set --max-bytes SIZE {}", argument(job)),
-                );
-            }
             continue;
-        }
+        };
         found.command(
-            "remove files, bookmarks or workers (with --now) of the job, or raise its limit",
+            cure,
             format!("dos-cluster job set --max-bytes SIZE {}", argument(job)),
         );
     }

@@ -107,6 +107,17 @@ impl JobSpace {
     }
 }
 
+impl From<&pb::JobSpaceStat> for JobSpace {
+    fn from(stat: &pb::JobSpaceStat) -> Self {
+        Self {
+            bytes: stat.bytes,
+            old_bytes: stat.old_bytes.min(stat.bytes),
+            max_bytes: stat.max_bytes,
+            is_held_back: stat.is_held_back,
+        }
+    }
+}
+
 impl State {
     /// The limit that applies to a job, or the default limit.
     pub(crate) fn max_bytes(&self, job: Option<&JobName>) -> Option<u64> {

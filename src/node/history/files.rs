@@ -18,8 +18,9 @@ use crate::{
         wire::journal_from_pb,
     },
     domain::{
-        Journal, JournalKind, JournalRef, Offset, OffsetRange, State, history::Shared,
-        limits::TOO_MANY_READERS,
+        Journal, JournalKind, JournalRef, Offset, OffsetRange, State,
+        history::Shared,
+        limits::{SCRUB_BYTES_PER_SECOND, TOO_MANY_READERS},
     },
     env::time::{self, Duration, Instant},
     node::{
@@ -38,7 +39,6 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 const TAKEN_WITHIN: Duration = Duration::from_secs(120);
 /// Most memory for the indexes that one read of all files makes. Only volumes are indexed in advance.
 const INDEX_BYTES_MAX: u64 = 64 << 20;
-const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
 
 type Output = mpsc::Sender<Result<ReadFilesResponse, Status>>;
 

@@ -13,7 +13,7 @@ use crate::{
         Op, OpReader, Record,
         fold::{Bounds, Compactor, Progress, Unfoldable},
     },
-    domain::{Offset, OffsetRange},
+    domain::{Offset, OffsetRange, limits::SCRUB_BYTES_PER_SECOND},
     env::{
         task,
         time::{self, Duration},
@@ -22,7 +22,6 @@ use crate::{
 };
 
 const READ_BYTES: u64 = 1 << 20;
-const BYTES_PER_SECOND: u64 = 32 << 20;
 
 pub(super) async fn compare(
     scrub: Scrub,
@@ -81,7 +80,7 @@ async fn read(
     while let Some((_, bytes)) = read.next().await? {
         parts.push(bytes);
     }
-    let micros = to.since(range.from) * 1_000_000 / BYTES_PER_SECOND;
+    let micros = to.since(range.from) * 1_000_000 / SCRUB_BYTES_PER_SECOND;
     time::sleep(Duration::from_micros(micros)).await;
     Ok(parts)
 }
