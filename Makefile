@@ -233,7 +233,8 @@ cluster: build runner programs
 one: runner ## run the tests that match T=NAME
 	@[ -n '$(T)' ] || { echo 'name a test or a module, as in: make one T=run::slips' >&2; exit 2; }
 	@$(RUNNER) parts $$(printf 'one-%s ' $$($(RUNNER) kinds '$(T)'))
-one-library: rocksdb
+one-core one-server one-client: export RUSTC_WORKSPACE_WRAPPER = $(CURDIR)/.ci/layers/$(@:one-%=%)
+one-core one-server one-client one-library: rocksdb
 	@$(NEXTEST) --package dos-cluster --lib '$(T)'
 one-harness: rocksdb
 	@$(TEST) --lib --bins --test cost -E 'not package(=dos-cluster)' '$(T)'
@@ -248,11 +249,15 @@ runner-test: runner
 	$(LIMITED) python3 -B .ci/runner/test_runner.py
 
 # No warning with any set of features. First what a worker links, without the server and RocksDB, in a program of the first release.
+# Last, the layers that `make one` compiles alone.
 features:
 	@COMPONENTS=clippy .ci/packages
 	cargo clippy --locked -p dos-cluster-compat --lib -- -D warnings
 	set -e; for features in server rocksdb cli,planted-bugs; do \
 		cargo clippy --locked --lib --no-default-features --features $$features $(TEST_FEATURES) -- -D warnings; \
+	done
+	set -e; for layer in $(CURDIR)/.ci/layers/*; do \
+		RUSTC_WORKSPACE_WRAPPER=$$layer cargo check --locked --lib --profile test; \
 	done
 
 api-check: packages $(SEMVER_CHECKS) $(RELEASED_API)

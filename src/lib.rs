@@ -7,41 +7,43 @@
 //! The manual is in [`docs`]; begin with [the concepts](docs::concepts). The other modules are the server and its formats, which
 //! `src/README.md` explains.
 
-#[cfg(feature = "cli")]
+// Only `make one` sets `without_*`, to compile no layer above the one that it tests.
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod backup;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod ca;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 pub mod cli;
+#[cfg(not(without_client))]
 pub mod client;
 pub mod codec;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod console;
 // Pages for rustdoc. In a build they would compile the crate again whenever one of them changes.
 #[cfg(doc)]
 pub mod docs;
 pub mod domain;
 pub mod env;
-#[cfg(feature = "server")]
+#[cfg(all(feature = "server", not(without_client)))]
 pub mod gateway;
-#[cfg(feature = "server")]
+#[cfg(all(feature = "server", not(without_server)))]
 mod health;
-#[cfg(feature = "server")]
+#[cfg(all(feature = "server", not(without_server)))]
 pub mod node;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod operations;
 pub mod pb;
 mod planted;
 mod quote;
-#[cfg(feature = "server")]
+#[cfg(all(feature = "server", not(without_server)))]
 pub mod raft;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod rehearsal;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod run;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod ssh;
-#[cfg(feature = "server")]
+#[cfg(all(feature = "server", not(without_server)))]
 pub mod storage;
-#[cfg(feature = "cli")]
+#[cfg(all(feature = "cli", not(without_cli)))]
 mod tools;

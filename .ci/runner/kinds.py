@@ -13,6 +13,12 @@ ROOTS = {
     "csi": ["deploy/kubernetes/csi/src"],
     "sim": ["cluster-tests/sim/src"],
 }
+# The library's modules, from the bottom up. A layer compiles without those after it, and has a target `one-LAYER`.
+LAYERS = {
+    "core": {"codec", "domain", "env", "pb", "planted", "quote"},
+    "server": {"health", "node", "raft", "storage"},
+    "client": {"client", "gateway"},
+}
 # The beginning of a module in a file, its end, or a test that is not ignored.
 ITEM = re.compile(
     r"^(?:pub\S* )?mod (?P<module>\w+) \{|^\}|#\[(?:tokio::)?test\b(?:(?!#\[ignore).)*?\bfn (?P<test>\w+)",
@@ -31,7 +37,21 @@ def names(root: Path) -> Iterator[str]:
                 module = item["module"]
 
 
+def lowest_layer(tests: list[str]) -> str:
+    """Returns the smallest part of the library that has all these tests."""
+    missing = {it.partition("::")[0] for it in tests}
+    for layer, modules in LAYERS.items():
+        missing -= modules
+        if not missing:
+            return layer
+    return "library"
+
+
 def having(name: str, top: Path) -> list[str]:
-    found = [kind for kind, roots in ROOTS.items() if any(name in it for root in roots for it in names(top / root))]
+    found = []
+    for kind, roots in ROOTS.items():
+        if tests := [it for root in roots for it in names(top / root) if name in it]:
+            found.append(lowest_layer(tests) if kind == "library" else kind)
+
     # Only the library has tests whose names do not follow from their files.
     return found or ["library"]

@@ -100,6 +100,11 @@ class Runner(unittest.TestCase):
         for name, kind in ("run::check", "library"), ("run::slips", "cluster"), ("controller::failover", "csi"):
             self.assertEqual(kinds.having(name, HERE.parents[1]), [kind])
 
+    def test_a_unit_test_needs_no_layer_above_its_own(self) -> None:
+        for name, layer in ("codec::ops", "core"), ("raft::tests", "server"), ("client::restore", "client"):
+            self.assertEqual(kinds.having(name, HERE.parents[1]), [layer])
+        self.assertEqual(kinds.lowest_layer(["domain::a", "node::b"]), "server")
+
 
 if __name__ == "__main__":
     unittest.main()
