@@ -55,7 +55,9 @@ pub(crate) fn start(
     let client = client.reading_in(Some(wire::metadata::Background::Copy));
     match crashsafe::read(&rehearse.failures) {
         Ok(found) => results.recall(&String::from_utf8_lossy(&found.unwrap_or_default())),
-        Err(error) => tracing::warn!(%error, "the failures of earlier restore tests are not known"),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the results of earlier restore tests")
+        }
     }
     task::spawn(async move {
         // What a process has left that was killed.

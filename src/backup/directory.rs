@@ -72,7 +72,7 @@ pub(crate) async fn create(context: &Context, dir: &Path) -> Result<Manifest, Fa
         }
         if !failure.is_outage || is_over {
             let step = format!(
-                "{}, which continues from there",
+                "{}, which continues the unfinished backup",
                 super::command("create", dir.display())
             );
             return Err(failure.try_next(step));
@@ -131,7 +131,7 @@ fn prepare(dir: &Path) -> Result<fs::File, Failure> {
     let lock = fs::open(dir).map_err(|error| cannot("open", dir, &error))?;
     // Some shares cannot lock a directory. The check at the end still finds files that two commands have mixed.
     if !fs::lock_exclusive(&lock).unwrap_or(true) {
-        let message = format!("another command makes a backup in {}", dir.display());
+        let message = format!("another command is making a backup in {}", dir.display());
         return Err(Failure::refused(message));
     }
     let names = fs::list_content(dir).map_err(|error| cannot("list", dir, &error))?;
@@ -145,7 +145,7 @@ fn prepare(dir: &Path) -> Result<fs::File, Failure> {
         return Ok(lock);
     }
     let message = format!(
-        "{} is not empty: each backup has a directory of its own",
+        "{} is not empty: each backup needs a directory of its own",
         dir.display()
     );
     Err(Failure::refused(message).try_next("a new directory, such as one named after the day"))

@@ -67,9 +67,8 @@ impl From<BackupError> for Failure {
                 path,
                 source,
             }) => cannot(operation, path, source),
-            BackupError::Storage(StorageError::InUse { .. }) => {
-                Failure::refused(message).try_next("systemctl stop dos-cluster, or SIGTERM")
-            }
+            BackupError::Storage(StorageError::InUse { .. }) => Failure::refused(message)
+                .try_next("stop the server first: systemctl stop dos-cluster, or SIGTERM"),
             BackupError::Storage(_) => Failure::error(message),
         }
     }

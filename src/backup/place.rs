@@ -172,9 +172,11 @@ impl Place {
             };
             if format != kind.name_and_format().1 && (kind, format) != (Kind::Archive, LISTS_FORMAT)
             {
-                return Err(Failure::refused(format!("{self} has format {format}"))
-                    .try_next("a newer dos-cluster")
-                    .into());
+                return Err(Failure::refused(format!(
+                    "{self} has format {format}, which this release cannot read"
+                ))
+                .try_next("a newer dos-cluster")
+                .into());
             }
             found.push((kind, id.into()));
         }

@@ -44,7 +44,7 @@ impl Key {
         {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                 return Err(Failure::refused(format!(
-                    "{} exists, and backups may need it",
+                    "{} exists, and is not overwritten because backups may need it",
                     path.display()
                 ))
                 .try_next("another file"));
@@ -83,7 +83,10 @@ impl Key {
                 "{} is not a key: a key is one line of 64 hexadecimal digits",
                 path.display()
             ))
-            .try_next("dos-cluster backup keygen FILE, for a new prefix")
+            .try_next(
+                "dos-cluster backup keygen FILE, which writes a new key to FILE; existing \
+                 encrypted backups and archives still need their original key",
+            )
         })
     }
 

@@ -116,7 +116,9 @@ impl Source {
             Ok(client.record_backup(at_unix_ms, restored).await?)
         };
         if let Err(Failure { message, .. }) = recorded.await {
-            let note = format!("note: `status` and the metrics will not show this: {message}");
+            let note = format!(
+                "note: `status` and the metrics will not show this backup or restore: {message}"
+            );
             context.output.talk(&note);
         }
     }

@@ -122,7 +122,7 @@ impl Authority {
             all.find(|(_, ca)| *ca.public_key().subject_public_key.data == *key.public_key_raw());
         found.ok_or_else(|| {
             anyhow!(
-                "the CA's key in {} belongs to no certificate in its {CA_FILE}",
+                "the CA's key in {} belongs to no certificate in that directory's {CA_FILE}",
                 self.dir.display()
             )
         })
@@ -141,7 +141,8 @@ impl Authority {
             .filter(|(_, name)| name.starts_with("dos-cluster CA"));
         names.with_context(|| {
             format!(
-                "the CA in {} was not made by `certs create`: issue with the tool that made it",
+                "the CA in {} was not made by `certs create`: issue certificates with the tool \
+                 that made that CA",
                 self.dir.display()
             )
         })
@@ -158,7 +159,7 @@ impl Authority {
             return Ok(());
         }
         let message = format!(
-            "cannot renew {}: it was not issued in {}",
+            "cannot renew {}: it was not issued in {}, the CA's directory",
             path.display(),
             self.dir.display()
         );

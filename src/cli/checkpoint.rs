@@ -421,7 +421,7 @@ async fn await_line(context: &Context, job: &JobName, id: CheckpointId) -> Resul
         true => "the job has no worker that makes checkpoints".to_owned(),
         false => format!("these workers lack it: {}", late.join(", ")),
     };
-    let mut message = format!("checkpoint {id} of job {job} is not reached after {after}: {why}");
+    let mut message = format!("checkpoint {id} of job {job} was not reached within {after}: {why}");
     if answer.discarded_at > 0 {
         message += "; a rollback has discarded an earlier checkpoint with this id";
     }

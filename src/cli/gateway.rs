@@ -102,7 +102,7 @@ impl GatewayCommand {
         let _serving = metrics_listener.serve(move || metrics::text(&registry));
         if let Err(failure) = context.output.show(&listening, Listening::text) {
             // Workers need the gateway, whoever reads this.
-            tracing::info!(why = failure.message, "nobody was told the address");
+            tracing::info!(why = failure.message, "cannot print the gateway's address");
         }
         tokio::select! {
             () = stop => {}
@@ -145,7 +145,8 @@ async fn bind(address: &str) -> Result<TcpListener, Failure> {
     let bound = net::bind(address).await;
     bound.map_err(|error| {
         let next = if error.kind() == ErrorKind::AddrInUse {
-            "another --listen, or none of this: a node or another gateway of this machine probably serves legacy workers there"
+            "another --listen; but this gateway may be unnecessary, since a node or another \
+             gateway of this machine probably serves legacy workers there"
         } else {
             "another --listen"
         };
@@ -207,7 +208,8 @@ pub(super) async fn stop_in_order(gateway: Gateway) -> Result<Exit, Failure> {
     Err(Failure::new(
         Exit::Timeout,
         format!(
-            "stopped after {within} with bytes of legacy workers that are not durable; the workers send them again"
+            "stopped after waiting {within}, but some bytes from legacy workers are not durable; \
+             the workers will send them again"
         ),
     ))
 }

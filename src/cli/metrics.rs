@@ -51,7 +51,8 @@ pub(super) async fn bind(
     let is_guarded = auth.map_or(context.identity.is_some(), |auth| auth != HttpAuth::None);
     if is_guarded && !address.ip().is_loopback() {
         let message = format!(
-            "cannot serve metrics on {address}: only nodes can ask for a viewer's certificate"
+            "cannot serve metrics on {address}: this command cannot check client certificates \
+             (only nodes can), so anyone could read the metrics"
         );
         return Err(Failure::usage(message).try_next(format!(
             "{flag} 127.0.0.1:PORT, or --http-auth none to show them to everybody"

@@ -191,7 +191,7 @@ fn check_behind(node: &StoppedNode, other: &StoppedNode) -> Result<(), Failure> 
     }
     if other.position() > node.position() {
         let message = format!(
-            "{there} has more: its newest entry is {}, that of {here} is {}",
+            "{there} has more of the log: its newest entry is {}, while that of {here} is {}",
             other.position(),
             node.position()
         );
@@ -206,9 +206,8 @@ fn failure(error: &RecoverError) -> Failure {
         RecoverError::NoNode(_) | RecoverError::Untrusted(_) | RecoverError::NotAMember { .. } => {
             Failure::refused(error.to_string())
         }
-        RecoverError::Storage(StorageError::InUse { .. }) => {
-            Failure::refused(error.to_string()).try_next("systemctl stop dos-cluster, or SIGTERM")
-        }
+        RecoverError::Storage(StorageError::InUse { .. }) => Failure::refused(error.to_string())
+            .try_next("stop the server first, with `systemctl stop dos-cluster` or SIGTERM"),
         RecoverError::Storage(StorageError::Io {
             operation,
             path,

@@ -50,7 +50,8 @@ pub(super) async fn remove(
     stat: &pb::WorkerStat,
     removal: &RemovalArguments,
 ) -> Result<(WorkerRef, Option<u64>), Failure> {
-    let worker = worker_from_pb(stat.worker.clone()).context("the answer names no worker")?;
+    let worker = worker_from_pb(stat.worker.clone())
+        .context("the server's response does not name the worker")?;
     let options = RemoveOptions {
         expected_epoch: Some(Epoch(stat.epoch)),
         at_once: removal.now,

@@ -201,7 +201,7 @@ fn fatal(fault: &Fault) -> Failure {
                 ErrorKind::PermissionDenied => {
                     "only root may use a port below 1024: choose another"
                 }
-                _ => "check the name: it must be known, and mean this machine",
+                _ => "check the name: it must resolve to an address of this machine",
             };
             Failure::error(format!("{message}; {next}")).try_next(format!("another --{flag}"))
         }
@@ -228,7 +228,8 @@ async fn run_until(
             Ok(()) => Ok(Exit::Done),
             Err(fault) => Err(fatal(&fault)),
         },
-        () = hurry => Err(Failure::error("stopped by a second signal before the drain had ended; nothing acknowledged is lost")),
+        () = hurry => Err(Failure::error("stopped by a second signal before the graceful shutdown \
+            had finished; nothing acknowledged is lost")),
     }
 }
 

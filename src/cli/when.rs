@@ -53,7 +53,7 @@ fn parse(
         Some(seconds) => {
             let time = seconds.parse().ok().map(Timestamp::from_second);
             time.and_then(Result::ok)
-                .ok_or("after @ come the seconds since 1970")?
+                .ok_or("@ must be followed by the seconds since 1970")?
         }
         None if humantime::parse_duration(&text).is_ok() => {
             return Err(format!("that is a length of time: write '{text} ago'"));
@@ -103,7 +103,7 @@ fn on_the_clock(
             found.unambiguous().map_err(|error| error.to_string())
         }
         AmbiguousOffset::Gap { .. } => Err(format!(
-            "there was no {civil} here, because the clocks were put forward"
+            "{civil} does not exist in the local time zone, because the clocks were put forward"
         )),
         AmbiguousOffset::Fold { before, after } => Err(format!(
             "{civil} came twice here, because the clocks were put back: write {civil}{before} for the first, or {civil}{after}"
@@ -207,7 +207,7 @@ pub(super) fn bookmark(text: &str) -> Result<String, String> {
 pub(super) fn at(text: &str) -> Result<At, String> {
     if let Some(position) = text.strip_prefix(POSITION) {
         let position = position.parse().map_err(|_| {
-            format!("after {POSITION} comes a number, as `worker changes` prints it")
+            format!("{POSITION} must be followed by a number, as `worker changes` prints it")
         })?;
         return Ok(At::Time(When::Position(position)));
     }

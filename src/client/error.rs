@@ -129,7 +129,7 @@ pub enum ClientError {
     /// There was no answer in time, or the connection broke before the answer.
     #[error("cannot {what}: no answer within {after:.1?} ({tried}){}", match .effect {
         Effect::None => "; nothing was changed",
-        Effect::Unknown => "; it may have been carried out: read the state before trying again",
+        Effect::Unknown => "; the request may have been carried out: check that before trying again",
     })]
     Timeout {
         /// The call, as verb and object.
@@ -145,7 +145,7 @@ pub enum ClientError {
     /// have carried the call out.
     #[error("cannot {what}: {reason}{}", match .effect {
         Effect::None => "",
-        Effect::Unknown => "; it, or part of it, may have been carried out: read the state before trying again",
+        Effect::Unknown => "; the request, or part of it, may have been carried out: check that before trying again",
     })]
     Failed {
         /// The call, as verb and object.
@@ -218,7 +218,8 @@ pub enum ClientError {
     },
     /// The end of the journal was cut off during a read, so bytes that were read already may be gone.
     #[error(
-        "journal {journal} was cut while it was read (a rollback, a takeover, a truncation or a removal): read it again from the start"
+        "journal {journal} was cut while it was read (by a rollback, a takeover, a truncation or a \
+         removal): read it again from the start"
     )]
     JournalCut {
         /// The journal.
@@ -227,7 +228,10 @@ pub enum ClientError {
     /// A reopened append stream found a tail that its own bytes cannot explain: the cluster broke a promise, or somebody else
     /// wrote.
     #[error(
-        "the append stream of journal {journal} cannot go on: the cluster's tail is {tail}, but {durable} was acknowledged as durable and {sent} was sent; keep the local files: if the cluster was recovered or restored from a backup, restart the worker, which sends the rest again; if not, find out who else writes"
+        "the append stream of journal {journal} cannot go on: the journal ends at offset {tail} in \
+         the cluster, but {durable} bytes were acknowledged as durable and {sent} were sent; keep \
+         the local files. If the cluster was recovered or restored from a backup, restart the \
+         worker, which sends the rest again. If not, find out who else writes to the journal"
     )]
     TailMismatch {
         /// The journal.
@@ -257,7 +261,8 @@ pub enum ClientError {
     },
     /// The append stream was closed or dropped; in the second case, bytes that it had sent may still arrive.
     #[error(
-        "the append stream of journal {journal} is closed, and what it had sent may still arrive: open it again"
+        "the append stream of journal {journal} is closed, though bytes already sent may still \
+         reach the cluster: open the journal again"
     )]
     Closed {
         /// The journal.

@@ -16,8 +16,9 @@ use crate::{
 };
 
 /// A server on another port than the clients', or of another version, gives no helpful reason itself.
-const NO_SUCH_CALL: &str = "what answers there does not know this call: is it the client port of a node (7420 by default; 7421 is \
-                            for members, 7422 for HTTP), and of this version?";
+const NO_SUCH_CALL: &str = "the server at that address does not know this call: check that this is \
+    the client port of a node (7420 by default; 7421 is for members, 7422 for HTTP), and that the \
+    node runs this version";
 
 /// Why an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -186,7 +186,7 @@ impl Client {
     ) -> Result<Self, ClientError> {
         let credentials = Credentials::load(identity.as_ref(), None);
         let credentials = credentials.map_err(|why| ClientError::BadRequest {
-            what: "make a client".into(),
+            what: "create a client".into(),
             why,
         })?;
         if let Some(warning) = tls::exposed_key(identity.as_ref()) {
@@ -203,7 +203,7 @@ impl Client {
             .collect::<Result<_, _>>()?;
         if endpoints.is_empty() {
             return Err(ClientError::BadRequest {
-                what: "make a client".into(),
+                what: "create a client".into(),
                 why: "no endpoint is given: name at least one node, as HOST:PORT".into(),
             });
         }

@@ -29,8 +29,9 @@ const QUORUM_SILENCE: Duration = Duration::from_secs(2);
 /// A sync that takes longer is slow.
 const SYNC_MAX: Duration = Duration::from_millis(200);
 
-const SLOW_DISKS: &str = "it leads and a majority follows it, but too few members have synced the entry: either their \
-                          disks are slow (see `dos_log_sync_seconds`), or one is still catching up (see `dos-cluster status`)";
+const SLOW_DISKS: &str = "it leads and a majority follows it, but too few members have synced the \
+    write: either their disks are slow (see `dos_log_sync_seconds`), or one is still catching up \
+    (see `dos-cluster status`)";
 
 /// The last answers of all nodes, and when they came.
 pub(super) type Look = Option<(Instant, Arc<Vec<StatusAnswer>>)>;
@@ -225,7 +226,7 @@ impl Client {
             return Reason::Unknown;
         }
         let missing = if silent.is_empty() {
-            "all nodes known answer, but no leader has a majority behind it".to_owned()
+            "all known nodes answer, but no leader has a majority behind it".to_owned()
         } else {
             format!("no answer from {}", silent.join(", "))
         };

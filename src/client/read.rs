@@ -125,11 +125,13 @@ impl NodeRead {
         use pb::read_response::Response;
         let Some(Response::Header(header)) = first.and_then(|answer| answer.response) else {
             return Err(Failure::bad_answer(
-                "the read did not begin with its header",
+                "its response does not begin with a header",
             ));
         };
         let Some(stat) = &header.stat else {
-            return Err(Failure::bad_answer("the read's header lacks the journal"));
+            return Err(Failure::bad_answer(
+                "its response does not include the journal's status",
+            ));
         };
         let to = range.to.unwrap_or(Offset(stat.tail));
         Ok(Self {
@@ -156,7 +158,7 @@ impl NodeRead {
             }
             let (at, to) = (self.at, self.to);
             return Err(Failure::lost(format!(
-                "the read ended at {at}, before {to}"
+                "the response ended at offset {at} instead of {to}"
             )));
         };
         let Some(pb::read_response::Response::Data(data)) = answer.response else {
@@ -183,7 +185,7 @@ fn check_piece(data: &pb::ReadData, at: Offset, to: Offset) -> Result<(), Failur
     let bytes = u64::try_from(data.data.len()).unwrap_or(u64::MAX);
     if bytes > to.since(at) {
         return Err(damaged(format!(
-            "{bytes} bytes at {at} pass the end of the range, {to}"
+            "the server sent {bytes} bytes at offset {at}, but the requested range ends at {to}"
         )));
     }
     if crc32c::crc32c(&data.data) != data.crc32c {

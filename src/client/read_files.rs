@@ -96,7 +96,7 @@ impl<'a> FilesReader<'a> {
             {
                 Some(Some(Ok(message))) => decode(message),
                 Some(Some(Err(status))) => Err(Failure::of(&status)),
-                Some(None) => Err(Failure::lost("the answer has ended early")),
+                Some(None) => Err(Failure::lost("the response ended early")),
                 None => Err(Failure::timeout(self.plan.timeout)),
             };
             let mut failure = match answer {

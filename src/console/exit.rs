@@ -187,7 +187,7 @@ pub(crate) async fn or_what_is_there(client: &Client, error: ClientError) -> Fai
     failure.after(&match ids.as_slice() {
         [] => "it has none".to_owned(),
         [only] => format!("it has {only} only"),
-        [first, .., last] => format!("it has {}, from {first} to {last}", ids.len()),
+        [first, .., last] => format!("it has {} checkpoints, from {first} to {last}", ids.len()),
     })
 }
 

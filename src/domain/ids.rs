@@ -22,7 +22,7 @@ pub enum NameError {
         bytes: usize,
     },
     /// The name contains `/`, NUL or another control character.
-    #[error("{what} name {name:?} holds {found:?}: '/' and control characters are not allowed")]
+    #[error("{what} name {name:?} contains {found:?}: '/' and control characters are not allowed")]
     BadCharacter {
         /// The kind of name: job, worker or journal.
         what: &'static str,

@@ -104,7 +104,7 @@ impl Lease {
             .filter(|it| self.is_outdated(it))
         {
             return Some(format!(
-                "{} runs the program, but has another deploy than the current one",
+                "{} runs the program, but not from the current deploy",
                 holder.host
             ));
         }
@@ -117,7 +117,7 @@ impl Lease {
             .max_by_key(|it| self.is_outdated(it))?;
         let how = match self.is_outdated(standby) {
             true => "has missed a deploy, so it does not take over",
-            false => "has a later deploy than the program",
+            false => "has a later deploy than the running program",
         };
         Some(format!("{} {how}", standby.host))
     }
@@ -215,8 +215,9 @@ impl State {
                 if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) =>
             {
                 Some(format!(
-                    "it has all files of a worker of `dos-cluster run`. To free space, remove files in the mount \
-                 or lower `job set --keep-bytes`; `worker rm {}` removes the worker",
+                    "the journal holds all files of a worker of `dos-cluster run`. To free space, \
+                     remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` \
+                     removes the worker",
                     journal.owner
                 ))
             }

@@ -121,7 +121,8 @@ pub enum Rejected {
     },
     /// Another writer was opened since the caller looked.
     #[error(
-        "journal {journal} was opened for writing meanwhile: its newest writer is {newest}, not {over}; read its state again"
+        "journal {journal} was opened for writing meanwhile: its newest writer is {newest}, not \
+         {over}; read the journal's status again"
     )]
     OpenedMeanwhile {
         /// The journal.
@@ -162,7 +163,7 @@ pub enum Rejected {
         bytes_max: u64,
     },
     /// There are as many as allowed already.
-    #[error("too many {what}: {count_max} are there already, which is the limit")]
+    #[error("too many {what}: there are {count_max} already, which is the limit")]
     TooMany {
         /// The thing that there are too many of: one of [`what`].
         what: &'static str,
@@ -238,7 +239,8 @@ pub enum Rejected {
     },
     /// The worker's addresses were changed since the caller read them.
     #[error(
-        "the endpoint of worker {worker} is at generation {current}, not {expected}: `dos-cluster endpoint get {worker}` shows it; set it from there"
+        "the endpoint of worker {worker} is at generation {current}, not {expected}: `dos-cluster \
+         endpoint get {worker}` shows it; then set it again, expecting that generation"
     )]
     StaleEndpoint {
         /// The worker.
@@ -269,7 +271,8 @@ fn fenced(worker: &WorkerRef, held: Epoch, current: Epoch, succession: &Takeover
     let at = moment(*at_unix_ms);
     let cure = match held.era() < current.era() {
         true => {
-            "the cluster was restored or recovered since, and may lack its last writes: restart the worker if it has a local journal, or else roll its job back"
+            "the cluster was restored or recovered since, and may lack the worker's last writes: \
+             restart the worker if it has a local journal, or else roll its job back"
         }
         false => "stop this instance, or restore it into a new directory",
     };

@@ -150,7 +150,8 @@ pub(crate) fn keeping_locks<R: Send, M>(
             WARNED.call_once(|| {
                 tracing::warn!(
                     "checkpoints release this process's fcntl locks on the worker's files, because \
-                     close_range and unshare both fail ({error}); let no other process open them"
+                     close_range and unshare both fail ({error}); let no other process open those \
+                     files"
                 );
             });
         }

@@ -137,7 +137,7 @@ pub enum QueueError {
     #[error("the queue is full")]
     Full,
     /// The worker has ended.
-    #[error("the worker has ended")]
+    #[error("the background task has ended")]
     Ended,
 }
 

@@ -124,7 +124,7 @@ pub(super) async fn get(
     let (from, bytes) = range(tail, offset, size);
     let Some(header) = legacy::data_header(bytes) else {
         return Err(Ended::Refused(format!(
-            "{bytes} bytes of journal {journal} are more than a reply holds"
+            "{bytes} bytes of journal {journal} do not fit in one reply"
         )));
     };
     if bytes == 0 {

@@ -66,7 +66,7 @@ impl Drop for HeldImage {
 
 fn remove(dir: &Path) {
     if let Err(error) = fs::unless_missing(fs::remove_dir_all(dir)) {
-        tracing::warn!(dir = %dir.display(), %error, "cannot remove the image of a backup; the next start does");
+        tracing::warn!(dir = %dir.display(), %error, "cannot remove the image of a backup; it is removed at this node's next start");
     }
 }
 

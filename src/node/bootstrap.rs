@@ -58,7 +58,7 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
         .security
         .dialer()
         .channel(address, Default::default())
-        .map_err(|e| peer(format!("no host:port: {e}")))?;
+        .map_err(|e| peer(format!("the address is not a host:port: {e}")))?;
     net::await_name(address, STEP_WITHIN).await;
     let mut client = ClusterClient::new(channel);
     let status = match time::timeout(STEP_WITHIN, client.status(pb::StatusRequest {})).await {
@@ -152,7 +152,7 @@ async fn try_adopt(
             let member = response
                 .into_inner()
                 .member
-                .ok_or_else(|| peer("an empty answer".to_owned()))?;
+                .ok_or_else(|| peer("the node sent an empty answer".to_owned()))?;
             let member = Member::from(member);
             member.check()?;
             Ok(member)
@@ -160,7 +160,7 @@ async fn try_adopt(
         Ok(Err(status)) => Err(match detail_of(&status).as_ref().and_then(ErrorCode::of) {
             Some(code @ (ErrorCode::InitUnderWay | ErrorCode::AlreadyFormed)) => {
                 let found = context.links.probe(&candidate.peer_address).await;
-                let cluster = found.map_or_else(|_| "another one".to_owned(), cluster_of);
+                let cluster = found.map_or_else(|_| "(id unknown)".to_owned(), cluster_of);
                 if code == ErrorCode::AlreadyFormed {
                     NodeError::AlreadyFormed { address, cluster }
                 } else {
@@ -176,7 +176,7 @@ async fn try_adopt(
 /// The name, for messages, of the cluster that a node belongs to.
 fn cluster_of(found: pb::ProbeResponse) -> String {
     <[u8; 16]>::try_from(&found.cluster_id[..]).map_or_else(
-        |_| "another one".to_owned(),
+        |_| "(id unknown)".to_owned(),
         |id| ClusterId(u128::from_be_bytes(id)).to_string(),
     )
 }
@@ -238,7 +238,7 @@ pub(super) async fn init(
         .any(|candidate| candidate.incarnation == context.incarnation())
     {
         return Err(bad(format!(
-            "the node asked, {}, is not among them",
+            "the list must include the node that received this request, {}",
             context.addresses.client
         )));
     }
@@ -290,8 +290,9 @@ fn check_address_is_free(group: &Group, waiting: &Candidate) -> Result<(), NodeE
     match holder {
         None => Ok(()),
         Some(Member { node, .. }) => Err(NodeError::Refused(format!(
-            "{} is the address of member {node}, but the node there is another one with an empty data directory; if {node}'s disk \
-             was wiped or replaced, remove it first: dos-cluster member remove {node}",
+            "{} is the address of member {node}, but the node there is a different one, with an \
+             empty data directory; if {node} had its disk wiped or replaced, remove it first: \
+             dos-cluster member remove {node}",
             waiting.client_address
         ))),
     }
@@ -438,9 +439,10 @@ pub(super) async fn refuse_a_copy(
             && there.cluster_id[..] == identity.cluster.0.to_be_bytes()
         {
             return Err(Fault::Copy(format!(
-                "{} of cluster {} is running at {address} already, so one of the two data directories is a copy; if that is {}, start \
-                 this node with an empty one and admit it with `dos-cluster join`; if it is the one at {address}, stop the node there, \
-                 empty its directory, and start this node again",
+                "{} of cluster {} is running at {address} already, so one of the two data \
+                 directories is a copy. If the copy is {}, start this node with an empty \
+                 directory and admit it with `dos-cluster join`. If the copy is the one at \
+                 {address}, stop the node there, empty its directory, and start this node again",
                 identity.node,
                 identity.cluster,
                 context.config.data_dir.display()

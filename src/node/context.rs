@@ -299,9 +299,11 @@ impl NodeContext {
 
     /// Recovers the group from the disk and makes the node active.
     pub(super) async fn activate(self: &Arc<Self>) -> Result<Arc<ActiveNode>, Fault> {
-        let identity = self
-            .identity()
-            .ok_or_else(|| Fault::Failed("it has no identity to recover".to_owned()))?;
+        let identity = self.identity().ok_or_else(|| {
+            Fault::Failed(
+                "its data directory has no identity, so it cannot start as a member".to_owned(),
+            )
+        })?;
         self.set_phase(Phase::Starting);
         tracing::info!(node = %identity.node, cluster = %identity.cluster, "reading the log and the state");
         let stores = self.stores().await?;
@@ -462,7 +464,7 @@ impl NodeContext {
             },
             Ok(None) => fault,
             Err(error) => {
-                tracing::warn!(%error, "cannot start a refill from the other members");
+                tracing::warn!(%error, "cannot prepare to fetch this node's data again from the other members");
                 fault
             }
         }
@@ -538,7 +540,8 @@ impl NodeContext {
         self.set_phase(Phase::Failed(match ordered.await {
             Ok(()) => {
                 format!(
-                    "{why}; its next start {fate}, and fetches both again from the other members"
+                    "{why}; at its next start, this node {fate}, and fetches both again from the \
+                     other members"
                 )
             }
             Err(error) => format!("{why}, and that cannot be repaired: {error}"),
@@ -561,7 +564,8 @@ impl NodeContext {
             };
             tokio::select! {
                 reason = self.gate.closed() => {
-                    return format!("{reason}; nothing acknowledged is lost while a majority lives");
+                    return format!("{reason}; nothing acknowledged is lost while a majority of \
+                        the members survives");
                 }
                 why = raft => {
                     // A group that is stopped to be started under another identity has not failed.

@@ -32,10 +32,10 @@ impl NodeContext {
         let needs_majority = !end.is_certain || matches!(error, StorageError::Io { .. });
         if needs_majority && !Box::pin(self.are_others_healthy(identity)).await {
             return Err(Fault::Failed(format!(
-                "the log file {} is corrupt: {why}; this node may have lost its vote or its last \
-                 entries, so it replaces its log only while a majority is healthy without it; \
-                 start the other members, then this node; if no majority is left, use \
-                 `dos-cluster recover`",
+                "the log file {} is corrupt: {why}. This node may have lost its vote or its last \
+                 entries, so it replaces its log only while the other members form a healthy \
+                 majority. First start the other members, then this node. If no majority is left, \
+                 use `dos-cluster recover`",
                 path.display()
             )));
         }

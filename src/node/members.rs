@@ -201,10 +201,12 @@ fn check_majority(
         |voter: &NodeId| silent.contains(voter) && !status.member(*voter).is_some_and(is_there);
     let next = match status.voters().filter(is_down).count() {
         0 => "see `dos-cluster status` for a disk that hangs, and try again",
-        down if down * 2 < status.voters().count() => "bring it back, or remove it first",
+        down if down * 2 < status.voters().count() => {
+            "bring back the voter that is down, or remove it first"
+        }
         _ => {
-            "bring one of them back; if they are lost for good, run `dos-cluster recover` on this node's data directory, which says \
-             what may be lost"
+            "bring one of them back; if they are lost for good, run `dos-cluster recover` on this \
+             node's data directory; that command says what may be lost"
         }
     };
     let missing = match missing.as_slice() {

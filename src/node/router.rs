@@ -247,7 +247,7 @@ impl Router {
                 Ok(Some(Attempt::Again)) => {}
                 Ok(None) if abandoned == Abandoned::Again => {}
                 Ok(None) => {
-                    let why = "another was elected before it answered".to_owned();
+                    let why = "a new leader was elected before the old one answered".to_owned();
                     return Err(NodeError::LeaderLost { why });
                 }
                 Err(_) => {

@@ -94,7 +94,8 @@ pub enum NodeError {
     },
     /// A list is longer than one answer may be.
     #[error(
-        "the list is longer than the {} MiB of one answer: ask for one job or one worker, or with a newer program, which takes it in parts",
+        "the list is longer than the {} MiB of one answer: ask for one job or one worker, or use \
+         a newer client, which fetches the list in parts",
         MESSAGE_BYTES_MAX >> 20
     )]
     ListTooLong,
@@ -119,7 +120,8 @@ pub enum NodeError {
     Storage(#[from] StorageError),
     /// The node belongs to a cluster already.
     #[error(
-        "{address} belongs to cluster {cluster} already: an init happens once, and a join takes a waiting node with an empty data directory (`dos-cluster status` shows the cluster)"
+        "{address} belongs to cluster {cluster} already: an init happens once, and a join needs a \
+         waiting node with an empty data directory (`dos-cluster status` shows the cluster)"
     )]
     AlreadyFormed {
         /// The node asked.
@@ -129,7 +131,8 @@ pub enum NodeError {
     },
     /// Another init or join is working with the same node.
     #[error(
-        "{address} was given to cluster {cluster} just now, by another init or join: wait for that, or try again in a few seconds"
+        "{address} was given to cluster {cluster} just now, by another init or join: wait for \
+         that command to finish, or try again in a few seconds"
     )]
     InitUnderWay {
         /// The node asked.
@@ -270,7 +273,7 @@ impl From<ProposeError> for NodeError {
         match error {
             ProposeError::NotLeader { .. } => Self::NoLeader {
                 after: Duration::ZERO,
-                missing: "this node does not lead".to_owned(),
+                missing: "this node is not the leader".to_owned(),
             },
             ProposeError::Lost => Self::LeaderLost {
                 why: "its log was overwritten by another leader's".to_owned(),
@@ -286,7 +289,7 @@ impl From<ProposeError> for NodeError {
             }),
             ProposeError::DiskFull(why) => Self::NoRoom { why },
             ProposeError::Stalled => Self::Overloaded {
-                what: "a disk under its log that hangs",
+                what: "a hanging disk under its Raft log",
             },
             ProposeError::Stopped(why) => Self::RaftStopped(why),
             ProposeError::Refused(why) => Self::Refused(why),

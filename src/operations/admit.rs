@@ -44,7 +44,7 @@ pub(crate) async fn admit(
         }) if phase == i32::from(Phase::Voter) => Ok(member),
         _ => {
             let message = format!(
-                "node {}: the cluster stopped reporting before it voted",
+                "node {}: the cluster stopped reporting progress before this node became a voter",
                 address
             );
             Err(undecided(address, Failure::new(Exit::Timeout, message)))
@@ -54,7 +54,7 @@ pub(crate) async fn admit(
 
 fn undecided(address: &str, failure: Failure) -> Failure {
     failure.try_next(format!(
-        "dos-cluster member list, to see whether {address} is there"
+        "dos-cluster member list, to see whether {address} is a member"
     ))
 }
 

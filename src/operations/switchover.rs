@@ -65,7 +65,10 @@ impl Switchover<'_> {
                     );
                 }
                 Some(SwitchoverStage::Cancelled) => {
-                    return Err(self.refusal(&format!("{silent} does not answer, is not ready, or runs release 0.1.0; nothing was stopped")));
+                    return Err(self.refusal(&format!(
+                        "{silent} did not agree in time: that host does not answer, is not ready, \
+                         or runs release 0.1.0; nothing was stopped"
+                    )));
                 }
                 Some(SwitchoverStage::Accepted) => silent = from,
                 Some(SwitchoverStage::Asked) => {}
@@ -99,7 +102,8 @@ impl Switchover<'_> {
                 Some(holder) if holder.id == step.to => has_arrived = true,
                 Some(holder) if holder.id != step.from => {
                     let message = format!(
-                        "the program was stopped, but does not run on {to}: {} has taken it",
+                        "the program was stopped, but does not run on {to}: {} has taken it over \
+                         instead",
                         holder.host
                     );
                     return Err(self.unfinished(Exit::Error, message));
@@ -107,7 +111,7 @@ impl Switchover<'_> {
                 None if has_arrived => {
                     return Err(self.unfinished(
                         Exit::Error,
-                        format!("the program has ended on {to} before it served"),
+                        format!("the program ended on {to} before it was ready to serve"),
                     ));
                 }
                 _ => {}
@@ -169,7 +173,7 @@ fn choose(
         (None, Some(wanted)) => Err(format!("it has no standby on {wanted:?}")),
         (None, None) => Err("it has no standby".into()),
         (Some(standby), _) if lease.is_outdated(&standby) => Err(format!(
-            "the standby on {} has missed a deploy; repeat that with this host",
+            "the standby on {} has missed a deploy; repeat the deploy with that host in --ssh",
             standby.host
         )),
         (Some(standby), _) if !standby.caught_up => {

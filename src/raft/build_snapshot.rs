@@ -134,7 +134,7 @@ impl SnapshotBuilder {
         let found = task::blocking(move || find_damage(&store, &doubted, promised.as_ref()));
         let Some((why, journal)) = found.await else {
             // Members of release 0.5.0 and older also refuse a file that they have resumed wrongly.
-            tracing::info!(dir = %image.dir().display(), "a snapshot that a member has refused is intact here");
+            tracing::info!(dir = %image.dir().display(), "a member refused a snapshot, but this node's copy of it is intact");
             image.refused_in_error();
             return Ok(());
         };

@@ -119,8 +119,9 @@ impl Clocks {
             let skew = humantime::format_duration(skew);
             (skew_ms >= SKEW_MS_MAX).then(|| {
                 format!(
-                    "clock skew: the clock of {node} is {skew} {way} {than}; one wrong clock expires nothing, but two can: \
-                     check its time service (NTP)"
+                    "clock skew: the clock of {node} is {skew} {way} {than}; one wrong clock \
+                     makes nothing expire early, but two can: check that node's time service \
+                     (NTP)"
                 )
             })
         };

@@ -61,7 +61,9 @@ impl Incoming {
         }
         let length = (&self.ahead[..]).get_u32_le() as usize;
         if length > HEAD_BYTES_MAX {
-            return Err(invalid(format!("a message of {length} bytes")));
+            return Err(invalid(format!(
+                "a replication message of {length} bytes is too large"
+            )));
         }
         let end = size_of::<u32>() + length;
         if !self.has(end).await? {
@@ -91,7 +93,9 @@ impl Incoming {
     /// members send payloads, and no more than fits a message.
     pub(super) async fn payloads(&mut self, bytes: usize) -> io::Result<Bytes> {
         if bytes > MESSAGE_BYTES_MAX {
-            return Err(invalid(format!("payloads of {bytes} bytes")));
+            return Err(invalid(format!(
+                "a replication message's payloads of {bytes} bytes are too large"
+            )));
         }
         let mut payloads = BytesMut::with_capacity(bytes);
         let here = bytes.min(self.ahead.len());
@@ -258,7 +262,9 @@ impl Handshake {
         let (mut incoming, outgoing) = halves(connection);
         let hello = async {
             if !incoming.has(1).await? || incoming.ahead.get_u8() != FIRST_BYTE {
-                return Err(invalid("it begins with another byte"));
+                return Err(invalid(
+                    "the connection does not begin with the replication protocol's first byte",
+                ));
             }
             incoming.message().await
         };
@@ -267,7 +273,8 @@ impl Handshake {
             .map_err(|_| io::ErrorKind::TimedOut)??;
         let header = hello.and_then(|hello| hello.header);
         Ok(Self {
-            header: header.ok_or_else(|| invalid("it does not say who it is"))?,
+            header: header
+                .ok_or_else(|| invalid("the peer did not identify itself in its first message"))?,
             incoming,
             outgoing,
         })

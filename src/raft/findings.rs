@@ -46,10 +46,16 @@ impl Group {
         };
         let next = match outside {
             Some(node) => format!(
-                "{node} takes no part, and its data is kept; to go on with that data, stop {node} and run `dos-cluster recover` on its \
-                 data directory; to give it up, run `dos-cluster member remove {node}`, and join the machine again with an empty one"
+                "{node} takes no part, and its data is kept; to go on with that data, stop {node} \
+                 and run `dos-cluster recover` on its data directory; to give it up, run \
+                 `dos-cluster member remove {node}`, and join the machine again with an empty data \
+                 directory"
             ),
-            None => "both are kept; once all members run, `dos-cluster status` shows which one has a majority".to_owned(),
+            None => {
+                "both histories are kept; once all members run, `dos-cluster status` shows which \
+                 one has a majority"
+                    .to_owned()
+            }
         };
         let others = others
             .iter()
@@ -125,8 +131,9 @@ impl Group {
         let slow = self.pings.slowness().join("; ");
         (!slow.is_empty()).then(|| {
             format!(
-                "{slow}; if that is to stay, raise `--timeout` of the clients and `request_timeout` of the servers, and their \
-                 `election_timeout` if no leader lasts"
+                "{slow}; if this is permanent, raise `--timeout` of the clients and \
+                 `request_timeout` of the servers, and also `election_timeout` if the leader keeps \
+                 changing"
             )
         })
     }

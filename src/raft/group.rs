@@ -430,7 +430,7 @@ impl Group {
             // Raft drops the responder only when it stops.
             let result = decided
                 .await
-                .map_err(|_| ProposeError::Stopped("it ended before it answered".to_owned()))?;
+                .map_err(|_| ProposeError::Stopped("the command got no answer".to_owned()))?;
             result.map_err(write_error).and_then(proposed)
         })
     }
@@ -504,9 +504,10 @@ impl Group {
         let leads = self.status().role == Role::Leader;
         let log_index = self.view.check().split_at().filter(|_| leads)?;
         Some(format!(
-            "the members' states differ from log index {log_index} or earlier on, and no majority agrees: nobody is refilled; compare what \
-             their journals hold with `dos-cluster journal read --stale` at each of them, remove those that are wrong and join them \
-             again empty"
+            "the members' states differ from log index {log_index} or earlier on, and no majority \
+             agrees: nobody is refilled. First compare their journals by running `dos-cluster \
+             journal read --stale` against each member. Then remove the members that are wrong, \
+             and join them again with empty data directories"
         ))
     }
 
@@ -590,7 +591,7 @@ impl Group {
                 return fatal.to_string();
             }
             if metrics.changed().await.is_err() {
-                return "its metrics ended".to_owned();
+                return "the Raft task ended without reporting a cause".to_owned();
             }
             // The metrics change with every entry; this need not wake up each time.
             time::sleep(FAILED_WITHIN).await;
@@ -729,8 +730,9 @@ fn check_known(since: ClusterVersion, in_force: ClusterVersion) -> Result<(), Pr
         return Ok(());
     }
     Err(ProposeError::Refused(format!(
-        "this needs version {since} of the cluster, which has {in_force}: it is raised by itself once every member runs a program \
-         that knows it, so upgrade them all and see that each is up"
+        "this needs version {since} of the cluster, which has {in_force}. The cluster's version \
+         rises automatically once every member runs a release that supports the new one: upgrade \
+         them all, and make sure that each is up"
     )))
 }
 
@@ -761,7 +763,8 @@ fn write_error(error: ClientWriteError<TypeConfig>) -> ProposeError {
             ProposeError::Membership(error.to_string())
         }
         ClientWriteError::PreconditionFailed(_) => ProposeError::Membership(
-            "another change came in between: see `dos-cluster member list`, and try again"
+            "another membership change was made at the same time: see `dos-cluster member list`, \
+             and try again"
                 .to_owned(),
         ),
     }

@@ -33,7 +33,7 @@ pub async fn make_image(group: &Group, dir: &Path) -> io::Result<LogId> {
 pub fn end_of_image(mark: Option<Bytes>) -> io::Result<LogId> {
     let mark = AppliedMark::decode(mark).map_err(io::Error::other)?;
     let last = mark.log_id.as_ref().map(log_id_to_wal);
-    last.ok_or_else(|| io::Error::other("nothing was applied before the image was made"))
+    last.ok_or_else(|| io::Error::other("the Raft snapshot is empty: it includes no log entry"))
 }
 
 /// The applied mark of an image that no cluster has made, and that has no members.

@@ -146,7 +146,7 @@ impl PeerClient {
     fn client(&self) -> Rpc<RaftClient<Channel>> {
         self.peers
             .client(&self.address())
-            .ok_or_else(|| unreachable("its address is invalid"))
+            .ok_or_else(|| unreachable("the member's address is invalid"))
     }
 
     /// The same, once the member is known to have this node's history.
@@ -238,7 +238,9 @@ impl PeerClient {
             return Some(Err(unreachable("another cluster has replaced this one")));
         }
         if self.promises.awaits_greetings() {
-            return Some(Err(unreachable("a member that is starting is waited for")));
+            return Some(Err(unreachable(
+                "this node waits for a starting member before it stands for election",
+            )));
         }
         self.promises.lost().map(|lost| Ok(lost.refusal()))
     }
@@ -304,7 +306,7 @@ pub(super) fn append_result(response: pb::RaftAppendResponse) -> Rpc<AppendResul
         })),
         Some(Wire::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote_of(Some(vote))?))),
         None => Err(RPCError::Network(NetworkError::from_string(
-            "an empty answer",
+            "the member's response to a replication request is empty",
         ))),
     }
 }
@@ -368,7 +370,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             };
             let has = first.prev_log_id.map_or(0, |id| id.index);
             if self.holds_back_corrupt_entries(has) {
-                return Err(unreachable("the entries that it needs are corrupt here"));
+                return Err(unreachable(
+                    "the log entries that the member needs are corrupt on this node",
+                ));
             }
             if first.entries.is_empty() {
                 let result = self.heartbeat(first, &option).await;
@@ -462,7 +466,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             closed = &mut cancel => return Err(StreamingError::Closed(closed)),
             () = purged_past(&mut purged, index) => {
                 tracing::info!(to = %self.target, index, "a snapshot takes too long to arrive; a newer one follows");
-                return Err(unreachable("the log after the snapshot is purged").into());
+                return Err(unreachable("the log entries after the snapshot were purged while it was being sent").into());
             }
             sent = sent => sent,
         };

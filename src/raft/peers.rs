@@ -145,8 +145,8 @@ impl PeerBook {
         let removed = |by| {
             let PeerIdentity { node, cluster, .. } = self.identity;
             format!(
-                "{node} was removed from cluster {cluster}, as {by} knows: start it with an empty data directory, and admit it with \
-                 `dos-cluster join`"
+                "{node} was removed from cluster {cluster}, according to {by}: start {node} with \
+                 an empty data directory, and admit it with `dos-cluster join`"
             )
         };
         said.replaced.clone().or_else(|| {
@@ -374,7 +374,8 @@ impl PeerBook {
         }
         if !is_of(me.cluster) {
             return refuse(format!(
-                "this is {} of cluster {}, but the message is for another cluster: check the addresses of both",
+                "this is {} of cluster {}, but the message is for another cluster: check the \
+                 member addresses of both clusters",
                 me.node, me.cluster
             ));
         }
@@ -386,9 +387,9 @@ impl PeerBook {
         let known = members.get(&from).map(|member| member.incarnation);
         if known.is_some_and(|incarnation| incarnation != header.from_incarnation) {
             return refuse(format!(
-                "{from} has another data directory than the one that joined: a wiped or foreign directory must not rejoin \
-                 under an old node id; cure: dos-cluster member remove {from}, then dos-cluster join with an empty data \
-                 directory"
+                "{from} has another data directory than the one that joined: a wiped or foreign \
+                 directory must not rejoin under an old node id; first run `dos-cluster member \
+                 remove {from}`, then `dos-cluster join` with an empty data directory"
             ));
         }
         Ok(from)
@@ -399,7 +400,8 @@ impl PeerBook {
 #[must_use]
 pub fn replaced(node: NodeId, lost: ClusterId, cluster: ClusterId) -> String {
     format!(
-        "cluster {lost} was given up, and its data recovered as cluster {cluster}: {node} of the old one must not come back; set \
-         its data directory aside, start it with an empty one, and admit it with `dos-cluster join`"
+        "cluster {lost} was given up, and its data recovered as cluster {cluster}: {node} of the \
+         old cluster must not come back; set its data directory aside, start the node with an \
+         empty one, and admit it with `dos-cluster join`"
     )
 }

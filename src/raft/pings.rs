@@ -368,7 +368,7 @@ impl Pings {
         };
         if self.of(from).fork().is_some() {
             return Err(Status::failed_precondition(format!(
-                "{from} has another history"
+                "the Raft log of {from} has diverged from this node's"
             )));
         }
         self.update(from, |known| {

@@ -163,13 +163,17 @@ impl fmt::Display for LostPromise {
             "{node} has acknowledged the log up to entry {acknowledged}"
         )?;
         match acknowledged > last {
-            true => write!(f, ", but has only {last} of it")?,
-            false => write!(f, " of a newer leader, and what it has is an older one's")?,
+            true => write!(f, ", but has only the entries up to {last}")?,
+            false => write!(
+                f,
+                " from a newer leader, but its log ends with an older leader's entries"
+            )?,
         }
         write!(
             f,
-            ": {LOSS_CAUSES}; it is brought up to date by a leader that has all of it, and votes for no other; if that does not \
-             happen, replace it: dos-cluster member remove {node}, then dos-cluster join with an empty data directory"
+            ": {LOSS_CAUSES}. It votes only for a member that has all those entries, and catches \
+             up from such a leader. If it does not catch up, replace it: first `dos-cluster member \
+             remove {node}`, then `dos-cluster join` with an empty data directory"
         )
     }
 }

@@ -260,7 +260,7 @@ async fn answer(
         match time::timeout(ANSWER_WITHIN, incoming.message()).await {
             Ok(answer) => return answer,
             Err(_) if was_out && window.is_out() && incoming.traffic.trickled() == trickled => {
-                let why = format!("no replication request is answered for {ANSWER_WITHIN:?}");
+                let why = format!("no replication request has been answered for {ANSWER_WITHIN:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, why));
             }
             Err(_) => {}

@@ -186,7 +186,7 @@ fn append_request(
         if entry.log_id.is_some_and(|id| id.index != next) {
             return Err(CodecError::field(
                 "entries",
-                "they do not follow each other",
+                "their log indexes are not consecutive",
             ));
         }
         next = next.saturating_add(1);
@@ -342,7 +342,9 @@ impl pb::raft_server::Raft for RaftService {
         let request = request.into_inner();
         self.peers.check(request.header.as_ref())?;
         let gone = fast_election::is_gone(&self.peers, NodeId(request.leader_id)).await;
-        let gone = gone.ok_or_else(|| Status::unavailable("its address is not known here yet"))?;
+        let gone = gone.ok_or_else(|| {
+            Status::unavailable("this node does not know the leader's address yet")
+        })?;
         Ok(Response::new(pb::LookForLeaderResponse { gone }))
     }
 
@@ -420,7 +422,7 @@ impl pb::raft_server::Raft for RaftService {
             .is_some_and(|id| id.leader_id > vote.leader_id)
         {
             return Err(Status::invalid_argument(
-                "the snapshot has a later term than its leader",
+                "the snapshot has a later term than the leader that sent it",
             ));
         }
         let received = self.receiver.receive(&manifest, &meta, chunks).await;

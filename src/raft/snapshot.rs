@@ -129,7 +129,7 @@ impl SnapshotHandle {
         for name in fs::list_dir(&self.inner.dir)? {
             let name = name
                 .into_string()
-                .map_err(|_| io::Error::other("a snapshot file's name is not text"))?;
+                .map_err(|_| io::Error::other("a snapshot file's name is not valid UTF-8"))?;
             let file = match known.get(&name) {
                 Some(file) => file.clone(),
                 None => {

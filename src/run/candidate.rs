@@ -160,9 +160,9 @@ impl<'a> Candidate<'a> {
         }
         let Host { client, worker, .. } = self.host;
         match client.open_worker(worker, Some(Epoch(stat.epoch))).await {
-            Ok(_) => self
-                .host
-                .note(format!("worker {worker} was removed, and is brought back")),
+            Ok(_) => self.host.note(format!(
+                "worker {worker} was removed, and this host is bringing it back"
+            )),
             // It has changed meanwhile, which the watch tells next.
             Err(error) if error.rejected().is_some() => return Ok(()),
             Err(error) => return Err(error),
@@ -326,12 +326,14 @@ impl<'a> Candidate<'a> {
                 format!("taking worker {worker} over from {host}, once its lease has run out")
             }
             (_, false) => {
-                format!("worker {worker} was last held by {host}; checking whether that is alive")
+                format!(
+                    "worker {worker} was last held by {host}; checking whether that host is alive"
+                )
             }
             (_, true) => format!("standing by for worker {worker}, which {host} holds"),
         };
-        let warning =
-            " (it has no --standby: if it is cut off, its program goes on, but cannot sync)";
+        let warning = " (that host has no --standby: if it is cut off, its program keeps running, but \
+             cannot sync)";
         self.host.note(step + if *guarded { "" } else { warning });
     }
 

@@ -136,7 +136,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         ClientError::unusable(
             dir,
             "it holds no volume of `dos-cluster run`",
-            "give the directory that was its --dir",
+            "give a directory that `run` has used as its --dir",
         )
     };
     if !fs::exists(dir).unwrap_or(true) {
@@ -144,7 +144,11 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     }
     let locked = Directory::lock(dir).await?;
     let locked = locked.map_err(|_| {
-        ClientError::unusable(dir, "`dos-cluster run` is using it", "stop that first")
+        ClientError::unusable(
+            dir,
+            "`dos-cluster run` is using it",
+            "stop that `run` first",
+        )
     })?;
     let volume = format::home_in(&locked.path);
     if LocalVolume::is_half_repaired(&volume) {

@@ -296,7 +296,7 @@ impl Shared {
             Ok(true) => {}
             // Only each file knows of its failed writes here, and the kernel may have forgotten those of an earlier process.
             Ok(false) if !is_settled => {
-                self.distrust(&"its file system cannot prove that earlier writes have succeeded")
+                self.distrust(&"the file system cannot confirm that earlier writes succeeded")
             }
             Ok(false) => {
                 if let Err((_, error)) = sync_each(&self.volume, |file| file.ctime() >= since) {

@@ -173,7 +173,10 @@ impl Parser {
 
     fn value_of(&mut self, name: &str) -> Result<&str, &'static str> {
         let found = self.values.iter().find(|it| it.0 == name);
-        let (_, value) = found.ok_or("this `${...}` is not expanded, because no earlier line has that name; set it there, or write the value out")?;
+        let (_, value) = found.ok_or(
+            "this `${...}` is not expanded, because no earlier line has that name; set the \
+             variable on an earlier line, or write the value out",
+        )?;
         self.expanded_bytes += value.len();
         (self.expanded_bytes <= FILE_BYTES_MAX)
             .then_some(value.as_str())
@@ -217,7 +220,7 @@ fn unescape(escaped: Option<char>) -> Result<char, &'static str> {
         Some('t') => Ok('\t'),
         Some(plain @ ('"' | '\\' | '$')) => Ok(plain),
         _ => Err(
-            r#"double quotes know only \n, \r, \t, \", \$ and \\; double the backslash, or use single quotes"#,
+            r#"double quotes allow only the escapes \n, \r, \t, \", \$ and \\; double the backslash, or use single quotes"#,
         ),
     }
 }

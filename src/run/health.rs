@@ -64,7 +64,7 @@ impl Health<'_> {
     /// a check.
     pub(super) async fn watch(&self, gate: &Gate, spared: &[Pid]) -> String {
         let (results, checked) = watch::channel(match self.run.check {
-            Some(_) => Err("its first run has not ended".into()),
+            Some(_) => Err("the first check has not finished yet".into()),
             None => Ok(ProgramStage::Stable),
         });
         let failed = async {
@@ -108,7 +108,7 @@ impl Health<'_> {
                 .flatten()
                 .reduce(|all, next| format!("{all}; {next}"));
             if of_ports.note(
-                closed.map(|why| format!("{why}, so its clients wait")),
+                closed.map(|why| format!("{why}, so the program's clients wait")),
                 SAY_AFTER,
             ) {
                 self.host.note("the program listens at its ports".into());

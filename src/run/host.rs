@@ -67,7 +67,8 @@ impl Host {
 
     pub(super) fn held_by(&self, holder: &pb::Runner) -> ClientError {
         self.refuse(format!(
-            "{} holds it; stop that, or use --take-over, or --standby on another host",
+            "{} holds it; stop that `run`, use --take-over to replace it, or use --standby on \
+             another host",
             holder.host
         ))
     }

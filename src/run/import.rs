@@ -73,8 +73,10 @@ impl Creation<'_> {
 
     fn on_both_sides(&self, name: &OsStr) -> ClientError {
         self.host.refuse(format!(
-            "it has data already, and {} has other files, such as {}; move those away, or import them as another worker",
-            self.run.dir.display(), name.display()
+            "it has data already, and {} has other files, such as {}; move those files away, or \
+             import them as another worker",
+            self.run.dir.display(),
+            name.display()
         ))
     }
 
@@ -121,8 +123,9 @@ impl Creation<'_> {
     fn differs(&self, original: &Path) -> ClientError {
         let (path, own) = (original.display(), self.directory.path.join(RUN_DIR));
         self.host.refuse(format!(
-            "{path} differs from what was imported; move back what is in {0}/{IMPORTED}, remove {0}, and import the files as another worker. \
-             To go on with the cluster's files instead, move that file away",
+            "{path} differs from what was imported; to keep it, first move back what is in \
+             {0}/{IMPORTED}, then remove {0}, and then import the files as another worker. To go \
+             on with the cluster's files instead, move that file away",
             own.display()
         ))
     }
@@ -229,7 +232,7 @@ impl Creation<'_> {
             volume,
             linked: HashMap::new(),
             refusal: match allows_xattrs {
-                _ if !self.run.import => Some("only --import takes attributes in"),
+                _ if !self.run.import => Some("extended attributes are copied only with --import"),
                 true => None,
                 false => Some(NO_XATTRS),
             },
@@ -398,7 +401,7 @@ impl Import {
             read_data(&file, |at, block| self.write(number, at, block))?;
             if inode_of(&file.metadata()?).changed != inode_of(found).changed {
                 return Err(io::Error::other(
-                    "it changed meanwhile; stop the program that writes it",
+                    "it changed during the import; stop the program that writes it",
                 ));
             }
         }

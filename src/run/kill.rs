@@ -97,7 +97,7 @@ impl PendingKill {
     async fn attempt(&self) -> io::Result<()> {
         let file = Locked(self.file.try_clone()?);
         if !fs::lock_exclusive(&file.0)? {
-            return Err(io::Error::other("an earlier attempt has not ended"));
+            return Err(io::Error::other("an earlier attempt is still running"));
         }
         if self.is_settled() {
             return Ok(());

@@ -297,7 +297,7 @@ impl Held {
             time::timeout(RELEASE_WITHIN, self.claim.report(report)).await,
             Ok(Ok(()))
         ) {
-            tracing::warn!("the cluster was not told how the program has ended");
+            tracing::warn!("could not report to the cluster how the program ended");
         }
     }
 

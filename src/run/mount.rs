@@ -32,7 +32,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const THREADS_MAX: usize = 4;
 const CURES: &str = "`run` needs FUSE.
   On a host: `modprobe fuse`. A user who is not root also needs the package fuse3 and access to /dev/fuse (mode 666), and must own the directory.
-  On Ubuntu 25.04 and later, for a user: allow the directory in /etc/apparmor.d/local/fusermount3, or choose one in /mnt or a home
+  On Ubuntu 25.04 and later, if you are not root: allow the directory in \
+   /etc/apparmor.d/local/fusermount3, or choose one in /mnt or in a home directory
   In Docker: --device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined
   In Kubernetes: a device plugin for /dev/fuse and the capability SYS_ADMIN, or `privileged: true`; a hostPath alone is not enough";
 

@@ -38,7 +38,8 @@ impl Program {
     pub(super) fn check(name: &Path, path: Option<OsString>, mount: &Path) -> io::Result<()> {
         if fs::read_link(Path::new("/proc/self"))? != Path::new(&std::process::id().to_string()) {
             return Err(io::Error::other(
-                "/proc is that of another PID namespace; mount this one's",
+                "/proc belongs to another PID namespace; mount a /proc for the namespace of this \
+                 process",
             ));
         }
         let places: Vec<PathBuf> = match path {

@@ -128,7 +128,8 @@ async fn prefetch(host: &Host, journal: &VolumeJournal, rewind: u64) -> Option<P
     fetched
         .inspect_err(|error| {
             host.note(format!(
-                "the files of the rewind are fetched once the program has ended: {error}"
+                "cannot fetch the files of the rewind in advance, so they will be fetched once the \
+                 program has ended: {error}"
             ))
         })
         .ok()

@@ -68,7 +68,8 @@ impl Seal {
             .err()
             .filter(|_| !std::mem::replace(&mut self.has_warned, true))
         {
-            tracing::warn!(%error, "the directory cannot be sealed, so it takes files that the cluster does not get while it is not mounted");
+            tracing::warn!(%error, "the directory cannot be sealed against writes; files that are \
+                written there while it is not mounted are not replicated");
         }
     }
 
@@ -76,7 +77,7 @@ impl Seal {
         if std::mem::take(&mut self.is_set)
             && let Err(error) = lift(&self.path, &self.bare)
         {
-            tracing::warn!(%error, "the directory stays sealed until the next start");
+            tracing::warn!(%error, "the directory stays sealed against writes until the next start");
         }
     }
 

@@ -62,11 +62,12 @@ impl ArchiveFlags {
         match (given, read_key(kept)?) {
             (Some(given), Some(old)) if given.id() != old.id() && !moves => {
                 Err(Failure::refused(format!(
-                    "{} has another key, which an archive may need",
+                    "{} has another key than --archive-key-file, and an archive may still need \
+                     that key",
                     kept.display()
                 ))
                 .try_next("a new prefix in --archive, to change the key")
-                .try_next("move that file to a safe place"))
+                .try_next("move the old key's file to a safe place"))
             }
             (given, old) => Ok(given.or(old)),
         }
@@ -134,7 +135,7 @@ impl Archive {
         match Location::try_from(PathBuf::from(target)).map_err(Failure::usage)? {
             Location::Directory(dir) if dir.is_relative() => {
                 return Err(Failure::usage(
-                    "--archive must be s3://BUCKET/PREFIX, or an absolute path of the servers",
+                    "--archive must be s3://BUCKET/PREFIX, or an absolute path on the servers",
                 ));
             }
             Location::Directory(_) => {}
@@ -187,7 +188,7 @@ impl Archive {
         {
             Err(failure) if failure.exit == Exit::Refused => return Err(failure),
             Err(failure) => context.output.warn(&format!(
-                "warning: {}; `dos-cluster status` will show whether the servers reach it",
+                "warning: {}; `dos-cluster status` will show whether the servers reach the archive",
                 failure.message
             )),
             Ok(None) if purpose == Purpose::Restore => {
@@ -301,7 +302,7 @@ impl Archive {
                 }
                 Some(old) if !unit::is_unedited(&old) && self.is_given => problems.add(
                     &machine.name,
-                    format!("{path} was edited, or is another key; move it to a safe place"),
+                    format!("{path} was edited, or holds another key; move it to a safe place"),
                 ),
                 Some(old) if !unit::is_unedited(&old) => {
                     machine.say(&format!("{path} differs, and stays as it is"))

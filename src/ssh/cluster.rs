@@ -63,7 +63,12 @@ impl Formed {
             _ => format!("keep a safe copy of {}, which has the CA's key. Commands without --ssh need: {}", site.keyring.dir.display(), site.source()),
         });
         if purpose == Purpose::Restore {
-            self.advice.push("next: `deploy` each program again, with the same --ca-dir if you gave one, and repeat any `certs revoke`, which an archive does not have; one from before 0.5.0 also lacks `job set`".into());
+            self.advice.push(
+                "next: `deploy` each program again, with the same --ca-dir if you gave one, and \
+                 repeat any `certs revoke`, which an archive does not record. If the archive is \
+                 from before 0.5.0, also repeat any `job set`"
+                    .into(),
+            );
         }
         self
     }
@@ -209,8 +214,14 @@ pub(crate) async fn restore(
 fn incomplete(failure: Failure) -> Failure {
     Failure::new(failure.exit, failure.message)
         .after("the cluster serves the other workers")
-        .try_next("`backup restore --nearest --to DIR` for each missing worker, and `deploy --import` of those files")
-        .try_next(format!("stop the servers, empty their {}, and add --nearest to this command", server::DATA))
+        .try_next(
+            "`backup restore --nearest --to DIR` for each missing worker, and then `deploy \
+             --import` of those files",
+        )
+        .try_next(format!(
+            "stop the servers, empty their {}, and add --nearest to this command",
+            server::DATA
+        ))
 }
 
 /// Admits the other servers to the cluster of the first.
@@ -226,7 +237,7 @@ async fn join_first(
     site.remember(&status)?;
     let mut problems = Problems::default();
     check_addresses(site, &status, &servers[1..], &mut problems);
-    problems.refuse_after("the archive is restored, and the same command continues")?;
+    problems.refuse_after("the archive is restored, and the same command continues from here")?;
     admit(&admin, &client, &status, servers).await?;
     let status = client.status().await?;
     site.remember(&status)?;
@@ -290,7 +301,14 @@ fn check_addresses(
             site::members(status).find(|it| it.client_address == server.addresses[0])
         {
             let node = NodeId(member.node_id);
-            problems.add(&server.machine.name, format!("member {node} has its address; if this machine replaces that, run: {} && dos-cluster member remove {node}", site.source()));
+            problems.add(
+                &server.machine.name,
+                format!(
+                    "member {node} has its address already; if this machine replaces that member, \
+                     first run: {} && dos-cluster member remove {node}",
+                    site.source()
+                ),
+            );
         }
     }
 }
@@ -308,7 +326,10 @@ async fn admit(
             .flat_map(|it| &it.member)
             .any(|it| it.client_address == *address)
         {
-            let asked = format!("the member that has tried it is {}", status.client_address);
+            let asked = format!(
+                "the member that tried to admit the server is {}",
+                status.client_address
+            );
             operations::admit(admin, client, address)
                 .await
                 .map_err(|it| it.after(&asked))?;
@@ -402,7 +423,7 @@ async fn set_up(site: &Site, servers: &[Server]) -> Result<(), Failure> {
     }
     let mut problems = Problems::default();
     check_links(servers, |it| &it.addresses, &mut problems).await?;
-    problems.refuse_after("the servers are installed, and the same command continues")
+    problems.refuse_after("the servers are installed, and the same command continues from here")
 }
 
 /// Forms the cluster, unless an earlier command has done so or is just finishing that.
@@ -487,7 +508,7 @@ async fn await_caught_up(client: &Client, server: &Server) -> Result<(), Failure
         return Ok(());
     };
     let message = format!(
-        "{}: the server does not come back: {why}",
+        "{}: the server does not come back after its restart: {why}",
         server.machine.name
     );
     Err(server

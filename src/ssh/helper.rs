@@ -210,7 +210,7 @@ async fn receive(
     loop {
         let more = time::timeout(SILENCE_MAX, input.fill_buf()).await;
         let more = more
-            .context("the command has been silent for too long")?
+            .context("the command with --ssh has sent nothing for too long")?
             .context("cannot read a request")?;
         if more.is_empty() {
             return Ok(None);
@@ -338,11 +338,14 @@ pub(super) async fn connect(address: &str, is_own: bool) -> anyhow::Result<()> {
         bail!("the name {name} is unknown there; add it to DNS or /etc/hosts, or use IP addresses");
     };
     if ip.is_loopback() && !is_own {
-        bail!("{name} means {ip} there; use a name that leads to that machine");
+        bail!(
+            "{name} means {ip} there, a loopback address; use a name that leads to the other \
+             machine"
+        );
     }
     match time::timeout(CONNECT_WITHIN, net::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => bail!("{error}; check the firewalls, and that {ip} is that machine"),
+        Ok(Err(error)) => bail!("{error}; check the firewalls, and that {ip} is the right address"),
         Err(_) => bail!("{ip} does not answer; open that port in the firewalls"),
     }
 }

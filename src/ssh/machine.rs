@@ -55,7 +55,8 @@ pub(super) async fn connect_all(
     destinations: &[String],
     problems: &mut Problems,
 ) -> Result<Vec<Machine>, Failure> {
-    let program = program::for_upload().context("cannot read this program")?;
+    let program =
+        program::for_upload().context("cannot read the executable of dos-cluster to copy it")?;
     let (script, mut machines) = (script(&program), Vec::<Machine>::new());
     for destination in destinations {
         context.output.talk(&format!("checking {destination}"));
@@ -82,7 +83,7 @@ pub(super) async fn connect_all(
             Ok(machine) if machine.has("/run/systemd/system").await? => machines.push(machine),
             Ok(_) => problems.add(
                 destination,
-                "it does not run systemd; the manual has the steps by hand",
+                "it does not run systemd; set it up by hand, as the manual describes",
             ),
             Err(error) => problems.add(destination, format!("{error:#}")),
         }
@@ -219,7 +220,7 @@ impl Link {
             .ok();
         let why = helper::last_words(&self.said.borrow()).unwrap_or_else(|| error.to_string());
         match &self.greeting {
-            Some(greeting) => format!("{why}; its login has printed: {greeting}"),
+            Some(greeting) => format!("{why}; the login on that machine printed: {greeting}"),
             None => why,
         }
     }

@@ -60,7 +60,13 @@ impl Installed {
 
     /// The problem of a package that is too old.
     pub(super) fn outdated_package(&self) -> Option<String> {
-        (self.is_packaged() && self.is_older()).then(|| format!("its package has version {}; install that of {VERSION} with apt, one machine at a time", self.version))
+        (self.is_packaged() && self.is_older()).then(|| {
+            format!(
+                "its package has version {}; install the package of {VERSION} with apt, one \
+                 machine at a time",
+                self.version
+            )
+        })
     }
 }
 

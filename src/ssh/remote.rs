@@ -73,7 +73,8 @@ impl Route {
             ),
             Err(failure) if names.is_empty() => return Err(failure),
             Err(failure) => context.output.warn(&format!(
-                "note: these are the hosts of the last deploy, because the cluster cannot tell: {}",
+                "note: these are the hosts of the last deploy, because the cluster cannot tell the \
+                 current ones: {}",
                 failure.message
             )),
         }
@@ -138,7 +139,7 @@ impl Route {
 fn reach(known: &BTreeMap<String, String>, name: &str) -> Result<String, Failure> {
     let found = known.get(name).map_or(name, String::as_str);
     destination(found).map_err(|_| {
-        Failure::refused(format!("it is not known how ssh reaches {name}"))
+        Failure::refused(format!("no ssh destination is known for the host {name}"))
             .try_next("--ssh USER@HOST")
     })
 }
@@ -153,8 +154,10 @@ async fn find(
     checks::require_reachable(&client.addresses()).await?;
     let lease = client.stat_worker(worker).await?.and_then(|it| it.lease);
     let lease = lease.ok_or_else(|| {
-        Failure::refused(format!("the cluster has no program {worker}"))
-            .try_next("dos-cluster worker list")
+        Failure::refused(format!(
+            "the cluster has no program that runs as worker {worker}"
+        ))
+        .try_next("dos-cluster worker list")
     })?;
     Ok((lease, client.status().await?.now_unix_ms))
 }
@@ -185,7 +188,7 @@ async fn await_holder(
         };
         let name = argument(&worker.to_string());
         return Err(Failure::refused(format!(
-            "cannot run a command beside worker {worker}: {why}"
+            "cannot run a command on the files of worker {worker}: {why}"
         ))
         .try_next(format!("dos-cluster worker {verb} {name}"))
         .try_next(match may_be_stopped {

@@ -172,7 +172,8 @@ impl Restore<'_> {
             let why = match role {
                 Role::First | Role::Ready => continue,
                 Role::OtherRestore => format!(
-                    "it has another restore, with {}; repeat that one, or stop the units dos-cluster* and empty {DATA} on all servers",
+                    "it has another restore, which was started with {}; repeat that restore, or \
+                     stop the units dos-cluster* and empty {DATA} on all servers",
                     facts[place].request
                 ),
                 Role::OtherData => format!(

@@ -69,7 +69,13 @@ impl Server {
         // A machine that has lost only its data may still have a certificate of a CA that was lost too.
         if certificate.is_none() && (has_data || pem.is_some() && purpose != Purpose::Restore) {
             let (place, ca) = (if has_data { DATA } else { CERTS }, keyring.dir.display());
-            problems.add(&machine.name, format!("{place} belongs to another cluster than that of {ca}; give that one's --ca-dir, or choose another machine"));
+            problems.add(
+                &machine.name,
+                format!(
+                    "{place} belongs to another cluster than that of {ca}; give that cluster's \
+                     --ca-dir, or choose another machine"
+                ),
+            );
         }
         let state = Unit::server().state(&machine).await?;
         if state.is_masked {
@@ -125,7 +131,10 @@ impl Server {
         } else if installed.is_newer() && pid.is_some() && self.has_data {
             problems.add(
                 &machine.name,
-                format!("it runs version {version}, and this is {VERSION}; use the newer program"),
+                format!(
+                    "it runs version {version}, and this is {VERSION}; run this command with the \
+                     newer dos-cluster"
+                ),
             );
         } else if !installed.is_same && !installed.is_packaged() {
             self.steps.push(Step::InstallProgram);
@@ -151,7 +160,11 @@ impl Server {
         {
             self.restarts = true;
             if purpose == Purpose::SetUp {
-                problems.add(&self.machine.name, "its server must restart for the archive; add --upgrade, which restarts one at a time");
+                problems.add(
+                    &self.machine.name,
+                    "its server must restart for the archive's settings; add --upgrade, which \
+                     restarts one server at a time",
+                );
             }
         }
         self.archive_steps = steps;

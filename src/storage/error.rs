@@ -27,8 +27,9 @@ pub enum StorageError {
     /// Bytes that had been synced are missing or changed. They are never repaired by guessing.
     #[error(
         "{} is corrupt at byte {offset}: {what}; a node whose synced data changed must not vote: \
-         remove it with `dos-cluster member remove` and `dos-cluster join` with an empty data directory; if no majority is intact, \
-         `dos-cluster recover` makes a new cluster of what can be read",
+         remove it with `dos-cluster member remove`, then run `dos-cluster join` with an empty \
+         data directory; if no majority is intact, `dos-cluster recover` makes a new cluster of \
+         what can be read",
         path.display()
     )]
     Damaged {
@@ -88,7 +89,8 @@ pub enum StorageError {
     },
     /// Written by a newer version of this program.
     #[error(
-        "{} has format version {found}, this program reads up to {supported}; start it with a newer dos-cluster",
+        "{} has format version {found}, this program reads up to {supported}; start the node with \
+         a newer dos-cluster",
         path.display()
     )]
     ForeignFormat {
@@ -101,9 +103,9 @@ pub enum StorageError {
     },
     /// `IDENTITY` exists, but the log is gone.
     #[error(
-        "the Raft log of node n{node_id} of cluster {cluster_id:032x} in {} is gone: a node that lost its log must \
-         not vote under its old identity; remove it with `dos-cluster member remove n{node_id}` and \
-         `dos-cluster join` with an empty data directory",
+        "the Raft log of node n{node_id} of cluster {cluster_id:032x} in {} is gone: a node that \
+         lost its log must not vote under its old identity; remove it with `dos-cluster member \
+         remove n{node_id}`, then run `dos-cluster join` with an empty data directory",
         path.display()
     )]
     LogGone {
@@ -116,8 +118,8 @@ pub enum StorageError {
     },
     /// The directory holds data, but no `IDENTITY`.
     #[error(
-        "{} holds data ({found}) but no IDENTITY file, so it is not known which node it belongs to; put the file back, or \
-         `dos-cluster join` with an empty data directory",
+        "{} holds data ({found}) but no IDENTITY file, so it is not known which node it belongs \
+         to; put IDENTITY back, or run `dos-cluster join` with an empty data directory",
         path.display()
     )]
     NoIdentity {
@@ -159,7 +161,8 @@ pub enum StorageError {
     },
     /// The entry does not follow the last one: appending it would leave a hole or overwrite.
     #[error(
-        "log entry {index} cannot be appended: the next index is {expected}; this is a bug of the caller"
+        "log entry {index} cannot be appended: the next index is {expected}; this is a bug in \
+         dos-cluster"
     )]
     NotConsecutive {
         /// The index that must come next.
@@ -181,14 +184,14 @@ pub enum StorageError {
     },
     /// Too many requests are queued.
     #[error(
-        "the log writer is {queued_max} requests behind; the disk is too slow for what is admitted"
+        "the log writer is {queued_max} requests behind; the disk is too slow for the current load"
     )]
     QueueFull {
         /// The bound of the queue.
         queued_max: usize,
     },
     /// An option is out of bounds, or contradicts another one.
-    #[error("log option {name} is {value}, allowed is {allowed}; correct it")]
+    #[error("log option {name} is {value}, but must be {allowed}; correct it")]
     BadOption {
         /// The option.
         name: &'static str,

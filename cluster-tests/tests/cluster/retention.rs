@@ -76,7 +76,7 @@ async fn a_job_keeps_as_many_checkpoints_for_as_long_as_it_was_told() {
     let restore = ["restore", "--job", "job", "--worker", "w", "--to"];
     let restore = [&restore[..], &[to.to_str().unwrap(), "--at", "3"]].concat();
     let refused = cluster.cli(&restore).await;
-    let _ = refused.exits_with(4, &["0:3", "it has 3, from 0:14 to 0:16"]);
+    let _ = refused.exits_with(4, &["0:3", "it has 3 checkpoints, from 0:14 to 0:16"]);
     commit(&cluster, "job/w", 17..=17).await;
 
     phase("older ones go by themselves, also when no new one is made; the line stays");
@@ -173,7 +173,7 @@ async fn a_job_is_restored_without_its_retired_workers_and_as_a_whole_after_its_
     phase("a checkpoint that one of them lacks is refused with what is there");
     let restore = ["restore", "--job", "job", "--all", "--to", "x", "--at", "7"];
     let refused = cluster.cli(&restore).await;
-    let _ = refused.exits_with(4, &["0:7", "it has 2, from 0:1 to 0:2"]);
+    let _ = refused.exits_with(4, &["0:7", "it has 2 checkpoints, from 0:1 to 0:2"]);
 
     phase("a job that was removed comes back");
     done(&cluster, &["job", "rm", "job", "--yes"]).await;

@@ -228,7 +228,7 @@ impl Reader {
                     has_missed |= next.dating().has_missed(at);
                 }
                 Err(object) => answer.doubt(format!(
-                    "the time of its next change is not proven; {object}"
+                    "the time of the next change cannot be verified; {object}"
                 )),
             }
         }

@@ -322,7 +322,8 @@ impl Search {
                         "again in an hour: a running cluster will upload the worker again".into()
                     }
                     Err(error) => format!(
-                        "again with the right to write, so that a running cluster learns of it ({error})"
+                        "again with write access to the archive, so that a running cluster learns \
+                         of the unreadable object ({error})"
                     ),
                 });
                 Err(Error::Unreadable(object))

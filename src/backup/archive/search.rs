@@ -611,7 +611,7 @@ pub(super) fn refuse_future(at: u64, last_ms: u64) -> Result<(), Error> {
         return Ok(());
     }
     let refusal = Failure::refused(format!("{} is in the future", exact_time(at)));
-    Err(refusal.try_next("no --at, for the latest state").into())
+    Err(refusal.try_next("omit --at to get the latest state").into())
 }
 
 /// Why the last state of a chain, which is dated `last_ms`, may not be that of the time `at`.
@@ -621,7 +621,7 @@ pub(super) fn after_last_change(
     has_later_chain: bool,
 ) -> Option<&'static str> {
     if at > last_ms && has_later_chain {
-        return Some("its chain ends there, and a new one begins later");
+        return Some("the worker's chain of uploads ends there, and a new one begins later");
     }
     (at > last_ms + LOSS_MS).then_some(
         "the archive ends there, and cannot show whether the worker was idle or was no longer archived",

@@ -46,7 +46,7 @@ impl Condition {
 pub(crate) async fn note(context: &Context, bucket: &Bucket, what: &str, found: Condition) {
     let name = found.of(&what);
     if let Err(error) = bucket.put(Folder::Checks, &name, Bytes::new()).await {
-        let note = format!("note: the result is not stored: {error}");
+        let note = format!("note: the result of the check is not stored in the bucket: {error}");
         context.output.talk(&note);
     }
 }

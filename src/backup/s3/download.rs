@@ -74,11 +74,11 @@ pub(crate) async fn download(
         let address = &bucket.address;
         return Err(Failure::new(Exit::Verification, message)
             .try_next(format!(
-                "{}, and another --backup",
+                "{}, then choose another backup with --backup",
                 command("list", address)
             ))
             .try_next(format!(
-                "{}, if the cluster runs",
+                "{}, for a new backup, if the cluster is still running",
                 command("create", address)
             )));
     }

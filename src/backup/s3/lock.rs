@@ -69,7 +69,8 @@ impl<'a> Lock<'a> {
             });
             if let Some(why) = why {
                 context.output.warn(&format!(
-                    "warning: this command's lock stays for five minutes: {why}"
+                    "warning: cannot release this command's lock, so the lock stays for five \
+                     minutes: {why}"
                 ));
             }
         }

@@ -119,7 +119,7 @@ async fn run(
     };
     let mut catalog = Catalog::read(bucket).await?;
     if let Some(failure) = catalog.unreadable.pop() {
-        return Err(failure.after("nothing was removed, because it may need any piece"));
+        return Err(failure.after("nothing was removed, because that backup may need any piece"));
     }
     let clusters = catalog.backups.iter().map(|backup| backup.manifest.cluster);
     let (mut backups, mut damaged) = (Vec::new(), Vec::new());
@@ -160,7 +160,8 @@ async fn run(
                     .find(|name| !is_kept(name))
                 {
                     let message = format!(
-                        "no piece was removed, because {} is listed and may need it",
+                        "no piece was removed, because the backup {} is listed and may need some \
+                         of them",
                         bucket.url(Folder::Backups, &name)
                     );
                     return Err(Failure::error(message).try_next("the same command again"));
@@ -247,11 +248,12 @@ async fn confirm_loss(
         }
     }
     let message = format!(
-        "nothing was removed: the backup {} seems corrupt, but those pieces can be read",
+        "nothing was removed: the backup {} seems corrupt, but the pieces that seemed lost can be \
+         read",
         backup.name
     );
     Err(Failure::error(message).try_next(format!(
-        "{} --backup {}, and prune again",
+        "{} --backup {}, then prune again",
         command("verify", &bucket.address),
         backup.name
     )))

@@ -160,7 +160,7 @@ fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str
             "new temporary keys, with their AWS_SESSION_TOKEN"
         }
         ("AccessDenied" | "AllAccessDisabled", _) => {
-            "keys that may do this, by their own policy and by the bucket's"
+            "keys that are allowed to do this, both by their own policy and by the bucket's"
         }
         (
             "AuthorizationHeaderMalformed"
@@ -228,13 +228,14 @@ fn untrusted(error: &rustls::Error) -> Failure {
                 .try_next("http:// in AWS_ENDPOINT_URL, or another port");
         }
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            Some("AWS_CA_BUNDLE, with the certificate of that CA")
+            Some("set AWS_CA_BUNDLE to a file with the certificate of the store's CA")
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
-            Some("a name in AWS_ENDPOINT_URL that the certificate has")
+            Some("in AWS_ENDPOINT_URL, use a host name that the certificate lists")
         }
         rustls::Error::InvalidCertificate(_) if tls::is_of_a_ca(error) => Some(
-            "if it is self-signed, name it in AWS_CA_BUNDLE, and use a name in AWS_ENDPOINT_URL that it has",
+            "if the certificate is self-signed, name its file in AWS_CA_BUNDLE, and use one of \
+             its host names in AWS_ENDPOINT_URL",
         ),
         rustls::Error::InvalidCertificate(_) => None,
         _ => {

@@ -128,10 +128,13 @@ impl Stored {
         }
         decoded.transpose().map_err(|error| {
             let (why, cure) = match error {
-                NotRead::Newer(format) => (format!("has format {format}"), "a newer dos-cluster"),
+                NotRead::Newer(format) => (
+                    format!("has format {format}, which this release cannot read"),
+                    "a newer dos-cluster",
+                ),
                 NotRead::Damaged(why) => (
                     format!("is corrupt: {why}"),
-                    "if it stays so, delete that object",
+                    "if the error persists, delete that object",
                 ),
             };
             let message = format!("the manifest {} {why}", bucket.url(Folder::Backups, name));
@@ -165,7 +168,9 @@ impl Stored {
         more.extend(self.hashes.iter().map(|hash| format!("piece = {hash}\n")));
         let raw = self.manifest.encode_with(&more);
         if raw.len() as u64 > MANIFEST_BYTES_MAX {
-            return Err(Failure::error("a backup in S3 holds 6 TiB at most"));
+            return Err(Failure::error(
+                "the backup is too large: a backup in S3 holds 6 TiB at most",
+            ));
         }
         let object = bucket.seal(Folder::Backups, &self.name, raw.into()).await;
         bucket.put(Folder::Backups, &self.name, object).await?;

@@ -118,7 +118,8 @@ impl Upload<'_> {
             return Ok(());
         }
         let message = format!(
-            "no backup was made: {} keeps its pieces in an archive class, where they cannot be read",
+            "no backup was made: {} keeps the backup's pieces in an archive class, where they \
+             cannot be read",
             self.bucket.address
         );
         Err(Failure::new(Exit::Verification, message).try_next(ARCHIVE_ADVICE))
@@ -138,7 +139,7 @@ impl Upload<'_> {
     /// Finds out which pieces the bucket has, and will keep.
     async fn take_stock(&mut self, lock: &Lock<'_>) -> Result<(), Failure> {
         if lock.meets(PRUNE).await? {
-            self.say("note: waiting for a `backup prune`; if that was killed, for up to 5 minutes");
+            self.say("note: waiting for a `backup prune`; if that command was killed, the wait takes up to 5 minutes");
             while lock.meets(PRUNE).await? {
                 time::sleep(2 * PAUSE).await;
             }

@@ -53,9 +53,12 @@ impl Goal {
             Some(At::Time(When::Ago(ago))) => Ok(Self::Time(now.saturating_sub(time::millis(ago)))),
             Some(At::Time(When::Bookmark(name))) => Ok(Self::Savepoint(name)),
             Some(_) => Err(Failure::usage(
-                "--at of a whole cluster is latest, a time or a savepoint",
+                "to restore a whole cluster, --at must be `latest`, a time or a savepoint",
             )
-            .try_next("no --at, and then `dos-cluster job rollback --at ID` in the new cluster")),
+            .try_next(
+                "restore without --at, then run `dos-cluster job rollback JOB --at \
+                CHECKPOINT` in the new cluster",
+            )),
         }
     }
 }

@@ -76,7 +76,7 @@ impl OneWorker {
     pub(super) fn of_archive(self) -> Result<Wanted, Failure> {
         if !self.map.is_empty() || self.prefix.is_some() {
             return Err(Failure::usage(
-                "--map and --prefix are not for workers of `run`",
+                "--map and --prefix cannot be used with workers of `run`",
             ));
         }
         let time = self.time();
@@ -166,6 +166,7 @@ async fn resolve(
         false => names.join(", "),
     };
     Err(Failure::refused(format!(
-        "cannot restore worker {worker}: the backup has no savepoint {name} of its job; it has {there}"
+        "cannot restore worker {worker}: the backup has no savepoint {name} of its job; usable \
+         savepoints: {there}"
     )))
 }

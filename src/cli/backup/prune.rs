@@ -26,7 +26,7 @@ pub(super) async fn backups(
     let misplaced = keep.keep_within.map(|_| "--keep-within");
     if let Some(flag) = misplaced.or(discards_removed.then_some("--discard-removed")) {
         return Err(Failure::usage(format!(
-            "{flag} is for an archive, and this prefix holds none"
+            "{flag} is for an archive, but this location holds no archive"
         )));
     }
     let pruned = s3::prune(context, bucket, keep, dry_run).await?;

@@ -196,7 +196,9 @@ impl Issue {
         }
         let role = match (self.role, self.job) {
             (RoleName::Writer, Some(job)) => Role::Writer(job, self.worker),
-            (RoleName::Writer, None) => return Err(Failure::usage("a writer needs --job")),
+            (RoleName::Writer, None) => {
+                return Err(Failure::usage("the role writer needs --job or JOB/WORKER"));
+            }
             (_, Some(_)) => {
                 return Err(Failure::usage(
                     "--job applies only to the role writer: the other roles are for the whole cluster",
@@ -211,7 +213,7 @@ impl Issue {
             (Role::Node, Some(host), out) => node(&host, out.unwrap_or_else(|| dir.join(&host))),
             (Role::Node, None, _) => {
                 return Err(Failure::usage(
-                    "a node needs its host: --role node n4.example",
+                    "a node's certificate needs its host, as in --role node n4.example",
                 ));
             }
             (role, None, Some(out)) if self.terms.also.is_empty() => client(role, out),
@@ -220,7 +222,8 @@ impl Issue {
             }
             _ => {
                 return Err(Failure::usage(
-                    "only the role node has hosts; a client's file is named by --out",
+                    "HOST and --also apply only to the role node; name a client's certificate \
+                     file with --out",
                 ));
             }
         };

@@ -65,7 +65,11 @@ impl Revoke {
                     "{} is not valid in this cluster: {why}",
                     path.display()
                 ));
-                return Err(failure.try_next(format!("the --endpoints and --identity of its cluster, or --serial {} to revoke it here", certificate.serial)));
+                return Err(failure.try_next(format!(
+                    "the --endpoints and --identity of the \
+                    certificate's own cluster, or --serial {} to revoke it here",
+                    certificate.serial
+                )));
             }
             revoked.push(certificate.serial);
         }
@@ -85,7 +89,10 @@ impl Revoke {
         }
         if own.is_some_and(|own| revoked.contains(&own.in_use().serial)) {
             let failure = Failure::refused("cannot revoke the certificate that this command uses");
-            return Err(failure.try_next("dos-cluster certs issue --role admin --out FILE, and the same with --identity FILE"));
+            return Err(failure.try_next(
+                "first `dos-cluster certs issue --role admin --out FILE`, \
+                then repeat this command with --identity FILE",
+            ));
         }
         for (done, serial) in revoked.iter().enumerate() {
             client.revoke(serial).await.map_err(|error| match done {

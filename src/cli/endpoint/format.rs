@@ -109,7 +109,7 @@ pub(super) fn hosts(endpoints: &Endpoints) -> Rendered {
                 }
                 Some(_) => {}
                 None => {
-                    let why = format!("{worker} {role}: {address} is no IP address");
+                    let why = format!("{worker} {role}: {address} is not an IP address");
                     rendered.skipped.push(why);
                 }
             }

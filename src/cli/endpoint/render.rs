@@ -53,7 +53,8 @@ impl RenderArguments {
         }
         if again_and_again && self.out.is_none() {
             let why = "cannot watch with --format: name the file to be written with --out";
-            let step = "without --format each change is a line on stdout, with -o json an object";
+            let step = "leave out --format, to print each change on stdout as a line (or as an \
+                object, with -o json)";
             return Err(Failure::usage(why).try_next(step));
         }
         if let Format::Template(path) = format {

@@ -37,7 +37,7 @@ enum Value {
 
 /// An error in a template.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {fault}; known are {}", Known(.roles))]
+#[error("line {line}: {fault}; the placeholders are {}", Known(.roles))]
 pub(super) struct TemplateError {
     /// The line number, from 1.
     line: usize,
@@ -69,7 +69,7 @@ impl fmt::Display for Known<'_> {
             return Ok(());
         }
         let roles: Vec<_> = self.0.iter().map(String::as_str).collect();
-        write!(f, ", of the roles {}", roles.join(", "))
+        write!(f, ", where ROLE is one of {}", roles.join(", "))
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_placeholder_that_is_not_closed_or_that_nobody_could_fill_is_an_error() {
-        let known = "; known are {{job}}, {{worker}}, {{generation}}, {{ROLE}}, {{ROLE.host}} and {{ROLE.port}}";
+        let known = "; the placeholders are {{job}}, {{worker}}, {{generation}}, {{ROLE}}, {{ROLE.host}} and {{ROLE.port}}";
         let table = [
             ("a\nb {{worker\n", "line 2: {{worker is not closed with }}"),
             ("{{worker }\n}}", "line 1: {{worker } is not closed with }}"),
@@ -263,7 +263,8 @@ mod tests {
     fn a_role_that_none_of_the_workers_has_is_an_error_that_says_which_there_are() {
         let template = Template::parse("{{worker}}\n{{contrl.host}}\n").unwrap();
         let error = template.fill(&endpoints()).unwrap_err().to_string();
-        let wanted = "line 2: {{contrl.host}} names a role that no worker has; known are ";
+        let wanted =
+            "line 2: {{contrl.host}} names a role that no worker has; the placeholders are ";
         assert!(error.starts_with(wanted), "{error}");
         assert!(error.ends_with(", of the roles control, data"), "{error}");
     }

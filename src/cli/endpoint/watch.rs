@@ -202,7 +202,7 @@ impl Attempts {
         self.longer();
         if self.said != failure.message {
             self.said.clone_from(&failure.message);
-            let failure = failure.after("it is tried again until it is written");
+            let failure = failure.after("the write is tried again until it succeeds");
             context.output.failure(&failure);
         }
     }

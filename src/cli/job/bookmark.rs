@@ -76,8 +76,9 @@ impl Bookmark {
         let (done, savepoint) = match &self.name {
             Some(name) if self.rm => ("removed", client.remove_savepoint(job, name).await?),
             Some(name) if name.starts_with(UNDO) => {
-                let message =
-                    format!("names that begin with {UNDO} are kept for rewinds; choose another");
+                let message = format!(
+                    "names that begin with {UNDO} are reserved for rewinds; choose another"
+                );
                 return Err(Failure::usage(message));
             }
             Some(name) => ("savepoint", client.add_savepoint(job, name).await?),

@@ -166,7 +166,9 @@ impl Attempt<'_> {
         let rewound = self.rewind_all(&when).await;
         let stopped = match (rewound, self.step(RewindStep::Start).await) {
             (Ok(stopped), Ok(_)) => stopped,
-            (Err(failure), Ok(_)) => return Err(failure.after("the programs are started again")),
+            (Err(failure), Ok(_)) => {
+                return Err(failure.after("the programs were told to start again"));
+            }
             (Err(failure), Err(_)) | (Ok(_), Err(failure)) => {
                 let failure = Failure {
                     effect: Some(Effect::Unknown),
@@ -233,9 +235,12 @@ impl Attempt<'_> {
                 .asked;
             self.locate_all(&when).await.map(|_| when)
         };
-        let when = located
-            .await
-            .map_err(|it| it.try_next("dos-cluster worker rm, if that worker was added since"))?;
+        let when = located.await.map_err(|it| {
+            it.try_next(
+                "dos-cluster worker rm JOB/WORKER, if that worker was added \
+                after the time of --at",
+            )
+        })?;
 
         let since_ms = match when {
             When::At(unix_ms) => unix_ms,
@@ -256,11 +261,14 @@ impl Attempt<'_> {
         }
         if savepoint.is_some_and(|it| it.is_lost || it.workers != self.workers.len() as u64) {
             return Err(Failure::refused(format!(
-                "cannot {what}: it no longer has all workers of savepoint {when}"
+                "cannot {what}: the job no longer has all workers of savepoint {when}"
             ))
-            .try_next("a new `run` of each removed worker, which brings it back")
+            .try_next(
+                "bring each removed worker back with `dos-cluster run`, then repeat this command",
+            )
             .try_next(format!(
-                "dos-cluster worker rewind JOB/WORKER --at {when}, for single workers"
+                "or rewind the remaining workers one by one: dos-cluster worker rewind JOB/WORKER \
+                 --at {when}"
             )));
         }
         Ok(when)
@@ -350,7 +358,7 @@ impl Attempt<'_> {
         let late = |_| {
             Err(Failure::new(
                 Exit::Timeout,
-                format!("the program does not {verb} after {wait}"),
+                format!("the program did not {verb} within {wait}"),
             ))
         };
         let done = time::timeout(self.flags.wait, Box::pin(work))

@@ -122,7 +122,8 @@ pub(super) async fn roll_back(
 pub(in crate::cli) async fn explain(client: &Client, error: ClientError) -> Failure {
     match error.rejected() {
         Some(Rejected::NoRecoveryLine { late, .. }) if !late.is_empty() => Failure::from(error)
-            .try_next("dos-cluster worker rm JOB/WORKER, if one of those does not belong to the job")
+            .try_next("dos-cluster worker rm JOB/WORKER, if one of those workers does not belong \
+                to the job")
             .try_next("the same with --allow-empty, to start from the beginning; that empties all journals of the job"),
         _ => or_what_is_there(client, error).await,
     }

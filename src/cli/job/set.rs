@@ -71,7 +71,8 @@ fn keep_for(text: &str) -> Result<u64, String> {
     }
     let parsed = humantime::parse_duration(text);
     let kept = parsed.map_err(|error| format!("{error}; write it as 90m, 24h, 7d or forever"))?;
-    u64::try_from(kept.as_millis()).map_err(|_| "write `forever` instead".to_owned())
+    u64::try_from(kept.as_millis())
+        .map_err(|_| "that is too long; write `forever` instead".to_owned())
 }
 
 /// A size; `None` drops the setting.

@@ -72,7 +72,8 @@ impl Append {
     fn open_input(&self) -> Result<(Input, Option<u64>), Failure> {
         if is_volume(&self.journal.journal) {
             let message = format!(
-                "cannot append to {}: only `dos-cluster run` writes a journal of this name, and other records would destroy the worker's files",
+                "cannot append to {}: only `dos-cluster run` writes a journal of this name, and \
+                 any other data in it would destroy the worker's files",
                 self.journal
             );
             return Err(Failure {
@@ -126,7 +127,10 @@ impl Append {
         let so_far = || {
             let durable = watch.progress().durable;
             let arrived = durable.since(from);
-            format!("{arrived} bytes of the input are durable, and the journal is up to {durable}")
+            format!(
+                "{arrived} bytes of the input are durable, and the journal is durable up to \
+                offset {durable}"
+            )
         };
         let told = |effect| match watch.progress().durable.since(from) {
             0 => effect,
@@ -268,7 +272,7 @@ fn open(file: &Path) -> Result<(Input, Option<u64>), Failure> {
     }
     let opened = fs::open(file).map_err(|error| exit::cannot("open", file, &error))?;
     let metadata = opened.metadata();
-    let metadata = metadata.map_err(|error| exit::cannot("look at", file, &error))?;
+    let metadata = metadata.map_err(|error| exit::cannot("stat", file, &error))?;
     if metadata.is_dir() {
         return Err(Failure::usage(format!(
             "cannot append {}: it is a directory",

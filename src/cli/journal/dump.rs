@@ -230,11 +230,12 @@ impl Dump {
         }
         if summary.refused > 0 {
             let message = format!(
-                "{}: {} operations were refused, named above",
+                "{}: {} operations were refused; they are listed above",
                 self.file.display(),
                 summary.refused
             );
-            let step = "--map OLD=NEW, with a NEW that leads into the directory";
+            let step = "--map OLD=NEW, to map the recorded path OLD to a path NEW inside the --to \
+                directory";
             return Err(Failure::error(message).try_next(step));
         }
         Ok(if summary.succeeded() {
@@ -261,7 +262,7 @@ impl Dump {
         let opened = fs::open(&self.file);
         let opened = opened.map_err(|error| exit::cannot("open", &self.file, &error))?;
         let metadata = opened.metadata();
-        let metadata = metadata.map_err(|error| exit::cannot("look at", &self.file, &error))?;
+        let metadata = metadata.map_err(|error| exit::cannot("stat", &self.file, &error))?;
         let bytes = metadata.is_file().then_some(metadata.len());
         Ok((Box::new(opened), bytes))
     }

@@ -68,7 +68,7 @@ impl Read {
         let mut end = from;
         loop {
             let piece = reader.next().await.map_err(|error| {
-                Failure::from(error).after(&format!("what was written is right up to offset {end}"))
+                Failure::from(error).after(&format!("the output is correct up to offset {end}"))
             })?;
             let Some((at, bytes)) = piece else {
                 return Ok(Exit::Done);

@@ -32,7 +32,8 @@ pub(super) async fn rm(
             many => format!("{many} checkpoints, {first} to {last},"),
         };
         context.output.talk(&format!(
-            "note: {range} of worker {owner} cannot be restored without {journal}, and go with it"
+            "note: {range} of worker {owner} cannot be restored without {journal}, and will be \
+             removed with it"
         ));
 
         let answer = client.line(&owner.job, Floor::Linearizable).await?;
@@ -93,10 +94,14 @@ pub(super) async fn prune(
     );
     Err(Failure::new(Exit::Refused, message)
         .try_next(format!(
-            "dos-cluster checkpoint commit {owner} ID {}=0 --epoch {epoch}, to leave the journal out of new checkpoints",
+            "first `dos-cluster checkpoint commit {owner} ID {}=0 --epoch {epoch}`, where ID is a \
+             new checkpoint id and the offset 0 leaves the journal out",
             journal.journal
         ))
-        .try_next(format!("dos-cluster checkpoint await {} ID, and then prune again", owner.job)))
+        .try_next(format!(
+            "then `dos-cluster checkpoint await {} ID` with the same ID, and prune again",
+            owner.job
+        )))
 }
 
 /// The checkpoints that cover bytes of a journal, and so go with it.

@@ -322,11 +322,15 @@ async fn dry_run(
 }
 
 fn needs_copy() -> Failure {
-    Failure::usage("--at is latest, line or the id of a checkpoint; a bookmark or a time needs --copy, and one --worker")
-        .try_next("the same with --copy, to get the files of that time")
-        .try_next(
-            "dos-cluster worker rewind JOB/WORKER --at TIME, to have the worker go on with them",
-        )
+    Failure::usage(
+        "--at with a bookmark or a time needs --copy, and one --worker; otherwise --at \
+        must be `latest`, `line` or the id of a checkpoint",
+    )
+    .try_next("the same with --copy, to get the files of that time")
+    .try_next(
+        "dos-cluster worker rewind JOB/WORKER --at TIME, to return the worker itself to that \
+         time",
+    )
 }
 
 /// Says so if the fence of a restore does not last, because a host of `run` stands by.
@@ -369,7 +373,10 @@ fn verdict(context: &Context, summaries: &[Summary]) -> Result<Exit, Failure> {
     let message = format!("restore of worker {worker} is not complete: {refusal}");
     let failure = Failure::error(message);
     Err(if refused.iter().any(|refused| refused.unmapped) {
-        failure.try_next("the same with --force and a --map OLD=NEW that leads into the directory")
+        failure.try_next(
+            "the same with --force and --map OLD=NEW, to map the recorded path OLD \
+            to a path NEW inside the --to directory",
+        )
     } else {
         failure
     })

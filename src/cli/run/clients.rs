@@ -125,8 +125,10 @@ impl Clients {
                 return Err(Failure::usage(message).try_next("remove gate=off or --fsync at-gate"));
             }
             if self.publish.iter().any(|other| other.leads_to(publish)) {
-                let message =
-                    format!("cannot publish {public}: the program would have to listen there, too");
+                let message = format!(
+                    "cannot publish {public}: the program would have to listen there too, \
+                        because --publish also forwards to that address"
+                );
                 return Err(Failure::usage(message)
                     .try_next("another port for the program, as in --publish 5432=15432"));
             }
@@ -142,7 +144,7 @@ impl Clients {
             let public = publish.public;
             let cannot = |error| {
                 Failure::error(format!("cannot publish {public}: {error}"))
-                    .try_next("another address, or the right to use this one")
+                    .try_next("another address, or get permission to listen on this one")
             };
             let has_ipv4_twin = self
                 .publish

@@ -107,8 +107,15 @@ impl Exec {
             Executed::Refused(why) => Err(refusal(&why)),
             Executed::Killed => Err(Failure {
                 effect: Some(Effect::Unknown),
-                ..Failure::new(Exit::Refused, format!("the command in {dir} was ended with the program, or its last writes are not known to be durable"))
-                    .try_next("read the output of `run` on this host")
+                ..Failure::new(
+                    Exit::Refused,
+                    format!(
+                        "either the command in {dir} was ended with \
+                         the program that `run` supervises, or the command's last writes are not \
+                         known to be durable"
+                    ),
+                )
+                .try_next("read the output of `run` on this host")
             }),
         }
     }

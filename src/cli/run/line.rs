@@ -88,7 +88,8 @@ impl RunFlags {
         }
         if run.take_over {
             return Err(Failure::usage(
-                "--take-over cannot be deployed: each host would kill the program whenever it starts",
+                "--take-over cannot be deployed: each start of `run` on any host would kill the \
+                 running program",
             ));
         }
         // systemd would start such a unit, but could not tell its state.
@@ -99,7 +100,8 @@ impl RunFlags {
             .flatten();
         if let Some(word) = words.find(|it| it.to_str().is_none()) {
             return Err(Failure::usage(format!(
-                "systemd takes only UTF-8, which `{}` is not; put it into a script",
+                "systemd takes only UTF-8, and the argument `{}` is not UTF-8; put it into a \
+                 script",
                 word.to_string_lossy()
             )));
         }
@@ -130,7 +132,7 @@ impl RunFlags {
             dir.is_absolute() && (workdir.is_absolute() || has_copy && workdir.starts_with(APP))
         }) else {
             return Err(Failure::usage(
-                "--dir and --workdir must be absolute paths of the hosts",
+                "--dir and --workdir must be absolute paths on the hosts",
             ));
         };
         let published: Vec<_> = run.clients.publish.iter().map(|it| it.public).collect();

@@ -474,7 +474,10 @@ impl Export {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (files, is_intact) = run::export(&self.dir, &self.to).await?;
         if !is_intact {
-            context.output.warn("note: the directory was in use when its host or its disk went down, so the files may be corrupt; `dos-cluster restore` gives the cluster's");
+            context.output.warn(
+                "note: the directory was in use when its host or its disk went \
+                down, so the files may be corrupt; `dos-cluster restore` gives the cluster's copy",
+            );
         }
         let directory = self.to.display().to_string();
         let summary =

@@ -80,7 +80,7 @@ impl Bookmark {
             Some(name) if self.rm => ("removed", client.remove_bookmark(worker, name).await?),
             Some(name) if name.starts_with(UNDO) => {
                 return Err(Failure::usage(format!(
-                    "names that begin with {UNDO} are kept for rewinds; choose another"
+                    "names that begin with {UNDO} are reserved for rewinds; choose another"
                 )));
             }
             Some(name) => ("bookmark", client.add_bookmark(worker, name, false).await?),

@@ -107,7 +107,7 @@ impl Control {
                 Err(Failure::new(
                     Exit::Timeout,
                     format!(
-                        "that is not done after {}",
+                        "has not done so within {}",
                         humantime::format_duration(self.wait)
                     ),
                 ))
@@ -117,7 +117,10 @@ impl Control {
                 Exit::Interrupted => {
                     format!("interrupted, but the {verb} of worker {worker} goes on")
                 }
-                _ => format!("worker {worker} is told to {verb}, but {}", failure.message),
+                _ => format!(
+                    "worker {worker} was told to {verb}, but {}",
+                    failure.message
+                ),
             },
             effect: Some(Effect::Unknown),
             ..failure
@@ -187,17 +190,18 @@ impl Control {
                 && stat.retired_at_unix_ms.is_some()
             {
                 return Err(Failure::error(
-                    "it was removed; a new `run` of it brings it back",
+                    "it was removed; `dos-cluster run` brings the worker back",
                 ));
             }
             if lease.standbys.is_empty() {
                 return Err(Failure::error(
-                    "no host has a `run` of it; the next one starts the program",
+                    "no host is running `dos-cluster run` for it; the next `run` will start the \
+                     program",
                 ));
             }
             if lease.standbys.iter().all(|it| lease.is_outdated(it)) {
                 return Err(Failure::error("its hosts have missed a deploy")
-                    .try_next("that deploy again, or --outdated"));
+                    .try_next("repeat that deploy, or use `worker start --outdated`"));
             }
         }
     }
@@ -236,7 +240,8 @@ impl Control {
                     && !guarded
                 {
                     warn(format!(
-                        "warning: {host} is silent, and has no --standby: if it is only cut off, its program runs until it reaches the cluster"
+                        "warning: {host} is silent, and has no --standby: if it is only cut off, \
+                         its program keeps running until that host reaches the cluster again"
                     ));
                 }
             } else if lease.serves() && doubt_from.take_if(|it| Instant::now() >= *it).is_some() {

@@ -326,7 +326,7 @@ async fn find(client: &Client, worker: &WorkerRef, what: &str) -> Result<pb::Wor
     let (mut workers, name) = (listed.await?.workers.into_iter(), worker.to_string());
     let stat = workers.find(|stat| worker_name(stat.worker.as_ref()) == name);
     stat.ok_or_else(|| {
-        let message = format!("cannot {what} worker {worker}: there is none");
+        let message = format!("cannot {what} worker {worker}: there is no such worker");
         Failure {
             effect: Some(Effect::None),
             ..Failure::refused(message).try_next(format!("dos-cluster worker list {}", worker.job))

@@ -77,7 +77,8 @@ impl Rewind {
         let goes_on = |failure: Failure| Failure {
             effect: Some(Effect::Unknown),
             ..failure.try_next(format!(
-                "dos-cluster worker show {argument}, because the servers may still carry it out"
+                "dos-cluster worker show {argument}, because the servers may still carry out the \
+                 rewind"
             ))
         };
         let undo = |at: &dyn Display| match end_of_flags {
@@ -93,7 +94,8 @@ impl Rewind {
                 let expected = undo(&format!("{UNDO}{}", stat.epoch + 1));
                 return Err(goes_on(Failure::new(Exit::Interrupted, message))
                     .try_next(format!("{expected}, to undo it once it is done"))
-                    .try_next(format!("dos-cluster worker bookmark --list {argument}, if a failover has changed that name")));
+                    .try_next(format!("dos-cluster worker bookmark --list {argument}, to find the \
+                        bookmark for the undo if a failover has changed its name")));
             }
         };
         let (done, undo_at) = done.map_err(|error| match error.kind() {
@@ -105,7 +107,7 @@ impl Rewind {
             restarted = await_restart(&client, worker, done.epoch, before.revision) => restarted,
             () = time::sleep_until(time::deadline(self.wait)) => {
                 let wait = humantime::format_duration(self.wait);
-                Err(Failure::new(Exit::Timeout, format!("the program does not serve after {wait}")))
+                Err(Failure::new(Exit::Timeout, format!("the program did not serve within {wait}")))
             }
             () = signals.next() => Err(Failure::new(Exit::Interrupted, "the wait for its program was interrupted")),
         };
@@ -141,7 +143,8 @@ impl Rewind {
             (RestorePoint::Checkpoint(id), _) => When::Checkpoint(id),
             _ => {
                 return Err(Failure::usage(
-                    "--at of a rewind is a time, a bookmark, a position or the id of a checkpoint",
+                    "for a rewind, --at must be a time, a bookmark, a position or the id of a \
+                     checkpoint",
                 ));
             }
         };
@@ -150,7 +153,7 @@ impl Rewind {
                 inexact: Some(why), ..
             } => Err(
                 Failure::refused(format!("cannot rewind worker {worker} to {when}: {why}"))
-                    .try_next("the same with one of those as --at"),
+                    .try_next("the same with --at set to a state that this error names"),
             ),
             located => Ok(located),
         };

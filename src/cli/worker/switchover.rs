@@ -75,7 +75,7 @@ impl Switchover {
         };
         moved.unwrap_or_else(|_| {
             let message = format!(
-                "the program does not serve on {} after {}; the switchover goes on",
+                "the program did not serve on {} within {}; the switchover goes on",
                 to.host,
                 humantime::format_duration(self.wait)
             );

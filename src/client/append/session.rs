@@ -70,7 +70,9 @@ impl Session {
         };
         let opening = async {
             if sender.send(open).await.is_err() {
-                return Err(Failure::lost("the stream ended before it began"));
+                return Err(Failure::lost(
+                    "the append stream was closed before its first request",
+                ));
             }
             let mut stub = stub!(JournalsClient, channel);
             let mut request = tonic::Request::new(ReceiverStream::new(receiver));
@@ -87,7 +89,7 @@ impl Session {
         let (first, answers) = client.answer_of(address, wait, opening).await??;
         let Some(Response::Opened(opened)) = first.and_then(|answer| answer.response) else {
             return Err(Failure::bad_answer(
-                "the append stream did not begin with its opening",
+                "its first response does not confirm that the append stream is open",
             ));
         };
         Ok(Self {
@@ -166,7 +168,7 @@ impl Session {
                 Ok(Some(progress))
             }
             Some(_) => Err(Failure::bad_answer(
-                "the append stream sent another message where progress was expected",
+                "it sent a message other than the expected progress report",
             )),
         }
     }

@@ -101,7 +101,7 @@ impl Client {
         let Some(old) = self.find_bookmark(worker, name, &what).await? else {
             return Err(ClientError::Refused {
                 what,
-                why: "there is none; --list shows what there is".into(),
+                why: "the worker has no such bookmark; --list shows its bookmarks".into(),
             });
         };
         self.change_bookmark(request(worker, Change::RemoveBookmark(old.clone())), &what)

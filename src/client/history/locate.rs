@@ -141,7 +141,7 @@ impl Client {
             When::Checkpoint(id) => self
                 .position_of(worker, *id)
                 .await?
-                .ok_or("that checkpoint does not cover its files"),
+                .ok_or("that checkpoint does not include the worker's files"),
         };
         let position = position.map_err(|why| refuse(why.into()))?;
         let gone = || {
@@ -249,7 +249,7 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
         };
         let after = later
             .min_by_key(|it| it.position)
-            .map(|it| format!(", and after it {}", named(it)));
+            .map(|it| format!(", and the nearest after it is {}", named(it)));
         format!(
             "{why}; the nearest state before it is {}{}{}",
             named(before),
@@ -278,7 +278,7 @@ fn out_of_reach(found: &pb::LocateResponse, asked: u64, until: u64) -> String {
         .and_then(|it| it.thinned_from_unix_ms.or(it.reach_unix_ms));
     let clocks = match &*found.doubt {
         _ if !found.is_doubtful => String::new(),
-        "" => ", by clocks that disagreed".into(),
+        "" => ", according to server clocks that disagreed".into(),
         doubt => format!(", but {doubt}"),
     };
     let archive = if asked < until {

@@ -187,7 +187,7 @@ impl Client {
     ) -> Result<Retention, ClientError> {
         let job = job.cloned();
         let set = pb::SetKeepBytes::from(SetKeepBytes { job, bytes });
-        let plan = self.plan("set the bound of old history", true);
+        let plan = self.plan("set the size limit of old history", true);
         Ok(unary!(self, plan, JobsClient.set_keep_bytes(set))?.0.into())
     }
 

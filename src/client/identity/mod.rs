@@ -81,11 +81,11 @@ impl WorkerIdentity {
             return Ok(None);
         };
         if text == MARK {
-            let why = "a restore into its directory has not ended";
+            let why = "a restore into its directory is still running or was interrupted";
             return Err(ClientError::unusable(
                 path,
                 why,
-                "wait for it, or repeat it",
+                "wait for the restore, or repeat it",
             ));
         }
         let parsed = Self::parse(&text).map(Some);
@@ -240,7 +240,7 @@ impl DirectoryLock {
 fn in_use(directory: &Path) -> ClientError {
     ClientError::unusable(
         directory,
-        "another process has it open: its worker, or a restore",
+        "another process has it open (a running worker or a restore)",
         "stop that process first, and give each worker a directory of its own",
     )
 }

@@ -422,7 +422,7 @@ impl JournaledDir {
         let journals = self.identity.journals.keys().chain(&names.raw_journals);
         if identity::is_reserved(&self.map, path.as_bytes(), journals) {
             return Err(bad(
-                "the name is taken by the journal or the identity".into()
+                "the name is taken by a journal or by the worker's identity file".into(),
             ));
         }
         if let Some(failure) = self.handle.failure() {
@@ -507,5 +507,5 @@ fn refusal(error: ReplayError) -> Result<String, ReplayError> {
 }
 
 fn no_file_holds(at: u64, bytes: u64) -> String {
-    format!("no file can hold {bytes} bytes at {at}")
+    format!("no file can hold {bytes} bytes at offset {at}")
 }

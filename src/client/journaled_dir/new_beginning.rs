@@ -137,8 +137,10 @@ impl Place<'_> {
         let noted = Beginning::read_from(SENDING_FILE, self.directory, &self.journal.journal)?;
         if noted.is_none() && has(self.directory, SENDING_FILE)? {
             return Err(self.refuse(
-                "its files were being sent to the cluster in another journal".into(),
-                "open it with that journal first",
+                "an upload of its files to the cluster was begun in another journal, and is \
+                 unfinished"
+                    .into(),
+                "open the directory with that journal first",
             ));
         }
         Ok(noted)
@@ -160,9 +162,10 @@ impl Place<'_> {
                 match There::find(self.client, &journal).await {
                     Ok(there) if there.tail > Offset::ZERO => {
                         let why = format!(
-                            "the cluster lacks its history, which goes on in journal {name}"
+                            "the cluster lacks the directory's history, which continues in journal \
+                             {name}"
                         );
-                        return Err(self.refuse(why, "open it with that journal"));
+                        return Err(self.refuse(why, "open the directory with that journal"));
                     }
                     Err(error) if error.rejected().is_none() => return Err(error),
                     _ => {}

@@ -66,7 +66,7 @@ pub(in crate::client) async fn open(
     Box::pin(place.begin_anew(mode)).await?;
     let again = || {
         place.refuse(
-            "there was another cluster rollback meanwhile".into(),
+            "another cluster rollback happened while the directory was being opened".into(),
             "open it again",
         )
     };
@@ -247,9 +247,11 @@ impl Opening<'_> {
                 }
                 if length != tail {
                     let why = format!(
-                        "its journal {name} has another length here than in the cluster, which has {tail}"
+                        "the length of its journal {name} differs from the cluster's, which is \
+                         {tail} bytes"
                     );
-                    let next = "open it with that journal first, which sends the missing part to the cluster";
+                    let next = "open the directory with that journal first, which sends the \
+                        missing part to the cluster";
                     return Err(self.place.refuse(why, next));
                 }
                 let copy = LocalCopy {
@@ -349,12 +351,14 @@ fn check_tail(
     }
     if tail > whole {
         let why = format!(
-            "the last record of its journal, at {whole}, is torn, and part of it is in the cluster"
+            "the last record of its journal, at offset {whole}, is torn, and part of that record \
+             is in the cluster"
         );
         // A restore leaves exactly that part of a record that a checkpoint covers.
         let next = if tail == length {
             format!(
-                "{RESTORE}, which cuts it off; if it says that a checkpoint covers the record, write to another journal, whose name sorts behind this one's"
+                "{RESTORE}, which cuts the record off. If the restore says that a checkpoint \
+                 covers the record, write to another journal, whose name sorts after this one's"
             )
         } else {
             RESTORE.into()

@@ -33,7 +33,7 @@ impl Trimmer {
         let mut trimmed = self.release_left().await;
         loop {
             if let Err(error) = trimmed {
-                tracing::warn!(journal = %self.journal, %error, "the beginning of the local journal keeps its space for now");
+                tracing::warn!(journal = %self.journal, %error, "cannot free the disk space of the local journal's old records for now");
             }
             if needed_from.changed().await.is_err() {
                 return;

@@ -207,7 +207,8 @@ impl InCluster {
 /// The advice for a directory that may be the better copy.
 pub(super) fn how_to_adopt(directory: &Path) -> String {
     format!(
-        "if the directory has the files that you want to keep, create the empty file {} and start the worker again: they then replace the cluster's",
+        "if the directory has the files that you want to keep, create the empty file {} and start \
+         the worker again: the directory's files then replace the cluster's",
         directory.join(ADOPT_FILE).display()
     )
 }

@@ -85,7 +85,8 @@ impl From<ClientError> for RenewalFailure {
 
 fn slowness(took: Duration) -> String {
     format!(
-        "an answer took {:.1} s: `dos-cluster status` names slow disks and links; or raise --lease",
+        "an answer took {:.1} s: look for slow disks and links with `dos-cluster status`, or raise \
+         --lease",
         took.as_secs_f64()
     )
 }

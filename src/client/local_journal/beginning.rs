@@ -305,7 +305,13 @@ impl Beginning {
     pub(in crate::client) fn release(&self, journal: &Segments) -> Result<(), ClientError> {
         let released = journal.release(Offset(self.at.0.saturating_sub(LEFT_BYTES)));
         let padded = released.and_then(|()| journal.pad(self.at));
-        padded.map_err(|error| ClientError::local("release a part of", journal.path(), error))
+        padded.map_err(|error| {
+            ClientError::local(
+                "free the disk space of old records in",
+                journal.path(),
+                error,
+            )
+        })
     }
 
     /// Creates a journal that begins and ends here.

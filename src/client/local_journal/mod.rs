@@ -150,7 +150,7 @@ impl LocalJournal {
             |why| ClientError::unusable(path.clone(), why, format!("it is corrupt: {RESTORE}"));
         if length < begin.at.0 {
             return Err(damaged(format!(
-                "it ends at {length}, before its first record"
+                "it ends at offset {length}, before its first record"
             )));
         }
         let (mut last, mut last_length, mut made) = (None, 0, begin.made);

@@ -121,7 +121,7 @@ pub enum ReplayError {
         source: io::Error,
     },
     /// An earlier operation failed, so the files cannot be trusted.
-    #[error("the replay was closed by an earlier failure: {first}")]
+    #[error("the replay cannot continue after an earlier failure: {first}")]
     Closed {
         /// The first failure.
         first: String,

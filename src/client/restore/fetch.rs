@@ -175,7 +175,9 @@ impl FetchContext<'_> {
         self.fetch_range(&mut range, &file).await?;
         if let Some((notes, checksum)) = self.notes.clone().zip(range.checksum) {
             let noted = task::blocking(move || notes.add(&name, whole, checksum)).await;
-            noted.map_err(|e| ClientError::local("note a range of", file.path(), e))?;
+            noted.map_err(|e| {
+                ClientError::local("record the progress of fetching", file.path(), e)
+            })?;
         }
         Ok(())
     }

@@ -319,7 +319,8 @@ impl Client {
             Some(only) if workers.iter().any(|it| it.worker != only) => Err(ClientError::Refused {
                 what: format!("restore job {job}"),
                 why: format!(
-                    "the certificate is for worker {only} alone; this needs the role writer of {job} or admin"
+                    "the certificate is for worker {only} alone; restoring the whole job needs \
+                     the role writer of {job}, or the role admin"
                 ),
             }),
             _ => Ok(()),

@@ -69,10 +69,13 @@ pub enum RefusalReason {
     #[error(transparent)]
     Path(Refusal),
     /// The name is reserved.
-    #[error("the name is taken by a journal or the identity")]
+    #[error("the name is taken by a journal or by the worker's identity file")]
     Reserved,
     /// The path is a journal whose own file could not be in the directory.
-    #[error("the journal's name is taken by the identity: read it with `dos-cluster journal read`")]
+    #[error(
+        "the journal's name is reserved for the worker's identity file: read the journal with \
+        `dos-cluster journal read`"
+    )]
     ReservedJournal,
     /// The path is not one of this legacy worker's files, or is a journal beside the volume of `run`.
     #[error("it is not a file of this worker in its directory")]
@@ -179,7 +182,7 @@ pub(super) struct Planned {
 #[cfg(feature = "cli")]
 pub(crate) fn refusal(count: usize, path: &str, why: &impl std::fmt::Display) -> String {
     let were = if count == 1 { "was" } else { "were" };
-    format!("{count} of its paths {were} refused, the first is {path:?}: {why}")
+    format!("{count} of its paths {were} refused; the first is {path:?}: {why}")
 }
 
 /// Whether a path was refused for want of a path rule, which only whoever restores can give.

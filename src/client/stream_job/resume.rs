@@ -125,7 +125,7 @@ impl Job {
         if !self.workers.contains(&worker.worker) {
             return Err(self
                 .refusal(format!(
-                    "{} is not among the workers that were named",
+                    "{} is not in the list of workers that was given for the job",
                     worker.worker
                 ))
                 .into());

@@ -141,7 +141,9 @@ impl JobWorker {
     pub async fn open_journal(&self, name: JournalName) -> Result<AppendStream, JobError> {
         if self.removed.names().contains(&name) {
             let what = format!("open journal {name}");
-            let why = "it was removed, and is not deleted yet; choose another name".into();
+            let why = "a journal of that name was removed, and is not deleted from the cluster \
+                yet; choose another name"
+                .into();
             return Err(ClientError::BadRequest { what, why }.into());
         }
         self.files.reserve_for_journal(&name)?;

@@ -184,7 +184,7 @@ impl VolumeCopy {
             if let Some(((replica, hold), known)) = repaired.zip(known.as_mut()) {
                 known.volume = LocalVolume::Follows(replica);
                 self.hold = Some(hold);
-                self.in_background("remove the rest of a restore of", remove_rest)
+                self.in_background("remove the leftovers of a restore of", remove_rest)
                     .await?;
                 self.note_repaired().await;
             }
@@ -240,11 +240,14 @@ impl VolumeCopy {
             replica.watch(verify_every).await;
             match (replica.damage.take(), self.repaired.take()) {
                 (Some(damage), Some(repaired)) if damage == repaired => {
-                    let next = "if this host's disk and version are right, the cluster's copy is corrupt \
-                                too: return to an earlier state with `dos-cluster worker rewind`";
+                    let next = "unless this host's disk or its version of dos-cluster is at fault, \
+                        the cluster's copy is corrupt too: return to an earlier state with \
+                        `dos-cluster worker rewind`";
                     return Err(ClientError::unusable(
                         self.options.to.clone(),
-                        format!("{damage}, also after it was restored from the cluster"),
+                        format!(
+                            "{damage}, even after the local copy was restored from the cluster"
+                        ),
                         next,
                     ));
                 }
@@ -361,7 +364,9 @@ impl VolumeCopy {
             LocalVolume::Overtaken => {
                 return Err(ClientError::Refused {
                     what: format!("take worker {} over", self.options.worker),
-                    why: "another host is sending a newer copy; wait for that".into(),
+                    why: "another host is sending a newer copy to the cluster; wait until it has \
+                        finished"
+                        .into(),
                 });
             }
             LocalVolume::Follows(_) => {

@@ -233,7 +233,7 @@ pub fn status(written: u64, synced: u64) -> Bytes {
 
 /// A length field that no valid request has: the original closes, or waits for ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a request of {length} bytes: 1 to {REQUEST_BYTES_MAX} are taken")]
+#[error("a request has {length} bytes, but must have 1 to {REQUEST_BYTES_MAX}")]
 pub struct FrameFault {
     /// The length.
     pub length: u32,

@@ -244,7 +244,7 @@ pub enum OpFault {
         have: usize,
     },
     /// The string sizes do not match the rest of the record; a negative size counts as 2^63 or more.
-    #[error("its strings add up to {stated} bytes, but {have} are there")]
+    #[error("its strings add up to {stated} bytes, but the record has {have} bytes for them")]
     StringSizes {
         /// The sum of the sizes, `u64::MAX` if it is larger.
         stated: u64,

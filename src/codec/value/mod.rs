@@ -91,7 +91,7 @@ fn open_up_to(newest: u8, what: &'static str, mut raw: Bytes) -> Result<Bytes, C
     if stored != found {
         return Err(CodecError::damaged(
             what,
-            format!("checksum {found:08x}, stored {stored:08x}"),
+            format!("its checksum is {found:08x}, but {stored:08x} was stored"),
         ));
     }
     if format > newest {
@@ -321,7 +321,7 @@ pub fn decode_checkpoint(raw: Bytes) -> Result<Checkpoint, CodecError> {
         .collect();
     if journals != ends || offsets.len() != journals {
         let why = format!(
-            "{journals} journals and {ends} offsets, {} different",
+            "it lists {journals} journals and {ends} offsets, which make {} distinct entries",
             offsets.len()
         );
         return Err(CodecError::damaged(CHECKPOINT, why));

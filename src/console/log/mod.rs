@@ -109,7 +109,8 @@ pub(crate) fn start(directives: &str) -> Result<(), Failure> {
         directives
     };
     for directive in directives.split(',').filter(|one| !one.is_empty()) {
-        let bad = |error| Failure::usage(format!("cannot log by {directives:?}: {error}"));
+        let bad =
+            |error| Failure::usage(format!("cannot use the log filter {directives:?}: {error}"));
         filter = filter.add_directive(directive.parse().map_err(bad)?);
     }
     never_block()?;

@@ -114,7 +114,8 @@ impl BatchWorker for Writer {
         }
         let lost = LOST.swap(0, Ordering::Relaxed);
         if lost > 0 {
-            let message = format!("{lost} lines of this log are lost: what reads it is too slow");
+            let message =
+                format!("{lost} lines of this log are lost: the process that reads it is too slow");
             text.extend(super::own_event(Level::WARN, &message));
         }
         write_to_stderr(&text);

@@ -153,7 +153,7 @@ impl TryFrom<pb::ChangeJob> for ChangeJob {
                 if target.savepoint.is_some() && target.checkpoint.is_some() {
                     return Err(CodecError::field(
                         "target",
-                        "it has a checkpoint and a savepoint",
+                        "it names both a checkpoint and a savepoint; give only one",
                     ));
                 }
             }

@@ -58,7 +58,8 @@ fn version_from_pb(version: u32) -> Result<ClusterVersion, CodecError> {
         return Err(CodecError::field(
             "version",
             format!(
-                "the cluster has version {version}, and this program knows {} at most: install a newer one",
+                "the cluster has version {version}, and this dos-cluster supports only versions \
+                 up to {}: install a newer release",
                 ClusterVersion::NEWEST
             ),
         ));

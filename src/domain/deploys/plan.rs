@@ -26,16 +26,16 @@ pub(crate) enum NoRollback {
     #[error("no version before the current one is known to have served")]
     NoEarlier,
     #[error(
-        "the last change of its version was not made by a recorded deploy, so the target must be named"
+        "the last change of version was not made by a recorded deploy, so the target must be named"
     )]
     NeedsName,
-    #[error("its last deploy has not changed the version, so the target must be named")]
+    #[error("the last deploy did not change the version, so the target must be named")]
     SameVersion,
-    #[error("its history has no entry {0}")]
+    #[error("the deploy history has no entry {0}")]
     Unknown(u64),
     #[error("entry {0} has failed, or has never served")]
     NeverServed(u64),
-    #[error("no bookmark was made of the files that entry {0} has left")]
+    #[error("no bookmark was made of the files as the version of entry {0} left them")]
     NoBookmark(u64),
 }
 

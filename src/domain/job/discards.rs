@@ -259,8 +259,8 @@ impl State {
             && recovery.rollback.iter().any(|it| it.checkpoint == line)
         {
             return Some(format!(
-                "checkpoint {id} has another rollback epoch than the job's {other}, so the recovery \
-                 line cannot move; run `dos-cluster job rollback` again"
+                "checkpoint {id} has another rollback epoch than the job's checkpoint {other}, so \
+                 the recovery line cannot move; run `dos-cluster job rollback` again"
             ));
         }
 
@@ -272,8 +272,9 @@ impl State {
             made.is_some_and(|it| it.log_index < lone.log_index)
         })?;
         Some(format!(
-            "checkpoint {id} mixes two runs: {} made it before {name} was rolled back alone. If they \
-             depend on each other, use `dos-cluster job rollback` with an earlier --at",
+            "checkpoint {id} mixes two runs: {} made it before {name} was rolled back alone. If \
+             the two workers depend on each other, use `dos-cluster job rollback` with an earlier \
+             --at",
             other.name
         ))
     }

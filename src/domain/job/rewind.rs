@@ -64,7 +64,7 @@ impl State {
         by: &TakeoverInfo,
     ) -> Result<Option<JobRewind>, Refusal> {
         if !self.is_job_of_run(job)? {
-            return Err(Refusal::Other("it has no workers of `run`".into()));
+            return Err(Refusal::Other("the job has no workers of `run`".into()));
         }
         if let Some(begun) = self.undisturbed_rewind(job) {
             return Ok(Some(JobRewind {
@@ -133,7 +133,7 @@ impl State {
         });
         if self.is_any_rewinding(job) || !(are_all_rewound || is_none_rewound) {
             return Err(Refusal::Other(
-                "only some of its workers are rewound".into(),
+                "only some of the job's workers are rewound".into(),
             ));
         }
         Ok(Some(rewind.clone()))

@@ -52,7 +52,8 @@ impl State {
             // A restore at that rollback's checkpoint would now discard confirmed ones.
             let line = self.line_id(job).or(self.removed_line(job));
             if line > last.checkpoint && last.waiting != last.workers {
-                let why = "that epoch was rolled back already, and the job has completed a checkpoint since";
+                let why = "the job was already rolled back from that rollback epoch, and has \
+                    completed a checkpoint since";
                 return Err(Refusal::Other(why.into()));
             }
             if named.is_some() && named != last.checkpoint {
@@ -309,8 +310,9 @@ impl State {
         }
         if self.recovery(job).has_lost_line {
             return Err(Refusal::Other(
-                "it has lost a recovery line, so it is not emptied. `restore --all --at latest` \
-                 gives its newest bytes, and `job rm --now` deletes them"
+                "the job has lost a recovery line, so a rollback that would empty it is refused. \
+                 `restore --all --at latest` restores its newest data, and `job rm --now` deletes \
+                 that data"
                     .into(),
             ));
         }

@@ -32,7 +32,8 @@ impl Savepoint {
     fn protest(&self, job: &JobName) -> String {
         let name = &self.name;
         format!(
-            "that would destroy savepoint {name}; `dos-cluster job bookmark {job} --rm {name}` gives it up"
+            "that would destroy savepoint {name}; `dos-cluster job bookmark {job} --rm {name}` \
+             removes the savepoint"
         )
     }
 }
@@ -184,12 +185,16 @@ impl State {
             None => {}
         }
         if !is_undo && self.is_partly_rewound(job) {
-            return refuse("`job rewind` has rewound only some of its workers; repeat or undo that command first".into());
+            return refuse(
+                "`job rewind` has rewound only some of the job's workers; repeat or \
+                undo that command first"
+                    .into(),
+            );
         }
         let named = self.savepoints(job).filter(|it| !it.name.starts_with(UNDO));
         if !is_undo && named.count() >= BOOKMARKS_MAX {
             return refuse(format!(
-                "it has {BOOKMARKS_MAX} savepoints; --rm removes one"
+                "the job has {BOOKMARKS_MAX} savepoints, which is the limit; --rm removes one"
             ));
         }
 

@@ -87,7 +87,8 @@ impl State {
             (
                 asked,
                 Some(
-                    "the history of that time is thinned; give a whole minute, or after 30 days a whole hour",
+                    "the history of that time is thinned; give a whole minute, or a whole hour if \
+                     the time is over 30 days ago",
                 ),
             )
         } else if names_a_state || own.marks.at(begin).is_none() {

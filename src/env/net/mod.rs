@@ -170,8 +170,9 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
     {
         tracing::warn!(
             address,
-            "other machines cannot reach this address: here the name means loopback, as Debian maps a machine's own name; \
-             listen on 0.0.0.0, and let a node tell others the name with --advertise and --advertise-peer"
+            "other machines cannot reach this address: on this machine the name resolves to \
+             loopback (Debian's default for a machine's own name); listen on 0.0.0.0, and for a \
+             node, give the name with --advertise and --advertise-peer"
         );
     }
     Ok(TcpListener {

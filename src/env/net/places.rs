@@ -108,8 +108,9 @@ impl Places {
                 open = taken.count,
                 from = %address,
                 open_from_there = own,
-                "connections of {} are refused: there may be {}, and {own_max} from one address; look for a client that does \
-                 not close its connections, or raise the hard limit of open files (LimitNOFILE, ulimit -Hn)",
+                "connections of {} are refused: the limit is {} in total, and {own_max} from one \
+                 address; look for a client that does not close its connections, or raise the hard \
+                 limit of open files (LimitNOFILE, ulimit -Hn)",
                 self.purpose,
                 self.count_max,
             );

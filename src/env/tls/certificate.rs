@@ -42,7 +42,8 @@ impl Certificate {
         }
         let [uri] = uris[..] else {
             return Err(format!(
-                "it has {} roles among its subject alternative names, and needs one: the URI {EXPECTED}",
+                "it has {} roles among its subject alternative names, but needs exactly one: the \
+                 URI {EXPECTED}",
                 uris.len()
             ));
         };

@@ -148,7 +148,9 @@ impl Credentials {
         let read = task::blocking(move || this.read_changed()).await;
         let (path, mut current) = (self.0.path.display(), self.current());
         let read = read.map_err(|why| {
-            format!("cannot use the certificate in {path}, and keeps the one in use: {why}")
+            format!(
+                "cannot use the certificate in {path}, so this process keeps the one in use: {why}"
+            )
         });
         let was_usable =
             std::mem::replace(&mut current.unusable, read.as_ref().err().cloned()).is_none();
@@ -309,7 +311,8 @@ impl Verifier<'_> {
 
     /// Reads the certificate that the handshake has verified, and checks the rest.
     pub(crate) fn identify(&self, peer: &mut Peer) -> Result<(), String> {
-        let certificate = Certificate::parse(peer.chain.first().ok_or("there is none")?)?;
+        let certificate =
+            Certificate::parse(peer.chain.first().ok_or("no certificate was presented")?)?;
         self.credentials.check(peer.certificate.insert(certificate))
     }
 

@@ -19,11 +19,12 @@ const SIGNATURES: &str = "supported are ECDSA with SHA-256 or SHA-384, Ed25519, 
 pub(crate) fn explain(error: &Error) -> String {
     let cure = match error {
         Error::InvalidCertificate(Is::ExpiredContext { .. }) => {
-            ": `dos-cluster init --ssh HOST,... --upgrade` and then `deploy` renew the certificates that they have made; \
-             for others, `dos-cluster certs renew` makes a new one"
+            ": if `init --ssh` or `deploy` made the certificate, run `dos-cluster init --ssh \
+             HOST,... --upgrade` and then `deploy`; otherwise, `dos-cluster certs renew` makes a \
+             new one"
         }
         Error::InvalidCertificate(Is::InvalidPurposeContext { .. }) => {
-            "; a node needs serverAuth and clientAuth, a client clientAuth"
+            "; a node needs serverAuth and clientAuth, and a client needs clientAuth"
         }
         Error::InvalidCertificate(Is::UnknownIssuer | Is::BadSignature)
         | Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
@@ -66,12 +67,12 @@ pub(crate) fn describe(error: &Error) -> String {
 fn describe_certificate(error: &Is) -> String {
     match error {
         Is::ExpiredContext { time, not_after } => format!(
-            "it expired at {}, and now is {}",
+            "it expired at {}, and the time is now {}",
             date(not_after.as_secs()),
             date(time.as_secs())
         ),
         Is::NotValidYetContext { time, not_before } => format!(
-            "it is not yet valid, only from {}, and now is {}: check the clocks",
+            "it is not yet valid (only from {}), and the time is now {}: check the clocks",
             date(not_before.as_secs()),
             date(time.as_secs())
         ),

@@ -95,7 +95,8 @@ impl Files {
         let authorities = chain.split_off(1);
         if authorities.is_empty() {
             return Err(format!(
-                "it has one certificate, and needs the CA's too: append {CA_FILE}"
+                "the file has only one certificate, and needs the CA's too: append {CA_FILE} to \
+                 it"
             ));
         }
         let is_intermediate =

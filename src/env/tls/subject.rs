@@ -36,7 +36,9 @@ pub(crate) fn cluster_name(text: &str) -> Result<String, String> {
                 .all(|c| c.is_ascii_alphanumeric() || c == b'-')
     };
     if text.len() > 63 || !text.split('.').all(is_label) {
-        return Err("a cluster's name has 1 to 63 letters, digits, dashes and dots".to_owned());
+        return Err(
+            "a cluster's name must have 1 to 63 letters, digits, dashes and dots".to_owned(),
+        );
     }
     Ok(text.to_ascii_lowercase())
 }

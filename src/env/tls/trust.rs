@@ -93,7 +93,7 @@ impl Trust {
         trust.verify(&trust.files.chain)?;
         if trust.expires_unix_s < now().as_secs() {
             return Err(format!(
-                "its CA expired at {}: renew it",
+                "its CA expired at {}: renew the CA",
                 date(trust.expires_unix_s)
             ));
         }

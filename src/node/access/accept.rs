@@ -126,11 +126,14 @@ impl Acceptor {
         };
         let why = match error.get_ref()?.downcast_ref()? {
             alert @ rustls::Error::AlertReceived(_) => format!(
-                "it refuses this node's certificate: {}",
+                "the caller refuses this node's certificate: {}",
                 tls::explain(alert)
             ),
             cause @ rustls::Error::InvalidCertificate(_) => {
-                format!("its certificate is refused: {}", tls::explain(cause))
+                format!(
+                    "the caller's certificate is refused: {}",
+                    tls::explain(cause)
+                )
             }
             cause => tls::describe(cause),
         };

@@ -51,7 +51,8 @@ pub(in crate::node) async fn check_revocation(
         return Ok(());
     }
     Err(NodeError::Refused(format!(
-        "it is in use by {}, and without that the cluster would have no majority: renew it there first",
+        "the certificate is in use by {}, and revoking it would leave the cluster with no \
+         majority: renew it there first",
         users.join(", ")
     )))
 }

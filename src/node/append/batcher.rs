@@ -228,7 +228,7 @@ fn settle(batch: Batch, decision: Result<Proposed, ProposeError>) {
             answer: Ok(Outcome::Appended(answers)),
             log_index,
         }) => batch.decided(answers, log_index),
-        Ok(_) => batch.failed("the batch got another command's answer"),
+        Ok(_) => batch.failed("the answer to a batch of appends belongs to another command"),
         Err(error) => batch.failed(&error.to_string()),
     }
 }

@@ -162,7 +162,7 @@ pub(crate) fn verify_content(
     if found != last {
         return Err(damaged(
             backup,
-            format!("its image ends at {found}, not at {last}"),
+            format!("its image ends at log entry {found}, not at {last} as recorded"),
         ));
     }
     Ok(())

@@ -96,7 +96,7 @@ impl ConfigFault {
             Some((_, near)) => format!("did you mean {near}?"),
             None => {
                 let keys: Vec<_> = SETTINGS.iter().map(|setting| setting.key).collect();
-                format!("there are {}", keys.join(", "))
+                format!("the settings are {}", keys.join(", "))
             }
         };
         Self {

@@ -196,14 +196,14 @@ impl Build {
                 .iter()
                 .find(|(_, other, ..)| value::collide(other, listen));
             if let Some((other, ..)) = twin {
-                let why = format!("{other} has the same port: give each its own");
+                let why = format!("{other} has the same port: give each setting its own port");
                 self.together(setting, *other, listen.clone(), why);
             }
         }
         let legacy = config.legacy_listen.given().unwrap_or_default();
         for (other, listen, ..) in listens {
             if value::collide(listen, legacy) {
-                let why = format!("{other} has the same port: give each its own");
+                let why = format!("{other} has the same port: give each setting its own port");
                 self.together(LEGACY_LISTEN, other, legacy.to_owned(), why);
             }
         }

@@ -265,7 +265,8 @@ fn report(dir: &Path, room: &DiskRoom, why: &str) {
             %dir, %free, why, "the disk is full: this node takes no new data until there is room"
         ),
         DiskBand::Spent => tracing::error!(
-            %dir, %free, why, "the disk is full: what is left is for removing, voting and changes of the membership"
+            %dir, %free, why, "the disk is full: the remaining space is kept for deletions, \
+                elections and membership changes"
         ),
         DiskBand::Roomy | DiskBand::Unspecified => tracing::info!(%dir, %free, "the disk has room"),
     }

@@ -287,7 +287,9 @@ impl FilesRead {
             return Ok((Work::Records(excerpt.into()), new.end()));
         }
         if old.iter().chain([&new]).any(|it| it.open_group().is_some()) {
-            return Err(End::Refused("a host is replacing all of them"));
+            return Err(End::Refused(
+                "a host is replacing all of the worker's files",
+            ));
         }
         let bounds = Bounds::of_extract(self.keeper.context.memory.file_read);
         let extract = Extract::new(&self.request, &new, old.as_deref(), bounds);
@@ -399,6 +401,6 @@ fn views(
 
 fn refusal(journal: &JournalRef, why: &str) -> NodeError {
     NodeError::Refused(format!(
-        "the files of journal {journal} are not served: {why}"
+        "the files of journal {journal} cannot be read: {why}"
     ))
 }

@@ -66,9 +66,9 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
     checks.push(check("a leader is known", leader));
     let group = active.router.group();
     let unmatched = (!group.is_matched()).then(|| {
-        group
-            .fork()
-            .unwrap_or_else(|| "it was not compared with a leader's yet".to_owned())
+        group.fork().unwrap_or_else(|| {
+            "this node's log has not been compared with a leader's yet".to_owned()
+        })
     });
     checks.push(check("has the leader's history", unmatched));
     let behind = active.router.group().awaited_snapshot();
@@ -107,15 +107,16 @@ fn lag(group: &Group) -> Option<String> {
     if let Some(waited) = group.hanging_read() {
         let seconds = waited.as_secs();
         return Some(format!(
-            "a read has waited for {seconds} s; check its disks"
+            "a read has waited for {seconds} s; check this node's disks"
         ));
     }
 
     let lag = group.lag();
     let goal = lag.goal?;
     Some(format!(
-        "it is at least {} s behind: entry {goal} is committed, its log is synced up to entry {}, and its state is \
-         written up to entry {}; if these do not grow, check its disks and its network",
+        "this node is at least {} s behind: entry {goal} is committed, its log is synced up to \
+         entry {}, and its state is written up to entry {}; if these do not grow, check its disks \
+         and its network",
         lag.time.as_secs(),
         group.wal().last_durable().map_or(0, |id| id.index),
         group.view().stored_index(),

@@ -182,7 +182,8 @@ fn describe_problem(active: &ActiveNode, status: &GroupStatus, response: &mut pb
     if group.wal().is_pristine() {
         response.state = pb::NodeState::Waiting.into();
         response.problem = format!(
-            "it was given to cluster {} by an init or a join that has not finished: run it again",
+            "this node was assigned to cluster {} by an init or a join that has not finished: run \
+             that command again",
             active.identity.cluster
         );
     }

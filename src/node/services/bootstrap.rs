@@ -58,7 +58,8 @@ impl pb::bootstrap_server::Bootstrap for Bootstrap {
             NodeError::from(CodecError::field("cluster id", "it is not 16 bytes long"))
         })?;
         if request.incarnation != self.context.incarnation() || request.node_id == 0 {
-            let why = "it is meant for another node: this one was restarted or replaced meanwhile; try again";
+            let why = "the request is meant for another node: this one was restarted or replaced \
+                meanwhile; try again";
             return Err(NodeError::from(CodecError::field("incarnation", why)).into());
         }
         // Continues when the caller is gone: a half-finished adoption would help nobody.

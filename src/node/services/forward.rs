@@ -215,7 +215,9 @@ fn decided(
             answers: Some(answers_to_pb(answers)),
             log_index,
         }),
-        Ok(_) => Err(Status::internal("the batch got another command's answer")),
+        Ok(_) => Err(Status::internal(
+            "the answer to a batch of appends belongs to another command",
+        )),
         Err(error) => Err(failed(error)),
     }
 }

@@ -98,7 +98,10 @@ pub(super) async fn change(
     let (call, _, request) = request.into_parts();
     let command = ChangeJob::try_from(request).map_err(NodeError::from)?;
     if !is_of_call(&command.step) {
-        return Err(NodeError::Refused("this call does not take that step".into()).into());
+        return Err(NodeError::Refused(
+            "the requested step is not allowed in this gRPC method".into(),
+        )
+        .into());
     }
     let stop = Step::Rewind(pb::RewindStep::Stop.into());
     if matches!(command.step, Step::AddSavepoint(_)) || command.step == stop {

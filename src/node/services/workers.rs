@@ -45,7 +45,10 @@ impl Workers {
         is_allowed: fn(&Change) -> bool,
     ) -> Result<Response<pb::ReportCopyResponse>, Status> {
         if !request.get_ref().change.as_ref().is_none_or(is_allowed) {
-            return Err(NodeError::Refused("this call cannot make that change".into()).into());
+            return Err(NodeError::Refused(
+                "the requested change is not allowed in this gRPC method".into(),
+            )
+            .into());
         }
         decide(
             &self.context,

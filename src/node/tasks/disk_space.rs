@@ -101,7 +101,8 @@ impl Watch {
             if disks.is_to_begin_anew()
                 && (group.view().applied_index() > 0 || context.has_data_set_aside().await)
             {
-                let why = "the disk has no room for what the other members have, beside its own older data";
+                let why = "the disk has no room for both this node's older data and the other \
+                    members' current data";
                 context.refill(active, why, OldData::Removed).await;
                 return true;
             }
@@ -295,7 +296,10 @@ fn no_new_data(
         let data = ByteSize(used_bytes);
         let _ = write!(why, "; job {job} holds {percent} % of the {data} of data");
     }
-    why.push_str("; it goes on by itself once there is room: enlarge the disks, or remove what is not needed (`dos-cluster job list`)");
+    why.push_str(
+        "; the cluster resumes by itself once there is room: enlarge the disks, or \
+        remove what is not needed (`dos-cluster job list`)",
+    );
     if !silent.is_empty() && are_enough(&|voter| !voter.is_full()) {
         let _ = write!(why, "; or start {silent}");
     }

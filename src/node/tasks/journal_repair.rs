@@ -66,7 +66,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 match repair(&active, journal).await {
                     Ok(()) => renews = true,
                     Err(why) => {
-                        tracing::warn!(%journal, %why, "cannot refill a corrupt journal for now; other members serve it");
+                        tracing::warn!(%journal, %why, "cannot repair a corrupt journal for now; other members serve it");
                         // An attempt may read the whole journal.
                         retry_at.insert(journal, time::deadline(RETRY_AFTER + 4 * began.elapsed()));
                     }

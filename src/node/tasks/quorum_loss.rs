@@ -55,9 +55,11 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 continue;
             }
             tracing::warn!(
-                "no majority of the members for {LONG:?}, so nothing can be written: {missing}; start them; if all have new \
-                 addresses, start one where it was, and it tells the others; if they are lost for good, stop this node and run `dos-cluster recover --data-dir {}`, which makes a new cluster of what it has, and \
-                 says what may be lost",
+                "no majority of the members for {LONG:?}, so nothing can be written: {missing}; \
+                 start them. If all members have new addresses, start one at its old address, and \
+                 it tells the others. If the missing members are lost for good, stop this node \
+                 and run `dos-cluster recover --data-dir {}`, which makes a new cluster from this \
+                 node's data, and says what may be lost",
                 context.config.data_dir.display()
             );
         }

@@ -22,7 +22,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             }
             match context.end_refill().await {
                 Ok(()) => tracing::info!("this node has everything again"),
-                Err(error) => tracing::warn!(%error, "cannot end a refill in the data directory"),
+                Err(error) => tracing::warn!(%error, "cannot mark the data directory as complete"),
             }
             return;
         }

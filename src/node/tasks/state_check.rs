@@ -60,7 +60,8 @@ fn report(verdict: &StateVerdict, split: Option<String>) {
             tracing::error!(
                 log_index,
                 ?members,
-                "members differ from the majority's state, and are refilled"
+                "members differ from the majority's state, and will fetch their data again from \
+                 the others"
             );
         }
         StateVerdict::Split { .. } => tracing::error!("{}", split.unwrap_or_default()),

@@ -141,7 +141,10 @@ impl Incoming {
         let there = file.metadata()?.len();
         // IMPORTANT: nothing is written over. A complete file may be part of this node's own images, too.
         if chunk.at != there {
-            let why = format!("{:?} continues at {there}, not at {}", chunk.file, chunk.at);
+            let why = format!(
+                "file {:?} has {there} bytes so far, but the next chunk is for offset {}",
+                chunk.file, chunk.at
+            );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         fs::write_all_at(&file, &chunk.data, chunk.at)
@@ -153,7 +156,7 @@ impl Incoming {
         let missing = self.wanted(files).map_err(io_failed)?;
         if let Some(file) = missing.first() {
             return Err(Status::unavailable(format!(
-                "{} files are not complete yet: {:?} has {} bytes so far",
+                "{} snapshot files are not complete yet: {:?} has {} bytes so far",
                 missing.len(),
                 file.name,
                 file.from

@@ -50,7 +50,7 @@ fn refused(why: impl ToString) -> Status {
 }
 
 fn io_failed(error: io::Error) -> Status {
-    let mut status = Status::internal(format!("cannot keep the snapshot received: {error}"));
+    let mut status = Status::internal(format!("cannot store the received snapshot: {error}"));
     status.set_source(Arc::new(error));
     status
 }
@@ -393,9 +393,11 @@ impl SnapshotReceiver {
                 let from = sender(manifest);
                 tracing::error!(
                     %from, %why,
-                    "the snapshot that was received is corrupt, and this node keeps the state it has. If {from} does not send a good \
-                     one soon, its state is corrupt and it must not lead: transfer leadership, remove it with `dos-cluster \
-                     member remove {from}` and join it again with an empty data directory"
+                    "the snapshot that was received is corrupt, and this node keeps the state it \
+                     has. If {from} does not send a good one soon, the state of {from} is corrupt \
+                     and it must not lead: first transfer leadership, then remove it with \
+                     `dos-cluster member remove {from}` and join it again with an empty data \
+                     directory"
                 );
                 self.note(manifest, Step::Damaged);
                 Err(self.note_damaged(offered(manifest), why))
@@ -417,7 +419,7 @@ impl SnapshotReceiver {
         } else {
             let found = found.meta();
             Err(Unfit::Damaged(format!(
-                "it is the snapshot {found}, but {meta} was offered"
+                "the files received are of snapshot {found}, but {meta} was offered"
             )))
         }
     }
@@ -458,17 +460,22 @@ fn damaged_image(why: &str) -> Status {
 
 /// Checks that a chunk lies within a file of `size`, and matches its checksum.
 fn check_chunk(chunk: &pb::SnapshotChunk, size: Option<u64>) -> Result<(), Status> {
-    let size = size.ok_or_else(|| refused(format!("no file {:?} was offered", chunk.file)))?;
+    let size = size.ok_or_else(|| {
+        refused(format!(
+            "received a chunk of {:?}, which is not a file of the offered snapshot",
+            chunk.file
+        ))
+    })?;
     let end = chunk.at.checked_add(chunk.data.len() as u64);
     if end.is_none_or(|end| end > size) {
         return Err(refused(format!(
-            "a chunk goes beyond the end of {:?}",
+            "a chunk goes beyond the end of snapshot file {:?}",
             chunk.file
         )));
     }
     if crc32c::crc32c(&chunk.data) != chunk.crc32c {
         return Err(Status::data_loss(format!(
-            "{:?} was corrupted in transit, at {}",
+            "snapshot file {:?} was corrupted in transit, at offset {}",
             chunk.file, chunk.at
         )));
     }

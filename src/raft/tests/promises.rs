@@ -105,7 +105,7 @@ async fn a_node_that_lost_entries_votes_only_for_who_has_them_until_it_has_them_
     assert!(lost.lacks_entries());
     assert!(
         lost.to_string()
-            .contains("up to entry 9, but has only 5 of it"),
+            .contains("up to entry 9, but has only the entries up to 5"),
         "{lost}"
     );
     let refusal = promises.refuse(&candidacy(2, 3, log_id(1, 8))).unwrap();

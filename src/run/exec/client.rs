@@ -65,7 +65,9 @@ pub(crate) async fn execute(
             Ok(started) => started,
             Err(not_started) => return Ok(not_started),
         },
-        Err(_) if may_be_stopped => return Ok(Executed::Refused("this host has not got the lease and the files; run `dos-cluster worker stop` first, or raise --timeout. All servers need 0.5.0".into())),
+        Err(_) if may_be_stopped => return Ok(Executed::Refused("this host has not got the lease \
+            and the files in time; run `dos-cluster worker stop` first, or raise --timeout. \
+            --stopped also needs release 0.5.0 or later on all servers".into())),
         Err(_) => return Ok(Executed::Refused("this host's `run` does not answer, or has not started its program yet; raise --timeout to wait for it".into())),
     };
     let status = loop {
@@ -120,7 +122,8 @@ async fn ask(
             Err(error) if error.kind() != ErrorKind::ConnectionRefused => return Err(error),
             Err(_) if mounted_by.is_some() => {
                 return refused(
-                    "its `run` was killed, is older than 0.3.0, or has another network namespace",
+                    "the `run` that mounted this directory was killed, is older than 0.3.0, or is \
+                     in another network namespace",
                 );
             }
             Err(_) => {
@@ -134,7 +137,8 @@ async fn ask(
         let peer = run.peer_cred()?;
         if ![0, owner].contains(&peer.uid()) {
             return refused(&format!(
-                "a process of user {} has taken the socket of its `run`",
+                "the socket for reaching `run` is held by a process of user {}, who is neither \
+                 root nor the user of that `run`",
                 peer.uid()
             ));
         }
@@ -163,7 +167,7 @@ async fn ask(
             (Answer::Elsewhere(place), _) => return Ok(Err(Executed::Elsewhere(place))),
             (Answer::Refused(why), _) => return refused(&why),
             (Answer::Go { .. }, _) if mounts::user_of_run_at(dir).is_none() => {
-                return refused("its `run` has another mount namespace");
+                return refused("the `run` that uses this directory is in another mount namespace");
             }
             (Answer::Go { .. } | Answer::Starting, _) => {}
         }
@@ -190,7 +194,10 @@ fn receive(run: &UnixStream) -> io::Result<(Answer, Vec<OwnedFd>)> {
     let answer = serde_json::from_slice(&line[..received.bytes]);
     Ok((
         answer.map_err(|_| {
-            io::Error::other("its `run` has closed the connection, or has another release")
+            io::Error::other(
+                "`dos-cluster run` closed the connection, or is of a different release than this \
+                 command",
+            )
         })?,
         files.unwrap_or_default(),
     ))
@@ -206,7 +213,7 @@ fn start(
     let mut files = files.into_iter();
     let pipe = files
         .next()
-        .ok_or_else(|| io::Error::other("its `run` has sent no pipe"))?;
+        .ok_or_else(|| io::Error::other("the answer of `dos-cluster run` lacks the pipe that is needed to supervise the command"))?;
     // A `run` of 0.3.0 sends none.
     let variables: BTreeMap<String, String> = match files.next() {
         Some(file) => {

@@ -171,7 +171,8 @@ impl Server {
 
     async fn attend(self: Arc<Self>, mut caller: UnixStream) -> io::Result<()> {
         let (caller_uid, own) = (caller.peer_cred()?.uid(), geteuid().as_raw());
-        let denied = Answer::Refused("only root and the program's user may do that".into());
+        let denied =
+            Answer::Refused("only root and the program's user may run commands there".into());
         // Root's program may have any user, and a standby cannot know which.
         if own != 0 && ![0, own].contains(&caller_uid) {
             return answer(&caller, &denied, &[]);

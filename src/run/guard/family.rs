@@ -64,7 +64,7 @@ impl<'a> Family<'a> {
             Some(frozen) => frozen.check(),
             None if self.exited.is_some() => Err("its main process has exited".into()),
             None if processes::is_stopped(self.main) => {
-                Err("somebody else has stopped it, and may continue it".into())
+                Err("somebody else has stopped it with a signal, and could resume it".into())
             }
             None => Frozen::freeze().map(|frozen| self.frozen = Some(frozen)),
         };

@@ -228,6 +228,6 @@ pub(crate) fn exec(parent: i32, program: &[OsString]) -> io::Error {
         (_, [name, arguments @ ..]) if Pid::as_raw(process::getppid()) == parent => {
             Command::new(name).args(arguments).exec()
         }
-        _ => io::Error::other("its guard is gone"),
+        _ => io::Error::other("`dos-guard`, the process that supervises it for `run`, has exited"),
     }
 }

@@ -86,7 +86,7 @@ impl LiveVolume {
                 Waited::GivenUp(Errno::IO)
             }
             () = self.keep_directory_usable(wait) => {
-                self.causes.log(&"the cluster is full, and this request would have kept its directory locked");
+                self.causes.log(&"the cluster is full, and waiting for space would have kept a directory locked");
                 Waited::GivenUp(Errno::NOSPC)
             }
         }

@@ -309,7 +309,8 @@ impl Port {
             let resolved = net::resolve(address, CONNECT_WITHIN).await?;
             if resolved.iter().any(is_here) {
                 return Err(io::Error::other(
-                    "that is this host; if another one has the lease, give it --advertise",
+                    "that is this host's own address; if another host has the lease, start its \
+                     `run` with --advertise",
                 ));
             }
             let stream = time::timeout(

@@ -166,7 +166,8 @@ impl Ports {
                 while let Ok(place) = places.clone().acquire_owned().await {
                     let (client, port) = (listener.accept().await, port.clone());
                     if places.available_permits() == 0 {
-                        full.log(publish.public, "this host has as many connections as it can take, so new ones wait; see its hard limit of open files");
+                        full.log(publish.public, "this host has as many connections as it can \
+                            take, so new ones wait; check the hard limit of open files for `run`");
                     }
                     task::spawn(async move {
                         if let Err(error) = port.serve(client).await {

@@ -119,7 +119,7 @@ pub(super) fn check_free(
     let local = port.local;
     let taken = |by: &str| {
         Err(format!(
-            "{by} listens at {local} already; stop that, or give the program another port"
+            "{by} listens at {local} already; stop that process, or give the program another port"
         ))
     };
     for listener in listeners.iter().filter(|it| it.takes(local)) {

@@ -64,8 +64,11 @@ impl Key {
     }
 
     fn verify(&self, message: &[u8], tag: &[u8]) -> io::Result<()> {
-        hmac::verify(&self.0, message, tag)
-            .map_err(|_| io::Error::other("it claims to be a standby, but lacks the key"))
+        hmac::verify(&self.0, message, tag).map_err(|_| {
+            io::Error::other(
+                "the peer claims to be a standby, but lacks the key for forwarded connections",
+            )
+        })
     }
 
     /// The standby's part.
@@ -77,7 +80,9 @@ impl Key {
         // The greeting of a program may be shorter than the answer.
         let first = holder.read(&mut answer[..MAGIC.len()]).await?;
         if !MAGIC.starts_with(&answer[..first]) {
-            return Err(io::Error::other("it has not recognised this standby"));
+            return Err(io::Error::other(
+                "the process at that address has not recognised this standby",
+            ));
         }
         holder.read_exact(&mut answer[first..]).await?;
         let tag = hmac::sign(&self.0, &[&answer[MAGIC.len()..], header].concat());

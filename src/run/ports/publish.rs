@@ -28,7 +28,7 @@ impl Publish {
     pub(crate) fn warning(&self) -> Option<String> {
         (self.local.ip().is_loopback() && self.from.is_none() && !self.has_proxy_header).then(|| format!(
             "the program sees every client of {} at a loopback address, which many programs trust; \
-             add ,from=host or ,proxy=v2 to --publish, or ,from=loopback to keep it so",
+             add ,from=host or ,proxy=v2 to --publish, or ,from=loopback to accept this",
             self.public
         ))
     }
@@ -60,7 +60,8 @@ impl FromStr for Publish {
                 "proxy=v2" => has_proxy_header = true,
                 _ => {
                     return Err(format!(
-                        "{option:?} is not an option; there are gate=off, from=host, from=loopback and proxy=v2"
+                        "{option:?} is not an option; the options are gate=off, from=host, \
+                         from=loopback and proxy=v2"
                     ));
                 }
             }

@@ -82,7 +82,7 @@ impl Supervisor<'_> {
             }
         }
         self.outage_since = Some(began);
-        let kept = "it has the changes, and the next run there sends them";
+        let kept = "this directory keeps the changes, and the next run there sends them";
         Err(ClientError::Timeout {
             what: format!(
                 "make the last changes of worker {} durable",

@@ -53,7 +53,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The pauses before a program that has failed is started again on this host. Each is between half and all of a doubling bound.
 const RESTART_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-const WENT_BACK: &str = "the cluster was restored or recovered, so the program was ended; the local copy is kept, and the next start sends it";
+const WENT_BACK: &str = "the cluster was restored or recovered, so the program was ended; the \
+    local copy is kept, and the next start sends it to the cluster";
 
 struct Supervisor<'a> {
     run: &'a Run,

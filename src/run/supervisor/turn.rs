@@ -235,7 +235,8 @@ impl Supervisor<'_> {
                 match Box::pin(host.client.start_version(&host.worker, deploy)).await {
                     Err(error) if crate::run::is_transient(&error) => return Err(error.into()),
                     Err(error) => {
-                        let cure = "to start without it, remove the pending one with `worker bookmark --rm`";
+                        let cure = "to start without a bookmark, remove the pending bookmark with \
+                            `worker bookmark --rm`";
                         return Err(host
                             .refuse(format!(
                                 "this deploy's bookmark cannot be made: {error}; {cure}"
@@ -405,7 +406,7 @@ impl Supervisor<'_> {
             return Err(failure.into());
         }
         if let Some(error) = serving.live.disagreement() {
-            return Err(ClientError::local("take back a change in", &self.run.dir, error).into());
+            return Err(ClientError::local("undo a change in", &self.run.dir, error).into());
         }
         if serving.is_unmounted.load(Ordering::Relaxed)
             || !self.mounted.as_ref().is_some_and(Mounted::is_in_place)
@@ -430,8 +431,9 @@ fn warn_of_other_owner(volume: &Volume) {
         && let Some(other) = owners.find(|it| ![0, own].contains(it))
     {
         tracing::warn!(
-            "the worker's files belong to uid {other}, but this user has uid {own}, and may be denied access; \
-             on each host, run `usermod --uid {other} USER`, and `chown -R {other}` the unmounted --dir"
+            "the worker's files belong to uid {other}, but this user has uid {own}, and may be \
+             denied access; on each host, first run `usermod --uid {other} USER` for the user of \
+             `run`, then `chown -R {other}` on the unmounted --dir"
         );
     }
 }

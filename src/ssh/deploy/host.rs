@@ -72,7 +72,8 @@ impl Host {
             problems.add(
                 &machine.name,
                 format!(
-                    "{} belongs to another cluster; give that one's --ca-dir, or delete the file",
+                    "{} belongs to another cluster; give that cluster's --ca-dir, or delete the \
+                     file",
                     service.identity
                 ),
             );
@@ -286,7 +287,8 @@ impl Host {
         {
             if !self.state.exists {
                 problem(format!(
-                    "{dir} is mounted by another `run` ({source}); stop that, or choose another --dir"
+                    "{dir} is mounted by another `run` ({source}); stop that `run`, or choose \
+                     another --dir"
                 ));
             }
             return Ok(());
@@ -308,12 +310,13 @@ impl Host {
         match found.strip_suffix(" directory") {
             None => problem(format!("{dir} is not a directory")),
             _ if self.has_files && !has_copy && !line.imports => problem(format!(
-                "{dir} has files; take them into {} with --import, or choose an empty --dir",
+                "{dir} has files; import them into {} with --import, or choose an empty --dir",
                 service.worker
             )),
             Some(owner) if uid == 0 || owner == uid.to_string() => {}
             _ if self.has_files || has_copy => problem(format!(
-                "{dir} belongs to another user; give that one as --user, or run there: chown -R {uid}:{uid} {}",
+                "{dir} belongs to another user; give that user as --user, or run there: chown -R \
+                 {uid}:{uid} {}",
                 quoted(dir)
             )),
             _ => self.steps.push(give),
@@ -391,7 +394,14 @@ impl Host {
             );
             for own in line.published.iter().chain(&line.other_ports) {
                 if taken.iter().any(|it| overlap(*it, *own)) {
-                    problems.add(&machine.name, format!("port {} belongs to worker {other}, also while that stands by; choose another", own.port()));
+                    problems.add(
+                        &machine.name,
+                        format!(
+                            "port {} belongs to worker {other}, even while this host is only its \
+                             standby; choose another port",
+                            own.port()
+                        ),
+                    );
                 }
             }
             for dir in values("--dir") {
@@ -399,7 +409,10 @@ impl Host {
                 {
                     problems.add(
                         &machine.name,
-                        format!("{dir} belongs to worker {other}; choose a --dir beside it"),
+                        format!(
+                            "{dir} belongs to worker {other}; choose a --dir that is neither \
+                             inside nor above it"
+                        ),
                     );
                 }
             }

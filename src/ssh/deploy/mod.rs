@@ -56,7 +56,8 @@ pub(crate) use service::parse_stamp;
 use service::{Setting, stamp_of};
 
 const WAIT: Duration = Duration::from_secs(60);
-const HOST_DOWN: &str = "if a host is down, leave it out of --ssh. It then does not take over until a deploy has named it again";
+const HOST_DOWN: &str = "if a host is down, leave it out of --ssh. That host then cannot take \
+    over until a later deploy includes it";
 
 /// What the hosts are to run.
 pub(crate) struct Release {
@@ -367,11 +368,18 @@ impl Deployment<'_> {
         if let Some(other) = holder.filter(|it| !is_named(it)) {
             problems.add(
                 &other.host,
-                format!("it holds {worker}; name that host in --ssh too, or stop its `run`. If it was lost a moment ago, repeat this once its lease has run out"),
+                format!(
+                    "it holds {worker}; name that host in --ssh too, or stop its `run`. If it was \
+                     lost a moment ago, repeat this command once its lease has run out"
+                ),
             );
         }
         for other in lease.standbys.iter().filter(|it| !is_named(it)) {
-            self.context.output.warn(&format!("warning: {} stands by too, and does not take over once it is outdated; name it in --ssh, or take it away with --remove", other.host));
+            self.context.output.warn(&format!(
+                "warning: {} stands by too, and does not take over once it has missed this deploy; \
+                 name it in --ssh, or remove it with --remove",
+                other.host
+            ));
         }
         let holds = |host: &Host| holder.is_some_and(|it| host.is(&it.host));
         hosts.sort_by_key(|it| (holds(it), !it.has_files, it.unit.is_none()));
@@ -569,7 +577,7 @@ impl Deployment<'_> {
                 effect: Some(Effect::Unknown),
                 ..Failure::error(message)
             };
-            return Err(failure.try_next("the same command, which continues"));
+            return Err(failure.try_next("the same command, which continues the deploy"));
         }
         self.tell_expiry(&before.status);
         let deployed = self.summary(&rollout, self.bookmark_name(before)).await?;
@@ -601,7 +609,8 @@ impl Deployment<'_> {
             rollout.await_old().await
         };
         let undone = undone.await;
-        let cure = "--rollback, which also gives the old version the files that it has left";
+        let cure = "--rollback, which also returns the files to the state in which the old \
+            version left them";
         let failure = match &undone {
             Err(_) if old.is_some() => failure.try_next(cure),
             _ => failure,

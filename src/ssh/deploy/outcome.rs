@@ -192,7 +192,8 @@ the cluster cannot tell which version runs: {}",
             return failure;
         }
 
-        failure.message += "\nif the new version has corrupted the files, a rewind returns to the old version's last write before it. \
+        failure.message += "\nif the new version has corrupted the files, a rewind returns them \
+            to the old version's last write before this deploy. \
             That also discards what the old version writes from now on";
         let worker = argument(&worker.to_string());
         failure.try_next(format!(

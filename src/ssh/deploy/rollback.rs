@@ -168,7 +168,7 @@ impl Rollback {
                 worker,
                 format!("the bookmark {name} has expired, or was removed"),
             )
-            .try_next("deploy the earlier version, which then gets the present files")
+            .try_next("deploy the earlier version, which then runs on the current files")
         })?;
         self.cost = Some(format!(
             "the rollback discards all writes to {worker} since {}, when the version of entry {} had stopped (bookmark {name})",
@@ -257,7 +257,10 @@ impl Rollback {
             failure.message += &rollout.last_output().await;
             return Err(unfinished(failure)
                 .before("the previous version and its files are back, but")
-                .try_next("--history, and then --rollback --to the entry that this rollback has replaced, which brings its writes back"));
+                .try_next(
+                    "first --history, to find the entry that this rollback has replaced; then \
+                     --rollback --to that entry, which brings the discarded writes back",
+                ));
         }
         if !matches!(self.plan, RollbackPlan::UpdateHosts(_)) {
             client
@@ -353,7 +356,8 @@ fn check_not_behind(worker: &WorkerRef, stat: pb::WorkerStat) -> Result<(), Fail
     if !stat.went_back && offer.is_none() {
         return Ok(());
     }
-    let why = "the cluster was restored or recovered, and a host may have newer files than it";
+    let why =
+        "the cluster was restored or recovered, and a host may have newer files than the cluster";
     let name = argument(&worker.to_string());
     Err(refusal(worker, why).try_next(format!(
         "dos-cluster worker start --outdated {name}, which lets the hosts upload their files"
@@ -392,11 +396,12 @@ fn choose_hosts(
         let why = match &target.rollback {
             Some(done) => format!("it was rolled back to entry {} already", done.to),
             None => format!(
-                "no later deploy than that of entry {} has replaced its version",
+                "no later deploy has replaced the version of entry {}",
                 target.number
             ),
         };
-        let why = format!("{why}, so nothing was changed. To go further back, name the target");
+        let why =
+            format!("{why}, so nothing was changed. To go further back, name the target with --to");
         return Err(refusal(worker, why).try_next(SEE_HISTORY));
     }
     hosts.retain(|it| restarts_all || differs(it) || it.state.pid.is_none());

@@ -265,7 +265,7 @@ impl<'a> Rollout<'a> {
                     "the program or its `run` has exited".into()
                 }
                 None if is_blocked && blocked_since.elapsed() >= BLOCKED_FOR => {
-                    "it cannot start the program".into()
+                    "`run` cannot start the program".into()
                 }
                 None => {
                     host.state = now;
@@ -329,7 +329,10 @@ impl<'a> Rollout<'a> {
                     // If a changed host has failed, that is the better explanation.
                     self.poll(&mut blocked).await?;
                     let holder = lease.holder.unwrap_or_default().host;
-                    return Err(Failure::error(format!("{holder} has taken the program")));
+                    return Err(Failure::error(format!(
+                        "{holder} has taken the program over, but this deploy has not updated that \
+                         host"
+                    )));
                 }
                 Verdict::TooSlow => {
                     let wait = humantime::format_duration(self.wait);

@@ -71,10 +71,22 @@ pub(super) async fn plan(
     for Host { machine, steps, .. } in hosts {
         if let Some((_, own)) = known.iter().find(|it| it.0 == machine.name) {
             if *own != uid {
-                problems.add(&machine.name, format!("the user {user} has uid {own}, but {uid} on {like}; change it with `usermod --uid`, or choose a new --user"));
+                problems.add(
+                    &machine.name,
+                    format!(
+                        "the user {user} has uid {own} on this host, but {uid} on {like}; change \
+                         it with `usermod --uid`, or choose a new --user"
+                    ),
+                );
             }
         } else if let Some((other, _)) = find(machine, "passwd", uid).await? {
-            problems.add(&machine.name, format!("uid {uid} is {other}, but {user} on {like}; change one with `usermod --uid`, or choose a new --user"));
+            problems.add(
+                &machine.name,
+                format!(
+                    "uid {uid} is {other} on this host, but {user} on {like}; change one user's \
+                     uid with `usermod --uid`, or choose a new --user"
+                ),
+            );
         } else {
             // With --force, an existing group stays, and a gid that is taken is replaced by a free one.
             steps.push(Step::run(&["groupadd", "--force", "--gid", number, user]));

@@ -295,7 +295,8 @@ impl DataDir {
         self.identity()
             .ok_or_else(|| StorageError::IdentityRefused {
                 path: self.path.clone(),
-                why: "it has none, so there is nothing to recover".to_owned(),
+                why: "the directory has no IDENTITY file, so there is nothing to recover"
+                    .to_owned(),
             })
     }
 

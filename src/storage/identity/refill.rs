@@ -42,7 +42,11 @@ impl DataDir {
         let words: Vec<_> = ordered.split_whitespace().collect();
         let number = |at: usize| words.get(at).and_then(|word| word.parse().ok());
         let (Some(term), Some(node_id)) = (number(0), number(1)) else {
-            return Err(StorageError::damaged(&path, 0, "it names no vote"));
+            return Err(StorageError::damaged(
+                &path,
+                0,
+                "it does not contain a valid Raft vote",
+            ));
         };
         let old = match words.get(2) {
             Some(&SET_ASIDE) => OldData::SetAside,

@@ -74,7 +74,7 @@ impl<'a> RangeReader<'a> {
         let end = at.advance(data.len());
         let Some(end) = end.filter(|end| fits && *end > self.next) else {
             return Err(self.damaged(format!(
-                "the stored chunk there is {at} with {} bytes",
+                "the chunk stored at offset {at}, of {} bytes, does not fit there",
                 data.len()
             )));
         };
@@ -121,7 +121,9 @@ pub(super) fn chunk_of(path: &Path, key: &[u8]) -> Result<(JournalId, Offset), S
     };
     match Key::decode(key) {
         Ok((_, Key::Chunk(journal, at))) => Ok((journal, at)),
-        Ok((_, other)) => Err(damaged(format!("{other:?} among the chunks"))),
+        Ok((_, other)) => Err(damaged(format!(
+            "the key {other:?} does not belong among the chunks"
+        ))),
         Err(error) => Err(damaged(error.to_string())),
     }
 }
@@ -189,7 +191,10 @@ impl<'a> ChunkCheck<'a> {
         let needed = self.needed.next(journal, next).map(|it| it.from);
         let end = at.advance(data.len()).unwrap_or(at);
         if at < next || end == at || needed.is_some_and(|it| it < at) {
-            let why = format!("the stored chunk there is {at} with {} bytes", data.len());
+            let why = format!(
+                "the chunk stored at offset {at}, of {} bytes, does not fit there",
+                data.len()
+            );
             return Err(self.damaged(journal, needed.unwrap_or(next), why));
         }
         // Earlier releases and repairs leave a few such chunks, so only the simulation is strict.
@@ -207,7 +212,7 @@ impl<'a> ChunkCheck<'a> {
                 return Err(self.damaged(
                     *journal,
                     *end,
-                    "no record names this journal".to_owned(),
+                    "the state has data of this journal, but no record of it".to_owned(),
                 ));
             }
         }
@@ -216,7 +221,10 @@ impl<'a> ChunkCheck<'a> {
             let end = end.unwrap_or_default();
             let missing = self.needed.next(journal.id, end).map(|it| it.from);
             if let Some(end) = missing.or((end > journal.tail).then_some(end)) {
-                let why = format!("its chunks end here, its record says {}", journal.tail);
+                let why = format!(
+                    "the journal's stored data ends at this offset, but its recorded end is {}",
+                    journal.tail
+                );
                 return Err(self.damaged(journal.id, end, why));
             }
         }
@@ -324,7 +332,7 @@ impl Loader {
         if found == key {
             Ok(())
         } else {
-            let why = format!("{found:?} stored under {key:?}");
+            let why = format!("the record of {found:?} is stored under the key {key:?}");
             Err(CodecError::damaged("record", why))
         }
     }
@@ -368,7 +376,11 @@ impl Loader {
             (Some(counters), true) => counters,
             (None, false) if records == 0 => Counters::default(),
             (None, _) => return Err(damaged("the counters' record is missing")),
-            (_, false) => return Err(damaged("the applied mark is missing")),
+            (_, false) => {
+                return Err(damaged(
+                    "the record of the last applied log entry is missing",
+                ));
+            }
         };
         let mut state = State::from_records(
             counters,
@@ -390,7 +402,7 @@ impl Loader {
         }
         state
             .put_history_records(self.of_histories)
-            .ok_or_else(|| damaged("the journal of a history is missing"))?;
+            .ok_or_else(|| damaged("a history record refers to a journal that is missing"))?;
         for (id, record) in self.of_cluster {
             state.put_cluster_record(id, record);
         }

@@ -103,15 +103,15 @@ pub(super) struct Frame<'a> {
 /// Why the bytes at some place are not a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoRecord {
-    #[error("zeros or the end of the file, no record")]
+    #[error("found zeros or the end of the file instead of a record")]
     Nothing,
-    #[error("bytes that begin no record of this segment")]
+    #[error("the bytes there are not a valid record header for this segment")]
     BadHeader,
-    #[error("a record that is cut off")]
+    #[error("the record is cut off")]
     CutOff,
-    #[error("a record whose checksum does not match")]
+    #[error("the record's checksum does not match")]
     BadChecksum,
-    #[error("a record with a valid checksum but invalid content")]
+    #[error("the record has a valid checksum but invalid content")]
     BadPayload,
 }
 

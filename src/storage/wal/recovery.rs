@@ -211,7 +211,7 @@ impl Chain {
                     return Err(StorageError::damaged(
                         &path,
                         0,
-                        "its beginning is unreadable and no segment is before it",
+                        "its beginning is unreadable and there is no earlier log segment",
                     ));
                 }
             }
@@ -252,7 +252,7 @@ impl Chain {
             return Err(StorageError::damaged(
                 &path,
                 0,
-                "the segment is gone, and had been synced",
+                "the segment is gone, although it had been synced",
             ));
         }
         Ok(this)
@@ -317,8 +317,10 @@ pub(super) fn check_sealed(segment: &Segment, successor: &Segment) -> Result<u64
     }
 
     if offset != u64::from(end) {
-        let what =
-            format!("no valid record is at byte {offset}, but its records end at byte {end}");
+        let what = format!(
+            "no valid record is at byte {offset}, but the segment's records should continue \
+             up to byte {end}"
+        );
         return Err(StorageError::damaged(path, offset, what));
     }
     Ok(length)
@@ -460,7 +462,7 @@ impl Replay {
             ControlFlow::Continue(whole_until) => whole_until,
         };
         if !mark_met {
-            let what = "the records before this are not those that had been synced";
+            let what = "the records before this byte are not those that had been synced";
             return Err(StorageError::damaged(
                 path,
                 u64::from(self.marked.offset),
@@ -495,7 +497,8 @@ impl Replay {
             return match &self.previous {
                 Some((path, end)) if is_first && state.previous_end != *end => {
                     let what = format!(
-                        "no valid record is there, but the next segment was begun at byte {}",
+                        "no valid record is there, but the next segment says that this one ends \
+                         at byte {}",
                         state.previous_end
                     );
                     Err(StorageError::damaged(path, u64::from(*end), what))

@@ -57,7 +57,7 @@ impl Cluster {
         // The directory is removed with the servers, so it must be empty.
         if fs::list_content(&dir).is_ok_and(|names| !names.is_empty()) {
             let message = format!("cannot start servers in {}: it is not empty", dir.display());
-            return Err(Failure::usage(message).try_next("a --dir that is not there yet"));
+            return Err(Failure::usage(message).try_next("a --dir that does not exist yet"));
         }
         let servers = Servers {
             layout: Layout::open(&dir, Some(nodes), None)?,
@@ -147,7 +147,7 @@ impl Cluster {
         let mut servers = self.endpoints.iter();
         let leader = servers.position(|address| *address == status.leader_address);
         leader.map(|index| index + 1).ok_or_else(|| {
-            Failure::error("no server leads, as far as they know").try_next("the same once more")
+            Failure::error("the servers report no leader").try_next("the same command again")
         })
     }
 

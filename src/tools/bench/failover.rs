@@ -77,7 +77,7 @@ pub(super) async fn run(
         0 => Ok(()),
         lost => {
             let of = failovers.acked_bytes;
-            let message = format!("{lost} of {of} acknowledged bytes are not there any more");
+            let message = format!("{lost} of {of} acknowledged bytes were lost");
             Err(Failure::new(Exit::Verification, message))
         }
     }

@@ -290,7 +290,9 @@ impl<'a> Overwriter<'a> {
             }
             self.write(FILES_BYTES / 2).await?;
         }
-        Err(Failure::error("the worker's history is not compacted"))
+        Err(Failure::error(
+            "the servers have not compacted the worker's history, despite further writes",
+        ))
     }
 
     /// Restores the worker, as after the loss of its machine, and lets it go on there; returns how long the restore took.

@@ -150,7 +150,7 @@ async fn lag(cluster: &Cluster, scratch: &Path, lasts: Duration) -> Result<Laten
             while fs::metadata(&copy).map_or(0, |found| found.len()) < end {
                 ensure!(
                     at.elapsed() < Duration::from_secs(30),
-                    "the standby does not follow"
+                    "the standby has not received a commit within 30 s"
                 );
                 thread::park_timeout(Duration::from_micros(250));
             }

@@ -71,7 +71,7 @@ impl Writer for Legacy {
 }
 
 fn lost(address: &str, why: &str) -> Failure {
-    let message = format!("the legacy connection to {address} is of no use: {why}");
+    let message = format!("the legacy connection to {address} has failed: {why}");
     Failure::error(message).try_next("see the log of that node, or of its gateway")
 }
 

@@ -178,7 +178,8 @@ impl Bench {
         let kills = names.iter().find(|name| name.kills());
         if let Some(name) = kills.filter(|_| self.start_nodes.is_none_or(|nodes| nodes < 3)) {
             let message = format!(
-                "cannot measure {name:?}: it kills a server, which must be one of three that it has started"
+                "cannot measure {name:?}: this workload kills a server, so `bench` must start at \
+                 least three servers itself"
             );
             return Err(Failure::usage(message).try_next("--start-nodes 3"));
         }

@@ -365,7 +365,7 @@ fn sqlite_commits_s(dir: &Path, lasts: Duration) -> Result<f64> {
         .stdin
         .take()
         .zip(shell.stdout.take())
-        .context("no pipes")?;
+        .context("sqlite3 was started without its pipes")?;
     let mut answers = BufReader::new(output).lines();
     let mut ask = move |sql: &str| -> Result<()> {
         writeln!(input, "{sql}")?;

@@ -267,7 +267,12 @@ impl Sqlite {
             .stdout(Stdio::piped())
             .kill_on_drop(true);
         let mut child = command.spawn().context("cannot start `sqlite3`")?;
-        let answers = BufReader::new(child.stdout.take().context("its output")?);
+        let answers = BufReader::new(
+            child
+                .stdout
+                .take()
+                .context("cannot read the output of sqlite3")?,
+        );
         let mut sqlite = Self(child, answers);
         sqlite
             .ask(&format!(
@@ -278,7 +283,7 @@ impl Sqlite {
     }
 
     async fn ask(&mut self, sql: &str) -> Result<()> {
-        let input = self.0.stdin.as_mut().context("its input")?;
+        let input = self.0.stdin.as_mut().context("cannot write to sqlite3")?;
         input
             .write_all(format!("{sql}; SELECT '!';\n").as_bytes())
             .await?;

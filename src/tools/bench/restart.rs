@@ -123,8 +123,8 @@ async fn replace(
 
 async fn within(number: usize, what: &str, until: impl Future<Output = ()>) -> Result<(), Failure> {
     let late = |_| {
-        let message = format!("server n{number} is not {what} within {BACK_WITHIN:?}");
-        Failure::new(Exit::Timeout, message).try_next("the same with less --bytes")
+        let message = format!("server n{number} is still not {what} after {BACK_WITHIN:?}");
+        Failure::new(Exit::Timeout, message).try_next("the same command with a lower --bytes")
     };
     time::timeout(BACK_WITHIN, until).await.map_err(late)
 }

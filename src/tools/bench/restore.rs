@@ -201,7 +201,7 @@ fn check(loaded: &Loaded, bytes: u64) -> Result<(), Failure> {
         return Ok(());
     }
     let (journal, wanted) = (&loaded.journal, loaded.bytes);
-    let message = format!("{bytes} bytes of journal {journal} came back, of {wanted}");
+    let message = format!("got {bytes} bytes of journal {journal}, but expected {wanted}");
     Err(Failure::new(exit::Exit::Verification, message))
 }
 

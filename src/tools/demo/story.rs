@@ -226,7 +226,10 @@ impl Stage<'_> {
             .ok()
             .flatten();
         let Some((share, at, said)) = heard else {
-            let message = format!("the workers have not got on for {}", millis(STEP_WITHIN));
+            let message = format!(
+                "the workers have made no progress for {}",
+                millis(STEP_WITHIN)
+            );
             return Err(Failure::new(Exit::Timeout, message)
                 .try_next(format!("see {}/w*.log", self.dir.display())));
         };
@@ -442,7 +445,10 @@ fn behind(restored: Option<CheckpointId>, acknowledged: &[u64]) -> Option<String
     let number = restored.map_or(0, |id| id.number);
     (number < least).then(|| {
         let shown = restored.map_or_else(|| "nothing".to_owned(), |id| format!("checkpoint {id}"));
-        format!("acknowledged checkpoints were lost: every worker had {least} acknowledged, but {shown} was restored")
+        format!(
+            "acknowledged checkpoints were lost: every worker had checkpoint {least} \
+             acknowledged, but {shown} was restored"
+        )
     })
 }
 

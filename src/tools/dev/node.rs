@@ -181,7 +181,7 @@ impl DevNode {
     async fn wait_for_its_end(&mut self, context: &Context) {
         if time::timeout(STOP_WITHIN, self.child.wait()).await.is_err() {
             let line = format!(
-                "node n{} does not stop within {STOP_WITHIN:?}: killed",
+                "node n{} did not stop within {STOP_WITHIN:?}, and was killed",
                 self.number
             );
             context.output.talk(&line);

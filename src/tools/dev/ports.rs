@@ -239,7 +239,7 @@ fn check_same(
         return Ok(());
     }
     let message = format!(
-        "{} holds a cluster of {} nodes from port {} on",
+        "{} holds a cluster of {} nodes whose ports begin at {}",
         dir.display(),
         known.len(),
         known[0].client

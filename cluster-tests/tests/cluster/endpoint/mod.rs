@@ -494,11 +494,11 @@ async fn endpoints_are_written_for_other_programs_all_at_once_and_only_when_they
     for (text, word) in [
         ("a\n{{worker\n", "line 2: {{worker is not closed"),
         ("{{Worker}}", "line 1: {{Worker}} is not a placeholder"),
-        ("{{nope}}", "of the roles control, data"),
+        ("{{nope}}", "where ROLE is one of control, data"),
     ] {
         std::fs::write(&wrong, text).unwrap();
         let refused = render(&cluster, &format, &over).await;
-        let known = "known are {{job}}, {{worker}}";
+        let known = "the placeholders are {{job}}, {{worker}}";
         let _ = refused.exits_with(1, &[wrong.to_str().unwrap(), word, known]);
     }
     client.open_worker(&worker("job/w-2"), None).await.unwrap();

@@ -119,7 +119,8 @@ impl<'a> Cuts<'a> {
     fn upload_doubt(&self, found: &Found, at: u64) -> Option<&'static str> {
         if may_be_thinned(found, at) {
             return Some(
-                "that time was uploaded or copied over an hour later, and may be thinned; give a whole minute, or after 30 days a whole hour",
+                "the changes of that time were uploaded or copied over an hour later, and may be \
+                 thinned; give a whole minute, or after 30 days a whole hour",
             );
         }
 
@@ -198,7 +199,7 @@ impl<'a> Cuts<'a> {
         let choice = |why: &str| {
             let time = exact_time(cut_ms);
             Some(format!(
-                "{why}. Each has its latest state; with --consistent all go back to {time}"
+                "{why}. Each worker has its latest state; with --consistent all go back to {time}"
             ))
         };
         if self.recent.is_empty() && !at_any_cost {

@@ -121,7 +121,7 @@ impl JobState {
     /// Why the job may have changed between this state and the time `at`, which is before the
     /// `next` listed manifest. Fails if the manifest of that time is missing.
     async fn doubt_before(&self, next: ManifestName, at: u64) -> Result<Option<String>, Error> {
-        let unproven = |object| format!("the time of its next change is not proven; {object}");
+        let unproven = |object| format!("the time of the next change cannot be verified; {object}");
         if at == self.unix_ms() {
             return Ok(None);
         }

@@ -363,7 +363,8 @@ impl ArchivedJob {
         for object in &unreadable {
             if let Err(error) = chain.note(&format!("{DAMAGED}-{}", object.name)).await {
                 advice = format!(
-                    "again with the right to write, so that a running cluster learns of it ({error})"
+                    "again with write access to the archive, so that a running cluster learns of \
+                     the corruption ({error})"
                 );
                 break;
             }

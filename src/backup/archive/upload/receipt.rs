@@ -20,7 +20,7 @@ pub(super) struct Receipt {
 impl Receipt {
     pub(super) fn open(path: PathBuf, location: String) -> Self {
         let found = crashsafe::read(&path).unwrap_or_else(|error| {
-            tracing::warn!(%error, "it is not known which workers were archived before");
+            tracing::warn!(%error, "cannot read the record of which workers were archived before");
             None
         });
         let line = String::from_utf8_lossy(&found.unwrap_or_default()).into_owned();
@@ -54,7 +54,7 @@ impl Receipt {
         if let Err(error) =
             task::blocking(move || crashsafe::replace(&path, content.as_bytes())).await
         {
-            tracing::warn!(%error, "after a restart it will not be known which workers were archived");
+            tracing::warn!(%error, "cannot save the record of which workers were archived, so a restart will lose it");
         }
     }
 }

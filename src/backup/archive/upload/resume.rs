@@ -119,7 +119,7 @@ impl ChainUploader {
         let _memory = self.shared.limits.request(last.inline_bytes()).await;
         let header = match chain.segment(last).await {
             Err(error) if error.is_unreadable() => {
-                tracing::warn!(%error, "the chain cannot be read");
+                tracing::warn!(%error, "the chain cannot be read from the archive");
                 return Ok(None);
             }
             read => Header {

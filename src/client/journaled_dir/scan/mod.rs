@@ -105,7 +105,7 @@ impl JournaledDir {
             changed => ClientError::unusable(
                 &self.directory,
                 changed.to_string(),
-                "stop its writer, and resume again",
+                "stop the process that writes that file, and then resume again",
             ),
         })
     }

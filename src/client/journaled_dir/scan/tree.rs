@@ -48,11 +48,13 @@ impl Excludes {
             let text = path.trim_start_matches("./").trim_start_matches('/');
             if text.split('/').any(|name| matches!(name, "" | "." | "..")) {
                 return Err(bad(
-                    "a pattern is a name, or a path within the worker's directory",
+                    "a pattern must be a name, or a path within the worker's directory",
                 ));
             }
             if given.starts_with('!') {
-                return Err(bad("a pattern cannot make an exception to another one"));
+                return Err(bad(
+                    "a pattern cannot begin with `!`: exceptions are not supported",
+                ));
             }
 
             Ok(Exclude {
@@ -152,7 +154,11 @@ pub(in crate::client) fn refuse_foreign(root: &Path) -> Result<(), ClientError> 
         for (path, found) in listed {
             if let Some(why) = owners.foreign(&path, &found) {
                 let why = format!("a resume would delete {:?}, but {why}", place(root, &path));
-                return Err(ClientError::unusable(root, why, "move that away first"));
+                return Err(ClientError::unusable(
+                    root,
+                    why,
+                    "move it out of the directory first",
+                ));
             }
             left.extend(found.is_dir().then_some(path));
         }

@@ -154,10 +154,11 @@ async fn check_never_taken_over(
         Some(succession) if succession.by != OpenWorker::FIRST_OPEN => Err(ClientError::unusable(
             options.directory.clone(),
             format!(
-                "worker {worker} was taken over (by {:?}), and the mirror cannot record here which epoch the files belong to",
+                "worker {worker} was taken over (by {:?}), and the mirror cannot write to this \
+                 directory to record which epoch its files belong to",
                 succession.by
             ),
-            "if they are the current ones, name a writable directory with --state-dir",
+            "if these are the worker's current files, name a writable directory with --state-dir",
         )),
         _ => Ok(()),
     }
@@ -171,7 +172,10 @@ pub(super) async fn cluster_id(client: &Client) -> Result<String, ClientError> {
     }
     Err(ClientError::NotReady {
         what: "read the id of the cluster".into(),
-        reason: format!("node {} is in none yet", status.client_address),
+        reason: format!(
+            "node {} is not a member of a cluster yet",
+            status.client_address
+        ),
         tried: Tried::default(),
         effect: Effect::None,
     })
@@ -248,7 +252,7 @@ impl MirroredEpoch {
         let mirrored = Self::parse(&text).and_then(|mirrored| {
             let same = mirrored.worker == *worker;
             same.then_some(mirrored)
-                .ok_or_else(|| "it is another worker's".to_owned())
+                .ok_or_else(|| "it belongs to another worker".to_owned())
         });
         mirrored
             .map(Some)

@@ -16,7 +16,9 @@ const ONLY_GROWING: &str = "only files that grow can be mirrored; write each new
 pub enum MirrorFault {
     /// The local file is shorter than the cluster's journal.
     #[error(
-        "{} is shorter than journal {journal}: it has {local} bytes, the cluster has {tail}; restore the worker into a new directory, or mirror this one as another worker", .path.display()
+        "{} is shorter than journal {journal}: it has {local} bytes, the cluster has {tail}; \
+         restore the worker into a new directory, or mirror this directory under another worker \
+         name", .path.display()
     )]
     Shorter {
         /// The file.
@@ -108,7 +110,10 @@ pub enum MirrorError {
     },
     /// The worker was taken over since the directory was last mirrored.
     #[error(
-        "{} was mirrored as worker {worker} under epoch {held}, but epoch {current} took over since (by {by:?}, log index {log_index}); restore the worker into a new directory and mirror that one, or give --adopt once to continue with this one all the same", .directory.display()
+        "{} was mirrored as worker {worker} under epoch {held}, but epoch {current} took over the \
+         worker since then (by {by:?}, log index {log_index}); restore the worker into a new \
+         directory and mirror that one, or give --adopt once to continue with this directory \
+         anyway", .directory.display()
     )]
     TakenOverSince {
         /// The directory.
@@ -165,7 +170,7 @@ fn epoch_there(current: Option<Epoch>) -> String {
 /// The message when no file matches.
 pub(super) fn no_file(directory: &Path, pattern: &NamePattern) -> String {
     format!(
-        "no file in {} has a name like {pattern} (--journal GLOB says which are journals)",
+        "no file in {} has a name like {pattern} (--journal GLOB selects the files to mirror)",
         directory.display()
     )
 }

@@ -194,7 +194,10 @@ impl DirScanner {
         if let Err(error) = worker.sums.save().await
             && self.settings.delete
         {
-            self.board.warn(format!("{error}; journals stay if their files are removed while no mirror runs: name a writable directory with --state-dir"));
+            self.board.warn(format!(
+                "{error}; if a file is removed while no mirror runs, its \
+                journal will not be deleted: name a writable directory with --state-dir"
+            ));
         }
     }
 
@@ -235,7 +238,10 @@ impl DirScanner {
                 .get(&name)
                 .is_some_and(|seen| seen.borrow().is_some())
             {
-                self.board.warn(format!("the cluster has less of {name} than it had acknowledged: the file is compared and sent again"));
+                self.board.warn(format!(
+                    "the cluster has fewer bytes of {name} than it had \
+                    acknowledged: the file is compared and sent again"
+                ));
                 worker.sums.forget(&name);
                 self.forget(&name);
             }
@@ -243,7 +249,7 @@ impl DirScanner {
         if self.settings.delete {
             if let Err(error) = self.prune(audit, worker).await {
                 self.board.warn(format!(
-                    "journals of files that are gone stay for now: {error}"
+                    "cannot yet delete the journals of removed files: {error}"
                 ));
             }
             worker.sums.save_news().await;
@@ -333,7 +339,11 @@ impl DirScanner {
                 Ok(opened) => {
                     self.board.worker(Ok(opened.is_new));
                     if let Some(error) = opened.unrecorded {
-                        self.board.warn(format!("{error}; mirroring without a record of it: name a writable directory with --state-dir to keep one"));
+                        self.board.warn(format!(
+                            "{error}; mirroring without a record of the \
+                            worker's epoch: name a writable directory with --state-dir to keep \
+                            one"
+                        ));
                     }
                     let MirrorOptions {
                         directory, worker, ..
@@ -499,7 +509,7 @@ fn look(path: &Path) -> Result<Option<Seen>, String> {
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => Ok(Some(Seen::of(&metadata))),
         Ok(metadata) if metadata.is_dir() => {
-            Err("it is a directory, and only the files beside it are mirrored".into())
+            Err("it is a directory, and subdirectories are not mirrored".into())
         }
         Ok(_) => Err("it is not a regular file".into()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => match fs::symlink_metadata(path) {

@@ -33,7 +33,7 @@ pub enum PatternError {
     )]
     TooLong,
     /// The pattern contains a slash, but only files in the directory itself are mirrored.
-    #[error("the pattern holds a /: it is matched against the names of files in DIR, not below it")]
+    #[error("the pattern contains a /, but only files directly in DIR are mirrored")]
     Slash,
 }
 

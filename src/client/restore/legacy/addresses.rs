@@ -46,10 +46,12 @@ pub(super) async fn merge(
         warnings.extend(match merged.get(role) {
             _ if given.get(role).is_some() => None,
             Some(address) => Some(format!(
-                "no {role} address is given, so {file} holds {address}, which the cluster has: give --{role} if it has moved, too"
+                "no {role} address is given, so {file} holds {address}, as recorded in the \
+                 cluster: give --{role} if that address has changed too"
             )),
             None => Some(format!(
-                "no {role} address is given and the cluster has none, so {file} keeps the one that the worker wrote: give --{role} if it has moved, too"
+                "no {role} address is given and the cluster has none, so {file} keeps the one \
+                 that the worker wrote: give --{role} if that address has changed too"
             )),
         });
     }

@@ -60,10 +60,11 @@ impl Advice {
             INITIALIZER => {
                 "do not start it, because the job would use that number again; instead".to_owned()
             }
-            _ => format!("if the job goes back to it, {worker} exits; then"),
+            _ => format!("if the job returns to that checkpoint, {worker} exits; in that case,"),
         };
         Some(format!(
-            "{other} has completed checkpoint {newest}, whose end in the event log of {worker} never reached the cluster: {outcome} {cure}"
+            "{other} has completed checkpoint {newest}, but the end of that checkpoint in the \
+             event log of {worker} never reached the cluster: {outcome} {cure}"
         ))
     }
 
@@ -99,7 +100,7 @@ impl Advice {
             let list = format!("`dos-cluster checkpoint list {}` shows them", self.worker);
             format!("choose an earlier checkpoint ({list}), or {anew}")
         } else {
-            format!("the cluster knows of no checkpoint of it to go back to: {anew}")
+            format!("the cluster knows of no checkpoint to which the worker could return: {anew}")
         };
         ClientError::NotStartable {
             worker: self.worker.clone(),

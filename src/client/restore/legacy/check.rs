@@ -90,7 +90,8 @@ pub(super) fn check(
         && log != *last
     {
         warnings.push(format!(
-            "checkpoint {} is in {}, before the last part of the event log: a worker that looks into the last part only does not find it",
+            "checkpoint {} is in {}, before the last part of the event log: a worker that reads \
+             only the last part will not find the checkpoint",
             checkpoint.number,
             event_log_of(log)
         ));
@@ -107,7 +108,8 @@ pub(super) fn check(
     let lacks = missing(&REQUIRED_OF_OTHERS)?;
     if !lacks.is_empty() {
         warnings.push(format!(
-            "replaying its journals does not create {}: only the initializer can start without that",
+            "replaying its journals does not create {}: only the initializer can start without \
+             such files",
             lacks.join(", ")
         ));
     }

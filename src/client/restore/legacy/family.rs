@@ -84,7 +84,8 @@ impl Family {
             return Err(bad(why));
         }
         if families.is_empty() {
-            let only = "it is not a legacy worker: no ops journal P.journal of it has an event log P.evlog.journal";
+            let only = "it is not a legacy worker: it has no ops journal PREFIX.journal with a \
+                matching event log PREFIX.evlog.journal";
             return match (&options.prefix, &options.endpoint) {
                 (None, None) => Ok(None),
                 (Some(_), _) => Err(bad(format!("{only}; leave the prefix out"))),
@@ -106,7 +107,7 @@ impl Family {
         match families.len() {
             1 => Ok(families.pop()),
             0 => Err(bad(format!(
-                "it has no journals of prefix {:?}, only of: {known}",
+                "it has no journals with the prefix {:?}; its prefixes are: {known}",
                 options.prefix.as_deref().unwrap_or_default()
             ))),
             _ => Err(bad(format!(

@@ -34,9 +34,13 @@ pub(in crate::client::restore) async fn refuse_lone_cut(
         let completed = ids.map(completed);
         if let Some(completed) = completed.filter(|completed| completed.number > to.number) {
             return Err(ClientError::Refused {
-                what: format!("cut worker {worker} at checkpoint {to}"),
+                what: format!("return worker {worker} to checkpoint {to}"),
                 why: format!(
-                    "it is a legacy worker that has completed checkpoint {completed}; if the other workers of its job live, they go back to that one, and it would exit because it lacks it: restore it with `--at latest`; if the whole job is lost, kill all of its workers and restore them together, with `dos-cluster restore --job {job} --all --to DIR`"
+                    "it is a legacy worker that has completed checkpoint {completed}. If the \
+                     job's other workers are running, they will return to {completed}, which this \
+                     worker would then lack, so it would exit: restore it with `--at latest`. If \
+                     the whole job is lost, kill all of its workers and restore them together, \
+                     with `dos-cluster restore --job {job} --all --to DIR`"
                 ),
             });
         }

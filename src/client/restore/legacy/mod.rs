@@ -131,8 +131,8 @@ impl Legacy {
         let family = Family::find(&now.collect(), &only)?;
         self.family = family.ok_or_else(|| ClientError::NotStartable {
             worker: options.worker.clone(),
-            why: format!("the journals of {prefix} were deleted meanwhile"),
-            next: "nothing is left of it".into(),
+            why: format!("the journals of {prefix} were deleted during the restore"),
+            next: "nothing is left to restore".into(),
         })?;
         self.target = SharedDir::new(options, &self.family)?;
         let others = taken

@@ -148,7 +148,9 @@ pub(super) fn earlier_run(
         return None;
     };
     Some(format!(
-        "the cluster seems to have only an earlier run of {behind}, as when its gateway was down since then. If the job has begun anew since, do not start {behind} from restored files: it would load the old run's state"
+        "the cluster seems to have only an earlier run of {behind}, perhaps because its gateway \
+         has been down since that run. If the job was started from scratch after that run, do not \
+         start {behind} from restored files: it would load the old run's state"
     ))
 }
 
@@ -182,7 +184,11 @@ pub(super) async fn moves(
     }
     Ok((!moves.is_empty()).then(|| {
         format!(
-            "{}. Wallaroo keeps the first addresses in `.connection-addresses`, so each other worker that starts from its files dials those, and the job hangs, unless every worker's host redirects them with `dos-cluster endpoint watch --job {job}` and nftables: see \"Redirect the old addresses\" in the manual's page on Wallaroo",
+            "{}. Wallaroo keeps the first addresses in `.connection-addresses`, so any other \
+             worker that starts from its files connects to the old addresses. The job then hangs, \
+             unless every worker's host redirects those addresses with `dos-cluster endpoint \
+             watch --job {job}` and nftables: see \"Redirect the old addresses\" in the manual's \
+             page on Wallaroo",
             moves.join("; ")
         )
     }))
@@ -253,12 +259,14 @@ async fn check_line(
                     format!("`dos-cluster worker rm {name}` and repeat the command")
                 };
                 let or = line.map_or_else(String::new, |it| {
-                    format!("; or go back all the same, with `--at {it}`")
+                    format!("; or accept that loss, with `--at {it}`")
                 });
                 return Err(ClientError::Refused {
                     what: format!("take job {job} back to its recovery line"),
                     why: format!(
-                        "{name} holds the line back, although the initializer no longer lists it as a worker, and the others would lose their checkpoints up to {reached}: run {cure}{or}"
+                        "{name} holds the line back, although the initializer no longer lists it \
+                         as a worker. The other workers would lose their checkpoints up to \
+                         {reached}: run {cure}{or}"
                     ),
                 });
             }

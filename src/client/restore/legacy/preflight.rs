@@ -97,9 +97,12 @@ async fn refuse_reuse(
     let refusal = |holder: &WorkerRef, number: u64| {
         let (job, complete) = (&worker.job, ids.complete);
         Err(ClientError::Refused {
-            what: format!("restore worker {worker} without the rest of its job going back"),
+            what: format!("restore worker {worker} alone"),
             why: format!(
-                "it would take its job back to checkpoint {complete}, but the event log of {holder} already has checkpoint {number}; the job could use such numbers again, and load the wrong state at a later restart: kill all workers of the job, and restore them together with `dos-cluster restore --job {job} --all --to DIR`"
+                "the job would return to checkpoint {complete}, but the event log of {holder} \
+                 already has checkpoint {number}. The job could then reuse checkpoint numbers, \
+                 and load the wrong state at a later restart. First kill all workers of the job, \
+                 then restore them together with `dos-cluster restore --job {job} --all --to DIR`"
             ),
         })
     };

@@ -66,7 +66,10 @@ pub(super) async fn cut_torn(
         };
         let before = taken.journals.get(&name).map(|(_, _, tail)| *tail);
         if !restore.cut(taken, &name, at).await? {
-            let why = format!("a checkpoint covers journal {name} up to within the entry at {at}");
+            let why = format!(
+                "journal {name} ends with an incomplete entry at offset {at}, which \
+                cannot be cut off because a checkpoint covers part of it"
+            );
             return Err(advice.not_startable(why));
         }
         if let Some(before) = before {

@@ -77,8 +77,11 @@ pub(super) fn replace(directory: &Path, files: &Path, is_volume: bool) -> Result
     undo(directory).map_err(|back| {
         ClientError::unusable(
             directory,
-            format!("its content could not be replaced ({error}), nor be put back ({back})"),
-            "restore into it again, which begins by putting it back",
+            format!(
+                "its content could not be replaced ({error}), and the old content could not be \
+                 put back ({back})"
+            ),
+            "repeat the restore, which first puts the old content back",
         )
     })?;
     Err(error)

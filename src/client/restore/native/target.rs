@@ -100,7 +100,10 @@ impl TargetDir {
         let rules = target.path_map(target.directory.clone()).check_rules();
         rules.map_err(|refusal| ClientError::BadRequest {
             what: format!("restore into {}", target.named.display()),
-            why: format!("{refusal}; a rule leads to a path inside it, relative or absolute"),
+            why: format!(
+                "{refusal}; each path rule (--map) must lead to a valid path, relative \
+                or absolute, inside that directory"
+            ),
         })?;
         Ok(target)
     }
@@ -199,7 +202,7 @@ impl TargetDir {
             // The directory may have changed since the check; nothing is ever replaced without `force`.
             self.take_lock()?;
             let content = in_place::content(&self.directory, self.stays)?;
-            self.check_leave(&content, "it was filled during the restore")?;
+            self.check_leave(&content, "files appeared in it during the restore")?;
         }
         let (replaced, removing) = (self.beside("replaced"), self.beside("removing"));
         let mut left = Vec::new();
@@ -282,7 +285,9 @@ impl TargetDir {
             && let Some((_, left)) = self.beside("replaced").all().unwrap_or_default().last()
         {
             let left = left.display();
-            let why = format!("{left} holds what an interrupted restore was to replace");
+            let why = format!(
+                "{left} holds this directory's old content, left by an interrupted restore"
+            );
             let next = match self.takes_force {
                 true => "move that away, or let it be replaced with --force",
                 false => "move that away",
@@ -379,7 +384,8 @@ impl TargetDir {
             return Ok(());
         };
         let why = format!(
-            "it holds journals that are not this worker's, such as {}, and all of it would be replaced",
+            "it holds journals that are not this worker's, such as {}, and the whole directory \
+             would be replaced",
             foreign.display()
         );
         Err(self.refuse(&why, "choose a directory of the worker's own"))
@@ -449,8 +455,11 @@ fn swap(new: &Path, target: &Path, old: &Path) -> Result<bool, ClientError> {
     if let Err(back) = fs::rename(old, target) {
         return Err(ClientError::unusable(
             target,
-            format!("it could not be replaced ({error}), nor be put back ({back})"),
-            format!("its content is in {}: rename that", old.display()),
+            format!(
+                "it could not be replaced ({error}), and the old directory could not be \
+                 put back ({back})"
+            ),
+            format!("the old directory is now {}: rename it back", old.display()),
         ));
     }
     Err(ClientError::local("rename", new, error))

@@ -78,7 +78,10 @@ impl DryReplay {
     fn replay(&mut self, at: Offset, data: Bytes) -> Result<(), ClientError> {
         if at != self.end {
             if self.reader.offset() != self.end.0 {
-                return Err(unusable(&self.worker, &"its base ends within a record"));
+                return Err(unusable(
+                    &self.worker,
+                    &"the base of its journal ends in the middle of a record",
+                ));
             }
             self.reader = OpReader::new(at.0);
         }

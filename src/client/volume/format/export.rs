@@ -65,7 +65,9 @@ pub(crate) fn export(
     if tree.origin.is_none() && tree.entries().next().is_some() {
         return Err(ClientError::Refused {
             what: "make the worker's files".into(),
-            why: "its import was not finished; the originals are on the host that began it".into(),
+            why:
+                "their import was not finished; the originals are on the host that began the import"
+                    .into(),
         });
     }
     let mut made: HashMap<usize, PathBuf> = HashMap::new();

@@ -437,9 +437,14 @@ impl Tree {
         for path in paths {
             let mut inode = ROOT;
             for name in path {
-                let slot = self.find(inode, name.as_encoded_bytes()).ok_or_else(|| ClientError::Refused {
-                    what: format!("copy {}", path.display()),
-                    why: "those files have no such path, and symbolic links are not followed; `dos-cluster worker changes` shows when it was there".into(),
+                let slot = self.find(inode, name.as_encoded_bytes()).ok_or_else(|| {
+                    ClientError::Refused {
+                        what: format!("copy {}", path.display()),
+                        why:
+                            "the selected state of the worker has no such path (symbolic links are \
+                             not followed); `dos-cluster worker changes` shows when it existed"
+                                .into(),
+                    }
                 })?;
                 kept.insert(short(slot));
                 inode = self.name(slot).inode;

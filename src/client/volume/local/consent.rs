@@ -23,8 +23,9 @@ pub(super) fn state(cluster: &str, journal: &pb::JournalStat) -> String {
 pub(super) fn ask(directory: &Path, state: &str) -> Result<String, ClientError> {
     write(directory, REFUSED_FILE, state)?;
     Ok(format!(
-        "if the directory has the files that you want to keep, stop the worker's primary, create the empty file {} and start again: \
-         they then replace the cluster's, unless those have changed since this message",
+        "if the directory has the files that you want to keep, stop the worker's primary, create \
+         the empty file {} and start again: the directory's files then replace the cluster's, \
+         unless the cluster's have changed since this message",
         directory.join(ADOPT_FILE).display()
     ))
 }

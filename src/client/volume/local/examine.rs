@@ -406,7 +406,8 @@ impl Examination<'_> {
             }
             Lineage::Same => "the cluster lacks some of its changes".into(),
             Lineage::WentOn => {
-                "the cluster was restored or recovered, and the worker has gone on elsewhere".into()
+                "the cluster was restored or recovered, and the worker has since run elsewhere"
+                    .into()
             }
             Lineage::Restored | Lineage::RolledBack => {
                 "the cluster was restored or recovered".into()
@@ -417,21 +418,33 @@ impl Examination<'_> {
                 what: format!("replace {}", self.directory.display()),
                 why: format!(
                     "its resync was interrupted, and {cause}. Its files are a mix of two states: \
-                     start the other hosts first, and remove the directory to go on with the cluster's"
+                     start the other hosts first, and then remove the directory to go on with the \
+                     cluster's copy"
                 ),
             });
         }
         let other_way = match (facts.copy, &self.damage) {
-            (Some(Local::Known { is_sound: true, .. }), _) => format!("; or, {}", consent::ask(self.directory, &self.state())?),
-            (_, Some(damage)) if self.may_be_whole => format!(". It is not sent, because {damage}. If the exported files are right: {}", consent::ask(self.directory, &self.state())?),
-            (_, Some(damage)) => format!(". It cannot be sent, because {damage}"),
-            _ => ". It cannot be sent, because it may have lost pages that were not synced; start the other hosts first".into(),
+            (Some(Local::Known { is_sound: true, .. }), _) => {
+                format!("; or, {}", consent::ask(self.directory, &self.state())?)
+            }
+            (_, Some(damage)) if self.may_be_whole => format!(
+                ". The local copy is not sent to the cluster, because {damage}. If the exported \
+                 files are right: {}",
+                consent::ask(self.directory, &self.state())?
+            ),
+            (_, Some(damage)) => {
+                format!(". The local copy cannot be sent to the cluster, because {damage}")
+            }
+            _ => ". The local copy cannot be sent to the cluster, because it may have lost pages \
+                that were not synced; start the other hosts first"
+                .into(),
         };
         Ok(ClientError::Refused {
             what: format!("replace {}", self.directory.display()),
             why: format!(
-                "it may be newer than the cluster's copy of worker {}: {cause}. \
-                 Save the files with `dos-cluster export`, and remove the directory to go on with the cluster's{other_way}",
+                "it may be newer than the cluster's copy of worker {}: {cause}. Save the files \
+                 with `dos-cluster export`, and then remove the directory to go on with the \
+                 cluster's copy{other_way}",
                 self.journal.owner
             ),
         })
@@ -448,7 +461,7 @@ fn set_aside(directory: &Path, damage: &str) -> Result<(), ClientError> {
                 "{damage}, and {} has an earlier corrupt copy",
                 kept.display()
             ),
-            "check this host's disk, and remove both",
+            "check this host's disk, and then remove both directories",
         ));
     }
     fs::rename(directory, &kept).map_err(|e| ClientError::local("move", directory, e))?;

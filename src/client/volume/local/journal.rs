@@ -123,7 +123,8 @@ impl VolumeJournal {
         }
         if known.is_none() {
             tracing::warn!(
-                "the servers cannot verify the local tables, so files without a name keep their space"
+                "the servers cannot verify the local tables, so the space of deleted files that \
+                 were still open is not freed"
             );
         }
         *self.checksums.lock() = known;
@@ -301,7 +302,7 @@ impl VolumeJournal {
                 ClientError::unusable(
                     self.dir.path().to_owned(),
                     format!("the local copy is corrupt: {damage}"),
-                    "start again; it is then restored from the cluster",
+                    "start again, and the copy will be restored from the cluster",
                 )
             });
         self.dir.local().broken = Some(error.clone());

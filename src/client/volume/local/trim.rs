@@ -100,7 +100,7 @@ pub(super) fn trim(
     };
     journal
         .release(to)
-        .map_err(|e| ClientError::local("release a part of", journal.path(), e))
+        .map_err(|e| ClientError::local("free the disk space of old records in", journal.path(), e))
 }
 
 /// Makes the list of the files stand for the records before `at`, durably.

@@ -37,7 +37,9 @@ pub(super) fn check(
             usize::try_from(end.since(from)).map_err(io::Error::other)?,
         )?);
         let Ok(Some(Record::Op { record, .. })) = reader.next_record() else {
-            return Err(io::Error::other("it changes while it is read"));
+            return Err(io::Error::other(
+                "the journal changed while it was being read",
+            ));
         };
 
         let op = record.op;
@@ -51,7 +53,7 @@ pub(super) fn check(
             };
         if !fits {
             return Err(io::Error::other(format!(
-                "the record at {from} differs from its file {}",
+                "the journal record at offset {from} differs from its file {}",
                 op.path().escape_ascii()
             )));
         }

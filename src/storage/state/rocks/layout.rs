@@ -71,8 +71,11 @@ pub(super) fn read_pointer(dir: &Path) -> Result<Option<u64>, StorageError> {
     };
     let name = value::open("pointer", raw.into()).map_err(|error| damaged(error.to_string()))?;
     let number = std::str::from_utf8(&name).ok().and_then(database_number);
-    let number =
-        number.ok_or_else(|| damaged(format!("it names {name:?}, which is not a state")))?;
+    let number = number.ok_or_else(|| {
+        damaged(format!(
+            "it names {name:?}, which is not a valid name for a state database"
+        ))
+    })?;
     let named = database_path(dir, number);
     if fs::exists(&named).map_err(StorageError::io("look at", &named))? {
         Ok(Some(number))

@@ -291,7 +291,10 @@ impl Segments {
         let why = match self.read_span(place, place.end()) {
             Ok(data) => match crc32c::crc32c(&data) {
                 crc if crc == place.crc32c => return Ok(data.slice(..place.bytes as usize)),
-                crc => format!("{name}: checksum {crc:08x}, stored {:08x}", place.crc32c),
+                crc => format!(
+                    "{name}: checksum {crc:08x} does not match the stored {:08x}",
+                    place.crc32c
+                ),
             },
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 format!("{name} is shorter than {} bytes", place.end())

@@ -77,7 +77,7 @@ pub(super) fn of_file(path: &Path) -> Result<String, Failure> {
         runs.push(serde_json::from_str(line).map_err(|error| {
             let (number, path) = (index + 1, path.display());
             Failure::error(format!("cannot use line {number} of {path}: {error}"))
-                .try_next("a file of what `dos-cluster bench` printed to stdout")
+                .try_next("a file that holds the stdout of `dos-cluster bench`")
         })?);
     }
     Ok(page(&runs))

@@ -273,7 +273,7 @@ async fn run_restore<T: serde::de::DeserializeOwned>(
         .stdin(Stdio::null());
     let output = time::timeout(STEP_WITHIN, command.output()).await;
     let output = output
-        .map_err(|_| Failure::new(Exit::Timeout, format!("a restore of {job} takes too long")))?
+        .map_err(|_| Failure::new(Exit::Timeout, format!("a restore of {job} has timed out")))?
         .with_context(|| format!("cannot start {command:?}"))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);

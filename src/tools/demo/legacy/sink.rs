@@ -20,7 +20,8 @@ pub(super) struct Sink {
 /// A rollback to before released results: acknowledged checkpoints were lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "acknowledged checkpoints were lost: results up to checkpoint {released} are out, but {to} is what is left"
+    "acknowledged checkpoints were lost: results up to checkpoint {released} were already output, \
+     but the job rolled back to checkpoint {to}"
 )]
 pub(super) struct CalledBack {
     released: u64,

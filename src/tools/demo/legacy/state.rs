@@ -28,10 +28,10 @@ pub(super) enum ReplayError {
     #[error("the event log has no checkpoint {0}")]
     Missing(u64),
     /// The checkpoint holds a state that no worker wrote.
-    #[error("the state of resilient object {resilient_id:#x} in checkpoint {id} is corrupt")]
+    #[error("checkpoint {id} in the event log is corrupt: its entry {resilient_id:#x} is invalid")]
     State { id: u64, resilient_id: u128 },
     /// The checkpoint has a key that `.local-keys` lacks.
-    #[error("checkpoint {id} has key {key}, .local-keys has not")]
+    #[error("checkpoint {id} has key {key}, but the .local-keys file does not")]
     Key { id: u64, key: u32 },
 }
 

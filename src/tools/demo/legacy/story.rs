@@ -276,7 +276,8 @@ impl Theatre<'_> {
             checkpoints.first(),
             checkpoints.windows(2).all(|pair| pair[0] == pair[1]),
         ) else {
-            let message = format!("the workers were restored at checkpoints {checkpoints:?}");
+            let message =
+                format!("the workers were restored at different checkpoints: {checkpoints:?}");
             return Err(Failure::new(Exit::Verification, message));
         };
         self.tell(&format!(
@@ -319,7 +320,8 @@ impl Theatre<'_> {
         let (member, known) = crew.hire(&victim.name, &host, gateway, node + 1).await?;
         crew.members.insert(VICTIM, member);
         if known != to {
-            let message = format!("checkpoint {to} was restored, the files say {known}");
+            let message =
+                format!("checkpoint {to} was restored, but the files are at checkpoint {known}");
             return Err(Failure::new(Exit::Verification, message));
         }
         Ok(())

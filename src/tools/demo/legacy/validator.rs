@@ -27,10 +27,10 @@ pub(super) enum Fault {
     #[error("number {number} of key {key} came twice")]
     Doubled { key: u32, number: u64 },
     /// All numbers came, but not in order.
-    #[error("number {number} of key {key} came behind {behind}")]
+    #[error("number {number} of key {key} came out of order, after {behind}")]
     Reordered { key: u32, number: u64, behind: u64 },
     /// The source has no such item.
-    #[error("number {number} of key {key} came, and the source never had it")]
+    #[error("number {number} of key {key} came, but the source never sent it")]
     Invented { key: u32, number: u64 },
 }
 

@@ -104,12 +104,12 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
             Some(why) = death.recv() => return Err(Failure::error(why)),
             line = orders.next_line() => line,
         };
-        let line = line.context("cannot read orders")?;
+        let line = line.context("cannot read the demo's commands")?;
         let Some(line) = line else {
             return Ok(Exit::Done);
         };
         let order = serde_json::from_str(&line)
-            .map_err(|error| Failure::usage(format!("no order: {line:?}: {error}")))?;
+            .map_err(|error| Failure::usage(format!("invalid command {line:?}: {error}")))?;
         say(context, &worker.obey(order)?)?;
     }
 }
@@ -162,7 +162,8 @@ impl Worker {
             (files::TCP_DATA, &self.task.my_data),
         ] {
             if self.files.read(ending)? != lines(own) {
-                let message = format!("cannot listen: .{ending} does not hold {own}");
+                let message =
+                    format!("cannot listen: the .{ending} file does not hold the address {own}");
                 return Err(Failure::error(message));
             }
         }

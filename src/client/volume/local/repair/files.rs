@@ -115,7 +115,9 @@ impl Files {
                 }
             }
             Some(Content::Record(_)) | None => {
-                return Err(io::Error::other("a part of a file is of an unknown kind"));
+                return Err(io::Error::other(
+                    "the cluster sent file content of an unknown kind",
+                ));
             }
         }
         Ok(())
@@ -152,7 +154,12 @@ impl Files {
             TABLE_FILES.contains(it) || inode_of(it).is_some_and(|inode| data_path(inode) == *it)
         };
         let found = str::from_utf8(path).ok().filter(is_of_volume);
-        let foreign = || io::Error::other(format!("no volume has a file {}", path.escape_ascii()));
+        let foreign = || {
+            io::Error::other(format!(
+                "{} is not a valid file name in a volume",
+                path.escape_ascii()
+            ))
+        };
         Ok(self.directory.join(found.ok_or_else(foreign)?))
     }
 

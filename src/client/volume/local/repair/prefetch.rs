@@ -181,7 +181,7 @@ impl Prefetched {
             let encoded = read_block(&self.file, at, bytes)?;
             if crc32c::crc32c(&encoded) != checksum {
                 return Err(io::Error::other(
-                    "the disk has changed what was fetched for the rewind",
+                    "the data fetched for the rewind was corrupted on this host's disk",
                 ));
             }
             files.apply_all(pb::FileParts::decode(encoded)?)?;

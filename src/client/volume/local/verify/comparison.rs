@@ -78,7 +78,7 @@ impl Comparison {
                 Ok(())
             }
             Some(Content::Record(_)) | None => {
-                Err(failed(&"a part of a file is of an unknown kind").into())
+                Err(failed(&"the cluster sent file content of an unknown kind").into())
             }
         }
     }

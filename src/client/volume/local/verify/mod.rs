@@ -192,7 +192,10 @@ impl Scrub {
         let end = self.end;
         match at == end {
             true => Ok(()),
-            false => Err(failed(&format!("no record ends at {end}, but one at {at}")).into()),
+            false => Err(failed(&format!(
+                "a record was expected to end at offset {end}, but ends at {at}"
+            ))
+            .into()),
         }
     }
 }

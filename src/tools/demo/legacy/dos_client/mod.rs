@@ -109,7 +109,7 @@ impl DosClient {
             () = async {
                 throttled.notified().await;
                 time::sleep(THROTTLED_FOR).await;
-            } => Ended::Lost("2 s after back-pressure".into()),
+            } => Ended::Lost("disconnected 2 s after back-pressure began".into()),
         }
     }
 
@@ -146,7 +146,7 @@ impl DosClient {
     ) -> Ended {
         loop {
             if local < at {
-                let why = format!("the server has {at} bytes of a journal of {local}");
+                let why = format!("the server has {at} bytes of a journal of {local} local bytes");
                 return Ended::Fatal(why);
             }
             if let Err(ended) = self.catch_up(writer, at, local, throttled).await {
@@ -197,7 +197,7 @@ impl DosClient {
                     *at += write.bytes.len() as u64;
                 }
                 Next::Write(write) => {
-                    let why = format!("a write at {} straddles {at}", write.offset);
+                    let why = format!("a write at offset {} straddles offset {at}", write.offset);
                     return Err(Ended::Lost(why));
                 }
                 Next::Overflowed => return Ok(()),
@@ -276,7 +276,9 @@ fn accepted(reply: &[u8], what: &str) -> Result<(), Ended> {
         return Ok(());
     }
     let shown = String::from_utf8_lossy(reply);
-    Err(Ended::Lost(format!("{what} is answered {shown:?}")))
+    Err(Ended::Lost(format!(
+        "the server answered {what} with {shown:?}"
+    )))
 }
 
 /// Finds a file in a listing, whose lines have three or more fields and end with an empty line.
@@ -288,11 +290,11 @@ fn remote(list: &[u8], name: &[u8]) -> Result<Option<Remote>, Ended> {
         }
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
         let [file, size, free, ..] = fields[..] else {
-            return Err(Ended::Lost("a list with a line that is none".into()));
+            return Err(Ended::Lost("the listing has an invalid line".into()));
         };
         let size = std::str::from_utf8(size).ok().and_then(|s| s.parse().ok());
         let Some(size) = size else {
-            return Err(Ended::Lost("a list with a size that is none".into()));
+            return Err(Ended::Lost("the listing has an invalid size".into()));
         };
         if file == name {
             found = Some(Remote {
@@ -319,7 +321,9 @@ async fn statuses(reader: &mut (impl AsyncRead + Unpin)) -> Ended {
 
 fn no_status(payload: &[u8]) -> Ended {
     let shown = String::from_utf8_lossy(payload);
-    Ended::Fatal(format!("{shown:?} where a status was expected"))
+    Ended::Fatal(format!(
+        "the server sent {shown:?} where a status was expected"
+    ))
 }
 
 fn is_status(payload: &[u8]) -> bool {
