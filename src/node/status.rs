@@ -43,7 +43,7 @@ pub enum NodeError {
     #[error("this node is stopping: ask another member")]
     Stopping,
     /// No leader is known; nothing was tried.
-    #[error("no leader has answered within {after:.1?}: {missing}")]
+    #[error("no leader has answered{}: {missing}", within(*.after))]
     NoLeader {
         /// How long the call waited.
         after: Duration,
@@ -52,7 +52,8 @@ pub enum NodeError {
     },
     /// The call was proposed, but no majority has answered.
     #[error(
-        "no majority answered within {after:.1?}: {missing}; the call may still be carried out"
+        "no majority answered{}: {missing}; the call may still be carried out",
+        within(*.after)
     )]
     NoQuorum {
         /// How long the call waited.
@@ -264,6 +265,14 @@ impl From<NodeError> for Status {
         let mut status = Self::new(status, error.to_string());
         attach_detail(&mut status, &detail);
         status
+    }
+}
+
+/// How long a call has waited, as part of a sentence. Empty if the call did not wait.
+fn within(waited: Duration) -> String {
+    match waited {
+        Duration::ZERO => String::new(),
+        _ => format!(" within {waited:.1?}"),
     }
 }
 

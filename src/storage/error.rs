@@ -129,7 +129,7 @@ pub enum StorageError {
         found: String,
     },
     /// `IDENTITY` would be changed into another node's, or written before there is a log.
-    #[error("cannot write the identity of {}: {why}; use an empty data directory", path.display())]
+    #[error("cannot write the identity of {}: {why}", path.display())]
     IdentityRefused {
         /// The data directory.
         path: PathBuf,

@@ -247,7 +247,7 @@ impl DataDir {
             return Err(StorageError::IdentityRefused {
                 path: self.path.clone(),
                 why: format!(
-                    "it belongs to node n{} of cluster {:032x} already",
+                    "it belongs to node n{} of cluster {:032x} already; use an empty data directory",
                     old.node_id, old.cluster_id
                 ),
             });

@@ -296,7 +296,8 @@ impl MirroredEpoch {
                 _ => return Err(format!("unknown line {line:?}")),
             }
         }
-        if format != Some(FORMAT) {
+        let format = format.ok_or("it has no line with its format")?;
+        if format != FORMAT {
             return Err(format!(
                 "its format is {format:?}; this version reads {FORMAT}"
             ));

@@ -167,8 +167,9 @@ impl OneJournal<'_> {
                 self.record(record)?;
                 let to = self.begin.at.0 - self.begin.at.0 % step;
                 if frees && std::mem::replace(&mut freed_to, to) < to {
-                    file.release(Offset(to))
-                        .map_err(|e| ClientError::local("release a part of", path, e))?;
+                    file.release(Offset(to)).map_err(|e| {
+                        ClientError::local("free the disk space of old records in", path, e)
+                    })?;
                 }
                 Ok(())
             };
