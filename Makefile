@@ -95,7 +95,8 @@ bench: release ## measure a cluster on this machine
 build: packages
 	$(call cargo_build,$(WORKSPACE) --examples)
 
-# One code generation unit takes the least CPU time, and RocksDB keeps a second core busy meanwhile.
+# On two cores, RocksDB keeps the second one busy for most of the build. Four code generation units
+# would save about a tenth of the time there, but the servers then take 2 to 3 % more CPU time.
 release python-bench: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS ?= $(if $(filter 1 2,$(shell nproc)),1,16)
 release: ROCKSDB_OPT = -O2
 release: packages
